@@ -1,6 +1,7 @@
 # catalogue.def lists the source files of the algorithms, collectives, methods, graphs and gatherings.
-file(GLOB sources CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*.c ${CMAKE_CURRENT_SOURCE_DIR}/codecs/*.c
-     ${CMAKE_CURRENT_SOURCE_DIR}/compat/*.c)
+set(patterns *.c algorithms/blocks.c algorithms/costs.c algorithms/costs_nodes.c algorithms/radix.c codecs/*.c compat/*.c
+             interpreter/*.c mixing/*.c plan/*.c verify/*.c formats/*.c explain/*.c)
+file(GLOB sources CONFIGURE_DEPENDS ${patterns})
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/catalogue.def)
 set(ALGORITHM_folder algorithms)
 set(COLLECTIVE_folder collectives)

@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/algorithms/common.h"
 #include "algos/mixing_internal.h"
+#include "base/divisor.h"
 #include "base/rng.h"
 
 #define VANISHED 1e-10 /* If one multiplication shrinks a norm by this factor, only rounding errors remain. */

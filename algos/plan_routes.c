@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "algos/meetings.h"
+#include "base/rng.h"
 
 size_t plan_routes_find(const struct plan_routes *routes, const struct act *act, uint64_t number)
 {
@@ -42,10 +43,34 @@ enum status plan_routes_list(const struct method_plan *plan, struct region *memo
     return STATUS_OK;
 }
 
+bool plan_route_has_residuals(const struct plan_route *route, const struct wire_format *wire)
+{
+    return route->act.sent == NO_VECTOR && wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
+}
+
+uint64_t plan_route_key(const struct method_plan *plan, const struct plan_route *route, uint64_t step, size_t b,
+                        size_t buckets, uint32_t *runs)
+{
+    return route->act.sent == NO_VECTOR ? ++*runs : rng_key(plan->seed, "exchange", step, route->number * buckets + b);
+}
+
+enum status plan_route_shape(const struct method_plan *plan, const struct act *act, size_t count,
+                             const struct wire_format *wire, struct shape **shape)
+{
+    const struct carrier *carrier = plan_carrier(plan, act->by);
+    TRY(plan_shape(plan, act, count, shape));
+    if (carrier->averages && (*shape)->workers > 1 && ((*shape)->traits & TRAIT_EQUAL_BITS) == 0)
+        return fail(STATUS_REFUSED,
+                    "%s can round differently on each of the %d workers, so their parameters could drift apart. Use an "
+                    "algorithm with the equal-bits trait (TRAIT_EQUAL_BITS), such as ring",
+                    spec_name(&carrier->allreduce), (*shape)->workers);
+    return traffic_check_exchange(plan, act, *shape, wire);
+}
+
 enum status plan_mean_shape(const struct method_plan *plan, const struct plan_routes *routes, int workers, size_t count,
                             struct shape **shape)
 {
     if (plan->facts.exact && routes->count > 0 && routes->route[0].carrier->averages)
-        return plan_shape(plan, &routes->route[0].act, count, shape);
+        return plan_route_shape(plan, &routes->route[0].act, count, NULL, shape);
     return meetings_shape(workers, shape);
 }

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/graph.h"
 #include "algos/method.h"
-#include "algos/mixing.h"
 #include "base/hash.h"
 #include "base/names.h"
 
@@ -21,7 +21,7 @@ const struct option spec_common[] = {
     {.key = NULL},
 };
 
-static const char *name_of(const struct spec *spec)
+const char *spec_name(const struct spec *spec)
 {
     if (spec->kind == SPEC_SCHEDULE)
         return spec->algorithm->name;
@@ -132,11 +132,6 @@ static enum status unknown_collective(const char *name)
 
 /* ---- the table of options ---- */
 
-static bool is_nested(const struct option *entry)
-{
-    return entry->type == OPTION_SPEC || entry->type == OPTION_GRAPH;
-}
-
 static size_t table_length(const struct option *table)
 {
     size_t length = 0;
@@ -229,12 +224,12 @@ static enum status set_option(struct spec *spec, const char *key, char *value, i
 {
     const struct option *entry = entry_of(spec->table, key);
     if (spec->table[0].key == NULL)
-        return fail(STATUS_USAGE, "option %s: %s takes no options", key, name_of(spec));
+        return fail(STATUS_USAGE, "option %s: %s takes no options", key, spec_name(spec));
     if (entry != NULL && spec->options.text[entry - spec->table] != NULL)
         return fail(STATUS_USAGE, "%s is given twice", key);
     if (entry == NULL && entry_of(spec->table, "graph") != NULL && is_graph_option(key))
         return fail(STATUS_USAGE, "%s is an option of a graph: use graph=[NAME:%s=%s]", key, key, value);
-    if (entry == NULL || !is_nested(entry))
+    if (entry == NULL || !spec_option_nests(entry))
         return option_set(&spec->options, key, value);
     if (value[0] == '\0')
         return fail(STATUS_USAGE, "%s is empty: name %s, such as ring", key,
@@ -350,7 +345,7 @@ static enum status need_file(const struct spec *spec)
         return STATUS_OK;
     for (size_t i = 0; i < spec->options.count; i++)
         if (spec->table[i].type == OPTION_FILE && spec->options.text[i] == NULL)
-            return fail(STATUS_USAGE, "a file is required: use %s:%s=PATH", name_of(spec), spec->table[i].key);
+            return fail(STATUS_USAGE, "a file is required: use %s:%s=PATH", spec_name(spec), spec->table[i].key);
     return STATUS_OK;
 }
 
@@ -380,7 +375,7 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
     *spec = named_like(&base);
     status = finish_spec(colon != NULL ? colon + 1 : NULL, depth, &base, spec);
     if (status < 0) {
-        status = fail_context(status, "%s", name_of(spec));
+        status = fail_context(status, "%s", spec_name(spec));
         spec_release(spec);
     }
     spec_release(&base);
@@ -468,14 +463,14 @@ static enum status read_files(const struct spec *spec, int depth, struct reading
         enum status status = STATUS_OK;
         if (value != NULL && entry->type == OPTION_FILE)
             status = read_file(reading, value);
-        if (value != NULL && is_nested(entry)) {
+        if (value != NULL && spec_option_nests(entry)) {
             struct spec nested;
             TRY(parse_at(value, entry->type, depth + 1, &nested));
             status = read_files(&nested, depth + 1, reading);
             spec_release(&nested);
         }
         if (status < 0)
-            return fail_context(status, "%s: %s", name_of(spec), entry->key);
+            return fail_context(status, "%s: %s", spec_name(spec), entry->key);
     }
     return STATUS_OK;
 }
@@ -566,12 +561,12 @@ static const struct option *next_non_default(const struct spec *spec, const char
 
 void spec_canonical(const struct spec *spec, struct text *text)
 {
-    text_add(text, name_of(spec));
+    text_add(text, spec_name(spec));
     char separator = ':';
     for (const struct option *entry = next_non_default(spec, NULL); entry != NULL;
          entry = next_non_default(spec, entry->key)) {
         const char *value = spec->options.text[entry - spec->options.table];
-        const bool bracketed = is_nested(entry) && strchr(value, ':') != NULL;
+        const bool bracketed = spec_option_nests(entry) && strchr(value, ':') != NULL;
         text_addf(text, bracketed ? "%c%s=[%s]" : "%c%s=%s", separator, entry->key, value);
         separator = ',';
     }
@@ -587,7 +582,7 @@ static bool all_parts(const struct spec *spec, int depth, bool (*holds)(const st
     for (size_t i = 0; i < spec->options.count; i++) {
         const char *text = option_text(&spec->options, spec->table[i].key);
         struct spec inner;
-        if (!is_nested(&spec->table[i]) || text == NULL)
+        if (!spec_option_nests(&spec->table[i]) || text == NULL)
             continue;
         if (parse_at(text, spec->table[i].type, depth + 1, &inner) < 0)
             return false;
@@ -631,108 +626,10 @@ bool spec_is_size_dependent(const struct spec *spec)
     return !all_parts(spec, 0, is_for_all_sizes);
 }
 
-/* ---- shapes ---- */
-
-static const char *why_not_deterministic(const struct shape *shape)
-{
-    if ((shape->traits & TRAIT_INEXACT) != 0)
-        return "it does not compute the sum";
-    if ((shape->traits & TRAIT_SIZE_DEPENDENT) != 0)
-        return "it uses different schedules for different sizes, which changes the summation order";
-    if ((shape->traits & TRAIT_SAME_ORDER) == 0)
-        return "its chunks are added up in different orders";
-    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers may end with different bits" : NULL;
-}
-
-static enum status schedule_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
-{
-    TRY(shape_create(spec->algorithm, request, shape));
-    const char *reason = why_not_deterministic(*shape);
-    if (reason == NULL || spec->algorithm->goal != GOAL_ALLREDUCE || !option_flag(&spec->options, "deterministic"))
-        return STATUS_OK;
-    shape_destroy(*shape);
-    *shape = NULL;
-    return fail(STATUS_REFUSED, "%s:deterministic=1: %s: use an algorithm marked same-order in chorale list --long",
-                name_of(spec), reason);
-}
-
-/* Return the option that names the method's main exchange, or the end of the table. */
-static const struct option *main_exchange(const struct spec *method)
-{
-    const struct option *entry = method->table;
-    while (entry->key != NULL && !is_nested(entry))
-        entry++;
-    return entry;
-}
-
-static enum status refuse_gathering(const struct spec *spec)
-{
-    if (!spec_gathers(spec))
-        return STATUS_OK;
-    return fail(STATUS_REFUSED,
-                "%s with a gathering has no fixed schedule: its partners depend on time: use chorale sim train, or "
-                "chorale train --platform",
-                name_of(spec));
-}
-
-static enum status method_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
-{
-    const struct option *entry = main_exchange(spec);
-    struct mixing *mixing = NULL;
-    struct spec inner = {0};
-    if (entry->key == NULL)
-        return fail(STATUS_REFUSED, "%s has no option that names an algorithm or a graph", name_of(spec));
-    TRY(refuse_gathering(spec));
-    TRY(entry->type == OPTION_GRAPH ? mixing_create(request, entry->key, &mixing)
-                                    : spec_nested(request, entry->key, &inner));
-    const enum status status =
-        mixing != NULL ? mixing_schedule(mixing, request->step, shape) : spec_shape_for(&inner, request, shape);
-    mixing_destroy(mixing);
-    spec_release(&inner);
-    return status;
-}
-
-enum status spec_shape_for(const struct spec *spec, const struct shape_request *request, struct shape **shape)
-{
-    struct shape_request own = *request;
-    *shape = NULL;
-    own.options = &spec->options;
-    own.attachments = spec->attachments;
-    if (spec->kind == SPEC_SCHEDULE)
-        return schedule_shape(spec, &own, shape);
-    if (spec->kind == SPEC_METHOD)
-        return method_shape(spec, &own, shape);
-    return fail(STATUS_REFUSED,
-                "%s is external: the library chooses its own algorithm, so chorale has no schedule for it",
-                spec->external->name);
-}
-
-enum status spec_shape(const struct spec *spec, const struct layout *layout, uint64_t step, size_t count,
-                       struct shape **shape)
-{
-    const struct shape_request request = {.layout = layout, .step = step, .count = count};
-    return spec_shape_for(spec, &request, shape);
-}
-
 enum status spec_nested(const struct shape_request *request, const char *key, struct spec *nested)
 {
     TRY(parse_at(option_text(request->options, key), option_find(request->options->table, key)->type, 1, nested));
     nested->attachments = request->attachments;
-    return STATUS_OK;
-}
-
-enum status spec_period(const struct spec *spec, const struct layout *layout, uint64_t *period)
-{
-    const struct shape_request request = {
-        .layout = layout, .options = &spec->options, .attachments = spec->attachments};
-    struct mixing *mixing;
-    *period = 1;
-    TRY(refuse_gathering(spec));
-    if (main_exchange(spec)->type != OPTION_GRAPH)
-        return STATUS_OK;
-    TRY(mixing_create(&request, main_exchange(spec)->key, &mixing));
-    *period = mixing_period(mixing);
-    mixing_destroy(mixing);
     return STATUS_OK;
 }
 

@@ -68,6 +68,12 @@ void spec_release(struct spec *spec);
 enum status spec_copy(const struct spec *from, struct spec *to) MUST_CHECK;
 /* Append the canonical spelling: full names, presets expanded, keys sorted, defaults omitted. */
 void spec_canonical(const struct spec *spec, struct text *text);
+const char *spec_name(const struct spec *spec); /* the name alone */
+
+static inline bool spec_option_nests(const struct option *entry)
+{
+    return entry->type == OPTION_SPEC || entry->type == OPTION_GRAPH;
+}
 
 /* Read all of `path` into a NUL-terminated string. On success, the caller frees *text. */
 typedef enum status spec_reader(void *context, const char *path, char **text, size_t *length);

@@ -14,6 +14,8 @@ struct act;
 struct method_plan;
 struct spec;
 
+#define DEFAULT_SEGMENT 262144 /* bytes; real and simulated workers need equal segments for equal bits */
+#define DEFAULT_SEGMENT_TEXT "256K"
 #define SLICES_SCRATCH ((size_t)64 << 20) /* the default limit on the scratch memory of a collective */
 #define SLICES_MOST 1024                  /* message tags have 10 bits for the slice number */
 

@@ -262,10 +262,8 @@ static void end_exchange(struct ensemble *ensemble, const struct act *act, int m
 static enum status run_route(struct ensemble *ensemble, size_t route, const struct act *act, size_t b)
 {
     const struct ensemble_request *request = &ensemble->request;
-    const uint64_t key = act->sent != NO_VECTOR
-                             ? rng_key(request->plan->seed, "exchange", ensemble->worker[0].report.step,
-                                       ensemble->routes.route[route].number * request->buckets + b)
-                             : ++ensemble->feedback[route].runs[b];
+    const uint64_t key = plan_route_key(request->plan, &ensemble->routes.route[route], ensemble->worker[0].report.step,
+                                        b, request->buckets, &ensemble->feedback[route].runs[b]);
     struct shape *shape;
     TRY(plan_shape(request->plan, act, request->bucket[b].count, &shape));
     const enum status status = exchange_bucket(ensemble, shape, b, key);
@@ -685,25 +683,14 @@ enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step
 
 /* ---- create, destroy ---- */
 
-static bool keeps_residuals(const struct wire_format *wire)
-{
-    return wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
-}
-
 enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act, size_t count)
 {
     const struct carrier *carrier = plan_carrier(request->plan, act->by);
-    struct shape *shape;
+    struct shape *shape = NULL;
     if (carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "%s: an external library needs real processes: use an algorithm such as ring",
                     carrier->allreduce.external->name);
-    TRY(plan_shape(request->plan, act, count, &shape));
-    enum status status = traffic_check_exchange(request->plan, act, shape, request->encoding.wire);
-    if (carrier->averages && shape->workers > 1 && (shape->traits & TRAIT_EQUAL_BITS) == 0)
-        status =
-            fail(STATUS_REFUSED,
-                 "%s: each of the %d workers can round differently: use an algorithm with equal bits, such as ring",
-                 shape->algorithm->name, shape->workers);
+    const enum status status = plan_route_shape(request->plan, act, count, request->encoding.wire, &shape);
     shape_destroy(shape);
     return status;
 }
@@ -718,7 +705,7 @@ static enum status open_routes(struct ensemble *ensemble)
         const struct act *act = &ensemble->routes.route[r].act;
         for (size_t b = 0; b < request->buckets; b++)
             TRY(ensemble_check_exchange(request, act, request->bucket[b].count));
-        if (act->sent == NO_VECTOR && keeps_residuals(request->encoding.wire))
+        if (plan_route_has_residuals(&ensemble->routes.route[r], request->encoding.wire))
             TRY(NEW_IN(&ensemble->memory, ensemble->feedback[r].residuals,
                        (size_t)ensemble->workers * ensemble->count));
         TRY(NEW_IN(&ensemble->memory, ensemble->feedback[r].runs, request->buckets));

@@ -11,8 +11,6 @@
 #include "algos/traffic.h"
 #include "comm/wire.h"
 
-#define DEFAULT_SEGMENT 262144 /* bytes */
-
 /* `action.sequence` is (slice number << WIRE_SLICE_SHIFT) + segment number. */
 
 struct slices;

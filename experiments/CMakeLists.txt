@@ -1,4 +1,4 @@
-file(GLOB sources CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/program/*.c)
+file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/program/*.c)
 add_executable(chorale ${sources})
 target_link_libraries(chorale PRIVATE chorale_flags ${CMAKE_DL_LIBS} chorale_nn chorale_sim chorale_comm chorale_algos chorale_base)
 target_compile_definitions(chorale PRIVATE CHORALE_VERSION="${PROJECT_VERSION}"

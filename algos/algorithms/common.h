@@ -3,6 +3,7 @@
 #define CHORALE_ALGOS_ALGORITHMS_COMMON_H
 
 #include "algos/schedule.h"
+#include "base/divisor.h"
 
 #define GROUP_RADIX_OPTION(standard)                                                                                   \
     {                                                                                                                  \
@@ -26,11 +27,6 @@ static inline uint32_t ceil_log2(long long value)
 static inline int floor_log2(int value)
 {
     return (int)ceil_log2(value / 2 + 1);
-}
-
-static inline uint64_t greatest_common_divisor(uint64_t a, uint64_t b)
-{
-    return b == 0 ? a : greatest_common_divisor(b, a % b);
 }
 
 /* Exchange `n` chunks with `peer`; `mine` and `theirs` are start chunks. In the reduce-scatter (`reducing`), send

@@ -7,11 +7,7 @@
 #include "comm/library/chorale.h"
 #include "sim/clock.h"
 
-enum {
-    METHOD_SEGMENT = 256 << 10, /* bytes; real workers on one host use this size */
-    AVERAGE_SLICE = 64 << 10    /* elements; models are averaged in slices, which saves a copy of each */
-};
-
+enum { AVERAGE_SLICE = 64 << 10 }; /* elements; models are averaged in slices, which saves a copy of each */
 enum { STATE_VERSION = 2 };
 
 /* The header of a saved state. method_state.c defines its bytes. */
@@ -95,7 +91,6 @@ enum status method_check_rest(const chorale_method *method, const char *what) MU
 enum status method_record(chorale_method *method, enum status status) MUST_CHECK;
 
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
-bool method_has_residual(const chorale_method *method, size_t route);
 size_t method_state_bytes(const chorale_method *method);
 
 /* Set up a method without workers that equals `method` except for its spec. The caller closes *twin in any case. */

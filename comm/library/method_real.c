@@ -8,19 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/agenda.h"
-#include "base/rng.h"
 #include "comm/combine.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
-
-enum { PHASES = 16 }; /* cached schedules per route and bucket */
-
-struct slot {
-    uint64_t phase;
-    struct shape *shape;
-    struct collective *collective;
-};
+#include "comm/training/exchange_calls.h"
 
 struct exchange {
     STAILQ_ENTRY(exchange) link;
@@ -39,8 +30,7 @@ struct real {
     float *gradient, *mixed; /* the spare vectors */
     struct route_state *route;
     struct method_plan *queue_plan; /* A plan serves one thread, so the queue has its own. */
-    struct slot *slot;
-    size_t slots;
+    struct exchange_calls calls;
     STAILQ_HEAD(exchanges, exchange) ready, running;
     struct exchange early; /* runs during the pass, unless its work is NULL */
     uint64_t started;      /* exchanges of this step that have started all their buckets */
@@ -78,67 +68,30 @@ static enum status agree(const chorale_method *method, uint64_t value, const cha
 
 /* ---- calls that the group's queue runs ---- */
 
-static void clear_slot(struct slot *slot)
-{
-    collective_destroy(slot->collective);
-    shape_destroy(slot->shape);
-    *slot = (struct slot){0};
-}
-
-static enum status find_collective(struct comm *comm, const struct exchange *exchange, struct collective **collective)
-{
-    const chorale_method *method = exchange->method;
-    const struct real *real = method->workers;
-    const struct act *act = &exchange->task.act;
-    const struct bucket *bucket = &method->bucket[exchange->task.bucket];
-    const struct carrier *carrier = method->routes.route[exchange->route].carrier;
-    const uint64_t phase = carrier_phase(carrier, act->turn);
-    const bool repeats = carrier->mixing != NULL && mixing_period(carrier->mixing) > 0;
-    struct slot *slot = &real->slot[(exchange->route * method->buckets + exchange->task.bucket) * PHASES +
-                                    (repeats ? phase % PHASES : 0)];
-    if (slot->collective == NULL || slot->phase != phase) {
-        float *residual = real->route[exchange->route].residual;
-        char name[128];
-        (void)snprintf(name, sizeof name, "%s on %s, fragment %u, turn %llu", method->plan->method->name,
-                       plan_vector_name(method->plan, act->vector), bucket->fragment, (unsigned long long)phase);
-        clear_slot(slot);
-        slot->phase = phase;
-        TRY(plan_shape(real->queue_plan, act, bucket->count, &slot->shape));
-        const struct collective_request request = {.team = comm_world(comm),
-                                                   .shape = slot->shape,
-                                                   .name = name,
-                                                   .count = bucket->count,
-                                                   .dtype = DTYPE_F32,
-                                                   .op = carrier->mixing != NULL ? REDUCE_SUM : REDUCE_AVG,
-                                                   .wire = method->encoding.wire,
-                                                   .compressed = act->sent != NO_VECTOR,
-                                                   .residual = residual != NULL ? residual + bucket->offset : NULL};
-        TRY(collective_create(&request, &slot->collective));
-    }
-    *collective = slot->collective;
-    return STATUS_OK;
-}
-
 static enum status run_exchange(struct comm *comm, void *context)
 {
-    const struct exchange *exchange = context;
+    struct exchange *exchange = context;
     const chorale_method *method = exchange->method;
+    struct real *real = method->workers;
     const struct act_task *task = &exchange->task;
-    const size_t at = method->bucket[task->bucket].offset;
-    struct collective *collective;
-    TRY(find_collective(comm, exchange, &collective));
-    uint32_t *runs = collective_feedback(collective).runs;
-    if (runs != NULL)
-        *runs = exchange->runs;
-    if (exchange->sent != NULL) {
-        const uint64_t key =
-            rng_key(method->plan->seed, "exchange", task->when.step, task->number * method->buckets + task->bucket);
-        TRY(collective_start_compressed(collective, exchange->input + at, exchange->output + at, exchange->sent + at,
-                                        key));
-    } else {
-        TRY(collective_start(collective, exchange->input + at, exchange->output + at));
-    }
-    return collective_wait(collective);
+    const struct bucket *bucket = &method->bucket[task->bucket];
+    float *residual = real->route[exchange->route].residual;
+    struct exchange_call *call;
+    char name[128];
+    (void)snprintf(name, sizeof name, "%s on %s, fragment %u, turn %llu", method->plan->method->name,
+                   plan_vector_name(method->plan, task->act.vector), bucket->fragment,
+                   (unsigned long long)carrier_phase(method->routes.route[exchange->route].carrier, task->act.turn));
+    const struct collective_request request = {.team = comm_world(comm),
+                                               .name = name,
+                                               .wire = method->encoding.wire,
+                                               .residual = residual != NULL ? residual + bucket->offset : NULL};
+    real->calls.comm = comm;
+    real->calls.plan = real->queue_plan;
+    TRY(exchange_calls_find(&real->calls, exchange->route, task->act.turn, task->bucket, request, &call));
+    TRY(exchange_calls_start(&real->calls, exchange->route, task, call,
+                             (float *[]){exchange->input, exchange->output, exchange->sent}, &exchange->runs));
+    TRY(collective_wait(call->collective));
+    return exchange_call_traffic(call, &(struct collective_traffic){0});
 }
 
 struct mean {
@@ -151,20 +104,16 @@ struct mean {
 static enum status run_mean(struct comm *comm, void *context)
 {
     const struct mean *mean = context;
-    struct slot slot = {0};
+    const struct collective_request request = {
+        .team = comm_world(comm), .name = "average model", .count = mean->count, .op = REDUCE_AVG};
+    struct exchange_call call = {0};
     enum status status;
-    TRY(meetings_shape(comm_size(comm), &slot.shape));
-    const struct collective_request request = {.team = comm_world(comm),
-                                               .shape = slot.shape,
-                                               .name = "average model",
-                                               .count = mean->count,
-                                               .dtype = DTYPE_F32,
-                                               .op = REDUCE_AVG};
-    TRY_TO(done, collective_create(&request, &slot.collective));
-    TRY_TO(done, collective_start(slot.collective, mean->input, mean->output));
-    TRY_TO(done, collective_wait(slot.collective));
+    TRY(meetings_shape(comm_size(comm), &call.shape));
+    TRY_TO(done, exchange_call_create(comm, request, &call));
+    TRY_TO(done, collective_start(call.collective, mean->input, mean->output));
+    TRY_TO(done, collective_wait(call.collective));
 done:
-    clear_slot(&slot);
+    exchange_call_release(&call);
     return status;
 }
 
@@ -194,7 +143,7 @@ static enum status start_early(const chorale_method *method, struct real *real)
         return STATUS_OK;
     const size_t route = plan_routes_find(&method->routes, act, 0);
     if (route == method->routes.count || method->routes.route[route].carrier->mixing == NULL ||
-        method_has_residual(method, route))
+        plan_route_has_residuals(&method->routes.route[route], &method->wire))
         return STATUS_OK;
     if (real->mixed == NULL)
         TRY(allocate(method, &real->mixed));
@@ -432,8 +381,7 @@ static enum status real_restart(chorale_method *method, int rank, uint64_t step)
 static void clear_slots(const chorale_method *method, struct real *real)
 {
     queue_pause(group_queue(method->group));
-    for (size_t i = 0; i < real->slots; i++)
-        clear_slot(&real->slot[i]);
+    exchange_calls_clear(&real->calls);
     queue_resume(group_queue(method->group));
 }
 
@@ -469,14 +417,14 @@ static struct route_state real_route(chorale_method *method, int rank, size_t ro
 
 static enum status open_routes(chorale_method *method, struct real *real)
 {
-    const size_t slots = method->routes.count * method->buckets * PHASES;
     TRY(plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, &real->queue_plan));
-    TRY(NEW_IN(&method->memory, real->slot, slots));
-    real->slots = slots;
+    real->calls =
+        (struct exchange_calls){.routes = &method->routes, .bucket = method->bucket, .buckets = method->buckets};
+    TRY(exchange_calls_open(&real->calls, &method->memory));
     TRY(NEW_IN(&method->memory, real->route, method->routes.count));
     for (size_t r = 0; r < method->routes.count; r++) {
         TRY(NEW_IN(&method->memory, real->route[r].runs, method->buckets));
-        if (method_has_residual(method, r))
+        if (plan_route_has_residuals(&method->routes.route[r], &method->wire))
             TRY(NEW_IN(&method->memory, real->route[r].residual, method->facts.count));
     }
     return STATUS_OK;

@@ -94,7 +94,7 @@ static enum status plan_exchanges(chorale_method *method, const char *wire)
     const struct method_plan *plan = method->plan;
     TRY(wire_format_parse(traffic_wire(&plan->spec, wire), &method->wire));
     method->encoding =
-        (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : NULL, METHOD_SEGMENT};
+        (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : NULL, DEFAULT_SEGMENT};
     TRY(traffic_check_method(plan, method->encoding.wire));
     TRY(buckets_cut(method->tensor, method->tensors, BUCKET_WHOLE, plan->facts.fragments, &method->bucket,
                     &method->buckets));

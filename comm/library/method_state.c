@@ -28,12 +28,6 @@ bool method_has_vector(const chorale_method *method, int vector)
     return (vector != MOMENTUM || method->facts.uses_momentum) && (vector != SQUARES || method->facts.uses_squares);
 }
 
-bool method_has_residual(const chorale_method *method, size_t route)
-{
-    const struct wire_format *wire = method->encoding.wire;
-    return wire != NULL && !wire_format_by_element(wire) && method->routes.route[route].act.sent == NO_VECTOR;
-}
-
 /* ---- the parts' sizes, which are 0 for absent parts ---- */
 
 static size_t vector_bytes(const chorale_method *method, int vector)
@@ -49,7 +43,8 @@ static size_t weight_bytes(const chorale_method *method)
 
 static size_t residual_bytes(const chorale_method *method, size_t route)
 {
-    return method_has_residual(method, route) ? method->facts.count * sizeof(float) : 0;
+    return plan_route_has_residuals(&method->routes.route[route], &method->wire) ? method->facts.count * sizeof(float)
+                                                                                 : 0;
 }
 
 size_t method_state_bytes(const chorale_method *method)
@@ -133,7 +128,7 @@ static bool states_are_equal(const chorale_method *method)
 {
     bool equal = method->facts.replicated;
     for (size_t r = 0; r < method->routes.count; r++)
-        equal = equal && !method_has_residual(method, r);
+        equal = equal && !plan_route_has_residuals(&method->routes.route[r], &method->wire);
     return equal;
 }
 

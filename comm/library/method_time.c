@@ -45,7 +45,7 @@ static enum status run_clock(chorale_method *method, uint64_t steps)
                     INT_MAX);
     const struct profile profile = {.parameters = method->facts.count, .affine = true, .fixed_s = method->pass_s};
     const struct sim_train_request request = {.network = {.platform = &method->platform,
-                                                          .segment = METHOD_SEGMENT,
+                                                          .segment = DEFAULT_SEGMENT,
                                                           .overlap_reduction = true,
                                                           .wire = method->encoding.wire},
                                               .spec = &method->plan->spec,

@@ -1,4 +1,4 @@
-/* bench.c - times one allreduce or gossip algorithm and checks its results. */
+/* bench.c - times one allreduce or gossip algorithm. */
 #include "experiments/program/bench.h"
 
 #include <math.h>
@@ -7,58 +7,19 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hash.h"
 #include "base/memory.h"
 #include "comm/host.h"
-#include "experiments/program/bench_data.h"
-#include "experiments/program/library.h"
+#include "experiments/program/bench/bench_subject.h"
 #include "nn/train/together.h"
 #include "sim/sim.h"
 
 enum {
-    PERIOD_MOST = 64,    /* maximum number of communication patterns in one cycle of a gossip algorithm */
     SAMPLES_MOST = 4096, /* maximum number of timing samples; longer runs keep an evenly spaced subset */
     CHUNK = 1024,        /* workers exchange their timing samples in batches of this size */
     CACHE_LINE = 64
 };
 
-/* The algorithm being measured. Some algorithms, such as gossip, cycle through `period` communication patterns. Each
- * pattern has one entry in `shape` and one in `collective`. A plain allreduce has period 1. */
-struct subject {
-    const struct worker *worker;
-    const struct bench_settings *settings;
-    const struct spec *spec;
-    struct text name; /* the algorithm and its options, in canonical form */
-    struct shape *shape[PERIOD_MOST];
-    struct collective *collective[PERIOD_MOST];
-    size_t period;          /* number of communication patterns; 1 for MPI and NCCL */
-    struct library library; /* used only for mpi and nccl */
-    struct text decided, decided_before;
-    struct bench_data data;
-    size_t count;
-    unsigned char *input, *output; /* sized for the largest vector; `input` is NULL with --in-place=only */
-    size_t bytes_most;
-    void *on_device[2];         /* device copies of `input` and `output` */
-    struct device_event *event; /* used to wait for the device */
-};
-
-static size_t bytes_of(const struct subject *s)
-{
-    return s->count * dtype_size(s->settings->dtype);
-}
-
 /* ---- wire format ---- */
-
-static bool is_encoded(const struct bench_settings *settings)
-{
-    return wire_format_changes(settings->wire, settings->dtype);
-}
-
-/* True for formats with error feedback, which carry their encoding error over to the next call. */
-static bool has_feedback(const struct bench_settings *settings)
-{
-    return is_encoded(settings) && !wire_format_by_element(settings->wire);
-}
 
 /* Return the type that limits the precision of sums: the f16 or bf16 wire type if used, else the element type. */
 static enum dtype sum_type(const struct bench_settings *settings)
@@ -83,12 +44,12 @@ static enum status device_copy(const struct subject *s, void *to, const void *fr
     return device->ops->wait(s->event);
 }
 
-static enum status upload_vector(const struct subject *s, bool output)
+enum status subject_upload(const struct subject *s, bool output)
 {
     return device_copy(s, s->on_device[output], output ? s->output : s->input);
 }
 
-static enum status download_result(const struct subject *s)
+enum status subject_download(const struct subject *s)
 {
     return device_copy(s, s->output, s->on_device[1]);
 }
@@ -115,7 +76,7 @@ static enum status call_library(struct subject *s, bool in_place)
 }
 
 /* Run one allreduce. If the algorithm cycles through several communication patterns, run each of them once. */
-static enum status call(struct subject *s, bool in_place)
+enum status subject_call(struct subject *s, bool in_place)
 {
     struct inject *inject = s->worker->inject;
     if (inject != NULL)
@@ -177,7 +138,7 @@ static enum status time_repeat(struct subject *s, bool in_place, int repeat, str
             write_input(s, in_place);
             last = clock_seconds();
         }
-        TRY(call(s, in_place));
+        TRY(subject_call(s, in_place));
         const double now = clock_seconds();
         if (timing->calls++ % timing->stride == 0)
             timing->sample[timing->samples++] = (now - last) / (double)s->period;
@@ -244,12 +205,12 @@ static enum status measure_half(struct subject *s, bool in_place, struct bench_h
     half->measured = true;
     if (!in_place) {
         bench_fill(&s->data, s->input, s->count);
-        TRY(upload_vector(s, false));
+        TRY(subject_upload(s, false));
     }
     bench_fill(&s->data, s->output, s->count);
-    TRY(upload_vector(s, true));
+    TRY(subject_upload(s, true));
     for (int i = 0; i < s->settings->warmup; i++)
-        TRY(call(s, in_place));
+        TRY(subject_call(s, in_place));
     return time_calls(s, in_place, half);
 }
 
@@ -337,162 +298,19 @@ static enum status make_collective(const struct subject *s, const struct shape *
     return status;
 }
 
-static enum status make_collectives(struct subject *s)
+enum status subject_make_collectives(struct subject *s)
 {
     for (size_t k = 0; s->library.external == NULL && k < s->period; k++)
         TRY(make_collective(s, s->shape[k], &s->collective[k]));
     return STATUS_OK;
 }
 
-static void drop_collectives(struct subject *s)
+void subject_drop_collectives(struct subject *s)
 {
     for (size_t k = 0; k < s->period; k++) {
         collective_destroy(s->collective[k]);
         s->collective[k] = NULL;
     }
-}
-
-/* ---- checks ---- */
-
-/* Add every worker's count of wrong elements to half->wrong. All workers must call this. */
-static enum status add_wrong(struct job *job, size_t mine, struct bench_half *half)
-{
-    double sum = (double)mine;
-    TRY(together_sum(job, &sum, 1));
-    half->wrong = (isfinite(half->wrong) ? half->wrong : 0) + sum;
-    return STATUS_OK;
-}
-
-static enum status check_results(struct subject *s, bool in_place, struct bench_half *half)
-{
-    bench_fill(&s->data, in_place ? s->output : s->input, s->count);
-    if (!in_place) {
-        memset(s->output, 0x7f, bytes_of(s));
-        TRY(upload_vector(s, false));
-    }
-    TRY(upload_vector(s, true));
-    TRY(call(s, in_place));
-    TRY(download_result(s));
-    return add_wrong(s->worker->job, bench_count_wrong(&s->data, s->output, s->count), half);
-}
-
-/* Run one allreduce on random input. The input starts at index `first` of this worker's random sequence. */
-static enum status call_random(struct subject *s, bool in_place, size_t first)
-{
-    bench_fill_random(&s->data, in_place ? s->output : s->input, first, s->count);
-    TRY(upload_vector(s, in_place));
-    TRY(call(s, in_place));
-    return download_result(s);
-}
-
-/* Measure the compression error in one extra allreduce. Refill the input first, because repeated in-place sums might
- * have overflowed. */
-static enum status gather_statistics(struct subject *s, struct bench_row *row)
-{
-    struct codec_statistics mine = {0}, all[WORKERS_MOST];
-    if (!is_encoded(s->settings))
-        return STATUS_OK;
-    TRY(call_random(s, s->settings->in_place, 0));
-    for (size_t k = 0; k < s->period; k++) {
-        struct collective_traffic traffic;
-        collective_traffic(s->collective[k], &traffic);
-        codec_statistics_add(&mine, &traffic.wire);
-    }
-    TRY(job_allgather(s->worker->job, &mine, sizeof mine, all));
-    for (int r = 0; r < job_size(s->worker->job); r++)
-        codec_statistics_add(&row->wire, &all[r]);
-    return STATUS_OK;
-}
-
-static enum status check_equal_bits(struct subject *s, bool in_place, struct bench_half *half)
-{
-    TRY(call_random(s, in_place, 0));
-    const uint64_t hash = hash_bytes(HASH_START, s->output, bytes_of(s));
-    int differing;
-    TRY(together_equal(s->worker->job, &hash, sizeof hash, &differing));
-    half->equal_bits = differing < 0 ? BENCH_YES : BENCH_NO;
-    return STATUS_OK;
-}
-
-/* Check a lossy result against the wire format's error bound. The collectives are recreated first, to clear the
- * error-feedback residuals of earlier calls. */
-static enum status check_error_bound(struct subject *s, bool in_place, struct bench_half *half)
-{
-    double distance, bound;
-    drop_collectives(s);
-    TRY(make_collectives(s));
-    TRY(call_random(s, in_place, 0));
-    bench_distance(&s->data, s->output, s->count, &distance, &bound);
-    return add_wrong(s->worker->job, distance <= bound ? 0 : s->count, half);
-}
-
-static bool is_deterministic(const struct spec *spec)
-{
-    return spec->kind == SPEC_SCHEDULE && option_flag(&spec->options, "deterministic");
-}
-
-/* Check deterministic=1: reducing a slice on its own must produce the same bits as reducing the whole vector. */
-static enum status check_part(struct subject *s, bool in_place, struct bench_half *half)
-{
-    const size_t size = dtype_size(s->settings->dtype), whole = s->count, first = whole / 3;
-    TRY(call_random(s, in_place, 0));
-    drop_collectives(s);
-    s->count = whole / 2;
-    const uint64_t within = hash_bytes(HASH_START, s->output + first * size, bytes_of(s));
-    enum status status = make_collectives(s);
-    if (status >= 0)
-        status = call_random(s, in_place, first);
-    const uint64_t alone = hash_bytes(HASH_START, s->output, bytes_of(s));
-    drop_collectives(s);
-    s->count = whole;
-    TRY(status);
-    TRY(make_collectives(s));
-    int differing;
-    TRY(together_first(s->worker->job, within != alone, &differing));
-    half->deterministic = differing < 0 ? BENCH_YES : BENCH_NO;
-    return STATUS_OK;
-}
-
-static enum status check_half(struct subject *s, bool in_place, struct bench_half *half)
-{
-    if (spec_is_exact(s->spec) && has_feedback(s->settings))
-        TRY(check_error_bound(s, in_place, half));
-    else if (spec_is_exact(s->spec))
-        TRY(check_results(s, in_place, half));
-    TRY(check_equal_bits(s, in_place, half));
-    return is_deterministic(s->spec) ? check_part(s, in_place, half) : STATUS_OK;
-}
-
-/* With --op=sum, also check --op=avg, so that the division by the worker count is tested too. */
-static enum status check_mean(struct subject *s, struct bench_row *row)
-{
-    if (!spec_is_exact(s->spec) || s->settings->op != REDUCE_SUM)
-        return STATUS_OK;
-    drop_collectives(s);
-    s->data.op = REDUCE_AVG;
-    TRY(make_collectives(s));
-    for (int h = 0; h < 2; h++)
-        if (row->half[h].measured)
-            TRY(has_feedback(s->settings) ? check_error_bound(s, h == 1, &row->half[h])
-                                          : check_results(s, h == 1, &row->half[h]));
-    return STATUS_OK;
-}
-
-static enum status check_row(struct subject *s, struct bench_row *row, size_t *faults)
-{
-    bool claims_equal_bits = s->library.external == NULL;
-    for (size_t k = 0; s->library.external == NULL && k < s->period; k++)
-        claims_equal_bits = claims_equal_bits && (s->shape[k]->traits & TRAIT_EQUAL_BITS) != 0;
-    for (int h = 0; h < 2; h++)
-        if (row->half[h].measured)
-            TRY(check_half(s, h == 1, &row->half[h]));
-    TRY(check_mean(s, row));
-    for (int h = 0; h < 2; h++) {
-        const struct bench_half *half = &row->half[h];
-        *faults +=
-            half->wrong > 0 || (claims_equal_bits && half->equal_bits == BENCH_NO) || half->deterministic == BENCH_NO;
-    }
-    return STATUS_OK;
 }
 
 /* ---- sizes ---- */
@@ -526,20 +344,20 @@ static enum status measure_size(struct subject *s, bench_row_fn *emit, void *con
     enum status status = STATUS_OK;
     struct bench_row row = row_for(s);
     s->data.op = s->settings->op;
-    TRY_TO(done, make_collectives(s));
+    TRY_TO(done, subject_make_collectives(s));
     if (s->settings->out_of_place)
         TRY_TO(done, measure_half(s, false, &row.half[0]));
     if (s->settings->in_place)
         TRY_TO(done, measure_half(s, true, &row.half[1]));
-    TRY_TO(done, gather_statistics(s, &row));
+    TRY_TO(done, subject_statistics(s, &row));
     TRY_TO(done, compare_traffic(s, &row, faults));
     TRY_TO(done, predict(s, &row));
     if (s->settings->check)
-        TRY_TO(done, check_row(s, &row, faults));
+        TRY_TO(done, subject_check(s, &row, faults));
     if (job_rank(s->worker->job) == 0)
         status = emit(context, &row);
 done:
-    drop_collectives(s);
+    subject_drop_collectives(s);
     return status;
 }
 

@@ -45,7 +45,7 @@ static const struct option traffic_options[] = {
     {.key = "bucket", .type = OPTION_STRING, .default_text = "4M", .help = "bucket size in bytes, tensor, or all"},
     {.key = "segment",
      .type = OPTION_SIZE,
-     .default_text = "256K",
+     .default_text = DEFAULT_SEGMENT_TEXT,
      .unit = "B",
      .help = "size of the segments that are encoded separately; chorale train prints its own"},
     {.key = "wire", .type = OPTION_STRING, .help = "wire format (default f32, or the method's own)"},

@@ -88,7 +88,7 @@ static const struct option options_table[] = {
      .help = "none = exchange after the backward pass; bucket = exchange each bucket when it is ready"},
     {.key = "segment",
      .type = OPTION_SIZE,
-     .default_text = "256K",
+     .default_text = DEFAULT_SEGMENT_TEXT,
      .unit = "B",
      .help = "size of the segments that a message is split into; 0 = no splitting"},
     {.key = "window",

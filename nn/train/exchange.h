@@ -18,20 +18,18 @@
 #include "base/text.h"
 #include "comm/comm.h"
 #include "comm/external.h"
-#include "nn/backend.h"
-#include "nn/model.h"
 #include "nn/train/timeline.h"
 
 struct exchange_request {
     struct comm *comm;
     const struct spec *spec; /* names the collectives in error messages */
     const struct method_plan *plan;
-    const struct model *model;
-    size_t bucket;                    /* bytes, or BUCKET_WHOLE, BUCKET_TENSOR */
+    const struct bucket *bucket;
+    size_t buckets, parameters;
     const struct wire_format *wire;   /* NULL sends f32 */
     struct device *device;            /* NULL if the vectors are in host memory */
     struct external_library *library; /* NULL unless --allreduce names MPI or NCCL */
-    bool sums;                        /* enables exchanges_sums() */
+    bool sums;                        /* enables exchanges_add() */
     struct timeline *timeline;        /* may be NULL */
     bool emulated;                    /* true if the backend only sleeps to mimic a GPU (--device=replay) */
     bool residual_per_turn;           /* each turn of a graph has its own error feedback */
@@ -40,7 +38,7 @@ struct exchange_request {
 
 struct exchanges;
 
-/* Collective. The request's `spec`, `plan`, `model` and `wire` must outlive the exchanges. Returns STATUS_REFUSED if the
+/* Collective. The request's `spec`, `plan`, `bucket` and `wire` must outlive the exchanges. Returns STATUS_REFUSED if the
  * algorithm does not support the worker count or the wire format. */
 enum status exchanges_create(const struct exchange_request *request, struct exchanges **exchanges) MUST_CHECK;
 void exchanges_destroy(struct exchanges *exchanges); /* accepts NULL */
@@ -48,9 +46,6 @@ void exchanges_destroy(struct exchanges *exchanges); /* accepts NULL */
 /* Append to `text` the algorithms that a selector such as --allreduce=auto chose for the first step's buckets. */
 void exchanges_describe(const struct exchanges *exchanges, struct text *text);
 
-/* Cut the model into the buckets of a run. The caller frees *buckets. */
-enum status exchanges_cut(const struct model *model, const struct method_plan *plan, size_t bytes,
-                          struct bucket **buckets, size_t *count) MUST_CHECK;
 const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t *count);
 
 /* Start an agenda's exchange of one bucket. `arena` maps the task's arena numbers to memory. On a GPU the exchange is
@@ -98,8 +93,8 @@ uint64_t exchanges_inside_ns(const struct exchanges *exchanges);
 /* Return this worker's encoding statistics over all completed exchanges. */
 struct codec_statistics exchanges_wire(const struct exchanges *exchanges);
 
-/* Return the blocking f64 allreduce callback for --bn=sync. Calls add to the tally's times, but not to its bytes. */
-struct worker_sums exchanges_sums(struct exchanges *exchanges);
+/* The blocking sum of --bn=sync, as a callback on the exchanges. It adds to the tally's times, but not to its bytes. */
+enum status exchanges_add(void *context, double *values, size_t count) MUST_CHECK;
 
 /* Collective. Average a vector in place, with identical bits on all workers. The exchange_tally does not count this
  * call. `what` names the call in error messages. */

@@ -6,7 +6,6 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 #include <zlib.h>
@@ -14,137 +13,10 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/json.h"
-#include "nn/train/checkpoint.h"
 #include "nn/train/together.h"
 
-enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16, MAX_FOLDERS = 10000 };
+enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
 #define GATHER_EVERY_S 1.0
-
-/* ---- folders ---- */
-
-static const char *file_in(const char *folder, const char *name, struct text *path)
-{
-    text_clear(path);
-    text_addf(path, "%s/%s", folder, name);
-    return text_string(path);
-}
-
-bool run_folder_has(const char *folder, const char *name)
-{
-    struct text path = {0};
-    struct stat about;
-    const bool has = stat(file_in(folder, name, &path), &about) == 0 && about.st_size > 0;
-    text_release(&path);
-    return has;
-}
-
-static enum status fresh_folder(struct text *folder)
-{
-    char date[32];
-    clock_wall_text(date, sizeof date);
-    TRY(folder_create("results"));
-    for (int n = 1; n <= MAX_FOLDERS; n++) {
-        text_clear(folder);
-        text_addf(folder, "results/train-%.10s-%d", date, n);
-        TRY(text_check(folder));
-        if (mkdir(text_string(folder), 0777) == 0)
-            return STATUS_OK;
-        if (errno != EEXIST)
-            return fail(STATUS_IO, "create %s: %s; use --out=FOLDER", text_string(folder), strerror(errno));
-    }
-    return fail(STATUS_IO, "results: %d runs dated %.10s already exist; use --out=FOLDER", MAX_FOLDERS, date);
-}
-
-/* Fail if the folder holds a checkpoint, a summary or a log from an earlier run. */
-static enum status holds_no_run(const char *folder)
-{
-    struct text path = {0};
-    uint64_t *steps = NULL;
-    size_t checkpoints = 0;
-    enum status status = STATUS_OK;
-    if (checkpoint_list(folder, &steps, &checkpoints) < 0)
-        checkpoints = 0; /* folder_create() will report the error */
-    if (checkpoints > 0) {
-        checkpoint_path(folder, steps[0], -1, &path);
-        status = fail(STATUS_REFUSED,
-                      "--out=%s: the folder holds a run saved at step %llu (%s): add --resume, or use another folder",
-                      folder, (unsigned long long)steps[0], text_string(&path));
-    } else if (run_folder_has(folder, "summary.json")) {
-        status = fail(STATUS_REFUSED, "--out=%s: the folder holds a finished run (%s); use another folder", folder,
-                      file_in(folder, "summary.json", &path));
-    } else if (run_folder_has(folder, "metrics.jsonl")) {
-        status =
-            fail(STATUS_REFUSED,
-                 "--out=%s: the folder holds a run (%s) that ended before its first checkpoint; use another folder, or "
-                 "--resume to restart it",
-                 folder, file_in(folder, "metrics.jsonl", &path));
-    }
-    free(steps);
-    text_release(&path);
-    return status;
-}
-
-static enum status named_folder(const char *out, bool resume, struct text *folder)
-{
-    text_add(folder, out);
-    TRY(text_check(folder));
-    if (!resume)
-        TRY(holds_no_run(out));
-    enum status status = folder_create(out);
-    return status < 0 ? fail(status, "--out=%s: %s; use a folder that can be written", out, status_message()) : status;
-}
-
-/* Open metrics.jsonl and lock it against other runs, if the file system supports locks. O_NONBLOCK prevents a hang if
- * the file is a pipe without a reader. */
-static enum status open_log(const char *folder, bool resume, FILE **log)
-{
-    struct text path = {0};
-    int fd = open(file_in(folder, "metrics.jsonl", &path), O_WRONLY | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0666);
-    *log = fd >= 0 && fcntl(fd, F_SETFL, 0) == 0 ? fdopen(fd, "w") : NULL;
-    enum status status = STATUS_OK;
-    if (*log == NULL) {
-        status = fail(STATUS_IO, "open %s: %s; use an --out=FOLDER that can be written", text_string(&path),
-                      strerror(errno));
-        if (fd >= 0)
-            (void)close(fd);
-    } else if (setvbuf(*log, NULL, _IONBF, 0) != 0) {
-        status = fail(STATUS_IO, "open %s: cannot turn buffering off", text_string(&path));
-    } else if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
-        status = fail(STATUS_REFUSED, "--out=%s: another run is writing there; use another folder", folder);
-    } else if (!resume) {
-        status = holds_no_run(folder); /* another run may have finished since the first check */
-    }
-    text_release(&path);
-    return status;
-}
-
-enum status run_folder(const char *out, bool resume, struct text *folder, FILE **log)
-{
-    *log = NULL;
-    TRY(out != NULL ? named_folder(out, resume, folder) : fresh_folder(folder));
-    return open_log(text_string(folder), resume, log);
-}
-
-/* A hung rank 0 still holds the lock, and could wake up and write. Replace the file, so that it writes to the old one. */
-enum status run_folder_take_over(const char *folder, FILE **log)
-{
-    struct text path = {0};
-    char *lines = NULL;
-    size_t bytes = 0;
-    TRY(folder_create(folder));
-    enum status status = open_log(folder, true, log);
-    if (status != STATUS_REFUSED)
-        return status;
-    (void)fclose(*log);
-    *log = NULL;
-    TRY_TO(done, file_read(file_in(folder, "metrics.jsonl", &path), SIZE_MAX / 2, &lines, &bytes));
-    TRY_TO(done, file_write_atomic(text_string(&path), lines, bytes));
-    status = open_log(folder, true, log);
-done:
-    free(lines);
-    text_release(&path);
-    return status;
-}
 
 /* ---- rows ---- */
 
@@ -204,7 +76,8 @@ static enum status restore_from(const struct metrics *metrics, const char *name,
     struct stat ours, theirs;
     enum status status = STATUS_OK;
     const int log = fileno(metrics->log);
-    const int from = open(file_in(metrics->request.saved_folder, name, &path), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    const int from =
+        open(run_folder_file(metrics->request.saved_folder, name, &path), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (from >= 0 && fstat(from, &theirs) == 0 && S_ISREG(theirs.st_mode) && fstat(log, &ours) == 0) {
         const bool here = ours.st_dev == theirs.st_dev && ours.st_ino == theirs.st_ino;
         if (!here)

@@ -27,6 +27,7 @@
 enum status run_folder(const char *out, bool resume, struct text *folder, FILE **log) MUST_CHECK;
 /* Like run_folder(), for a worker that has become rank 0 of a running job. */
 enum status run_folder_take_over(const char *folder, FILE **log) MUST_CHECK;
+const char *run_folder_file(const char *folder, const char *name, struct text *path); /* stored in `path` */
 bool run_folder_has(const char *folder, const char *name); /* true if the file exists and is not empty */
 
 /* The metrics of one step. Checkpoints store the fields that metrics_mark.c lists. */

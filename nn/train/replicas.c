@@ -124,10 +124,10 @@ static enum status describe_choices(struct replicas *replicas, const struct carr
 {
     const struct act exchange = {.kind = ACT_EXCHANGE, .by = carrier->key, .sent = NO_VECTOR};
     struct text *decided = &replicas->trainer.decided;
-    for (size_t b = 0; carrier->used && b < replicas->buckets; b++) {
+    for (size_t b = 0; carrier->used && b < replicas->trainer.buckets; b++) {
         struct text choice = {0};
         struct shape *shape;
-        TRY(plan_shape(replicas->trainer.plan, &exchange, replicas->bucket[b].count, &shape));
+        TRY(plan_shape(replicas->trainer.plan, &exchange, replicas->trainer.bucket[b].count, &shape));
         if (shape_describe(shape, &choice) && strstr(text_string(decided), text_string(&choice)) == NULL)
             text_addf(decided, "%s%s", decided->length > 0 ? "; " : "", text_string(&choice));
         shape_destroy(shape);
@@ -145,7 +145,6 @@ enum status replicas_open(const struct train_request *request, struct replicas *
     TRY(trainer_prepare(request, trainer));
     TRY(trainer_plan_steps(trainer));
     TRY(repeat_read(trainer));
-    TRY(exchanges_cut(trainer->model, trainer->plan, request->settings->bucket, &replicas->bucket, &replicas->buckets));
     for (int c = 0; trainer->plan->gathering == NULL && c < trainer->plan->carriers; c++)
         TRY(describe_choices(replicas, &trainer->plan->carrier[c]));
     TRY(open_threads(replicas));
@@ -161,7 +160,6 @@ void replicas_close(struct replicas *replicas)
         return;
     struct trainer *trainer = &replicas->trainer;
     ensemble_destroy(replicas->ensemble);
-    free(replicas->bucket);
     for (int rank = 0; replicas->replica != NULL && rank < replicas->workers; rank++)
         loader_close(replicas->replica[rank].loader);
     for (int t = 0; t < replicas->threads; t++) {
@@ -363,8 +361,8 @@ static enum status begin(struct replicas *replicas)
     const struct wire_format *wire = &trainer->settings->wire;
     const struct ensemble_request ensemble = {
         .plan = trainer->plan,
-        .bucket = replicas->bucket,
-        .buckets = replicas->buckets,
+        .bucket = replicas->trainer.bucket,
+        .buckets = replicas->trainer.buckets,
         .encoding = {wire_format_changes(wire, DTYPE_F32) ? wire : NULL, comm_segment(trainer->request->comm)},
         .start = replicas->initial,
         .squares = optimizer_needs_squares(&trainer->settings->optimizer),

@@ -34,8 +34,6 @@ struct replicas {
     struct replica *replica;
     float **state, **mean_state; /* each worker's running statistics, and copies for averaging them */
     float *initial, *average;    /* parameters */
-    struct bucket *bucket;
-    size_t buckets;
     const struct meetings *meetings;
     struct ensemble *ensemble;
 };

@@ -13,6 +13,8 @@
 
 #include "nn/train/trainer.h"
 
+#define IMAGES_KEY "data: some of its images"
+
 struct resumed;
 
 /* Collective. Open the newest valid checkpoint, and set the first step and the position in the data set.
@@ -31,5 +33,11 @@ void resume_close(struct resumed *resumed); /* accepts NULL */
 enum status resume_save(struct trainer *trainer, uint64_t steps) MUST_CHECK;
 /* Write this worker's parameters and running statistics to FOLDER/final-model, in the format of a checkpoint. */
 enum status resume_save_model(const struct trainer *trainer) MUST_CHECK;
+/* Return the memory of a vector, or NULL if checkpoints omit the vector. */
+float *save_vector(const struct trainer *trainer, int vector);
+/* Return the options that a checkpoint records. Hashes identify the data set, so its path is free to change. */
+json_t *save_options(const struct trainer *trainer);
+/* Append the steps at which the rate drops ("12,24"), or the last step of a cosine or polynomial schedule. */
+void save_milestones(const struct learning_rate *rate, struct text *text);
 
 #endif

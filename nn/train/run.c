@@ -1,25 +1,16 @@
 /* run.c - one worker's training run: set-up, the loop over steps, and teardown. */
 #include "nn/train/train.h"
 
-#include <limits.h>
 #include <math.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
-#include "algos/plan_routes.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
-#include "comm/host.h"
-#include "nn/emulated/emulated.h"
-#include "nn/train/checkpoint.h"
 #include "nn/train/repeat.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
-
-enum { EMULATED_SAMPLES = 60000 };
 
 struct run {
     struct resumed *resumed;
@@ -29,167 +20,6 @@ struct run {
 };
 
 /* ---- opening ---- */
-
-/* Open the data set. Check that all workers have the same labels, and compare a sample of their images. */
-static enum status open_data(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    struct data_request request = {.path = settings->data,
-                                   .image_size = settings->image_size,
-                                   .seed = settings->seed,
-                                   .rules = settings->data_rules};
-    struct data_facts facts;
-    int labels, images;
-    if (settings->augment != NULL)
-        request.augment = strcmp(settings->augment, "none") == 0 ? AUGMENT_NONE : AUGMENT_CROP_FLIP;
-    TRY(data_open(&request, &trainer->data));
-    data_facts(trainer->data, &facts);
-    TRY(data_contents(trainer->data, &trainer->contents));
-    TRY(together_equal(trainer->job, &facts.hash, sizeof facts.hash, &labels));
-    TRY(together_equal(trainer->job, &trainer->contents, sizeof trainer->contents, &images));
-    if (labels < 0 && images < 0)
-        return STATUS_OK;
-    return fail(STATUS_MISMATCH, "data %s: %s of rank 0 and of rank %d differ; use the same data set on all workers",
-                facts.path, labels >= 0 ? "labels" : "images", labels >= 0 ? labels : images);
-}
-
-static enum status make_model(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    if (settings->profile == NULL) {
-        job_enter(trainer->job, JOB_DATA);
-        TRY(open_data(trainer));
-        job_enter(trainer->job, JOB_COMPUTES);
-        TRY(model_create(settings->model, data_classes(trainer->data), settings->image_size, &trainer->model));
-        if (!settings->zero_gamma)
-            model_without_zero_gamma(trainer->model);
-        return STATUS_OK;
-    }
-    TRY(emulated_model(settings->profile, &trainer->model));
-    if (option_given(settings->options, "model") && strcmp(settings->model, trainer->model->name) != 0)
-        return fail(STATUS_USAGE, "--model=%s: the profile %s describes %s; remove --model", settings->model,
-                    settings->profile, trainer->model->name);
-    return STATUS_OK;
-}
-
-/* Return the number of steps by which to shift the learning-rate milestones. The shift keeps each milestone at its
- * epoch when --change-workers changes the number of steps per epoch. */
-static double milestones_shift(const struct data_order *order)
-{
-    const uint64_t next = order->origin.epoch + 1;
-    return (double)data_order_end(order, (double)next) - (double)next * (double)data_order_batches(order);
-}
-
-/* Set up the learning-rate schedule. `shift` is added when converting epochs to steps. It corrects for epochs that had
- * a different length before --change-workers. */
-static enum status make_rate(struct trainer *trainer, double shift)
-{
-    const struct train_settings *settings = trainer->settings;
-    const double epoch = (double)data_order_batches(&trainer->order);
-    struct learning_rate *rate = &trainer->rate;
-    *rate =
-        (struct learning_rate){.schedule = settings->schedule,
-                               .rate = settings->lr,
-                               .images = settings->lr_batch,
-                               .global_batch = (size_t)trainer->order.workers * (size_t)trainer->order.batch,
-                               .warmup = settings->warmup_epochs > 0 ? data_order_steps(settings->warmup_epochs, epoch)
-                                                                     : settings->warmup_steps,
-                               .warmup_from = settings->warmup_lr,
-                               .steps = trainer->steps,
-                               .warmup_began = settings->warmup_epochs > 0 ? shift : 0,
-                               .began = settings->steps > 0 ? 0 : shift,
-                               .end = settings->lr_end,
-                               .uncapped = !settings->lr_cap,
-                               .power = settings->lr_power,
-                               .factor = settings->decay_factor};
-    if (settings->decay_epochs != NULL)
-        TRY(learning_rate_milestones(rate, settings->decay_epochs, epoch));
-    else if (settings->steps > 0)
-        learning_rate_usual_milestones(rate, settings->steps);
-    else
-        learning_rate_usual_milestones(rate, data_order_steps(settings->epochs, epoch));
-    if (settings->decay_epochs != NULL || settings->steps == 0)
-        learning_rate_shift(rate, milestones_shift(&trainer->order));
-    return STATUS_OK;
-}
-
-static enum status shard_by_label(struct trainer *trainer)
-{
-    struct data_order *order = &trainer->order;
-    const int classes = data_classes(trainer->data);
-    struct data_facts facts;
-    data_facts(trainer->data, &facts);
-    if (order->shard == SHARD_LABEL)
-        TRY(data_sort_by_label(facts.labels, order->samples, classes, &trainer->by_label));
-    else
-        TRY(data_deal_dirichlet(order, facts.labels, classes, trainer->settings->shard_alpha, &trainer->by_label));
-    order->by_label = trainer->by_label;
-    return data_order_skew(order, facts.labels, classes, &trainer->skew);
-}
-
-static enum status make_order(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    struct data_order *order = &trainer->order;
-    const int batch = settings->batch * settings->accumulate;
-    const size_t global_batch = (size_t)settings->layout->workers * (size_t)batch;
-    const size_t emulated = global_batch > EMULATED_SAMPLES ? global_batch : EMULATED_SAMPLES;
-    *order = (struct data_order){.seed = settings->seed,
-                                 .samples = trainer->data != NULL ? data_train_count(trainer->data) : emulated,
-                                 .workers = settings->layout->workers,
-                                 .batch = batch,
-                                 .shard = settings->shard,
-                                 .keep_last = settings->keep_last};
-    trainer->skew = NAN;
-    if ((order->shard == SHARD_LABEL || order->shard == SHARD_DIRICHLET) && trainer->data != NULL)
-        TRY(shard_by_label(trainer));
-    if (data_order_batches(order) == 0)
-        return fail(STATUS_USAGE,
-                    "--batch=%d: a step of %d worker%s needs %zu images, but the training set has %zu; use a smaller "
-                    "batch or --last=keep%s",
-                    settings->batch, order->workers, plural((size_t)order->workers), global_batch, order->samples,
-                    settings->accumulate > 1 ? ", or lower --accumulate" : "");
-    return STATUS_OK;
-}
-
-enum status trainer_plan_steps(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    const struct data_order *order = &trainer->order;
-    const double each = (double)data_order_batches(order);
-    const double shift = (double)order->origin.step - data_order_epochs(order, order->origin.step) * each;
-    trainer->steps = settings->steps > 0 ? settings->steps : data_order_end(order, settings->epochs);
-    if (trainer->steps < trainer->first && settings->steps > 0)
-        return fail(STATUS_USAGE, "--steps=%llu: the checkpoint is already at step %llu",
-                    (unsigned long long)trainer->steps, (unsigned long long)trainer->first);
-    if (trainer->steps < trainer->first)
-        return fail(STATUS_USAGE, "--epochs=%g: the checkpoint, at step %llu, is already past that point",
-                    settings->epochs, (unsigned long long)trainer->first);
-    TRY(make_rate(trainer, shift));
-    return plan_ending(trainer->plan, trainer->steps, &trainer->ending);
-}
-
-/* Check that all workers store weights in the same element order. The backend chooses that order by CPU type. */
-static enum status compare_layouts(const struct trainer *trainer)
-{
-    const uint64_t hash = evaluate_hash(acts_vector(trainer->acts, PARAMETERS), trainer->model->parameters);
-    char first[64] = "", other[64];
-    struct text backend = {0};
-    int rank;
-    TRY(together_equal(trainer->job, &hash, sizeof hash, &rank));
-    if (rank < 0)
-        return STATUS_OK;
-    trainer->settings->backend->describe(trainer->backend, &backend);
-    (void)snprintf(first, sizeof first, "%s", text_string(&backend));
-    memcpy(other, first, sizeof other);
-    text_release(&backend);
-    TRY(together_broadcast(trainer->job, 0, first, sizeof first));
-    TRY(together_broadcast(trainer->job, rank, other, sizeof other));
-    return fail(STATUS_MISMATCH,
-                "rank 0 (%s) and rank %d (%s) use different weight layouts because their processors differ: set "
-                "ONEDNN_MAX_CPU_ISA=AVX2 for all workers",
-                first, rank, other);
-}
 
 /* All workers derive the same initial parameters from the seed. */
 static enum status initialise(struct trainer *trainer)
@@ -214,61 +44,6 @@ static enum status initialise(struct trainer *trainer)
 done:
     free(parameters);
     return status;
-}
-
-enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **out)
-{
-    const struct train_settings *settings = trainer->settings;
-    const bool together = settings->bn == BN_SYNC && job_size(trainer->job) > 1;
-    struct backend_request backend = {.model = trainer->model,
-                                      .sums = together ? &trainer->sums : NULL,
-                                      .batch = settings->batch,
-                                      .threads = threads,
-                                      .profile = settings->profile,
-                                      .seed = settings->seed + (uint64_t)job_rank(trainer->job),
-                                      .label_smoothing = settings->label_smoothing,
-                                      .device = trainer->request->device,
-                                      .precision = settings->precision,
-                                      .loss_scale = (float)settings->loss_scale,
-                                      .deterministic = settings->deterministic,
-                                      .narrow_winograd = settings->narrow_winograd,
-                                      .workspace = settings->workspace,
-                                      .patience = job_size(trainer->job) > 1 ? job_deadline(trainer->job) / 2 : 0,
-                                      .note = trainer->request->note,
-                                      .note_context = trainer->request->context};
-    return settings->backend->open(&backend, out);
-}
-
-/* Error feedback keeps one vector per worker and route. */
-static enum status add_residuals(const struct trainer *trainer, int workers, int *vectors)
-{
-    struct region memory = {0};
-    struct plan_routes routes = {.count = 0};
-    if (wire_format_by_element(&trainer->settings->wire) || trainer->plan->gathering != NULL)
-        return STATUS_OK;
-    const enum status status = plan_routes_list(trainer->plan, &memory, &routes);
-    for (size_t r = 0; r < routes.count; r++)
-        *vectors += routes.route[r].act.sent == NO_VECTOR ? workers : 0;
-    region_release(&memory);
-    return status;
-}
-
-enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors)
-{
-    const struct train_settings *settings = trainer->settings;
-    TRY(add_residuals(trainer, workers, &vectors));
-    const double available = (double)host_memory_available(), mib = 1 << 20;
-    const size_t taken = settings->backend->memory != NULL ? settings->backend->memory(trainer->backend) : 0;
-    const double needed = backends * (double)taken + vectors * (double)trainer->model->parameters * sizeof(float);
-    enum status status = STATUS_OK;
-    int rank;
-    if (trainer->space.device == NULL && available > 0 && needed > available)
-        status = fail(STATUS_REFUSED,
-                      "--model=%s with --batch=%d needs %.0f MiB for %d worker%s, but only %.0f MiB are "
-                      "available on %s; use a smaller --batch or fewer workers",
-                      trainer->model->name, settings->batch, needed / mib, workers, plural((size_t)workers),
-                      available / mib, job_host(trainer->job));
-    return together_first_failure(trainer->job, status, &rank);
 }
 
 static enum status open_optimizer(struct trainer *trainer)
@@ -299,26 +74,6 @@ static enum status open_vectors(struct trainer *trainer)
     return trainer->optimizer != NULL ? initialise(trainer) : STATUS_OK;
 }
 
-static enum status open_plan(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
-    trainer->exact = trainer->plan->facts.exact;
-    if (trainer->plan->gathering != NULL && settings->platform == NULL && settings->meetings == NULL)
-        return fail(STATUS_REFUSED, "--allreduce: the partners of this method depend on time: simulate the run with "
-                                    "--platform, or repeat one with --meetings");
-    if (trainer->plan->gathering != NULL && settings->keep_last)
-        return fail(STATUS_REFUSED, "--last=keep: asynchronous workers share no last batch: use --last=drop");
-    const enum update_rule rule = settings->optimizer.rule;
-    if (trainer->plan->method->needs_sgd && rule != UPDATE_SGD && rule != UPDATE_NESTEROV)
-        return fail(STATUS_REFUSED, "--optimizer=%s: %s works on the momentum of SGD: use sgd or nesterov",
-                    option_text(settings->options, "optimizer"), trainer->plan->method->name);
-    if (settings->bn == BN_SYNC && !trainer->exact)
-        return fail(STATUS_REFUSED, "--bn=sync: all workers need identical models, which this --allreduce does not "
-                                    "ensure; use --bn=averaged or local");
-    return STATUS_OK;
-}
-
 static enum status open_exchanges(struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
@@ -326,8 +81,9 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .timeline = trainer->timeline,
                                               .spec = &settings->spec,
                                               .plan = trainer->plan,
-                                              .model = trainer->model,
-                                              .bucket = settings->bucket,
+                                              .bucket = trainer->bucket,
+                                              .buckets = trainer->buckets,
+                                              .parameters = trainer->model->parameters,
                                               .sums = settings->bn == BN_SYNC,
                                               .emulated = settings->profile != NULL,
                                               .alive = trainer->alive,
@@ -336,7 +92,7 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .device = trainer->request->device,
                                               .library = trainer->request->library};
     TRY(exchanges_create(&exchange, &trainer->exchanges));
-    trainer->sums = exchanges_sums(trainer->exchanges);
+    trainer->sums = (struct worker_sums){.context = trainer->exchanges, .add = exchanges_add};
     exchanges_describe(trainer->exchanges, &trainer->decided);
     return text_check(&trainer->decided);
 }
@@ -395,95 +151,6 @@ static enum status describe_device(struct trainer *trainer, struct device *devic
     return text_check(&trainer->device_name);
 }
 
-static bool same_folder(const char *a, const char *b)
-{
-    struct stat one, other;
-    return stat(a, &one) == 0 && stat(b, &other) == 0 && one.st_dev == other.st_dev && one.st_ino == other.st_ino;
-}
-
-/* Create the output folder. A resumed run must use its checkpoint's folder, or a folder that holds no run yet. */
-static enum status create_folder(const struct train_settings *settings, struct text *folder, FILE **log)
-{
-    struct text from = {0};
-    if (folder->length > 0) /* an earlier generation of the job has created it */
-        return run_folder_take_over(text_string(folder), log);
-    if (settings->out != NULL)
-        TRY(checkpoint_check_versions(settings->out));
-    if (settings->resume == NULL || settings->resume[0] == '\0') {
-        if (settings->resume != NULL && settings->out == NULL)
-            return fail(STATUS_USAGE, "--resume needs the run's folder; pass --out=FOLDER or --resume=FOLDER");
-        return run_folder(settings->out, settings->resume != NULL, folder, log);
-    }
-    enum status status = checkpoint_folder(settings->resume, &from);
-    const char *out = settings->out != NULL ? settings->out : text_string(&from);
-    if (status >= 0 && settings->out == NULL)
-        status = checkpoint_check_versions(out);
-    if (status >= 0)
-        status = run_folder(out, same_folder(out, text_string(&from)), folder, log);
-    text_release(&from);
-    return status;
-}
-
-/* Rank 0 creates the output folder and broadcasts its path. */
-static enum status open_folder(struct trainer *trainer, FILE **log)
-{
-    char path[PATH_MAX] = "";
-    if (job_rank(trainer->job) == 0) {
-        job_enter(trainer->job, JOB_FILES);
-        TRY(create_folder(trainer->settings, &trainer->folder, log));
-        if (snprintf(path, sizeof path, "%s", text_string(&trainer->folder)) >= PATH_MAX)
-            return fail(STATUS_REFUSED, "--out: the path is too long");
-        if (strcmp(trainer->settings->checkpoint, "never") != 0)
-            TRY(checkpoint_check_folder(path));
-        job_enter(trainer->job, JOB_COMPUTES);
-    }
-    TRY(together_broadcast(trainer->job, 0, path, sizeof path));
-    text_clear(&trainer->folder);
-    text_add(&trainer->folder, path);
-    return text_check(&trainer->folder);
-}
-
-void trainer_report_start(const struct trainer *trainer)
-{
-    const struct train_start start = {.model = trainer->model,
-                                      .data = trainer->data,
-                                      .order = &trainer->order,
-                                      .skew = trainer->skew,
-                                      .rate = &trainer->rate,
-                                      .first = trainer->first,
-                                      .steps = trainer->steps,
-                                      .period = trainer->plan->cycle.period,
-                                      .unused_steps = trainer->ending.unused_steps,
-                                      .folder = text_string(&trainer->folder),
-                                      .device = text_string(&trainer->device_name),
-                                      .workers_per_gpu = trainer->workers_per_gpu,
-                                      .decided = text_string(&trainer->decided)};
-    job_enter(trainer->job, JOB_PRINTS);
-    if (trainer->request->started != NULL && job_rank(trainer->job) == 0)
-        trainer->request->started(trainer->request->context, &start);
-    job_enter(trainer->job, JOB_COMPUTES);
-}
-
-enum status trainer_prepare(const struct train_request *request, struct trainer *trainer)
-{
-    const struct train_settings *settings = request->settings;
-    struct job *job = request->job;
-    *trainer = (struct trainer){.request = request,
-                                .settings = settings,
-                                .job = job,
-                                .space = {.comm = request->comm, .device = request->device}};
-    clock_wall_text(trainer->started, sizeof trainer->started);
-    const char *ignored = settings_ignored(settings->options);
-    if (ignored != NULL && job_rank(job) == 0 && job_generation(job) == 0)
-        request->note(request->context, ignored);
-    TRY(open_plan(trainer));
-    TRY(tolerance_begin(trainer));
-    TRY(open_folder(trainer, &trainer->log)); /* a bad --out should fail before any slow work */
-    TRY(settings_agree(settings, job));       /* differing options would lead to mismatched collectives */
-    TRY(make_model(trainer));
-    return make_order(trainer);
-}
-
 static enum status trainer_open(struct trainer *trainer, struct run *run)
 {
     const struct train_settings *settings = trainer->settings;
@@ -509,42 +176,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     return trainer->space.device != NULL ? describe_device(trainer, trainer->space.device) : STATUS_OK;
 }
 
-void trainer_close(struct trainer *trainer)
-{
-    const bool in_flight = trainer->exchanges != NULL && exchanges_in_flight(trainer->exchanges);
-    exchanges_destroy(trainer->exchanges);
-    trainer->settings->backend->close(trainer->backend); /* waits for the GPU */
-    /* After a failure the transport can still access the vectors. In that case the communicator frees them later. */
-    acts_destroy(trainer->acts, in_flight);
-    if (!in_flight)
-        arena_destroy(&trainer->space, trainer->state);
-    arena_destroy(&trainer->space, trainer->ema);
-    plan_destroy(trainer->plan);
-    meetings_destroy(trainer->meetings);
-    steps_close(trainer);
-    optimizer_destroy(trainer->optimizer);
-    model_destroy(trainer->model);
-    data_close(trainer->data);
-    free(trainer->by_label);
-    if (trainer->log != NULL)
-        (void)fclose(trainer->log); /* no data can be lost here, because the log is unbuffered */
-    timeline_destroy(trainer->timeline);
-    text_release(&trainer->device_name);
-    text_release(&trainer->decided);
-    region_release(&trainer->memory);
-}
-
 /* ---- running ---- */
-
-bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step)
-{
-    return data_order_cursor(&trainer->order, step + 1).batch == 0;
-}
-
-bool trainer_averages_statistics(const struct trainer *trainer)
-{
-    return trainer->settings->bn == BN_AVERAGED || (trainer->settings->bn == BN_LOCAL && trainer->exact);
-}
 
 static enum status average_statistics(struct trainer *trainer)
 {
@@ -562,14 +194,6 @@ static bool checkpoint_due(const struct trainer *trainer, uint64_t steps, bool e
     if (settings->checkpoint_steps > 0)
         return steps % settings->checkpoint_steps == 0;
     return epoch_ends && strcmp(settings->checkpoint, "epoch") == 0;
-}
-
-struct worker_time trainer_time_since(struct worker_time start)
-{
-    struct processor_time now;
-    clock_processor(&now);
-    const double wait_s = now.wait_s - start.wait_s; /* can be negative, as exited threads drop out of the total */
-    return (struct worker_time){clock_seconds() - start.wall_s, now.run_s - start.run_s, wait_s < 0 ? 0 : wait_s};
 }
 
 static enum status run_steps(struct trainer *trainer, struct run *run)

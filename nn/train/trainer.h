@@ -47,6 +47,8 @@ struct trainer {
     int workers_per_gpu;
 
     struct method_plan *plan;
+    struct bucket *bucket;
+    size_t buckets;
     struct plan_ending ending;
     struct acts *acts; /* owns the parameters and the other vectors */
     struct exchanges *exchanges;
@@ -65,7 +67,7 @@ struct trainer {
     struct evaluation_results results;
 };
 
-/* ---- run.c ---- */
+/* ---- trainer.c ---- */
 
 /* Collective. Set up the plan, output folder, data, model and data order. Call trainer_close() even after a failure. */
 enum status trainer_prepare(const struct train_request *request, struct trainer *trainer) MUST_CHECK;

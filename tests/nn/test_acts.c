@@ -47,6 +47,7 @@ struct member {
     struct backend backend;
     struct acts_request request;
     struct acts *acts;
+    struct bucket *bucket;
 };
 
 static struct layer layer = {.kind = LAYER_LINEAR};
@@ -132,12 +133,18 @@ static enum status open_member(struct member *member)
     const struct trial *trial = member->trial;
     const struct optimizer_device on = {.ops = &lazy, .backend = &member->backend};
     const struct optimizer_settings settings = settings_of(trial);
+    size_t sizes[16], buckets = 0;
+    for (int t = 0; t < model.tensors; t++)
+        sizes[t] = model.tensor[t].count;
+    TRY(buckets_cut(sizes, (size_t)model.tensors, trial->bucket, member->plan->facts.fragments, &member->bucket,
+                    &buckets));
     const struct exchange_request exchange = {.comm = member->comm,
                                               .spec = &member->plan->spec,
                                               .plan = member->plan,
-                                              .model = &model,
+                                              .parameters = model.parameters,
                                               .wire = trial->wire,
-                                              .bucket = trial->bucket};
+                                              .bucket = member->bucket,
+                                              .buckets = buckets};
     member->request = (struct acts_request){
         .plan = member->plan, .space = {.comm = member->comm}, .squares = trial->adamw, .overlap = trial->overlap};
     TRY(exchanges_create(&exchange, &member->request.exchanges));
@@ -194,6 +201,7 @@ static void close_member(struct member *member)
         for (size_t i = 0; i < TOY_ELEMENTS && acts_vector(member->acts, v) != NULL; i++)
             member->clean = member->clean && isfinite(acts_vector(member->acts, v)[i]);
     exchanges_destroy(member->request.exchanges);
+    free(member->bucket);
     acts_destroy(member->acts, member->status < 0);
     optimizer_destroy(member->request.optimizer);
     optimizer_destroy(member->backend.host);

@@ -1,0 +1,99 @@
+/* spec_shape.c - the schedule of a spec, for a method that of its main exchange. spec.h declares the functions. */
+#include "algos/mixing.h"
+#include "algos/spec.h"
+
+static const char *why_not_deterministic(const struct shape *shape)
+{
+    if ((shape->traits & TRAIT_INEXACT) != 0)
+        return "it does not compute the sum";
+    if ((shape->traits & TRAIT_SIZE_DEPENDENT) != 0)
+        return "it uses different schedules for different sizes, which changes the summation order";
+    if ((shape->traits & TRAIT_SAME_ORDER) == 0)
+        return "its chunks are added up in different orders";
+    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers may end with different bits" : NULL;
+}
+
+static enum status schedule_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
+{
+    TRY(shape_create(spec->algorithm, request, shape));
+    const char *reason = why_not_deterministic(*shape);
+    if (reason == NULL || spec->algorithm->goal != GOAL_ALLREDUCE || !option_flag(&spec->options, "deterministic"))
+        return STATUS_OK;
+    shape_destroy(*shape);
+    *shape = NULL;
+    return fail(STATUS_REFUSED, "%s:deterministic=1: %s: use an algorithm marked same-order in chorale list --long",
+                spec_name(spec), reason);
+}
+
+/* Return the option that names the method's main exchange, or the end of the table. */
+static const struct option *main_exchange(const struct spec *method)
+{
+    const struct option *entry = method->table;
+    while (entry->key != NULL && !spec_option_nests(entry))
+        entry++;
+    return entry;
+}
+
+static enum status refuse_gathering(const struct spec *spec)
+{
+    if (!spec_gathers(spec))
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "%s with a gathering has no fixed schedule: its partners depend on time: use chorale sim train, or "
+                "chorale train --platform",
+                spec_name(spec));
+}
+
+static enum status method_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
+{
+    const struct option *entry = main_exchange(spec);
+    struct mixing *mixing = NULL;
+    struct spec inner = {0};
+    if (entry->key == NULL)
+        return fail(STATUS_REFUSED, "%s has no option that names an algorithm or a graph", spec_name(spec));
+    TRY(refuse_gathering(spec));
+    TRY(entry->type == OPTION_GRAPH ? mixing_create(request, entry->key, &mixing)
+                                    : spec_nested(request, entry->key, &inner));
+    const enum status status =
+        mixing != NULL ? mixing_schedule(mixing, request->step, shape) : spec_shape_for(&inner, request, shape);
+    mixing_destroy(mixing);
+    spec_release(&inner);
+    return status;
+}
+
+enum status spec_shape_for(const struct spec *spec, const struct shape_request *request, struct shape **shape)
+{
+    struct shape_request own = *request;
+    *shape = NULL;
+    own.options = &spec->options;
+    own.attachments = spec->attachments;
+    if (spec->kind == SPEC_SCHEDULE)
+        return schedule_shape(spec, &own, shape);
+    if (spec->kind == SPEC_METHOD)
+        return method_shape(spec, &own, shape);
+    return fail(STATUS_REFUSED,
+                "%s is external: the library chooses its own algorithm, so chorale has no schedule for it",
+                spec->external->name);
+}
+
+enum status spec_shape(const struct spec *spec, const struct layout *layout, uint64_t step, size_t count,
+                       struct shape **shape)
+{
+    const struct shape_request request = {.layout = layout, .step = step, .count = count};
+    return spec_shape_for(spec, &request, shape);
+}
+
+enum status spec_period(const struct spec *spec, const struct layout *layout, uint64_t *period)
+{
+    const struct shape_request request = {
+        .layout = layout, .options = &spec->options, .attachments = spec->attachments};
+    struct mixing *mixing;
+    *period = 1;
+    TRY(refuse_gathering(spec));
+    if (main_exchange(spec)->type != OPTION_GRAPH)
+        return STATUS_OK;
+    TRY(mixing_create(&request, main_exchange(spec)->key, &mixing));
+    *period = mixing_period(mixing);
+    mixing_destroy(mixing);
+    return STATUS_OK;
+}

@@ -1,0 +1,276 @@
+/* save.c - writes the checkpoints that resume.h describes. */
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "comm/combine.h"
+#include "nn/train/checkpoint_upgrade.h"
+#include "nn/train/resume.h"
+
+enum { CHECKPOINTS_KEPT = 2, MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };
+
+float *save_vector(const struct trainer *trainer, int vector)
+{
+    return vector != GRADIENT ? acts_vector(trainer->acts, vector) : NULL;
+}
+
+json_t *save_options(const struct trainer *trainer)
+{
+    struct data_facts facts;
+    data_facts(trainer->data, &facts);
+    return JSON_EXTEND(settings_for_checkpoint(trainer->settings), {"data", summary_hash(facts.hash)},
+                       {IMAGES_KEY, summary_hash(trainer->contents)}, {"augment", json_string(facts.augment)});
+}
+
+void save_milestones(const struct learning_rate *rate, struct text *text)
+{
+    if (rate->schedule == RATE_COSINE || rate->schedule == RATE_POLYNOMIAL)
+        text_addf(text, "%llu", (unsigned long long)rate->steps);
+    for (int k = 0; rate->schedule == RATE_STEP && k < rate->milestones; k++)
+        text_addf(text, "%s%llu", k > 0 ? "," : "", (unsigned long long)rate->milestone[k]);
+}
+
+struct saving {
+    struct region memory;
+    uint64_t step;
+    bool finite;
+    struct run_counters counters;
+    struct metrics_mark metrics;
+    float *buffer; /* host buffer for one parameter-sized vector in PyTorch's element order */
+    float *statistics;
+    size_t statistics_count;
+    struct checkpoint_identity *file; /* one per worker; NULL if the run needs no worker files */
+};
+
+/* The sections of one file. */
+struct contents {
+    struct checkpoint_section section[MAX_SECTIONS];
+    const void *data[MAX_SECTIONS];
+    size_t count;
+    size_t arenas; /* the first `arenas` sections must be converted from the backend's layout */
+};
+
+static void add_section(struct contents *contents, const char *name, const void *data, size_t bytes)
+{
+    contents->section[contents->count] = (struct checkpoint_section){name, bytes};
+    contents->data[contents->count++] = data;
+}
+
+static void add_model(const struct trainer *trainer, const struct saving *saving, struct contents *contents)
+{
+    const size_t bytes = trainer->model->parameters * sizeof(float);
+    for (int v = 0; v < trainer->plan->vectors; v++)
+        if (save_vector(trainer, v) != NULL)
+            add_section(contents, plan_vector_name(trainer->plan, v), save_vector(trainer, v), bytes);
+    if (trainer->ema != NULL)
+        add_section(contents, "ema", trainer->ema, bytes);
+    contents->arenas = contents->count;
+    add_section(contents, "statistics", saving->statistics, saving->statistics_count * sizeof(float));
+}
+
+static enum status write_arena(const struct trainer *trainer, struct saving *saving, struct checkpoint_writer *writer,
+                               const float *arena)
+{
+    const struct backend_ops *ops = trainer->settings->backend;
+    const size_t count = trainer->model->parameters;
+    TRY(ops->to_canonical != NULL ? ops->to_canonical(trainer->backend, arena, saving->buffer)
+                                  : arena_copy(&trainer->space, saving->buffer, arena, count));
+    saving->finite = saving->finite && all_finite(saving->buffer, count);
+    return checkpoint_put(writer, saving->buffer);
+}
+
+enum { MAIN_FILE = -1, MODEL_FILE = -2 };
+
+/* Write the file of worker `rank`, or MAIN_FILE or MODEL_FILE. Takes ownership of the header. */
+static enum status write_file(const struct trainer *trainer, struct saving *saving, int rank, json_t *header,
+                              const struct contents *contents)
+{
+    struct checkpoint_writer *writer = NULL;
+    struct text path = {0};
+    if (rank == MODEL_FILE)
+        text_addf(&path, "%s/" FINAL_MODEL, text_string(&trainer->folder));
+    else
+        checkpoint_path(text_string(&trainer->folder), saving->step, rank, &path);
+    enum status status = text_check(&path);
+    if (status >= 0)
+        status = checkpoint_create(path.data, json_incref(header), contents->section, contents->count, &writer);
+    for (size_t s = 0; status >= 0 && s < contents->count; s++)
+        status = s < contents->arenas ? write_arena(trainer, saving, writer, contents->data[s])
+                                      : checkpoint_put(writer, contents->data[s]);
+    if (status >= 0 && saving->finite)
+        status = checkpoint_commit(writer, rank >= 0 ? &saving->file[rank] : NULL);
+    else
+        checkpoint_abandon(writer);
+    json_decref(header);
+    text_release(&path);
+    return status;
+}
+
+static enum status write_worker_file(const struct trainer *trainer, struct saving *saving)
+{
+    const struct job *job = trainer->job;
+    const struct exchange_feedback feedback = exchanges_feedback(trainer->exchanges);
+    struct contents contents = {.count = 0};
+    if (!trainer->plan->facts.replicated)
+        add_model(trainer, saving, &contents);
+    if (feedback.count > 0) {
+        add_section(&contents, "residuals", feedback.residuals, feedback.count * sizeof(float));
+        add_section(&contents, "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t));
+    }
+    json_t *header =
+        json_pack("{sI si si ss sI}", "step", (json_int_t)saving->step, "rank", job_rank(job), "workers", job_size(job),
+                  "host", job_host(job), "updates", (json_int_t)acts_state(trainer->acts)->updates);
+    return write_file(trainer, saving, job_rank(job), header, &contents);
+}
+
+static json_t *position_json(uint64_t step, uint64_t epoch, size_t position)
+{
+    return JSON_EXTEND(json_object(), {"step", json_count(step)}, {"epoch", json_count(epoch)},
+                       {"position", json_count(position)});
+}
+
+static json_t *counters_json(const struct run_counters *counters)
+{
+    const struct codec_statistics *wire = &counters->wire;
+    return JSON_EXTEND(json_object(), {"wait_s", json_number(counters->wait_s)},
+                       {"skipped_images", json_count(counters->skipped)}, {"wire_infinite", json_count(wire->infinite)},
+                       {"wire_nan", json_count(wire->nan)}, {"wire_flushed", json_count(wire->flushed)},
+                       {"wire_error", json_number(wire->worst)});
+}
+
+static json_t *main_header(const struct trainer *trainer, const struct saving *saving)
+{
+    const struct data_cursor at = data_order_cursor(&trainer->order, saving->step);
+    const struct data_origin *origin = &trainer->order.origin;
+    const int first_version = trainer->settings->first_version;
+    struct text milestones = {0};
+    json_t *files = json_array();
+    for (int w = 0; saving->file != NULL && w < job_size(trainer->job); w++)
+        (void)json_array_append_new(files, json_pack("{sI sI}", "bytes", (json_int_t)saving->file[w].bytes, "crc32",
+                                                     (json_int_t)saving->file[w].crc32));
+    save_milestones(&trainer->rate, &milestones);
+    json_t *header = JSON_EXTEND(
+        position_json(saving->step, at.epoch, at.position),
+        {"origin", position_json(origin->step, origin->epoch, origin->position)},
+        {"workers", json_integer(job_size(trainer->job))}, {"exact", json_boolean(trainer->exact)},
+        {"updates", json_count(acts_state(trainer->acts)->updates)},
+        {"threads", json_sprintf("%d", trainer->settings->threads)},
+        {"milestones", json_string(text_string(&milestones))}, {"options", save_options(trainer)},
+        {"versions", summary_versions(trainer)}, {"sums", counters_json(&saving->counters)}, {"worker_files", files},
+        {"parameters", json_count(trainer->model->parameters)}, {"state", json_count(trainer->model->state)},
+        {"first_version", json_integer(first_version > 0 ? first_version : CHECKPOINT_VERSION)},
+        {"metrics", metrics_mark_json(&saving->metrics)});
+    text_release(&milestones);
+    return header;
+}
+
+/* An extended run might end without final acts. The final model of the shorter run would then look like its result. */
+static enum status remove_outdated(const char *folder, uint64_t step)
+{
+    char path[PATH_MAX + sizeof FINAL_MODEL];
+    (void)snprintf(path, sizeof path, "%s/" FINAL_MODEL, folder);
+    (void)unlink(path);
+    return checkpoint_prune(folder, step, CHECKPOINTS_KEPT);
+}
+
+static enum status write_main_file(const struct trainer *trainer, struct saving *saving)
+{
+    struct contents contents = {.count = 0};
+    const double *times = NULL;
+    size_t count = 0;
+    TRY(metrics_save(trainer->metrics, &saving->metrics, &times, &count));
+    if (trainer->plan->facts.replicated)
+        add_model(trainer, saving, &contents);
+    if (trainer->plan->facts.weighted)
+        add_section(&contents, "push-sum weights", acts_state(trainer->acts)->weights,
+                    (size_t)trainer->plan->vectors * (size_t)job_size(trainer->job) * sizeof(double));
+    add_section(&contents, "step times", count > 0 ? times : &(double){0}, count * sizeof *times);
+    TRY(write_file(trainer, saving, MAIN_FILE, main_header(trainer, saving), &contents));
+    return saving->finite ? remove_outdated(text_string(&trainer->folder), saving->step) : STATUS_OK;
+}
+
+/* Copy the batch-norm statistics to the host. Replicated workers gather them for the main file. */
+static enum status collect_statistics(const struct trainer *trainer, struct saving *saving)
+{
+    const size_t count = trainer->state_count, max = MAX_GATHER_BYTES / sizeof(float);
+    const size_t workers = trainer->plan->facts.replicated ? (size_t)job_size(trainer->job) : 1;
+    float *pieces;
+    saving->statistics_count = workers * count;
+    TRY(NEW_IN(&saving->memory, saving->statistics, workers * count));
+    TRY(NEW_IN(&saving->memory, pieces, workers * max));
+    TRY(arena_copy(&trainer->space, saving->statistics, trainer->state, count));
+    saving->finite = saving->finite && all_finite(saving->statistics, count);
+    for (size_t done = 0; workers > 1 && done < count; done += max) {
+        const size_t piece = count - done < max ? count - done : max;
+        TRY(job_allgather(trainer->job, saving->statistics + done, piece * sizeof(float), pieces));
+        for (size_t w = 0; w < workers; w++)
+            memcpy(saving->statistics + w * count + done, pieces + w * piece, piece * sizeof(float));
+    }
+    return STATUS_OK;
+}
+
+static enum status collect_state(const struct trainer *trainer, struct saving *saving)
+{
+    TRY(metrics_gather(trainer->metrics));
+    TRY(summary_counters(trainer, &saving->counters));
+    return collect_statistics(trainer, saving);
+}
+
+/* Check that all workers succeeded. On failure only the lowest failing rank returns, so the error is printed once. The
+ * other workers block until the job ends. */
+static enum status all_succeeded(struct job *job, enum status mine)
+{
+    int failed;
+    const enum status status = together_first_failure(job, mine, &failed);
+    if (failed >= 0 && failed != job_rank(job))
+        TRY(job_barrier(job));
+    return status;
+}
+
+/* Write the per-worker files first. The main file comes last, because it marks the checkpoint as complete. */
+static enum status write_files(const struct trainer *trainer, struct saving *saving)
+{
+    struct job *job = trainer->job;
+    int diverged;
+    TRY(NEW_IN(&saving->memory, saving->buffer, trainer->model->parameters));
+    if (!trainer->plan->facts.replicated || exchanges_feedback(trainer->exchanges).count > 0) {
+        TRY(NEW_IN(&saving->memory, saving->file, (size_t)job_size(job)));
+        TRY(all_succeeded(job, saving->finite ? write_worker_file(trainer, saving) : STATUS_OK));
+        const struct checkpoint_identity mine = saving->file[job_rank(job)];
+        TRY(job_allgather(job, &mine, sizeof mine, saving->file));
+    }
+    TRY(together_first(job, !saving->finite, &diverged));
+    return all_succeeded(job, diverged < 0 && job_rank(job) == 0 ? write_main_file(trainer, saving) : STATUS_OK);
+}
+
+enum status resume_save(struct trainer *trainer, uint64_t steps)
+{
+    struct saving saving = {.step = steps, .finite = !steps_diverged(trainer)};
+    enum status status = collect_state(trainer, &saving);
+    job_enter(trainer->job, JOB_FILES);
+    if (status >= 0)
+        status = write_files(trainer, &saving);
+    job_enter(trainer->job, JOB_COMPUTES);
+    region_release(&saving.memory);
+    return status;
+}
+
+enum status resume_save_model(const struct trainer *trainer)
+{
+    const struct model *model = trainer->model;
+    struct saving saving = {.finite = true};
+    struct contents contents = {.arenas = 1};
+    TRY(NEW(saving.buffer, model->parameters + model->state));
+    float *statistics = saving.buffer + model->parameters;
+    add_section(&contents, "parameters", acts_vector(trainer->acts, PARAMETERS), model->parameters * sizeof(float));
+    add_section(&contents, "statistics", statistics, model->state * sizeof(float));
+    enum status status = arena_copy(&trainer->space, statistics, trainer->state, model->state);
+    if (status >= 0)
+        status = write_file(
+            trainer, &saving, MODEL_FILE,
+            JSON_EXTEND(json_object(), {"step", json_count(trainer->steps)}, {"options", save_options(trainer)}),
+            &contents);
+    free(saving.buffer);
+    return status;
+}
