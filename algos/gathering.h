@@ -8,7 +8,7 @@
  *  3. A worker is in one meeting at a time. Its acts wait until the meeting has released their vectors.
  *  4. A pass keeps the parameters that it began with, so a worker can meet during a pass.
  *
- * algos/meetings.h defines the results down to the bits.
+ * algos/plan/meetings.h defines the results down to the bits.
  */
 #ifndef CHORALE_ALGOS_GATHERING_H
 #define CHORALE_ALGOS_GATHERING_H

@@ -2,7 +2,7 @@
  *
  * A method is a pure function that lists the acts of one worker in one training step. An act works on whole vectors
  * of the model's size: compute the gradient, run the optimizer, add vectors, or average a vector with other workers.
- * A method sees no buckets, addresses or messages. algos/agenda.c interprets the acts for the trainer and the
+ * A method sees no buckets, addresses or messages. algos/plan/agenda.c interprets the acts for the trainer and the
  * simulator.
  *
  * The rules, which other files cite by number:

@@ -2,7 +2,7 @@
  *
  * An algorithm is two pure functions. shape() chooses the number of chunks and rounds for a team of workers.
  * emit() lists the ops of one worker in one round, such as "send chunk 2 to worker 1". Neither function sees
- * addresses, element types or tags. algos/progression.c interprets the ops for the executor, verifier and simulator.
+ * addresses, element types or tags. algos/interpreter/progression.c interprets the ops for the executor, verifier and simulator.
  *
  *   schedule  The ops of all workers in all rounds.
  *   chunk     One contiguous part of the vector. Some code calls it a leaf.

@@ -1,4 +1,4 @@
-/* inject.h - the entries of --inject, as in --inject=straggler=2:1.5,vary=0.1. comm/inject.h applies them to real runs,
+/* inject.h - the entries of --inject, as in --inject=straggler=2:1.5,vary=0.1. comm/transport/inject.h applies them to real runs,
  * and sim/ to simulated ones.
  *
  * Real and simulated runs:
@@ -9,7 +9,7 @@
  *   delay=TIME[@FROM-TO]        Delay each message (microseconds, or with a unit such as 2ms).
  *   jitter=TIME[@FROM-TO]       Add a uniformly random delay of up to TIME.
  *   bandwidth=RATE[@FROM-TO]    Limit each link to this rate (100MB/s, 1Gbit/s).
- *   node-bandwidth=RATE         Limit the traffic into and out of each node to this rate (comm/node_links.h).
+ *   node-bandwidth=RATE         Limit the traffic into and out of each node to this rate (comm/transport/node_links.h).
  *   die=RANK@STEP[:kill|stop|exit0]  Raise SIGKILL (default) or SIGSTOP, or exit with 0.
  *                               STEP counts training steps or benchmark calls from 0.
  * Simulated runs only:

@@ -1,9 +1,9 @@
 chorale_layer(comm LINK chorale_algos chorale_base ${CMAKE_DL_LIBS} PkgConfig::NETTLE Threads::Threads)
 target_include_directories(chorale_comm SYSTEM PRIVATE ${FABRIC_INCLUDE_DIRS}) # fabric_load.c loads the library.
-set_source_files_properties(combine.c PROPERTIES COMPILE_OPTIONS -fopenmp-simd)
+set_source_files_properties(kernels/combine.c PROPERTIES COMPILE_OPTIONS -fopenmp-simd)
 if(HWLOC_FOUND)
     target_link_libraries(chorale_comm PUBLIC PkgConfig::HWLOC)
-    set_source_files_properties(topology.c PROPERTIES COMPILE_DEFINITIONS "CHORALE_HWLOC=\"${HWLOC_VERSION}\"")
+    set_source_files_properties(machine/topology.c PROPERTIES COMPILE_DEFINITIONS "CHORALE_HWLOC=\"${HWLOC_VERSION}\"")
 endif()
 
 # A shared library FILE.so next to the program, built from modules/SOURCE. Further arguments are libraries to link.

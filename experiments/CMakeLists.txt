@@ -19,7 +19,7 @@ if(GIT_FOUND)
         set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${log})
     endif()
 endif()
-set_source_files_properties(program/doctor.c PROPERTIES COMPILE_DEFINITIONS CHORALE_COMMIT="${commit}")
+set_source_files_properties(program/doctor/doctor.c PROPERTIES COMPILE_DEFINITIONS CHORALE_COMMIT="${commit}")
 set_target_properties(chorale PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR})
 
 # Each bench/NAME.c is the program bench_NAME, which times one part alone.

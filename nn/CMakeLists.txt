@@ -4,7 +4,7 @@ chorale_adapt_plugins(chorale_nn)
 target_include_directories(chorale_nn SYSTEM PUBLIC ${DNNL_INCLUDE})
 target_compile_options(chorale_nn PRIVATE ${OpenMP_C_FLAGS}) # nn/cpu shares its OpenMP threads with oneDNN
 # errno would keep sqrtf() from being vectorised. Clang warns about `omp simd` loops that sanitizers keep scalar.
-set_source_files_properties(train/optimizer.c PROPERTIES COMPILE_OPTIONS
+set_source_files_properties(train/step/optimizer.c PROPERTIES COMPILE_OPTIONS
                             "-fno-math-errno;$<$<C_COMPILER_ID:Clang>:-Wno-pass-failed>")
 add_subdirectory(cuda)
 

@@ -5,8 +5,8 @@
 #include <stddef.h>
 
 #include "base/status.h"
-#include "comm/comm.h"
-#include "comm/device.h"
+#include "comm/collective/comm.h"
+#include "comm/machine/device.h"
 
 /* The memory space in which arenas are allocated. Both pointers are borrowed. */
 struct arena_space {

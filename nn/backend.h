@@ -23,8 +23,8 @@
 
 #include "base/status.h"
 #include "base/text.h"
-#include "nn/batch.h"
-#include "nn/model.h"
+#include "nn/data/images/batch.h"
+#include "nn/models/model.h"
 #include "nn/update.h"
 
 struct backend;
@@ -150,7 +150,7 @@ struct backend_ops {
     enum status (*collect)(struct backend *backend, struct step_result *result);
 
     /* Enqueue an optimizer step or a weighted sum on the device; NULL for host backends. A gradient_watch may call
-     * them. Results are bit-identical to nn/train/optimizer.c, except that LARS sums its norms in another order. */
+     * them. Results are bit-identical to nn/train/step/optimizer.c, except that LARS sums its norms in another order. */
     enum status (*update)(struct backend *backend, const struct optimizer_settings *settings,
                           const struct update *update);
     enum status (*combine)(struct backend *backend, const struct combination *sum, bool checked);
@@ -161,7 +161,7 @@ struct backend_ops {
     enum status (*evaluate)(struct backend *backend, const float *parameters, const float *state,
                             const struct batch *batch, struct evaluation *sum);
 
-    /* Append the measured layer times in the format of base/profile.h. */
+    /* Append the measured layer times in the format of base/formats/profile.h. */
     enum status (*profile)(struct backend *backend, struct text *text);
 
     /* Append a description for result files, such as "oneDNN 2.6.3, AVX2". */

@@ -2,7 +2,7 @@
 #ifndef CHORALE_NN_FUSION_H
 #define CHORALE_NN_FUSION_H
 
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 /* Return the index of the ReLU or residual addition that can be fused with batch-norm layer `k`, or -1. The batch
  * norm's output must have exactly one consumer, and must be that consumer's first input. */

@@ -2,7 +2,7 @@
 #ifndef CHORALE_SIM_ASYNCHRONOUS_H
 #define CHORALE_SIM_ASYNCHRONOUS_H
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 #include "sim/training.h"
 
 /* The work that is done when the first worker runs out of passes. The rest of a run is not typical of it. */

@@ -12,7 +12,7 @@
 #ifndef CHORALE_SIM_CLOCK_H
 #define CHORALE_SIM_CLOCK_H
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 #include "sim/sim.h"
 
 /* The arrays have steps + 1 rows. Row k describes the end of step k, counted from 0. Row `steps` describes the end of

@@ -13,7 +13,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-#include "algos/progression.h"
+#include "algos/interpreter/progression.h"
 #include "base/clock.h"
 #include "base/memory.h"
 #include "sim/event_queue.h"

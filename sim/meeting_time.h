@@ -2,7 +2,7 @@
 #ifndef CHORALE_SIM_MEETING_TIME_H
 #define CHORALE_SIM_MEETING_TIME_H
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 #include "sim/training.h"
 
 struct meeting_timer {

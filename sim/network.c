@@ -4,7 +4,7 @@
 
 #include <math.h>
 
-#include "algos/traffic.h"
+#include "algos/plan/traffic.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };

@@ -5,7 +5,7 @@
 #ifndef CHORALE_SIM_NETWORK_H
 #define CHORALE_SIM_NETWORK_H
 
-#include "algos/agenda.h"
+#include "algos/plan/agenda.h"
 #include "base/memory.h"
 #include "sim/sim.h"
 

@@ -1,6 +1,6 @@
 /* sim.h - discrete-event simulation of schedules.
  *
- * An event queue drives one schedule interpreter (algos/progression.h) per worker. Results are bitwise repeatable. */
+ * An event queue drives one schedule interpreter (algos/interpreter/progression.h) per worker. Results are bitwise repeatable. */
 #ifndef CHORALE_SIM_SIM_H
 #define CHORALE_SIM_SIM_H
 
@@ -12,8 +12,8 @@
 #include "algos/method.h"
 #include "algos/schedule.h"
 #include "algos/spec.h"
+#include "base/formats/profile.h"
 #include "base/inject.h"
-#include "base/profile.h"
 #include "base/status.h"
 #include "sim/platform.h"
 
@@ -90,7 +90,7 @@ struct sim_train_result {
     double images_per_s, efficiency;     /* efficiency = the time of an undisturbed pass / step_s */
     double slowest_steps_per_s;
     double others_steps_per_s;  /* the mean over all workers but the slowest; NaN for one worker */
-    size_t bytes_sent_per_step; /* see algos/traffic.h; includes the warm-up if request.steps is set */
+    size_t bytes_sent_per_step; /* see algos/plan/traffic.h; includes the warm-up if request.steps is set */
     uint64_t counted_steps;     /* the means cover this many steps */
     struct cycle cycle;         /* of the method */
     bool asynchronous;          /* the method has a gathering */

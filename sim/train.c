@@ -1,7 +1,7 @@
 /* train.c - the mean step time of a simulated training run. */
 #include <math.h>
 
-#include "algos/traffic.h"
+#include "algos/plan/traffic.h"
 #include "base/clock.h"
 #include "sim/asynchronous.h"
 

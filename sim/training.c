@@ -13,7 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/traffic.h"
+#include "algos/plan/traffic.h"
 #include "sim/work.h"
 
 enum { PROGRESS_EXCHANGES = 64 }; /* the engine reports progress only within long exchanges */

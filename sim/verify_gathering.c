@@ -4,8 +4,8 @@
 #include <math.h>
 #include <string.h>
 
-#include "algos/toy.h"
-#include "algos/verify_method.h"
+#include "algos/verify/toy.h"
+#include "algos/verify/verify_method.h"
 #include "base/rng.h"
 #include "sim/clock.h"
 

@@ -1,11 +1,11 @@
 /* verify_gathering.h - tests a method with a gathering on random timelines, for one team.
  *
  * The simulator makes lists of meetings with random stragglers and network speeds. In half of them, as many workers die
- * as the quorum allows, and some return. One element of the toy problem (algos/toy.h) then follows each list. */
+ * as the quorum allows, and some return. One element of the toy problem (algos/verify/toy.h) then follows each list. */
 #ifndef CHORALE_SIM_VERIFY_GATHERING_H
 #define CHORALE_SIM_VERIFY_GATHERING_H
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 
 struct gathering_check {
     const char *name, *claim;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# defects.sh - plants defects in algos/progression.c, one at a time, and shows which suites notice.
+# defects.sh - plants defects in algos/interpreter/progression.c, one at a time, and shows which suites notice.
 #
 # The executor, the verifier and the simulator share this interpreter, so each of their suites should detect a defect.
 # For each defect, the script patches a copy of the tree with sed, then builds and runs the suites that can notice.
@@ -75,7 +75,7 @@ for suite in $suites; do
 done
 
 good="$copy/progression.c"
-target="$copy/tree/algos/progression.c"
+target="$copy/tree/algos/interpreter/progression.c"
 cp "$target" "$good"
 failed=0
 printf '%-20s' defect

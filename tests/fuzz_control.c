@@ -5,7 +5,7 @@
  * To build it as a libFuzzer target:
  *
  *   clang -g -O1 -fsanitize=fuzzer,address,undefined -DCHORALE_LIBFUZZER -D_POSIX_C_SOURCE=200809L -I. -o fuzz \
- *         tests/fuzz_control.c comm/bootstrap/[a-z]*.c comm/host.c base/[a-z]*.c \
+ *         tests/fuzz_control.c comm/bootstrap/[a-z]*.c comm/machine/host.c base/[a-z]*.c \
  *         $(pkg-config --cflags --libs nettle jansson) -lz -lm && ./fuzz
  */
 #include <stdio.h>

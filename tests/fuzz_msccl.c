@@ -11,8 +11,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/msccl_plan.h"
-#include "algos/verify.h"
+#include "algos/formats/msccl_plan.h"
+#include "algos/verify/verify.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/rng.h"

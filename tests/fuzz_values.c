@@ -9,19 +9,19 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "algos/algorithms/costs.h"
 #include "algos/codec.h"
-#include "algos/costs.h"
-#include "algos/mixing.h"
+#include "algos/mixing/mixing.h"
 #include "base/clock.h"
 #include "base/file.h"
+#include "base/formats/profile.h"
 #include "base/inject.h"
 #include "base/list.h"
 #include "base/names.h"
-#include "base/profile.h"
 #include "base/rng.h"
 #include "base/units.h"
-#include "experiments/program/recipe.h"
-#include "experiments/program/spelling.h"
+#include "experiments/program/common/spelling.h"
+#include "experiments/program/train/recipe.h"
 #include "sim/platform.h"
 
 #define COUNT(array) (sizeof(array) / sizeof(array)[0])

@@ -3,10 +3,10 @@
  * Candidates are the allreduce algorithms that support the worker count and give all workers bitwise identical results.
  * By default they are ranked by their closed-form cost with default options. The formulas ignore per-message overhead.
  * To correct this, each message from worker 0 adds 2 * `overhead` to the cost. With costs=FILE, candidates are ranked
- * by measured times for the nearest worker count (algos/costs.h). Ties go to the first candidate.
+ * by measured times for the nearest worker count (algos/algorithms/costs.h). Ties go to the first candidate.
  *
  * On several nodes, the workers of a node share one interface. The time that this adds to each round is part of the cost
- * (algos/costs_nodes.h). Measured times are used as they are, so measure them on the layout of the run.
+ * (algos/algorithms/costs_nodes.h). Measured times are used as they are, so measure them on the layout of the run.
  *
  * The defaults were measured with two workers and ordinary memory on an EPYC (Zen 3). Latency and bandwidth are the
  * medians of five fits by `chorale calibrate`. The overhead is set so that a round costs the measured 0.75 us.
@@ -21,9 +21,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/algorithms/costs.h"
+#include "algos/algorithms/costs_nodes.h"
 #include "algos/compat/spec_upgrade.h"
-#include "algos/costs.h"
-#include "algos/costs_nodes.h"
 #include "algos/spec.h"
 
 /* A parameter of the cost model. */

@@ -10,7 +10,7 @@
  * Cost for d dimensions, without per-message overhead: 2 d alpha + 2 (p-1)/p n beta + (p-1)/p n gamma.
  * Source: Gloo (bcube); C. Guo et al. (BCube), SIGCOMM 2009.
  */
-#include "algos/radix.h"
+#include "algos/algorithms/radix.h"
 
 static const struct option bcube_options[] = {
     {.key = "base",

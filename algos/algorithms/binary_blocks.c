@@ -19,9 +19,9 @@
  */
 #include <math.h>
 
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/order.h"
-#include "algos/blocks.h"
 
 static const struct option blocks_options[] = {
     HALVING_ORDER_OPTION,

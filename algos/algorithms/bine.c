@@ -17,9 +17,9 @@
  * Cost, m = 2^l: 2 l alpha + 2 (m-1)/m n beta + (m-1)/m n gamma. Folding adds 2 (alpha + n beta) + n gamma.
  * Source: D. De Sensi et al., SC'25, arXiv:2508.17311.
  */
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/fold.h"
 #include "algos/algorithms/negabinary.h"
-#include "algos/blocks.h"
 
 static enum status bine_shape(const struct shape_request *request, struct shape *shape)
 {

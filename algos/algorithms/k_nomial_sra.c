@@ -16,7 +16,7 @@
  */
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/order.h"
-#include "algos/radix.h"
+#include "algos/algorithms/radix.h"
 
 static const struct option sra_options[] = {
     GROUP_RADIX_OPTION("4"),

@@ -1,12 +1,12 @@
 /* msccl.c - runs a schedule from an MSCCL XML file.
  *
- * algos/msccl_plan.h maps its channels, buffers and dependencies to ops. The verifier then proves the schedule and
+ * algos/formats/msccl_plan.h maps its channels, buffers and dependencies to ops. The verifier then proves the schedule and
  * determines its traits, such as TRAIT_EQUAL_BITS. A wrong file is refused. */
 #include <stdatomic.h>
 #include <string.h>
 
-#include "algos/msccl_plan.h"
-#include "algos/verify.h"
+#include "algos/formats/msccl_plan.h"
+#include "algos/verify/verify.h"
 
 #define PROVED 16
 #define FOUND_TRAITS ((uint64_t)(TRAIT_EQUAL_BITS | TRAIT_SAME_ORDER | TRAIT_WHOLE_INPUTS))

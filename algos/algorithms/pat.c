@@ -21,8 +21,8 @@
  */
 #include <stdlib.h>
 
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/common.h"
-#include "algos/blocks.h"
 
 static const struct option pat_options[] = {
     {.key = "aggregation",

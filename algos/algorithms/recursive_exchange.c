@@ -15,7 +15,7 @@
  * Source: MPICH (recexch, recursive multiplying); J. Bruck et al., 1997; A. Bernaschi, G. Iannello, M. Lauria, 2003.
  */
 #include "algos/algorithms/common.h"
-#include "algos/radix.h"
+#include "algos/algorithms/radix.h"
 
 static enum status exchange_shape(const struct shape_request *request, struct shape *shape)
 {

@@ -21,9 +21,9 @@
  */
 #include <string.h>
 
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/fold.h"
 #include "algos/algorithms/order.h"
-#include "algos/blocks.h"
 
 static const struct option rhd_options[] = {
     {.key = "fold",

@@ -20,9 +20,9 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/negabinary.h"
-#include "algos/blocks.h"
 
 /* Compute which blocks each step sends. set_of[d] is the step for the block whose owner is d ranks from the sender. */
 static enum status make_sets(struct region *memory, int core, int steps, struct block_sets **sets)

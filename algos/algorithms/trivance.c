@@ -18,8 +18,8 @@
  */
 #include <stdlib.h>
 
+#include "algos/algorithms/blocks.h"
 #include "algos/algorithms/common.h"
-#include "algos/blocks.h"
 
 /* Return the distance to the peers, 3^step. The last step uses the shortest distance that reaches all workers. */
 static int distance_of(const struct shape *shape, uint32_t step)

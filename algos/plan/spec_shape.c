@@ -1,5 +1,5 @@
 /* spec_shape.c - the schedule of a spec, for a method that of its main exchange. spec.h declares the functions. */
-#include "algos/mixing.h"
+#include "algos/mixing/mixing.h"
 #include "algos/spec.h"
 
 static const char *why_not_deterministic(const struct shape *shape)

@@ -2,9 +2,9 @@
 #ifndef CHORALE_ALGOS_VERIFY_VERIFY_WORLD_H
 #define CHORALE_ALGOS_VERIFY_VERIFY_WORLD_H
 
-#include "algos/progression.h"
-#include "algos/routes.h"
-#include "algos/verify_internal.h"
+#include "algos/interpreter/progression.h"
+#include "algos/interpreter/routes.h"
+#include "algos/verify/verify_internal.h"
 
 enum completion_order { OLDEST_FIRST, NEWEST_FIRST, RANDOM_ORDER };
 enum part { WHOLE, REDUCING_HALF, SPREADING_HALF };

@@ -14,9 +14,9 @@
 
 #include "base/clock.h"
 #include "base/memory.h"
-#include "comm/bootstrap/address.h"
-#include "comm/bootstrap/process.h"
-#include "comm/host.h"
+#include "comm/control/address.h"
+#include "comm/control/process.h"
+#include "comm/machine/host.h"
 
 #define CHANNEL_GRACE 3.0 /* seconds added to a worker's timeout, so that the server times out first */
 #define WAIT_PARTS 8      /* number of checks per timeout period that the server is still alive */

@@ -12,8 +12,8 @@
 #include <sys/types.h>
 
 #include "base/status.h"
-#include "comm/bootstrap/control.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
+#include "comm/control/control.h"
 
 struct channel;
 

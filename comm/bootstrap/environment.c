@@ -7,8 +7,8 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "comm/bootstrap/control.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
+#include "comm/control/control.h"
 
 enum {
     SECRET_LEAST = 16,      /* characters */

@@ -16,8 +16,8 @@
 #include <stdbool.h>
 
 #include "base/status.h"
-#include "comm/bootstrap/address.h"
-#include "comm/bootstrap/auth.h"
+#include "comm/control/address.h"
+#include "comm/control/auth.h"
 
 enum launcher_kind { LAUNCHER_NONE, LAUNCHER_CHORALE, LAUNCHER_PMIX, LAUNCHER_PMI, LAUNCHER_ADDRESS, LAUNCHER_CALLER };
 

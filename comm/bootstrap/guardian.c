@@ -14,7 +14,7 @@
 
 #include "base/clock.h"
 #include "comm/bootstrap/launcher.h"
-#include "comm/bootstrap/process.h"
+#include "comm/control/process.h"
 
 #define POLL_NS 20000000u
 #define TERM_NS 500000000u /* time for workers to notice the closed channel and clean up */

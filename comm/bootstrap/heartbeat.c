@@ -11,7 +11,7 @@
 #include "base/memory.h"
 #include "base/text.h"
 #include "comm/bootstrap/launcher.h"
-#include "comm/host.h"
+#include "comm/machine/host.h"
 
 #define ANSWER_SECONDS 0.4 /* time for workers to report their pending operations */
 #define BEATS 8            /* heartbeats sent within one --deadline period */

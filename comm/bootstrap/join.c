@@ -9,7 +9,7 @@
 #include "base/clock.h"
 #include "base/module.h"
 #include "comm/bootstrap/store.h"
-#include "comm/host.h"
+#include "comm/machine/host.h"
 
 #define RETRY_NS UINT64_C(100000000) /* pause between attempts to resolve a name */
 #define PROBE_SECONDS 2.0            /* timeout for probing a process that occupies rank 0's port */

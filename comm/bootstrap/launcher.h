@@ -12,11 +12,11 @@
 
 #include "base/memory.h"
 #include "base/status.h"
-#include "comm/bootstrap/address.h"
-#include "comm/bootstrap/connection.h"
-#include "comm/bootstrap/control.h"
 #include "comm/bootstrap/label.h"
-#include "comm/launch.h"
+#include "comm/bootstrap/launch.h"
+#include "comm/control/address.h"
+#include "comm/control/connection.h"
+#include "comm/control/control.h"
 
 #define NEVER UINT64_MAX
 

@@ -6,9 +6,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "comm/bootstrap/control.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/bootstrap/store.h"
+#include "comm/control/control.h"
 
 enum { LINE_BYTES = 4096, NAME_BYTES = 257 };
 

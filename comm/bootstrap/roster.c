@@ -13,7 +13,7 @@
 
 #include "base/clock.h"
 #include "base/memory.h"
-#include "comm/host.h"
+#include "comm/machine/host.h"
 
 #define CONNECT_SECONDS 0.5
 #define SHORTEST_PAUSE 0.004 /* seconds between two rounds of notices */

@@ -7,8 +7,8 @@
 #define CHORALE_COMM_BOOTSTRAP_SERVER_H
 
 #include "base/status.h"
-#include "comm/bootstrap/auth.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
+#include "comm/control/auth.h"
 
 struct server;
 

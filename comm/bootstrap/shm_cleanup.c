@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
 
 #define YOUNG 0.25 /* seconds */
 

@@ -20,10 +20,10 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "comm/bootstrap/job.h"
 #include "comm/bootstrap/launcher.h"
-#include "comm/bootstrap/process.h"
-#include "comm/host.h"
-#include "comm/job.h"
+#include "comm/control/process.h"
+#include "comm/machine/host.h"
 
 #define TENTATIVE_GRACE 0.1  /* seconds to wait for the lost worker's exit status after a "peer lost" error */
 #define DYING_NS 1000000000u /* additional wait while /proc shows that a worker is exiting */

@@ -7,9 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
 #include "comm/library/group.h"
-#include "comm/transport.h"
+#include "comm/transport/transport.h"
 
 #define MESSAGE_BYTES 1024
 #define KEY_BYTES 64

@@ -2,9 +2,9 @@
 #ifndef CHORALE_COMM_LIBRARY_METHOD_H
 #define CHORALE_COMM_LIBRARY_METHOD_H
 
-#include "algos/plan_routes.h"
-#include "comm/ensemble.h"
+#include "algos/plan/plan_routes.h"
 #include "comm/library/chorale.h"
+#include "comm/training/ensemble.h"
 #include "sim/clock.h"
 
 enum { AVERAGE_SLICE = 64 << 10 }; /* elements; models are averaged in slices, which saves a copy of each */

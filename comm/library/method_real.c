@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "comm/combine.h"
+#include "comm/kernels/combine.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 #include "comm/training/exchange_calls.h"

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/plan_hash.h"
+#include "algos/plan/plan_hash.h"
 #include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/mixing.h"
+#include "algos/mixing/mixing.h"
 #include "algos/spec.h"
 #include "base/file.h"
 

@@ -5,7 +5,7 @@
 #include <sys/queue.h>
 
 #include "base/memory.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 
 /* The first five values equal those of chorale_collective. */
 enum call_kind {

@@ -23,9 +23,9 @@
 #include "base/hash.h"
 #include "base/memory.h"
 #include "comm/bootstrap/environment.h"
-#include "comm/comm.h"
-#include "comm/job.h"
-#include "comm/transport.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/comm.h"
+#include "comm/transport/transport.h"
 
 #define HOOK __attribute__((visibility("default")))
 #define STAGGER_NS UINT64_C(200000000) /* rank r waits r times this long before it prints a fatal error */

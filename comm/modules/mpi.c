@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "comm/external.h"
+#include "comm/collective/external.h"
 
 #define PIECE ((size_t)1 << 30) /* maximum elements per call, because MPI counts are ints */
 

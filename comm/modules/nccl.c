@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 
-#include "comm/external.h"
+#include "comm/collective/external.h"
 
 static ncclComm_t communicator;
 static bool joined;

@@ -3,9 +3,9 @@
 #ifndef CHORALE_COMM_TRAINING_EXCHANGE_CALLS_H
 #define CHORALE_COMM_TRAINING_EXCHANGE_CALLS_H
 
-#include "algos/agenda.h"
-#include "algos/plan_routes.h"
-#include "comm/comm.h"
+#include "algos/plan/agenda.h"
+#include "algos/plan/plan_routes.h"
+#include "comm/collective/comm.h"
 
 enum { MAX_CACHED_PERIOD = 64 }; /* graphs with a longer period get new collectives in each turn */
 

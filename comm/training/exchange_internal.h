@@ -2,8 +2,8 @@
 #ifndef CHORALE_COMM_TRAINING_EXCHANGE_INTERNAL_H
 #define CHORALE_COMM_TRAINING_EXCHANGE_INTERNAL_H
 
+#include "comm/training/exchange.h"
 #include "comm/training/exchange_calls.h"
-#include "nn/train/exchange.h"
 
 /* An event in the GPU's compute queue, timed by polling it from the host. */
 struct timed_event {

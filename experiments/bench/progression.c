@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "algos/progression.h"
+#include "algos/interpreter/progression.h"
 #include "algos/spec.h"
 #include "base/clock.h"
 #include "base/memory.h"

@@ -10,10 +10,10 @@
 
 #include "base/file.h"
 #include "base/list.h"
-#include "experiments/program/bench.h"
-#include "experiments/program/counts.h"
-#include "experiments/program/library.h"
-#include "experiments/program/program.h"
+#include "experiments/program/bench/bench.h"
+#include "experiments/program/common/counts.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/worker/library.h"
 
 static const char head[] =
     "usage: chorale bench --allreduce=SPECS -n COUNTS [options]\n"

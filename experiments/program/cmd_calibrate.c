@@ -6,7 +6,7 @@
 
 #include "base/file.h"
 #include "base/memory.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
 #include "sim/calibrate.h"
 #include "sim/platform.h"
 #include "sim/work.h"

@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "experiments/program/doctor.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/doctor/doctor.h"
 
 static const char head[] =
     "usage: chorale doctor [--json]\n"

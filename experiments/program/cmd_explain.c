@@ -1,13 +1,13 @@
 /* cmd_explain.c - chorale explain: prints an algorithm's costs and draws its rounds. */
 #include <stdlib.h>
 
-#include "algos/explain.h"
-#include "algos/plan.h"
-#include "algos/traffic.h"
-#include "experiments/program/counts.h"
-#include "experiments/program/program.h"
-#include "experiments/program/progress.h"
-#include "experiments/program/tensors.h"
+#include "algos/explain/explain.h"
+#include "algos/plan/plan.h"
+#include "algos/plan/traffic.h"
+#include "experiments/program/common/counts.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/common/progress.h"
+#include "experiments/program/common/tensors.h"
 #include "sim/platform.h"
 #include "sim/work.h"
 

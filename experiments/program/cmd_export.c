@@ -1,9 +1,9 @@
 /* cmd_export.c - chorale export: writes a schedule in another program's format. */
 #include <stdio.h>
 
-#include "algos/export.h"
+#include "algos/formats/export.h"
 #include "base/file.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
 #include "sim/platform.h"
 
 static const char head[] =

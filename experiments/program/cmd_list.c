@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "algos/codec.h"
-#include "algos/explain_method.h"
-#include "experiments/program/program.h"
+#include "algos/explain/explain_method.h"
+#include "experiments/program/common/program.h"
 
 static const char head[] =
     "usage: chorale list [--long | --json | --canonical=SPECS | --identity=SPECS]\n"

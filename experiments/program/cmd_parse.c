@@ -9,7 +9,7 @@
 #include "base/list.h"
 #include "base/names.h"
 #include "base/units.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
 
 static const char head[] =
     "usage: chorale parse KIND TEXT\n"

@@ -1,8 +1,8 @@
 /* cmd_run.c - chorale run: starts any command as N local workers. */
 #include <stdlib.h>
 
-#include "experiments/program/program.h"
-#include "experiments/program/worker.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/worker/worker.h"
 
 static const char head[] =
     "usage: chorale run -n N [--label] -- COMMAND [ARGUMENT ...]\n"

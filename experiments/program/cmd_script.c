@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "base/memory.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
 
 enum { PATH_BYTES = 4096, SCRIPT_BYTES = PATH_BYTES + 64, PROBE_S = 60 };
 

@@ -4,16 +4,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/traffic.h"
+#include "algos/plan/traffic.h"
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
 #include "base/units.h"
-#include "experiments/program/counts.h"
-#include "experiments/program/program.h"
-#include "experiments/program/progress.h"
-#include "experiments/program/tensors.h"
-#include "experiments/program/times.h"
+#include "experiments/program/common/counts.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/common/progress.h"
+#include "experiments/program/common/tensors.h"
+#include "experiments/program/train/times.h"
 #include "sim/sim.h"
 #include "sim/work.h"
 

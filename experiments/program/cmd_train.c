@@ -2,14 +2,14 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "comm/host.h"
-#include "experiments/program/library.h"
-#include "experiments/program/program.h"
-#include "experiments/program/recipe.h"
-#include "experiments/program/spelling.h"
-#include "experiments/program/train_print.h"
-#include "experiments/program/train_simulated.h"
-#include "nn/train/inherit.h"
+#include "comm/machine/host.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/common/spelling.h"
+#include "experiments/program/train/recipe.h"
+#include "experiments/program/train/train_print.h"
+#include "experiments/program/train/train_simulated.h"
+#include "experiments/program/worker/library.h"
+#include "nn/train/files/inherit.h"
 
 static const char head[] =
     "usage: chorale train --allreduce=SPEC -n N [options]\n"

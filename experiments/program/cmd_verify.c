@@ -3,13 +3,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/verify.h"
-#include "algos/verify_method.h"
+#include "algos/verify/verify.h"
+#include "algos/verify/verify_method.h"
 #include "base/jobs.h"
-#include "comm/host.h"
-#include "experiments/program/counts.h"
-#include "experiments/program/program.h"
-#include "experiments/program/progress.h"
+#include "comm/machine/host.h"
+#include "experiments/program/common/counts.h"
+#include "experiments/program/common/program.h"
+#include "experiments/program/common/progress.h"
 #include "sim/verify_gathering.h"
 
 static const char head[] =

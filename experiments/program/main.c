@@ -6,7 +6,7 @@
 
 #include "base/text.h"
 #include "experiments/program/cmd_script.h"
-#include "experiments/program/program.h"
+#include "experiments/program/common/program.h"
 
 static const struct {
     const char *name;

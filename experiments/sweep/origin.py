@@ -12,7 +12,7 @@ import zlib
 from options import PROGRAM, ROOT
 
 BUILT = PROGRAM
-DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data.h
+DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h
 GENERATED = "synthetic"
 MOST_READ = 1 << 28  # Data sets up to this many bytes are hashed; larger ones are compared by size and mtime.
 SOURCES = ("*.c", "*.h", "*.def", "*.cu", "*.cuh", "*.txt", "CMakePresets.json")

@@ -9,7 +9,7 @@
 
 #include "base/status.h"
 #include "nn/backend.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 struct net;
 

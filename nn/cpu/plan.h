@@ -7,7 +7,7 @@
 
 #include "base/memory.h"
 #include "nn/cpu/value.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 /* Limits for using im2col, in pixels per side of a layer's output (tuned on AVX2). Outputs up to FOLD_SIDE use the
  * folded layout (value.h), with Winograd or im2col in all passes. Larger outputs up to COLUMN_SIDE use im2col only for

@@ -75,7 +75,7 @@ add_library(chorale_cuda STATIC cuda.c device.c dnn.c dnn_convolution.c dnn_grap
 target_link_libraries(chorale_cuda PRIVATE chorale_flags PUBLIC chorale_base chorale_cudnn CUDA::cublas ${CMAKE_DL_LIBS})
 set_target_properties(chorale_cuda PROPERTIES C_VISIBILITY_PRESET hidden)
 
-# The module (comm/device.h). It needs an explicit rpath, because CMake treats the toolkit as a system folder.
+# The module (comm/machine/device.h). It needs an explicit rpath, because CMake treats the toolkit as a system folder.
 add_library(chorale_device_cuda MODULE module.c)
 target_link_libraries(chorale_device_cuda PRIVATE chorale_flags chorale_cuda chorale_cuda_kernels)
 target_link_options(chorale_device_cuda PRIVATE -Wl,--no-undefined -Wl,--exclude-libs,ALL)
@@ -83,7 +83,7 @@ set_target_properties(chorale_device_cuda PROPERTIES PREFIX "" OUTPUT_NAME chora
                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR} LINKER_LANGUAGE C CUDA_RUNTIME_LIBRARY Shared
                       BUILD_RPATH ${CUDAToolkit_LIBRARY_DIR} INSTALL_RPATH "$ORIGIN;${CUDAToolkit_LIBRARY_DIR}")
 
-# NCCL's allreduce for comparison (comm/external.h).
+# NCCL's allreduce for comparison (comm/collective/external.h).
 find_path(NCCL_INCLUDE_DIR nccl.h HINTS ${NCCL_ROOT} ${CUDAToolkit_INCLUDE_DIRS} PATHS ${nccl_wheels} PATH_SUFFIXES include)
 find_library(NCCL_LIBRARY NAMES nccl libnccl.so.2 HINTS ${NCCL_ROOT} ${CUDAToolkit_LIBRARY_DIR} PATHS ${nccl_wheels}
              PATH_SUFFIXES lib lib64)

@@ -1,4 +1,4 @@
-/* device.h - implements comm/device.h (memory, queues, events) for one GPU with the CUDA runtime.
+/* device.h - implements comm/machine/device.h (memory, queues, events) for one GPU with the CUDA runtime.
  *
  * Queues are non-blocking streams; the default stream is never used. Any thread may enqueue work, because every
  * function makes the GPU current in the calling thread.
@@ -8,7 +8,7 @@
 
 #include <cuda_runtime_api.h>
 
-#include "comm/device.h"
+#include "comm/machine/device.h"
 
 /* Open a GPU; close it with device->ops->close(). STATUS_USAGE: no GPU has that number. STATUS_UNAVAILABLE: the
  * driver or GPU is missing or too old, or cuDNN or cuBLAS has the wrong major version. */

@@ -152,7 +152,7 @@ struct element_tap {
 };
 
 /* Return the two source pixels and the weight for output pixel `o`. The crop [begin, begin + extent) is resized to
- * `out` pixels. The source axis has `in` pixels. Pixel centres are clamped to the crop, as in nn/data.c. */
+ * `out` pixels. The source axis has `in` pixels. Pixel centres are clamped to the crop, as in nn/data/data.c. */
 ELEMENT struct element_tap element_tap(int o, int out, float begin, float extent, int in)
 {
     const float scale = extent / (float)out, centre = scale * ((float)o + 0.5F) - 0.5F;

@@ -4,10 +4,10 @@
 #define CHORALE_NN_CUDA_INPUT_H
 
 #include "base/status.h"
-#include "comm/device.h"
-#include "nn/batch.h"
+#include "comm/machine/device.h"
 #include "nn/cuda/net.h"
-#include "nn/model.h"
+#include "nn/data/images/batch.h"
+#include "nn/models/model.h"
 
 struct cuda_input;
 

@@ -65,7 +65,7 @@ struct cuda_resize {
 
 /* Crop, resize bilinearly, mirror and normalise in one pass. Sampling matches PyTorch's align_corners=False, without
  * antialiasing, and reads no pixel outside the crop. Before rounding to the storage type, the result is
- * bit-identical to data_canonical() in nn/data.h. */
+ * bit-identical to data_canonical() in nn/data/data.h. */
 int cuda_images_resize(cuda_stream stream, enum dtype storage, const struct cuda_resize *resize) MUST_CHECK;
 
 /* ---- batch norm ---- */
@@ -208,12 +208,12 @@ struct cuda_update {
 };
 
 /* Update the weights w and velocity u from the gradient g, with momentum factor m and weight decay d.
- * Bit-identical to nn/train/optimizer.c.
+ * Bit-identical to nn/train/step/optimizer.c.
  *     SGD       u = m * u + (g + d * w), w = w - lr * u
  *     Nesterov  w = w - lr * ((g + d * w) + m * u) */
 int cuda_sgd(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update) MUST_CHECK;
 
-/* AdamW (nn/update.h), bit-identical to nn/train/optimizer.c. It ignores `momentum_factor` and `nesterov`. */
+/* AdamW (nn/update.h), bit-identical to nn/train/step/optimizer.c. It ignores `momentum_factor` and `nesterov`. */
 int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
                const struct adamw_factors *factors, float *squares) MUST_CHECK;
 
@@ -231,7 +231,7 @@ size_t cuda_lars_workspace(int tensors);
 int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
               const struct cuda_lars *lars) MUST_CHECK;
 
-/* Compute a weighted sum, bit-identical to nn/train/optimizer.c. The struct is in host memory.
+/* Compute a weighted sum, bit-identical to nn/train/step/optimizer.c. The struct is in host memory.
  * *not_finite is set to 1 if a result is infinite or NaN; the pointer may be NULL. */
 int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *not_finite) MUST_CHECK;
 
@@ -240,12 +240,12 @@ int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *no
 enum { CUDA_TERMS_MOST = 16 };
 
 /* dst = ((term[0] op term[1]) op term[2]) ..., element by element. REDUCE_AVG divides the result by `divisor`.
- * Bit-identical to pairwise kernel_reduce() calls (comm/kernels.h) for every type and operator. The host array `term`
+ * Bit-identical to pairwise kernel_reduce() calls (comm/kernels/kernels.h) for every type and operator. The host array `term`
  * has 2 to CUDA_TERMS_MOST device pointers. `dst` may equal a term, but must not overlap one partly. */
 int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *dst, const void *const *term, int terms,
                 size_t count, double divisor) MUST_CHECK;
 /* cuda_axpy() computes dst = a + weight * b in f32 or f64. cuda_scale() computes dst = weight * a in any float type.
- * Both are bit-identical to the host versions in comm/kernels.h. `dst` may alias `a` or `b`. */
+ * Both are bit-identical to the host versions in comm/kernels/kernels.h. `dst` may alias `a` or `b`. */
 int cuda_axpy(cuda_stream stream, enum dtype dtype, void *dst, const void *a, const void *b, double weight,
               size_t count) MUST_CHECK;
 int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight, size_t count) MUST_CHECK;

@@ -7,7 +7,7 @@
 #include "nn/cuda/plan.h"
 #include "nn/cuda/runtime.h"
 
-static const float epsilon = 1e-5F, momentum = 0.1F; /* batch norm constants, see nn/backend.h and nn/model.h */
+static const float epsilon = 1e-5F, momentum = 0.1F; /* batch norm constants, see nn/backend.h and nn/models/model.h */
 
 /* The run-time state of a convolution or batch-norm layer. */
 struct work {

@@ -15,7 +15,7 @@
 #include "nn/cuda/dnn.h"
 #include "nn/cuda/kernels.h"
 #include "nn/cuda/weights.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 struct cuda_net;
 

@@ -16,7 +16,7 @@
 #include "base/dtype.h"
 #include "base/memory.h"
 #include "nn/backend.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 enum cuda_node_kind { CUDA_CONV, CUDA_NORM, CUDA_MAX_POOL, CUDA_AVERAGE_POOL, CUDA_LINEAR };
 

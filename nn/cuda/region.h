@@ -5,7 +5,7 @@
 #include <cuda_runtime_api.h>
 
 #include "base/memory.h"
-#include "comm/device.h"
+#include "comm/machine/device.h"
 
 /* Initialise as {.device = device}. Not thread-safe. */
 struct cuda_region {

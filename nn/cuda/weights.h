@@ -10,7 +10,7 @@
 
 #include "nn/cuda/kernels.h"
 #include "nn/cuda/region.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 struct cuda_weights;
 

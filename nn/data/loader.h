@@ -10,9 +10,9 @@
 #include <stdint.h>
 
 #include "base/status.h"
-#include "comm/device.h"
-#include "nn/batch.h"
-#include "nn/data.h"
+#include "comm/machine/device.h"
+#include "nn/data/data.h"
+#include "nn/data/images/batch.h"
 
 struct loader;
 

@@ -15,7 +15,7 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 
 #define LARGEST_NAMES ((size_t)16 << 20)
 

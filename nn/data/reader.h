@@ -1,4 +1,4 @@
-/* reader.h - data set formats. Each has one file (nn/data/idx.c, ...) and one entry in the table in reader.c.
+/* reader.h - data set formats. Each has one file (nn/data/formats/idx.c, ...) and one entry in the table in reader.c.
  *
  * A reader opens a data set as two parts, training and test, and returns samples by index. Indices depend only on names
  * and contents, never on readdir() order. Samples are either stored (raw pixels of one size) or encoded (files). */
@@ -13,7 +13,7 @@
 #include "base/memory.h"
 #include "base/status.h"
 #include "base/text.h"
-#include "nn/data/decoder.h"
+#include "nn/data/images/decoder.h"
 
 enum part { PART_TRAIN, PART_TEST, PARTS };
 

@@ -6,9 +6,9 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/formats/profile.h"
 #include "base/memory.h"
 #include "base/option.h"
-#include "base/profile.h"
 #include "base/rng.h"
 #include "nn/backend.h"
 #include "nn/models/build.h"

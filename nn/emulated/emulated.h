@@ -6,7 +6,7 @@
 #define CHORALE_NN_EMULATED_EMULATED_H
 
 #include "base/status.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 /* Build the model that the profile names. Free the model with model_destroy(). Returns STATUS_FORMAT if a built-in
  * model and the profile differ in parameter count. An unknown model becomes a placeholder with one tensor per profiled

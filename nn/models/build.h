@@ -5,7 +5,7 @@
 #ifndef CHORALE_NN_MODELS_BUILD_H
 #define CHORALE_NN_MODELS_BUILD_H
 
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 struct build {
     struct model *model; /* owned by the builder until build_end() */

@@ -1,4 +1,4 @@
-/* repeat.h - --meetings: real workers repeat an asynchronous run from its list (algos/meetings.h).
+/* repeat.h - --meetings: real workers repeat an asynchronous run from its list (algos/plan/meetings.h).
  *
  * A step is the part of the list that holds as many passes as there are workers. A worker performs its own entries of
  * that part, which can include several passes or none. Between steps all workers are at the same point of the list.

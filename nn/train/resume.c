@@ -7,8 +7,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
-#include "comm/combine.h"
-#include "nn/train/checkpoint_upgrade.h"
+#include "comm/kernels/combine.h"
+#include "nn/train/files/checkpoint_upgrade.h"
 
 #define MAX_COUNT ((uint64_t)1 << 60)
 

@@ -21,6 +21,28 @@ struct run {
 
 /* ---- opening ---- */
 
+/* Check that all workers store weights in the same element order. The backend chooses that order by CPU type. */
+static enum status compare_layouts(const struct trainer *trainer)
+{
+    const uint64_t hash = evaluate_hash(acts_vector(trainer->acts, PARAMETERS), trainer->model->parameters);
+    char first[64] = "", other[64];
+    struct text backend = {0};
+    int rank;
+    TRY(together_equal(trainer->job, &hash, sizeof hash, &rank));
+    if (rank < 0)
+        return STATUS_OK;
+    trainer->settings->backend->describe(trainer->backend, &backend);
+    (void)snprintf(first, sizeof first, "%s", text_string(&backend));
+    memcpy(other, first, sizeof other);
+    text_release(&backend);
+    TRY(together_broadcast(trainer->job, 0, first, sizeof first));
+    TRY(together_broadcast(trainer->job, rank, other, sizeof other));
+    return fail(STATUS_MISMATCH,
+                "rank 0 (%s) and rank %d (%s) use different weight layouts because their processors differ: set "
+                "ONEDNN_MAX_CPU_ISA=AVX2 for all workers",
+                first, rank, other);
+}
+
 /* All workers derive the same initial parameters from the seed. */
 static enum status initialise(struct trainer *trainer)
 {

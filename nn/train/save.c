@@ -4,8 +4,8 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "comm/combine.h"
-#include "nn/train/checkpoint_upgrade.h"
+#include "comm/kernels/combine.h"
+#include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/resume.h"
 
 enum { CHECKPOINTS_KEPT = 2, MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };

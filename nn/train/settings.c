@@ -5,13 +5,13 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "algos/bucket.h"
 #include "algos/method.h"
-#include "algos/traffic.h"
+#include "algos/plan/bucket.h"
+#include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/hash.h"
-#include "nn/data.h"
-#include "nn/train/together.h"
+#include "comm/bootstrap/together.h"
+#include "nn/data/data.h"
 
 /* ---- canonical text of values that are not plain fields ---- */
 

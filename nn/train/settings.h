@@ -11,14 +11,14 @@
 #include <stdint.h>
 
 #include "algos/spec.h"
-#include "base/json.h"
+#include "base/formats/json.h"
 #include "base/option.h"
-#include "comm/comm.h"
-#include "comm/inject.h"
+#include "comm/collective/comm.h"
+#include "comm/transport/inject.h"
 #include "nn/backend.h"
 #include "nn/data/order.h"
-#include "nn/train/learning_rate.h"
-#include "nn/train/optimizer.h"
+#include "nn/train/step/learning_rate.h"
+#include "nn/train/step/optimizer.h"
 
 struct train_settings {
     /* Option values, described by the help texts in settings.c. Strings point into `options`. */

@@ -2,7 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-#include "nn/train/summary_upgrade.h"
+#include "nn/train/files/summary_upgrade.h"
 #include "nn/train/tolerance.h"
 
 enum status summary_counters(const struct trainer *trainer, struct run_counters *total)

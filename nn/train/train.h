@@ -2,9 +2,9 @@
 #ifndef CHORALE_NN_TRAIN_TRAIN_H
 #define CHORALE_NN_TRAIN_TRAIN_H
 
-#include "comm/external.h"
-#include "comm/job.h"
-#include "nn/data.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/external.h"
+#include "nn/data/data.h"
 #include "nn/train/settings.h"
 
 /* Reported once, before the first step. */

@@ -8,13 +8,13 @@
 #include <string.h>
 #include <sys/stat.h>
 
-#include "algos/plan_routes.h"
+#include "algos/plan/plan_routes.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
-#include "comm/host.h"
+#include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
-#include "nn/train/checkpoint.h"
+#include "nn/train/files/checkpoint.h"
 #include "nn/train/tolerance.h"
 
 enum { EMULATED_SAMPLES = 60000 };
@@ -167,28 +167,6 @@ enum status trainer_plan_steps(struct trainer *trainer)
                     settings->epochs, (unsigned long long)trainer->first);
     TRY(make_rate(trainer, shift));
     return plan_ending(trainer->plan, trainer->steps, &trainer->ending);
-}
-
-/* Check that all workers store weights in the same element order. The backend chooses that order by CPU type. */
-static enum status compare_layouts(const struct trainer *trainer)
-{
-    const uint64_t hash = evaluate_hash(acts_vector(trainer->acts, PARAMETERS), trainer->model->parameters);
-    char first[64] = "", other[64];
-    struct text backend = {0};
-    int rank;
-    TRY(together_equal(trainer->job, &hash, sizeof hash, &rank));
-    if (rank < 0)
-        return STATUS_OK;
-    trainer->settings->backend->describe(trainer->backend, &backend);
-    (void)snprintf(first, sizeof first, "%s", text_string(&backend));
-    memcpy(other, first, sizeof other);
-    text_release(&backend);
-    TRY(together_broadcast(trainer->job, 0, first, sizeof first));
-    TRY(together_broadcast(trainer->job, rank, other, sizeof other));
-    return fail(STATUS_MISMATCH,
-                "rank 0 (%s) and rank %d (%s) use different weight layouts because their processors differ: set "
-                "ONEDNN_MAX_CPU_ISA=AVX2 for all workers",
-                first, rank, other);
 }
 
 enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **out)

@@ -3,12 +3,12 @@
 #define CHORALE_NN_TRAIN_TRAINER_H
 
 #include "base/memory.h"
+#include "comm/bootstrap/together.h"
 #include "nn/arena.h"
 #include "nn/data/loader.h"
-#include "nn/train/acts.h"
 #include "nn/train/evaluate.h"
-#include "nn/train/metrics.h"
-#include "nn/train/together.h"
+#include "nn/train/files/metrics.h"
+#include "nn/train/step/acts.h"
 #include "nn/train/train.h"
 
 /* Counters that continue across a resume. */

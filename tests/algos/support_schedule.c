@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 
 static enum status try_schedule(const char *text, int workers, struct shape **shape)
 {

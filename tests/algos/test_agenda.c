@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <stdlib.h>
 
-#include "algos/toy_shuffle.h"
+#include "algos/verify/toy_shuffle.h"
 #include "base/rng.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "base/memory.h"
 #include "tests/base/expect.h"
 

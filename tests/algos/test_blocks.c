@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/blocks.h"
+#include "algos/algorithms/blocks.h"
 #include "base/text.h"
 #include "tests/base/expect.h"
 

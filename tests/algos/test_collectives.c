@@ -2,7 +2,7 @@
 #include <stdio.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "tests/base/expect.h"
 
 static enum status make(const char *text, int workers, struct shape **shape)

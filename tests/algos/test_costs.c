@@ -2,7 +2,7 @@
 #include <math.h>
 #include <stdio.h>
 
-#include "algos/costs.h"
+#include "algos/algorithms/costs.h"
 #include "tests/base/expect.h"
 
 static const char head[] = "allreduce,workers,transport,bytes,in_place,time_us,refused\n";

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <math.h>
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
 #define RATE 0.1

@@ -4,8 +4,8 @@
 #include <math.h>
 #include <string.h>
 
-#include "algos/explain_method.h"
-#include "algos/toy.h"
+#include "algos/explain/explain_method.h"
+#include "algos/verify/toy.h"
 #include "base/memory.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())

@@ -1,7 +1,7 @@
 /* test_explain.c - totals, op tables, truncation and legends of `chorale explain`. */
 #include <stdlib.h>
 
-#include "algos/explain.h"
+#include "algos/explain/explain.h"
 #include "tests/algos/support_toy.h"
 #include "tests/base/expect.h"
 

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/export.h"
+#include "algos/formats/export.h"
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "tests/base/expect.h"
 
 #define MOST_WORKERS 64

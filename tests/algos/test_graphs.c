@@ -3,8 +3,8 @@
 #include <math.h>
 #include <stdio.h>
 
-#include "algos/plan.h"
-#include "algos/verify.h"
+#include "algos/plan/plan.h"
+#include "algos/verify/verify.h"
 #include "base/rng.h"
 #include "tests/algos/support_schedule.h"
 #include "tests/base/expect.h"

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <stdlib.h>
 
-#include "algos/lane_order.h"
+#include "algos/interpreter/lane_order.h"
 #include "base/rng.h"
 #include "tests/base/expect.h"
 

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <string.h>
 
-#include "algos/explain.h"
+#include "algos/explain/explain.h"
 #include "algos/spec.h"
 
 static struct shape *shape_of(const char *text, int workers, uint64_t step)

@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/msccl.h"
+#include "algos/formats/msccl.h"
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "base/file.h"
 #include "tests/base/expect.h"
 

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "base/rng.h"
 #include "tests/algos/support_toy.h"
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "tests/algos/support_schedule.h"
 
 /* ---- sends per round ---- */

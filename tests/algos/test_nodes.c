@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "algos/spec.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
 #define LENGTH(array) (sizeof(array) / sizeof(array)[0])

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <string.h>
 
-#include "algos/progression.h"
+#include "algos/interpreter/progression.h"
 #include "tests/algos/support_toy.h"
 
 #define MOST 512

@@ -1,5 +1,5 @@
-/* test_rounding.c - the positions of inserted rounding ops. algos/verify.c proves that they give equal bits. */
-#include "algos/rounding.h"
+/* test_rounding.c - the positions of inserted rounding ops. algos/verify/verify.c proves that they give equal bits. */
+#include "algos/interpreter/rounding.h"
 
 #include <criterion/criterion.h>
 #include <stdio.h>

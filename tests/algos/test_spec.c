@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "algos/method.h"
-#include "algos/plan.h"
+#include "algos/plan/plan.h"
 
 static void expect_canonical(const char *text, const char *canonical)
 {

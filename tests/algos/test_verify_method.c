@@ -3,8 +3,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "algos/explain_method.h"
-#include "algos/verify_method.h"
+#include "algos/explain/explain_method.h"
+#include "algos/verify/verify_method.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
 

@@ -1,7 +1,7 @@
 /* test_csv.c - writing and reading RFC 4180 rows. */
 #include <math.h>
 
-#include "base/csv.h"
+#include "base/formats/csv.h"
 #include "tests/base/expect.h"
 
 static void expect_row(struct text *row, const char *wanted)

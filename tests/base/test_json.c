@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "base/json.h"
+#include "base/formats/json.h"
 #include "tests/base/expect.h"
 
 /* Return the output of json_print(). The caller frees it. */

@@ -3,8 +3,8 @@
 #include <math.h>
 #include <stdio.h>
 
+#include "base/formats/profile.h"
 #include "base/lines.h"
-#include "base/profile.h"
 #include "tests/base/expect.h"
 
 #define MODEL "model resnet50 parameters=300 classes=10 image_size=32 batch=4\n"

@@ -4,13 +4,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/formats/profile.h"
+#include "base/formats/table.h"
 #include "base/inject.h"
 #include "base/list.h"
 #include "base/names.h"
 #include "base/option.h"
-#include "base/profile.h"
 #include "base/rng.h"
-#include "base/table.h"
 #include "base/units.h"
 #include "expect.h"
 

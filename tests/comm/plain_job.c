@@ -8,8 +8,8 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "comm/job.h"
-#include "comm/launch.h"
+#include "comm/bootstrap/job.h"
+#include "comm/bootstrap/launch.h"
 
 enum { WORKERS = 4, ROUNDS = 9, ALARM_SECONDS = 120 };
 

@@ -8,7 +8,7 @@
 
 #include "algos/spec.h"
 #include "base/clock.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 #include "tests/comm/support_loopback.h"
 
 enum { WORKERS = 4, KINDS = 4, ROUNDS = 30, COUNT = 3000, GENERATIONS = 600 };

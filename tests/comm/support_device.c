@@ -10,7 +10,7 @@
 
 #include "base/half.h"
 #include "base/rng.h"
-#include "comm/kernels.h"
+#include "comm/kernels/kernels.h"
 
 #define PAGE ((size_t)4096)
 

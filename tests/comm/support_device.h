@@ -10,7 +10,7 @@
 
 #include <stdint.h>
 
-#include "comm/device.h"
+#include "comm/machine/device.h"
 
 /* A comm's queues in order of creation, then the compute queue. */
 enum mock_role { MOCK_IN, MOCK_WORK, MOCK_OUT, MOCK_COMPUTE, MOCK_ROLES };

@@ -6,7 +6,7 @@
 #include <stddef.h>
 #include <sys/types.h>
 
-#include "comm/launch.h"
+#include "comm/bootstrap/launch.h"
 
 enum { FOLDER_BYTES = 64 };
 

@@ -17,7 +17,7 @@
 #include "base/clock.h"
 #include "base/memory.h"
 #include "base/rng.h"
-#include "comm/node.h"
+#include "comm/transport/node.h"
 
 #define EAGER_LIMIT 512
 #define LONGEST_DELAY 12  /* in polls of the receiver */

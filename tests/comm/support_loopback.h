@@ -2,7 +2,7 @@
 #ifndef CHORALE_TESTS_COMM_SUPPORT_LOOPBACK_H
 #define CHORALE_TESTS_COMM_SUPPORT_LOOPBACK_H
 
-#include "comm/transport.h"
+#include "comm/transport/transport.h"
 
 enum loopback_mode {
     LOOPBACK_IN_ORDER,

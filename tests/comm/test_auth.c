@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "comm/bootstrap/auth.h"
+#include "comm/control/auth.h"
 
 TestSuite(auth, .timeout = 60);
 

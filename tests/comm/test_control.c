@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/rng.h"
-#include "comm/bootstrap/control.h"
+#include "comm/control/control.h"
 
 static int near, far; /* the two ends of a connection */
 

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <string.h>
 
-#include "comm/copy.h"
+#include "comm/kernels/copy.h"
 
 enum { ROOM = 5 * 4096, GUARD = 0xff };
 static _Alignas(4096) unsigned char source[ROOM], target[ROOM], expected[ROOM];

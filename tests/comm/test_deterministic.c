@@ -7,7 +7,7 @@
 
 #include "algos/spec.h"
 #include "base/rng.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 

@@ -3,9 +3,9 @@
 #include <math.h>
 #include <stdio.h>
 
-#include "algos/meetings.h"
+#include "algos/plan/meetings.h"
 #include "base/rng.h"
-#include "comm/ensemble.h"
+#include "comm/training/ensemble.h"
 #include "tests/base/expect.h"
 
 enum { MOST = 8, COUNT = 37, STEPS = 14, SHARED = OWN, VELOCITY };

@@ -8,9 +8,9 @@
 #include <unistd.h>
 
 #include "comm/bootstrap/environment.h"
+#include "comm/bootstrap/job.h"
 #include "comm/bootstrap/join.h"
 #include "comm/bootstrap/store.h"
-#include "comm/job.h"
 
 TestSuite(environment, .timeout = 60);
 TestSuite(pmi, .timeout = 60);

@@ -7,10 +7,10 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "comm/host.h"
-#include "comm/job.h"
-#include "comm/launch.h"
-#include "comm/transport.h"
+#include "comm/bootstrap/job.h"
+#include "comm/bootstrap/launch.h"
+#include "comm/machine/host.h"
+#include "comm/transport/transport.h"
 #include "tests/base/expect.h"
 #include "tests/base/shared_memory.h"
 

@@ -8,7 +8,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "comm/host.h"
+#include "comm/machine/host.h"
 
 TestSuite(host, .timeout = 60);
 

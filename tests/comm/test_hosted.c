@@ -18,8 +18,8 @@
 
 #include "base/clock.h"
 #include "base/rng.h"
-#include "comm/host.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
+#include "comm/machine/host.h"
 #include "support_launch.h"
 
 #define WORKER CHORALE_WORKERS "/comm_worker_job"

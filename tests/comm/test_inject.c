@@ -1,12 +1,12 @@
 /* test_inject.c - delivery of delayed messages. Only lower bounds on delays are checked, because upper bounds
  * depend on the machine. */
-#include "comm/inject.h"
+#include "comm/transport/inject.h"
 
 #include <pthread.h>
 #include <string.h>
 
 #include "base/clock.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 

@@ -12,8 +12,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "comm/host.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
+#include "comm/machine/host.h"
 
 TestSuite(job, .timeout = 60);
 

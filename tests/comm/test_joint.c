@@ -1,10 +1,10 @@
 /* test_joint.c - compares joint_run() with real communicators, whose messages arrive in random order. */
 #include <stdio.h>
 
-#include "algos/mixing.h"
+#include "algos/mixing/mixing.h"
 #include "base/rng.h"
-#include "comm/comm.h"
-#include "comm/joint.h"
+#include "comm/collective/comm.h"
+#include "comm/training/joint.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 

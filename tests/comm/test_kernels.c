@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/half.h"
-#include "comm/kernels.h"
+#include "comm/kernels/kernels.h"
 
 #define LARGEST 1000
 #define SHIFTS 3 /* offsets of 0, 1 and 2 elements from an aligned address */

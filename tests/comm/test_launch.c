@@ -22,7 +22,7 @@
 
 #include "base/clock.h"
 #include "base/rng.h"
-#include "comm/launch.h"
+#include "comm/bootstrap/launch.h"
 #include "support_launch.h"
 
 #define WORKER CHORALE_WORKERS "/comm_worker_job"

@@ -2,8 +2,8 @@
 #include <criterion/criterion.h>
 #include <math.h>
 
-#include "algos/mixing.h"
-#include "comm/comm.h"
+#include "algos/mixing/mixing.h"
+#include "comm/collective/comm.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 

@@ -1,5 +1,5 @@
 /* test_node_links.c - the emulated links of nodes, against sums worked out by hand. */
-#include "comm/node_links.h"
+#include "comm/transport/node_links.h"
 
 #include <criterion/criterion.h>
 

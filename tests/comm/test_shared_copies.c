@@ -5,7 +5,7 @@
 #include <sys/resource.h>
 
 #include "algos/spec.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 

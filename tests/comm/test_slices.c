@@ -1,7 +1,7 @@
 /* test_slices.c - slice sizes. test_executor.c checks the results of sliced collectives. */
 #include <criterion/criterion.h>
 
-#include "comm/slices.h"
+#include "comm/collective/slices.h"
 #include "tests/base/expect.h"
 
 /* Covers 1 to 64 scratch planes and vectors beyond 2^31 bytes. */

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "comm/topology.h"
+#include "comm/machine/topology.h"
 #include "tests/base/expect.h"
 
 TestSuite(topology, .timeout = 60);

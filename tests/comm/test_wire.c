@@ -1,5 +1,5 @@
 /* test_wire.c - collectives with wire formats: results, traffic, overflow counts, error feedback and refusals. */
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 
 #include <criterion/criterion.h>
 #include <criterion/parameterized.h>
@@ -8,8 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plan/traffic.h"
 #include "algos/spec.h"
-#include "algos/traffic.h"
 #include "base/half.h"
 #include "base/rng.h"
 #include "tests/base/expect.h"

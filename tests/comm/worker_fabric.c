@@ -7,8 +7,8 @@
 #include <time.h>
 
 #include "base/clock.h"
-#include "comm/job.h"
-#include "comm/transport.h"
+#include "comm/bootstrap/job.h"
+#include "comm/transport/transport.h"
 
 #define PATIENCE 60.0 /* seconds */
 #define BATCH 16

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "comm/job.h"
+#include "comm/bootstrap/job.h"
 
 enum { MOST_WORKERS = 32 };
 

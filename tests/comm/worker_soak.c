@@ -17,9 +17,9 @@
 #include "base/half.h"
 #include "base/rng.h"
 #include "base/text.h"
-#include "comm/comm.h"
-#include "comm/job.h"
-#include "comm/transport.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/comm.h"
+#include "comm/transport/transport.h"
 
 enum { AT_ONCE = 3, WORKERS_MOST = 64, ELEMENTS_MOST = 40000, TEAM_LIFE = 40, VALUES = 11 };
 #define GROWTH_MOST ((long)8 << 20) /* allowed growth of resident bytes after the first fifth of the run */

@@ -6,7 +6,7 @@
 #include <zlib.h>
 
 #include "base/file.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 #include "tests/base/expect.h"
 
 enum { SIDE = 9, PIXELS = SIDE * SIDE };

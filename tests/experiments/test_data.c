@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 #include "nn/data/fetch.h"
 #include "tests/experiments/support_program.h"
 

@@ -3,11 +3,11 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "algos/export.h"
+#include "algos/formats/export.h"
 #include "algos/spec.h"
 #include "base/file.h"
 #include "base/rng.h"
-#include "comm/comm.h"
+#include "comm/collective/comm.h"
 #include "support_program.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"

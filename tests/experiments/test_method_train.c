@@ -1,8 +1,8 @@
 /* test_method_train.c - runs `chorale train` with every method: checkpoints, the toy device and replay. */
 #include <stdlib.h>
 
-#include "nn/train/checkpoint.h"
 #include "nn/train/evaluate.h"
+#include "nn/train/files/checkpoint.h"
 #include "tests/base/expect.h"
 #include "tests/experiments/support_program.h"
 #include "tests/experiments/support_set.h"

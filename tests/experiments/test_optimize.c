@@ -2,7 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-#include "nn/train/checkpoint.h"
+#include "nn/train/files/checkpoint.h"
 #include "tests/base/expect.h"
 #include "tests/experiments/support_program.h"
 #include "tests/experiments/support_set.h"

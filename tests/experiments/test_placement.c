@@ -3,7 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "comm/topology.h"
+#include "comm/machine/topology.h"
 #include "support_program.h"
 
 TestSuite(placement, .init = program_setup, .fini = program_teardown, .timeout = 300);

@@ -5,7 +5,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "nn/data.h"
+#include "nn/data/data.h"
 #include "nn/data/loader.h"
 #include "tests/nn/support_batch.h"
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/memory.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 
 struct staging {
     struct data_scratch *scratch;

@@ -5,7 +5,7 @@
 #include <criterion/criterion.h>
 
 #include "base/status.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 
 /* Skips the test if the set needs libjpeg-turbo and the build lacks it. */
 static inline struct data *open_set(const char *path, int image_size)

@@ -1,12 +1,12 @@
 /* test_acts.c - runs every method through acts.c and real collectives, with one thread per worker. The oracle is the
- * sequential interpreter of algos/toy.h. An ensemble must have the same bits and bytes. */
+ * sequential interpreter of algos/verify/toy.h. An ensemble must have the same bits and bytes. */
 #include <math.h>
 #include <pthread.h>
 #include <stdatomic.h>
 
-#include "algos/toy.h"
-#include "comm/ensemble.h"
-#include "nn/train/acts.h"
+#include "algos/verify/toy.h"
+#include "comm/training/ensemble.h"
+#include "nn/train/step/acts.h"
 #include "tests/base/expect.h"
 #include "tests/comm/support_loopback.h"
 #include "tests/nn/support_variants.h"

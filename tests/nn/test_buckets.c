@@ -1,7 +1,7 @@
 /* test_buckets.c - how the trainer's tensors are grouped into buckets. */
 #include <stdlib.h>
 
-#include "algos/bucket.h"
+#include "algos/plan/bucket.h"
 #include "tests/base/expect.h"
 
 static void expect_buckets(size_t bytes, size_t count, const struct bucket *wanted)

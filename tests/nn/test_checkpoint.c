@@ -1,5 +1,5 @@
 /* test_checkpoint.c - checkpoint files: round trips, damage detection, names and pruning. */
-#include "nn/train/checkpoint.h"
+#include "nn/train/files/checkpoint.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/profile.h"
+#include "base/formats/profile.h"
 #include "nn/backend.h"
 #include "support_golden.h"
 

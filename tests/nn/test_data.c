@@ -1,5 +1,5 @@
 /* test_data.c - valid and damaged idx files, resizing, and the distribution of samples over workers. */
-#include "nn/data.h"
+#include "nn/data/data.h"
 
 #include <math.h>
 #include <stdio.h>

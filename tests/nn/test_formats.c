@@ -9,10 +9,10 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
+#include "nn/data/formats/pack.h"
+#include "nn/data/formats/tar_index.h"
 #include "nn/data/loader.h"
-#include "nn/data/pack.h"
-#include "nn/data/tar_index.h"
 #include "tests/base/expect.h"
 #include "tests/base/folder.h"
 #include "tests/nn/support_batch.h"

@@ -7,8 +7,8 @@
 #include "nn/backend.h"
 #include "nn/data/order.h"
 #include "nn/models/build.h"
-#include "nn/train/learning_rate.h"
-#include "nn/train/optimizer.h"
+#include "nn/train/step/learning_rate.h"
+#include "nn/train/step/optimizer.h"
 #include "support_golden.h"
 #include "tests/base/expect.h"
 

@@ -5,9 +5,9 @@
 #include <string.h>
 
 #include "base/rng.h"
-#include "nn/data/jpeg.h"
-#include "nn/data/resample.h"
-#include "nn/data/view.h"
+#include "nn/data/images/jpeg.h"
+#include "nn/data/images/resample.h"
+#include "nn/data/images/view.h"
 #include "tests/base/expect.h"
 #include "tests/nn/support_golden.h"
 #include "tests/nn/support_images.h"

@@ -1,5 +1,5 @@
 /* test_learning_rate.c - the learning rate of each step: scaling, warm-up, schedules. */
-#include "nn/train/learning_rate.h"
+#include "nn/train/step/learning_rate.h"
 
 #include <math.h>
 

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "nn/model.h"
 #include "nn/models/build.h"
+#include "nn/models/model.h"
 
 #define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 

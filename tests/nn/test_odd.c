@@ -7,8 +7,8 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "nn/data.h"
-#include "nn/data/tar_index.h"
+#include "nn/data/data.h"
+#include "nn/data/formats/tar_index.h"
 #include "tests/base/expect.h"
 #include "tests/base/folder.h"
 #include "tests/nn/support_batch.h"

@@ -1,5 +1,5 @@
 /* test_optimizer.c - updates against PyTorch's formula. */
-#include "nn/train/optimizer.h"
+#include "nn/train/step/optimizer.h"
 
 #include <math.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
 
 #include "algos/codec.h"
 #include "algos/graph.h"
-#include "algos/verify.h"
+#include "algos/verify/verify.h"
 #include "nn/models/build.h"
 #include "tests/base/expect.h"
 

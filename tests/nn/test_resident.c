@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/file.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 #include "nn/data/loader.h"
 #include "tests/base/expect.h"
 #include "tests/nn/support_images.h"

@@ -8,9 +8,9 @@
 
 #include "nn/backend.h"
 #include "nn/cpu/net.h"
-#include "nn/model.h"
-#include "nn/train/learning_rate.h"
-#include "nn/train/optimizer.h"
+#include "nn/models/model.h"
+#include "nn/train/step/learning_rate.h"
+#include "nn/train/step/optimizer.h"
 #include "support_golden.h"
 #include "tests/base/expect.h"
 

@@ -1,7 +1,7 @@
 /* test_clock.c - the times of steps against closed forms and recurrences, with stragglers and deaths. */
 #include "sim/clock.h"
 
-#include "algos/bucket.h"
+#include "algos/plan/bucket.h"
 #include "tests/sim/support.h"
 
 /* The model has four buckets, and a pass takes one second. */

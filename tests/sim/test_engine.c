@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "algos/progression.h"
+#include "algos/interpreter/progression.h"
 #include "tests/sim/support.h"
 
 /* ---- closed forms ---- */

@@ -1,7 +1,7 @@
 /* test_gatherings.c - meetings against timelines that were worked out by hand, their files, and their checks. */
 #include <stdio.h>
 
-#include "algos/traffic.h"
+#include "algos/plan/traffic.h"
 #include "sim/clock.h"
 #include "sim/verify_gathering.h"
 #include "tests/sim/support.h"

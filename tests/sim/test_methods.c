@@ -1,5 +1,5 @@
 /* test_methods.c - simulated training methods against closed forms, and the search for a bandwidth. */
-#include "algos/plan.h"
+#include "algos/plan/plan.h"
 #include "tests/sim/support.h"
 
 /* The model has four buckets, which backward completes 2 ms apart. */

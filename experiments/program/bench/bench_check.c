@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "base/hash.h"
+#include "comm/bootstrap/together.h"
 #include "experiments/program/bench/bench_subject.h"
-#include "nn/train/together.h"
 
 /* Add every worker's count of wrong elements to half->wrong. All workers must call this. */
 static enum status add_wrong(struct job *job, size_t mine, struct bench_half *half)
@@ -76,11 +76,6 @@ static enum status check_error_bound(struct subject *s, bool in_place, struct be
     TRY(call_random(s, in_place, 0));
     bench_distance(&s->data, s->output, s->count, &distance, &bound);
     return add_wrong(s->worker->job, distance <= bound ? 0 : s->count, half);
-}
-
-static bool is_deterministic(const struct spec *spec)
-{
-    return spec->kind == SPEC_SCHEDULE && option_flag(&spec->options, "deterministic");
 }
 
 /* Check deterministic=1: reducing a slice on its own must produce the same bits as reducing the whole vector. */

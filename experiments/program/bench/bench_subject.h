@@ -2,9 +2,9 @@
 #ifndef CHORALE_EXPERIMENTS_PROGRAM_BENCH_BENCH_SUBJECT_H
 #define CHORALE_EXPERIMENTS_PROGRAM_BENCH_BENCH_SUBJECT_H
 
-#include "experiments/program/bench.h"
-#include "experiments/program/bench_data.h"
-#include "experiments/program/library.h"
+#include "experiments/program/bench/bench.h"
+#include "experiments/program/bench/bench_data.h"
+#include "experiments/program/worker/library.h"
 
 enum { PERIOD_MOST = 64 }; /* maximum number of communication patterns in one cycle of a gossip algorithm */
 
@@ -42,6 +42,11 @@ static inline bool is_encoded(const struct bench_settings *settings)
 static inline bool has_feedback(const struct bench_settings *settings)
 {
     return is_encoded(settings) && !wire_format_by_element(settings->wire);
+}
+
+static inline bool is_deterministic(const struct spec *spec)
+{
+    return spec->kind == SPEC_SCHEDULE && option_flag(&spec->options, "deterministic");
 }
 
 enum status subject_call(struct subject *s, bool in_place) MUST_CHECK;

@@ -1,4 +1,4 @@
-/* collective.cu - element-wise reductions for collectives, bit-identical to comm/kernels.c. */
+/* collective.cu - element-wise reductions for collectives, bit-identical to comm/kernels/kernels.c. */
 #include "nn/cuda/kernels/device.h"
 
 namespace

@@ -9,8 +9,8 @@
 
 #include "base/clock.h"
 #include "base/file.h"
-#include "nn/train/checkpoint.h"
-#include "nn/train/metrics.h"
+#include "nn/train/files/checkpoint.h"
+#include "nn/train/files/metrics.h"
 
 enum { MAX_FOLDERS = 10000 };
 

@@ -10,7 +10,7 @@
 
 #include "base/rng.h"
 #include "nn/models/build.h"
-#include "nn/train/optimizer.h"
+#include "nn/train/step/optimizer.h"
 
 #define FAKE_MODULE CHORALE_FAKE_FOLDER "/chorale-device-cuda.so"
 

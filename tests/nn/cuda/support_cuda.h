@@ -2,9 +2,9 @@
 #ifndef CHORALE_TESTS_NN_CUDA_SUPPORT_CUDA_H
 #define CHORALE_TESTS_NN_CUDA_SUPPORT_CUDA_H
 
-#include "comm/device.h"
+#include "comm/machine/device.h"
 #include "nn/backend.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 /* Must match the first fields of the struct in fake/fake.h. */
 struct fake_control {

@@ -6,7 +6,7 @@
 
 #include "base/text.h"
 #include "nn/cuda/dnn.h"
-#include "nn/model.h"
+#include "nn/models/model.h"
 
 #define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 #define EXPECT_STATUS(expression, expected)                                                                            \

@@ -12,11 +12,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/formats/profile.h"
 #include "base/half.h"
-#include "base/profile.h"
 #include "base/rng.h"
-#include "comm/kernels.h"
-#include "nn/train/optimizer.h"
+#include "comm/kernels/kernels.h"
+#include "nn/train/step/optimizer.h"
 #include "support_cuda.h"
 
 static const double usual_rate = 0.02;

@@ -1,10 +1,10 @@
-/* Checks that reductions are bit-identical to comm/kernels.c. */
+/* Checks that reductions are bit-identical to comm/kernels/kernels.c. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/half.h"
-#include "comm/kernels.h"
+#include "comm/kernels/kernels.h"
 #include "support_kernels.h"
 
 static const size_t counts[] = {0, 1, 3, 8, 17, 1003};

@@ -1,4 +1,4 @@
-/* Compares the image kernels with nn/data.c (bit for bit), with linear ramps and with manual crops. */
+/* Compares the image kernels with nn/data/data.c (bit for bit), with linear ramps and with manual crops. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "nn/cuda/element.h"
-#include "nn/data.h"
+#include "nn/data/data.h"
 #include "support_kernels.h"
 
 static void check_planes(enum dtype storage, int images, int channels, int height, int width, int padded)
@@ -44,7 +44,7 @@ Test(kernels_images, converts_nchw_to_padded_nhwc)
     DONE(cuda_images_from_planes(NULL, DTYPE_F32, NULL, NULL, 0, 3, 1, 1, 3));
 }
 
-/* ---- comparison with nn/data.c ---- */
+/* ---- comparison with nn/data/data.c ---- */
 
 static void put32(FILE *file, uint32_t v)
 {
@@ -103,7 +103,7 @@ static const struct image_box pieces[][IMAGES] = {
     {{.width = WIDTH, .height = HEIGHT}, {.width = WIDTH, .height = HEIGHT, .flip = true}, {2, 3, 4, 5, false}},
     {{0.25F, 1.5F, 7.3F, 8.1F, true}, {8, 10, 1, 1, false}, {3.9F, 0, 0.75F, 11, true}}};
 
-/* Crop and resize the same images with nn/data.c and with the kernel, and compare the bits. */
+/* Crop and resize the same images with nn/data/data.c and with the kernel, and compare the bits. */
 static void check_against_data(const char *folder, int size, const struct image_box *piece, bool cropped)
 {
     const struct data_request request = {.path = folder, .image_size = size};

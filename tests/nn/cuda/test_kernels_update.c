@@ -1,9 +1,9 @@
-/* Compares SGD, AdamW and sums with nn/train/optimizer.c bit for bit, and LARS and working copies with plain C. */
+/* Compares SGD, AdamW and sums with nn/train/step/optimizer.c bit for bit, and LARS and working copies with plain C. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "nn/train/optimizer.h"
+#include "nn/train/step/optimizer.h"
 #include "support_kernels.h"
 
 /* A working copy in which the first tensor's 3 channels are padded to 8; norms and biases have none. */

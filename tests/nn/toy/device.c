@@ -9,7 +9,7 @@
 
 #include "base/half.h"
 #include "base/rng.h"
-#include "comm/kernels.h"
+#include "comm/kernels/kernels.h"
 #include "tests/nn/toy/toy.h"
 
 enum { PAGE = 4096 };

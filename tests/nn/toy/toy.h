@@ -16,7 +16,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "comm/device.h"
+#include "comm/machine/device.h"
 #include "nn/backend.h"
 
 struct toy_settings {

@@ -1,0 +1,158 @@
+/* mixing.c - sets up a gossip graph over workers or nodes, and applies its matrices to numbers. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "algos/mixing/mixing_internal.h"
+
+/* ---- groups ---- */
+
+static double group_mean(const struct groups *groups, int group, const double *values)
+{
+    double sum = 0;
+    for (int i = groups->first[group]; i < groups->first[group + 1]; i++)
+        sum += values[groups->member[i]];
+    return sum / group_size(groups, group);
+}
+
+void groups_mix(const struct groups *groups, int group, const struct graph_row *row, const double *from, double *to)
+{
+    double sum = row->self * group_mean(groups, group, from);
+    for (int e = 0; e < row->edges; e++)
+        sum += row->edge[e].weight * group_mean(groups, row->edge[e].peer, from);
+    for (int i = groups->first[group]; i < groups->first[group + 1]; i++)
+        to[groups->member[i]] = sum;
+}
+
+/* ---- matrices ---- */
+
+struct graph_row mixing_graph_row(const struct mixing *mixing, int vertex, uint64_t turn)
+{
+    const struct graph_instance *instance = &mixing->instance;
+    struct graph_row row = {.self = 1, .capacity = instance->vertices, .edge = mixing->edges};
+    mixing->graph->row(instance, vertex, instance->period > 0 ? turn % instance->period : turn, &row);
+    return row;
+}
+
+/* Every group mixes only as much mass as the smallest group has. This conserves the mean over the workers. */
+struct graph_row mixing_group_row(const struct mixing *mixing, int group, uint64_t turn)
+{
+    const double mixed = (double)mixing->groups.smallest / group_size(&mixing->groups, group);
+    struct graph_row row = mixing_graph_row(mixing, group, turn);
+    row.self = (1 - mixed) + mixed * row.self;
+    for (int e = 0; e < row.edges; e++)
+        row.edge[e].weight *= mixed;
+    return row;
+}
+
+double mixing_share(const struct mixing *mixing, int rank, uint64_t turn)
+{
+    const int group = mixing->groups.of[rank];
+    return mixing_group_row(mixing, group, turn).self / group_size(&mixing->groups, group);
+}
+
+void mixing_apply(const struct mixing *mixing, uint64_t turn, const double *from, double *to)
+{
+    for (int group = 0; group < mixing->groups.count; group++) {
+        const struct graph_row row = mixing_group_row(mixing, group, turn);
+        groups_mix(&mixing->groups, group, &row, from, to);
+    }
+}
+
+/* ---- properties ---- */
+
+uint64_t mixing_period(const struct mixing *mixing)
+{
+    return mixing->instance.period;
+}
+
+static const char *lack_of(unsigned traits)
+{
+    if (traits & GRAPH_COLUMN_STOCHASTIC)
+        return "has columns that do not sum to 1";
+    if (traits & GRAPH_ROW_STOCHASTIC)
+        return "has rows that do not sum to 1";
+    if (traits == (GRAPH_STATIC | GRAPH_SYMMETRIC))
+        return "is not static and symmetric";
+    return traits == GRAPH_STATIC ? "is not static" : "is not symmetric";
+}
+
+enum status mixing_require(const struct mixing *mixing, unsigned needs)
+{
+    const unsigned missing = needs & ~mixing->traits;
+    struct text names = {0};
+    size_t count;
+    const struct graph *const *graphs = catalogue_graphs(&count);
+    if (missing == 0)
+        return STATUS_OK;
+    for (size_t i = 0; i < count; i++)
+        if ((needs & ~graphs[i]->traits) == 0)
+            text_addf(&names, "%s%s", names.length > 0 ? ", " : "one of ", graphs[i]->name);
+    fail(STATUS_REFUSED, "the graph %s %s: use %s", mixing->graph->name, lack_of(missing),
+         missing == GRAPH_ROW_STOCHASTIC ? "another graph, or a push-sum method such as sgp" : text_string(&names));
+    text_release(&names);
+    return STATUS_REFUSED;
+}
+
+/* ---- create, destroy ---- */
+
+static enum status set_up(struct mixing *mixing, const struct shape_request *request, bool over_nodes)
+{
+    const struct graph *graph = mixing->graph;
+    const struct layout *layout = request->layout;
+    const int n = over_nodes ? layout->nodes : layout->workers;
+    struct graph_instance *instance = &mixing->instance;
+    *instance = (struct graph_instance){
+        .vertices = n, .unit = over_nodes ? "nodes" : "workers", .seed = request->seed, .period = 1};
+    TRY(groups_create(&instance->memory, layout->workers, n, over_nodes ? layout->node_of : NULL, &mixing->groups));
+    TRY(NEW_IN(&instance->memory, mixing->edges, (size_t)n));
+    if (graph->setup != NULL)
+        TRY(graph->setup(request, instance));
+    TRY(mixing_survey(mixing));
+    const unsigned missing = (graph->traits | GRAPH_COLUMN_STOCHASTIC) & ~mixing->traits;
+    if (missing != 0)
+        return fail(STATUS_INTERNAL, "the matrix for %d %s %s: correct row() or .traits", n, instance->unit,
+                    lack_of(missing));
+    if (instance->period == 0) /* A sample of turns cannot establish further traits. */
+        mixing->traits = graph->traits | GRAPH_COLUMN_STOCHASTIC;
+    (void)snprintf(mixing->description, sizeof mixing->description, "%s%s%s over %d %s%s%s", graph->name,
+                   instance->choice[0] != '\0' ? " " : "", instance->choice, n, over_nodes ? "node" : "worker",
+                   plural((size_t)n), over_nodes ? ", exact mean inside each" : "");
+    return STATUS_OK;
+}
+
+enum status mixing_from_spec(const struct spec *graph, const struct layout *layout, uint64_t seed,
+                             struct mixing **mixing)
+{
+    const struct shape_request request = {
+        .layout = layout, .options = &graph->options, .attachments = graph->attachments, .seed = seed};
+    const bool over_nodes = groups_are_nodes(option_text(&graph->options, "over"), layout);
+    *mixing = NULL;
+    if (layout->workers < 1)
+        return fail(STATUS_USAGE, "gossip on the graph %s needs at least 1 worker", graph->graph->name);
+    TRY(NEW(*mixing, 1));
+    (*mixing)->graph = graph->graph;
+    const enum status status = set_up(*mixing, &request, over_nodes);
+    if (status >= 0)
+        return STATUS_OK;
+    mixing_destroy(*mixing);
+    *mixing = NULL;
+    return fail_context(status, "graph %s%s", graph->graph->name,
+                        over_nodes && status == STATUS_REFUSED ? " over nodes (the alternative is over=workers)" : "");
+}
+
+enum status mixing_create(const struct shape_request *request, const char *key, struct mixing **mixing)
+{
+    struct spec graph;
+    *mixing = NULL;
+    TRY(spec_nested(request, key, &graph));
+    const enum status status = mixing_from_spec(&graph, request->layout, request->seed, mixing);
+    spec_release(&graph);
+    return status;
+}
+
+void mixing_destroy(struct mixing *mixing)
+{
+    if (mixing != NULL)
+        region_release(&mixing->instance.memory);
+    free(mixing);
+}

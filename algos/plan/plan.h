@@ -1,0 +1,103 @@
+/* plan.h - a training method set up for one team of workers, as a shape is for an allreduce algorithm. */
+#ifndef CHORALE_ALGOS_PLAN_H
+#define CHORALE_ALGOS_PLAN_H
+
+#include "algos/method.h"
+#include "algos/mixing/mixing.h"
+#include "algos/spec.h"
+
+enum { MAX_CARRIERS = 4 };
+
+/* A carrier is the allreduce algorithm, external library, graph or gathering that performs an exchange. */
+struct carrier {
+    const char *key;       /* the method's option that names the carrier */
+    struct mixing *mixing; /* the graph; NULL for an allreduce */
+    struct spec allreduce; /* valid if `mixing` is NULL; for a gathering, the algorithm of its means */
+    struct spec gathering; /* zeroed unless the option names a gathering */
+    bool averages;         /* all workers get the exact mean; false for graphs, gatherings and `none` */
+    bool used;             /* some act exchanges by this carrier */
+    bool after_warmup;     /* some act after the warm-up exchanges by it */
+};
+
+/* Properties that follow from the acts, without any data. */
+struct method_facts {
+    bool exact;         /* all workers end every step with equal parameters */
+    bool replicated;    /* all workers also run equal updates, and all their persistent vectors are equal */
+    bool mixes;         /* some exchange uses a graph */
+    bool averages;      /* some exchange uses an allreduce */
+    bool sends_models;  /* emit_exchange() sends parameters, which are unfit for coarse compression */
+    bool weighted;      /* the method uses push-sum weights */
+    bool uses_latest;   /* some act comes from emit_latest() */
+    bool uses_squares;  /* some act names the vector SQUARES */
+    int last_vector;    /* the highest vector that an act names */
+    uint32_t fragments; /* 1 if all acts cover the whole model */
+    int exchanges;      /* the largest number of exchanges in one step */
+};
+
+/* The fields are read-only. Any number of agendas in one thread can share a plan. */
+struct method_plan {
+    const struct method *method;
+    struct spec spec; /* the method and its options */
+    struct layout layout;
+    uint64_t seed;
+    int vectors; /* OWN + the number of own vectors that the method needs with these options */
+    struct cycle cycle;
+    struct carrier carrier[MAX_CARRIERS];
+    int carriers;
+    struct method_facts facts;
+    /* NULL if the partners do not depend on time. Otherwise all exchanges are meetings, and the plan runs from a list
+     * (meetings.h). Such a plan has no fragments, push-sum weights or compressed exchanges. */
+    const struct spec *gathering;
+    int quorum;    /* the least number of workers that must come to a meeting */
+    bool lockstep; /* the quorum is all workers */
+};
+
+/* Copies `spec` and `layout`. An allreduce algorithm or external library means synchronous training. `seed` is for
+ * random graphs. Returns STATUS_USAGE or STATUS_REFUSED for unsuitable options or worker counts, and STATUS_INTERNAL
+ * if the method breaks a rule of method.h. */
+enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed,
+                        struct method_plan **plan) MUST_CHECK;
+void plan_destroy(struct method_plan *plan); /* accepts NULL */
+
+/* One training step, or the end of training. */
+struct plan_step {
+    uint64_t step;
+    double rate;
+    bool finishes;  /* selects the acts that follow the last step; `step` is then the number of steps */
+    uint64_t round; /* see struct moment */
+};
+
+/* List the acts of worker `rank`. Returns STATUS_INTERNAL if one is malformed. */
+enum status plan_script(const struct method_plan *plan, int rank, struct plan_step when,
+                        struct script *script) MUST_CHECK;
+bool acts_equal(const struct act *a, const struct act *b); /* NULL equals only NULL */
+bool scripts_equal(const struct script *a, const struct script *b);
+/* Return the carrier that option `by` names, or NULL. */
+const struct carrier *plan_carrier(const struct method_plan *plan, const char *by);
+/* Create the schedule of an exchange of `count` floats. Run it with REDUCE_SUM if the carrier is a graph, and with
+ * REDUCE_AVG otherwise. Free it with shape_destroy(). */
+enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count,
+                       struct shape **shape) MUST_CHECK;
+/* Return a number that is equal for turns with the same schedule. Callers use it to cache schedules. */
+uint64_t carrier_phase(const struct carrier *carrier, uint64_t turn);
+/* Apply an exchange to one number per worker. The arrays must not overlap. */
+void plan_apply(const struct method_plan *plan, const struct act *exchange, const double *from, double *to);
+
+/* How a run of a given length ends. */
+struct plan_ending {
+    bool has_acts;         /* finish() emits acts */
+    uint64_t unused_steps; /* number of last steps whose gradients miss at least one fragment of the final model */
+};
+enum status plan_ending(const struct method_plan *plan, uint64_t steps, struct plan_ending *ending) MUST_CHECK;
+
+const char *plan_vector_name(const struct method_plan *plan, int vector);
+/* True if the vector starts as the initial parameters. All other vectors start as zeros. */
+bool plan_starts_as_parameters(const struct method_plan *plan, int vector);
+
+/* True if the mean of unequal models stays the same while all gradients are 0. */
+bool plan_conserves_mean(const struct method_plan *plan);
+
+/* Fill plan->facts and check the rules of method.h. plan_create() calls this. */
+enum status plan_examine(struct method_plan *plan) MUST_CHECK;
+
+#endif

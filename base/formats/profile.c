@@ -1,0 +1,212 @@
+/* profile.c - reads compute-time profiles. */
+#include "base/formats/profile.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/lines.h"
+#include "base/memory.h"
+#include "base/names.h"
+
+#define PROFILE_FILE_LIMIT ((size_t)16 << 20)
+#define LARGEST_COUNT 1e15 /* parameter counts up to this are exact in a double */
+#define LONGEST_TIME 1e6   /* seconds */
+
+/* Parser state. Each *_line is the line where that keyword appeared, or 0. */
+struct reading {
+    struct lines lines;
+    struct profile *profile;
+    size_t capacity; /* allocated length of profile->layer */
+    int model_line, device_line, step_line, layer_line;
+};
+
+static enum status read_model(struct reading *reading)
+{
+    struct profile *profile = reading->profile;
+    struct field fields[] = {
+        {.key = "parameters", .dimension = "", .min = 1, .max = LARGEST_COUNT, .whole = true},
+        {.key = "classes", .dimension = "", .min = 1, .max = 1e9, .whole = true, .optional = true},
+        {.key = "image_size", .dimension = "", .min = 1, .max = 1e6, .whole = true, .optional = true},
+        {.key = "batch", .dimension = "", .min = 1, .max = 1e6, .whole = true, .optional = true},
+    };
+    TRY(lines_once(&reading->lines, &reading->model_line, "model"));
+    TRY(lines_word(&reading->lines, 1, "name", profile->model, sizeof profile->model));
+    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    profile->parameters = (size_t)fields[0].value;
+    profile->classes = (int)fields[1].value;
+    profile->image_size = (int)fields[2].value;
+    profile->batch = (int)fields[3].value;
+    return STATUS_OK;
+}
+
+static enum status read_device(struct reading *reading)
+{
+    struct profile *profile = reading->profile;
+    const char *device = lines_rest(&reading->lines, 1);
+    TRY(lines_once(&reading->lines, &reading->device_line, "device"));
+    if (*device == '\0')
+        return lines_fail(&reading->lines, "\"device\" lacks its name");
+    size_t length = strlen(device);
+    if (length >= sizeof profile->device)
+        return lines_fail(&reading->lines, "the device's name is longer than %zu bytes", sizeof profile->device - 1);
+    memcpy(profile->device, device, length + 1);
+    return STATUS_OK;
+}
+
+static enum status refuse_both(struct reading *reading, int other)
+{
+    return lines_fail(&reading->lines,
+                      "a profile has one step line or layer lines, not both (the other kind is in line %d): "
+                      "remove one",
+                      other);
+}
+
+static enum status read_step(struct reading *reading)
+{
+    struct profile *profile = reading->profile;
+    struct field fields[] = {
+        {.key = "fixed", .dimension = "s", .max = LONGEST_TIME},
+        {.key = "per_image", .dimension = "s", .max = LONGEST_TIME},
+        {.key = "backward", .dimension = "", .max = 1},
+    };
+    TRY(lines_once(&reading->lines, &reading->step_line, "step"));
+    if (reading->layer_line != 0)
+        return refuse_both(reading, reading->layer_line);
+    TRY(lines_fields(&reading->lines, 1, fields, sizeof fields / sizeof fields[0]));
+    profile->affine = true;
+    profile->fixed_s = fields[0].value;
+    profile->per_image_s = fields[1].value;
+    profile->backward_share = fields[2].value;
+    return STATUS_OK;
+}
+
+static enum status read_layer(struct reading *reading)
+{
+    struct profile *profile = reading->profile;
+    struct field fields[] = {
+        {.key = "parameters", .dimension = "", .max = LARGEST_COUNT, .whole = true},
+        {.key = "forward", .dimension = "s", .max = LONGEST_TIME},
+        {.key = "backward", .dimension = "s", .max = LONGEST_TIME},
+    };
+    if (reading->step_line != 0)
+        return refuse_both(reading, reading->step_line);
+    if (reading->layer_line == 0)
+        reading->layer_line = reading->lines.number;
+    struct profile_layer layer = {0};
+    TRY(lines_word(&reading->lines, 1, "name", layer.name, sizeof layer.name));
+    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    layer.parameters = (size_t)fields[0].value;
+    layer.forward_s = fields[1].value;
+    layer.backward_s = fields[2].value;
+    TRY(GROW(profile->layer, reading->capacity, profile->layers + 1));
+    profile->layer[profile->layers++] = layer;
+    return STATUS_OK;
+}
+
+static enum status read_line(struct reading *reading)
+{
+    static const char *const words[] = {"model", "device", "step", "layer"};
+    static enum status (*const readers[])(struct reading *) = {read_model, read_device, read_step, read_layer};
+    const char *word = reading->lines.word[0];
+    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
+        if (name_same(word, words[i]))
+            return readers[i](reading);
+    return lines_fail(&reading->lines, "unknown word \"%s\": a profile has lines of model, device, step and layer",
+                      word);
+}
+
+static enum status check_layers(const struct profile *profile, const char *name)
+{
+    size_t parameters = 0;
+    for (size_t i = 0; i < profile->layers; i++)
+        parameters += profile->layer[i].parameters;
+    if (profile->batch == 0)
+        return fail(STATUS_FORMAT, "%s has layer times but no batch size: add batch= to the model line", name);
+    if (parameters != profile->parameters)
+        return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree", name,
+                    parameters, profile->parameters);
+    return STATUS_OK;
+}
+
+static enum status check_whole(const struct reading *reading)
+{
+    const struct profile *profile = reading->profile;
+    const char *name = reading->lines.name;
+    if (reading->model_line == 0)
+        return fail(STATUS_FORMAT, "%s has no model line: add \"model NAME parameters=N\"", name);
+    if (reading->device_line == 0)
+        return fail(STATUS_FORMAT, "%s has no device line: add \"device NAME\"", name);
+    if (!profile->affine && profile->layers == 0)
+        return fail(STATUS_FORMAT, "%s has no times: add a step line or layer lines", name);
+    if (!profile->affine)
+        TRY(check_layers(profile, name));
+    double forward_s, backward_s;
+    profile_times(profile, 1, &forward_s, &backward_s, NULL);
+    if (!(forward_s + backward_s > 0))
+        return fail(STATUS_FORMAT, "%s: a training step takes no time in this profile: use times above 0", name);
+    return STATUS_OK;
+}
+
+enum status profile_parse(const char *text, const char *name_for_messages, struct profile *profile)
+{
+    struct reading reading = {.lines = {.name = name_for_messages, .next = text}, .profile = profile};
+    enum status status;
+    *profile = (struct profile){0};
+    while ((status = lines_next(&reading.lines)) == STATUS_OK)
+        TRY_TO(failed, read_line(&reading));
+    TRY_TO(failed, status < 0 ? status : check_whole(&reading));
+    return STATUS_OK;
+failed:
+    profile_release(profile);
+    return status;
+}
+
+enum status profile_read(const char *path, struct profile *profile)
+{
+    char *text = NULL;
+    *profile = (struct profile){0};
+    TRY(lines_load(path, PROFILE_FILE_LIMIT, &text));
+    const enum status status = profile_parse(text, path, profile);
+    free(text);
+    return status;
+}
+
+void profile_release(struct profile *profile)
+{
+    free(profile->layer);
+    *profile = (struct profile){0};
+}
+
+void profile_times(const struct profile *profile, int batch, double *forward_s, double *backward_s, bool *scaled)
+{
+    if (scaled != NULL)
+        *scaled = !profile->affine && batch != profile->batch;
+    if (profile->affine) {
+        double step_s = profile->fixed_s + profile->per_image_s * batch;
+        *backward_s = step_s * profile->backward_share;
+        *forward_s = step_s - *backward_s;
+        return;
+    }
+    double factor = profile->batch > 0 ? (double)batch / profile->batch : 1;
+    *forward_s = 0;
+    *backward_s = 0;
+    for (size_t i = 0; i < profile->layers; i++) {
+        *forward_s += profile->layer[i].forward_s * factor;
+        *backward_s += profile->layer[i].backward_s * factor;
+    }
+}
+
+double profile_backward_until(const struct profile *profile, int batch, size_t offset)
+{
+    double forward_s = 0, backward_s = 0;
+    size_t begin = profile->parameters;
+    profile_times(profile, batch, &forward_s, &backward_s, NULL);
+    if (profile->affine || profile->layers == 0)
+        return begin > 0 ? backward_s * ((double)(begin - offset) / (double)begin) : backward_s;
+    double until_s = 0, factor = profile->batch > 0 ? (double)batch / profile->batch : 1;
+    for (size_t i = profile->layers; i-- > 0 && begin > offset;) {
+        until_s += profile->layer[i].backward_s * factor;
+        begin -= profile->layer[i].parameters;
+    }
+    return until_s;
+}

@@ -1,0 +1,173 @@
+/* calls.c - bookkeeping of teams and running collectives, and reports on them (calls.h). */
+#include "comm/collective/calls.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/hash.h"
+
+#define MISMATCH_NS UINT64_C(2000000000) /* how long to wait for the reply to a mismatch report */
+
+static void early_append(struct early **list, struct early *early)
+{
+    while (*list != NULL)
+        list = &(*list)->next;
+    early->next = NULL;
+    *list = early;
+}
+
+enum status early_add(struct early **list, const struct wire_header *header, const void *payload)
+{
+    void *memory = NULL;
+    TRY(memory_zeroed(&memory, 1, sizeof(struct early) + header->bytes));
+    struct early *early = memory;
+    early->header = *header;
+    if (header->bytes > 0)
+        memcpy(early->payload, payload, header->bytes);
+    early_append(list, early);
+    return STATUS_OK;
+}
+
+void early_free(struct early **list)
+{
+    while (*list != NULL) {
+        struct early *early = *list;
+        *list = early->next;
+        free(early);
+    }
+}
+
+void calls_add_team(struct calls *calls, struct team *team)
+{
+    TAILQ_INIT(&team->running);
+    team->next = calls->teams;
+    calls->teams = team;
+    for (struct early **at = &calls->early; *at != NULL;) {
+        struct early *early = *at;
+        if (early->header.class == WIRE_TEAM || early->header.team != team->id) {
+            at = &early->next;
+            continue;
+        }
+        *at = early->next;
+        early_append(&team->early[early->header.epoch % EARLY_LISTS], early);
+    }
+}
+
+void calls_remove_team(struct calls *calls, struct team *team)
+{
+    struct team **at = &calls->teams;
+    while (*at != NULL && *at != team)
+        at = &(*at)->next;
+    *at = team->next; /* also safe for an unlisted team, whose `next` is NULL */
+    for (size_t k = 0; k < EARLY_LISTS; k++)
+        early_free(&team->early[k]);
+    free(team->ranks);
+}
+
+void collective_link(struct collective *c)
+{
+    struct team *team = c->team;
+    const uint32_t epoch = team->next_epoch++;
+    c->owner = (struct task_owner){.team = team->id,
+                                   .epoch = epoch,
+                                   .hash = hash_bytes(c->signature, &epoch, sizeof epoch),
+                                   .oldest = TAILQ_EMPTY(&team->running)};
+    TAILQ_INSERT_TAIL(&team->running, c, entry);
+    c->calls->active++;
+}
+
+void collective_unlink(struct collective *c)
+{
+    TAILQ_REMOVE(&c->team->running, c, entry);
+    if (!TAILQ_EMPTY(&c->team->running))
+        TAILQ_FIRST(&c->team->running)->owner.oldest = true;
+    c->running = NULL;
+    c->calls->active--;
+}
+
+void calls_describe(struct calls *calls, size_t ops, struct text *text)
+{
+    bool any = false;
+    for (const struct team *team = calls->teams; team != NULL; team = team->next) {
+        for (const struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry)) {
+            text_addf(text, "%s%s of %zu bytes: ", any ? "; " : "", c->name, c->count * c->size);
+            const size_t before = text->length;
+            if (c->exchanges && !c->exchanged)
+                text_addf(text, "round 0 lane 0: reducing from %d (0 of 1 segments done, 1 begun, next is number 0)",
+                          (int)c->addition.peer);
+            else
+                slices_describe(c->running, ops, text);
+            if (slices_finished(c->running) && !TAILQ_EMPTY(&c->offers))
+                text_addf(text, "rank %d has not yet read an offered segment", TAILQ_FIRST(&c->offers)->peer);
+            if (c->owner.outgoing > 0)
+                text_addf(text, "%s%zu small messages not yet sent", text->length > before ? "; " : "",
+                          c->owner.outgoing);
+            if (c->hellos > 0)
+                text_addf(text, "%s%d workers have not confirmed the call", text->length > before ? "; " : "",
+                          c->hellos);
+            any = true;
+        }
+    }
+    if (!any)
+        text_add(text, "waiting for the members of a team");
+}
+
+static void describe_call(const struct collective *c, char *text, size_t size)
+{
+    const char *format = wire_state_name(c->wire);
+    char data[64];
+    if (shape_only_copies(c->shape))
+        snprintf(data, sizeof data, "of %zu bytes", c->count);
+    else
+        snprintf(data, sizeof data, "%s %s of %zu elements", reduce_op_name(c->op), dtype_name(c->dtype), c->count);
+    snprintf(text, size, "rank %d called %s %s%s in segments of %zu bytes%s%s (call %u of its team)",
+             c->team->ranks[c->team->rank], c->name, data, c->on_device ? " in device memory" : "", c->mail->segment,
+             format[0] != '\0' ? " on the wire as " : "", format, (unsigned)c->owner.epoch);
+}
+
+static enum status send_call(struct calls *calls, uint8_t team, uint32_t epoch, int peer, const char *call)
+{
+    calls->mismatch_until = clock_ns() + MISMATCH_NS;
+    struct wire_header header = {.class = WIRE_CALL, .team = team, .epoch = epoch};
+    size_t bytes = strlen(call);
+    if (bytes > eager_most(&calls->mail, peer))
+        bytes = eager_most(&calls->mail, peer);
+    return mail_send(&calls->mail, NULL, peer, &header, call, bytes);
+}
+
+enum status mismatch_report(struct calls *calls, const struct collective *c, int peer)
+{
+    char call[400];
+    if (calls->mismatch_until != 0)
+        return STATUS_OK;
+    describe_call(c, call, sizeof call);
+    snprintf(calls->mismatch, sizeof calls->mismatch, "%s, but rank %d called something else", call, peer);
+    return send_call(calls, c->team->id, c->owner.epoch, peer, call);
+}
+
+enum status mismatch_report_late(struct calls *calls, const struct team *team, const struct wire_header *header)
+{
+    char call[64];
+    if (calls->mismatch_until != 0)
+        return STATUS_OK;
+    snprintf(call, sizeof call, "rank %d has already finished call %u", team->ranks[team->rank],
+             (unsigned)header->epoch);
+    snprintf(calls->mismatch, sizeof calls->mismatch, "%s, but rank %d sent a message for it", call,
+             (int)header->source);
+    return send_call(calls, team->id, header->epoch, header->source, call);
+}
+
+enum status mismatch_received(struct calls *calls, const struct collective *c, const struct wire_header *header,
+                              const void *payload)
+{
+    char mine[400] = "this worker has left that collective";
+    if (c != NULL) {
+        describe_call(c, mine, sizeof mine);
+        TRY(mismatch_report(calls, c, header->source)); /* reply, so that the peer can print both calls too */
+    }
+    return fail(STATUS_MISMATCH,
+                "the workers called different collectives: %.*s, but %s: make the same call on all workers",
+                (int)header->bytes, (const char *)payload, mine);
+}

@@ -1,0 +1,140 @@
+/* calls.h - a communicator's state: teams (groups of ranks), running collectives, and messages that arrived too early.
+ * Private to comm/. Callers must hold the communicator's lock. */
+#ifndef CHORALE_COMM_CALLS_H
+#define CHORALE_COMM_CALLS_H
+
+#include "comm/collective/comm.h"
+#include "comm/collective/mail.h"
+#include "comm/collective/slices.h"
+#include "comm/collective/wire_state.h"
+#include "comm/kernels/copy.h"
+
+#define EARLY_LISTS 64 /* hash buckets per team for early messages, keyed by the collective's sequence number */
+
+/* A small message that arrived before its team or collective existed here. */
+struct early {
+    struct wire_header header;
+    struct early *next;
+    unsigned char payload[];
+};
+
+struct team {
+    struct comm *comm;
+    uint8_t id; /* 0 for the team of all workers */
+    int rank, size;
+    int *ranks;          /* each member's rank in the comm */
+    uint32_t next_epoch; /* sequence number of the next collective to start */
+    struct early *early[EARLY_LISTS];
+    TAILQ_HEAD(, collective) running; /* oldest first */
+    struct team *next;
+};
+
+/* The communicator state that executor.c needs to run collectives. */
+struct calls {
+    struct job *job; /* may be NULL */
+    struct mail mail;
+    struct device_link *link; /* NULL without a device */
+    unsigned window;
+    struct copy_costs copy_costs;
+    struct team *teams;
+    int active;                 /* number of running collectives */
+    struct early *early;        /* messages that set up a team, or belong to a team not yet created here */
+    struct task_list transient; /* pending reductions that must copy their data before its buffer is reused */
+    uint64_t mismatch_until;    /* deadline for the peer's reply to mismatch_report(), or 0 */
+    char mismatch[512];         /* the error message if no reply arrives */
+};
+
+struct collective {
+    struct task_owner owner; /* must be first */
+    struct team *team;
+    struct calls *calls;
+    struct mail *mail; /* shortcut to calls->mail; `link` below is a shortcut to calls->link */
+    struct device_link *link;
+    const struct shape *shape;
+    char *name;
+    size_t count, size; /* elements; bytes per element */
+    enum dtype dtype;
+    enum reduce_op op;
+    bool mixes, on_device, compressed;
+    struct wire_state *wire; /* compression state; NULL if messages are not compressed */
+    /* Execution state for out-of-place ([0]) and in-place ([1]) runs, each created on first use. */
+    struct slices *slices[2];
+    struct slices *running; /* NULL between runs */
+    size_t slice;           /* elements per slice */
+    const unsigned char *input;
+    unsigned char *output;
+    void *scratch;
+    uint64_t signature;  /* hash of the arguments that all workers must agree on */
+    struct task **table; /* hash table that matches arriving messages to waiting sends and receives */
+    size_t table_size, tabled;
+    struct task_list offers;   /* outgoing shared-memory messages that are not acknowledged yet */
+    struct task_list uncopied; /* outgoing messages that wait for a bounce buffer */
+    struct task_list borrowed; /* pending reductions that will read directly from the sender's memory */
+    /* Workers that have no data for each other use WIRE_HELLO to check that they called the same collective. This
+     * worker sends WIRE_HELLO to team rank r if greets[r] is set, and expects one from r if awaits[r] is set. */
+    bool *greets, *awaits;
+    int hellos;         /* number of WIRE_HELLO messages still expected */
+    bool exchanges;     /* use the fast path in which two workers swap small vectors */
+    bool exchanged;     /* the fast path has added the peer's vector */
+    struct op addition; /* the fast path's reduction */
+    struct collective_traffic traffic;
+    struct device_mark *gate;      /* device event that fires when the input is ready; NULL afterwards */
+    const unsigned char *unscaled; /* the caller's input before scaling; see collective_scales() */
+    bool closing;                  /* all messages are done; waiting for the device to finish */
+    TAILQ_ENTRY(collective) entry;
+};
+
+static inline struct collective *collective_of(const struct task *task)
+{
+    return (struct collective *)task->owner;
+}
+
+static inline struct team *team_find(struct calls *calls, uint8_t id)
+{
+    for (struct team *team = calls->teams; team != NULL; team = team->next)
+        if (team->id == id)
+            return team;
+    return NULL;
+}
+
+static inline struct collective *collective_find(const struct team *team, uint32_t epoch)
+{
+    for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry))
+        if (c->owner.epoch == epoch)
+            return c;
+    return NULL;
+}
+
+/* True if the inputs are scaled down first, so that an average in half precision does not overflow. */
+static inline bool collective_scales(const struct collective *c)
+{
+    return c->op == REDUCE_AVG && (dtype_is_half(c->dtype) || (c->wire != NULL && c->wire->half != DTYPE_F32)) &&
+           c->shape->workers > 1 && c->shape->rounds > 0;
+}
+
+#pragma GCC visibility push(hidden)
+
+/* Register an initialised team. The team takes over any of its messages that arrived early. */
+void calls_add_team(struct calls *calls, struct team *team);
+void calls_remove_team(struct calls *calls, struct team *team); /* also frees its ranks and early messages */
+
+void collective_link(struct collective *c); /* mark `c` as running and give it the team's next sequence number */
+void collective_unlink(struct collective *c);
+/* Describe the running collectives for a timeout error. List at most `ops` pending operations per collective. */
+void calls_describe(struct calls *calls, size_t ops, struct text *text);
+
+enum status early_add(struct early **list, const struct wire_header *header, const void *payload) MUST_CHECK;
+void early_free(struct early **list);
+
+/* Call this if `peer` called a different collective. Sends our arguments to `peer` and sets a deadline for a reply. */
+enum status mismatch_report(struct calls *calls, const struct collective *c, int peer) MUST_CHECK;
+/* The same for a message whose collective is finished here. A broadcast can finish before all workers have called it. */
+enum status mismatch_report_late(struct calls *calls, const struct team *team,
+                                 const struct wire_header *header) MUST_CHECK;
+/* Handle a peer's mismatch report: return an error that describes both calls. `c` is our call, or NULL if none runs. */
+enum status mismatch_received(struct calls *calls, const struct collective *c, const struct wire_header *header,
+                              const void *payload) MUST_CHECK;
+
+#pragma GCC visibility pop
+
+#endif

@@ -1,0 +1,434 @@
+/* collective.c - creating, starting, waiting for and destroying a collective. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/hash.h"
+#include "comm/collective/comm_internal.h"
+#include "comm/collective/device_link.h"
+#include "comm/collective/executor.h"
+#include "comm/kernels/kernels.h"
+
+#define FIRST_TABLE_SIZE 16 /* initial size of the task table */
+
+/* ---- scanning the schedule ---- */
+
+struct peers {
+    struct sink sink; /* must be first */
+    struct collective *collective;
+    size_t *sent, *received;
+    size_t ops;
+    bool swaps; /* so far, the schedule only sends the whole vector and adds the peer's vector */
+};
+
+static bool is_whole(const struct shape *shape, const struct range *range)
+{
+    return range->buffer == BUFFER_VECTOR && range->chunk == 0 && range->chunks == shape->chunks;
+}
+
+/* Detect the fast path in which two workers swap small vectors and add them. Bypassing the schedule interpreter cuts
+ * an 8-byte allreduce from 0.88 to 0.47 us. */
+static void check_swap(struct peers *peers, const struct op *op)
+{
+    struct collective *c = peers->collective;
+    const bool first = peers->ops++ == 0;
+    const struct range *range = first ? &op->src : &op->dst;
+    peers->swaps = (first || peers->swaps) && peers->ops <= 2 && op->kind == (first ? OP_SEND : OP_RECV_REDUCE) &&
+                   (op->flags & ~OP_FINAL) == 0 && op->lane == 0 && is_whole(c->shape, range);
+    c->addition = *op;
+}
+
+static enum status count_peer(struct sink *sink, const struct op *op)
+{
+    struct peers *peers = (struct peers *)sink;
+    const struct collective *c = peers->collective;
+    const struct range *range = op->kind == OP_SEND ? &op->src : &op->dst;
+    check_swap(peers, op);
+    if (op->kind != OP_SEND && op->kind != OP_RECV && op->kind != OP_RECV_REDUCE)
+        return STATUS_OK;
+    if (op->peer < 0 || op->peer >= c->shape->workers)
+        return fail(STATUS_FORMAT, "bad-op: peer %d is out of range for %d workers", (int)op->peer, c->shape->workers);
+    const uint32_t leaf = range->chunk % c->shape->chunks;
+    const size_t elements = partition_offset(c->slice, c->shape->chunks, leaf + range->chunks) -
+                            partition_offset(c->slice, c->shape->chunks, leaf);
+    bool *marks = op->kind == OP_SEND ? c->greets : c->awaits;
+    size_t *total = op->kind == OP_SEND ? peers->sent : peers->received;
+    marks[op->peer] = true;
+    total[op->peer] += elements;
+    return STATUS_OK;
+}
+
+static bool may_exchange(const struct collective *c)
+{
+    const size_t most = eager_most(c->mail, c->team->ranks[1 - c->team->rank]);
+    return c->count > 0 && c->count * c->size <= most && c->mail->segment > most && !c->mixes && !c->on_device &&
+           c->wire == NULL;
+}
+
+/* Find the peers with which this worker would exchange only empty messages. Such pairs send a WIRE_HELLO message
+ * instead, to check that both called the same collective. */
+static enum status find_greetings(struct collective *c)
+{
+    enum status status = STATUS_OK;
+    const size_t n = (size_t)c->shape->workers;
+    struct peers peers = {.sink = {.op = count_peer}, .collective = c};
+    TRY(NEW(c->greets, n));
+    TRY(NEW(c->awaits, n));
+    TRY(NEW(peers.sent, 2 * n));
+    peers.received = peers.sent + n;
+    for (uint32_t round = 0; round < c->shape->rounds; round++) {
+        peers.sink.round = round;
+        peers.sink.lane = 0;
+        TRY_TO(done, c->shape->algorithm->emit(c->shape, c->team->rank, round, &peers.sink));
+    }
+    for (size_t r = 0; r < n; r++) {
+        c->greets[r] = c->greets[r] && peers.sent[r] == 0;
+        c->awaits[r] = c->awaits[r] && peers.received[r] == 0;
+    }
+    c->exchanges = peers.swaps && peers.ops == 2 && n == 2 && may_exchange(c);
+done:
+    free(peers.sent);
+    return status;
+}
+
+/* ---- create, destroy ---- */
+
+/* Hash all arguments that the workers must agree on. */
+static uint64_t call_signature(const struct collective *c)
+{
+    /* Include the numbers of chunks, rounds and lanes. This catches most mismatches of node layout or gossip step. */
+    const struct shape *shape = c->shape;
+    const uint64_t numbers[] = {
+        c->count,      (uint64_t)c->dtype, (uint64_t)c->op, c->mail->segment, (uint64_t)shape->workers,
+        shape->chunks, shape->rounds,      shape->lanes,    c->on_device,     (uint64_t)shape->root};
+    const char *format = wire_state_name(c->wire);
+    const uint64_t names = hash_bytes(hash_bytes(HASH_START, c->name, strlen(c->name)), format, strlen(format));
+    return hash_bytes(names, numbers, sizeof numbers);
+}
+
+static enum status check_request(const struct collective_request *request)
+{
+    const struct shape *shape = request->shape;
+    if (shape->workers != request->team->size)
+        return fail(STATUS_USAGE, "%s: the schedule is for %d workers, but the team has %d", request->name,
+                    shape->workers, request->team->size);
+    if (request->on_device && request->team->comm->calls.link == NULL)
+        return fail(STATUS_USAGE, "%s: on_device is set, but the communicator has no device", request->name);
+    const bool mixing = (shape->algorithm->traits & TRAIT_MIXING) != 0;
+    if (mixing && (request->op != REDUCE_SUM || (request->dtype != DTYPE_F32 && request->dtype != DTYPE_F64)))
+        return fail(STATUS_USAGE, "%s: gossip mixing supports only sums of f32 or f64", request->name);
+    if (shape->algorithm->goal != GOAL_ALLREDUCE && request->wire != NULL)
+        return fail(STATUS_USAGE, "%s: only allreduce and gossip support wire formats: pass none", request->name);
+    size_t bytes = 0;
+    if (!checked_multiply(request->count, dtype_size(request->dtype), &bytes) || bytes > SIZE_MAX / 2)
+        return fail(STATUS_USAGE, "%s: %zu elements of %s exceed the address space", request->name, request->count,
+                    dtype_name(request->dtype));
+    return STATUS_OK;
+}
+
+/* For vectors in device memory, reject all compression formats except f16 and bf16. The others have no GPU kernels. */
+static enum status check_format(const struct collective *c)
+{
+    if (c->on_device && c->wire != NULL && c->compressed)
+        return fail(STATUS_REFUSED,
+                    "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
+                    c->name, wire_state_name(c->wire));
+    if (!c->on_device || c->wire == NULL || c->wire->half != DTYPE_F32)
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", c->name,
+                wire_state_name(c->wire));
+}
+
+enum status collective_create(const struct collective_request *request, struct collective **out)
+{
+    enum status status = STATUS_OK;
+    struct comm *comm = request->team->comm;
+    struct calls *calls = &comm->calls;
+    struct collective *c;
+    size_t planes = 0;
+    const bool copies = shape_only_copies(request->shape);
+    TRY(check_request(request));
+    TRY(NEW(c, 1));
+    *c = (struct collective){.team = request->team,
+                             .calls = calls,
+                             .mail = &calls->mail,
+                             .link = calls->link,
+                             .shape = request->shape,
+                             .count = request->count,
+                             .size = copies ? 1 : dtype_size(request->dtype),
+                             .dtype = copies ? DTYPE_F32 : request->dtype,
+                             .op = copies ? REDUCE_SUM : request->op,
+                             .on_device = request->on_device,
+                             .compressed = request->compressed,
+                             .mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0,
+                             .table_size = FIRST_TABLE_SIZE};
+    TAILQ_INIT(&c->offers);
+    TAILQ_INIT(&c->uncopied);
+    TAILQ_INIT(&c->borrowed);
+    TRY_TO(done, memory_string(&c->name, request->name));
+    TRY_TO(done, NEW(c->table, c->table_size));
+    TRY_TO(done, wire_state_create(request, c->team->rank, c->mail->segment, &c->wire));
+    TRY_TO(done, check_format(c));
+    if (c->wire != NULL)
+        c->shape = c->wire->shape;
+    c->slice = slice_elements(c->shape, c->count, c->size, c->team->comm->request.scratch);
+    TRY_TO(done, find_greetings(c));
+    TRY_TO(done, slices_scratch(c->shape, c->count, c->size, c->slice, &planes));
+    if (planes > 0)
+        TRY_TO(done,
+               c->on_device ? comm_device_alloc(comm, planes, &c->scratch) : comm_alloc(comm, planes, &c->scratch));
+    c->signature = call_signature(c);
+    *out = c;
+done:
+    if (status < 0)
+        collective_destroy(c);
+    return status;
+}
+
+/* Mark the comm as failed, so that it stops using the caller's buffers. Avoid fail() here: the caller could be cleaning
+ * up after another error, and fail() would overwrite that message. */
+static void abort_run(struct collective *c)
+{
+    struct comm *comm = c->team->comm;
+    if (comm->status == STATUS_OK) {
+        node_revoke(c->mail->node);
+        comm->status = STATUS_INTERRUPTED;
+        snprintf(comm->message, sizeof comm->message, "%s: destroyed while it was under way", c->name);
+    }
+    collective_unlink(c);
+}
+
+void collective_destroy(struct collective *c)
+{
+    if (c == NULL)
+        return;
+    struct comm *comm = c->team->comm;
+    comm_enter(comm);
+    const bool queued = c->running != NULL && c->on_device;
+    if (c->running != NULL)
+        abort_run(c);
+    const bool in_use = executor_clear(c) || queued;
+    comm_leave(comm);
+    /* Scratch memory that is still in use is left for comm_close() to free. */
+    if (!in_use && c->on_device)
+        comm_device_free(comm, c->scratch);
+    else if (!in_use)
+        comm_free(comm, c->scratch);
+    slices_destroy(c->slices[0]);
+    slices_destroy(c->slices[1]);
+    free(c->table);
+    wire_state_destroy(c->wire);
+    free(c->greets);
+    free(c->awaits);
+    free(c->name);
+    free(c);
+}
+
+/* ---- start and wait ---- */
+
+/* Catch host and device memory being mixed up. Only memory that the comm allocated can be checked. */
+static enum status check_memory_kinds(const struct collective *c, const void *input, const void *output)
+{
+    const struct comm *comm = c->team->comm;
+    if (c->on_device && (comm_owns_host(comm, input) || comm_owns_host(comm, output)))
+        return fail(STATUS_USAGE, "%s: the buffer is in host memory, but the request sets on_device", c->name);
+    if (!c->on_device && (device_memory_owns(c->link, input) || device_memory_owns(c->link, output)))
+        return fail(STATUS_USAGE, "%s: the buffer is in device memory, but the request does not set on_device",
+                    c->name);
+    return STATUS_OK;
+}
+
+static enum status check_buffers(const struct collective *c, const void *input, const void *output)
+{
+    const uintptr_t in = (uintptr_t)input, out = (uintptr_t)output, bytes = c->count * c->size;
+    if (c->running != NULL)
+        return fail(STATUS_USAGE, "%s: started again before its previous run had finished", c->name);
+    if (c->count == 0)
+        return STATUS_OK;
+    if (input == NULL || output == NULL || in % c->size != 0 || out % c->size != 0)
+        return fail(STATUS_USAGE, "%s: a buffer is missing or not aligned to the element size of %zu bytes", c->name,
+                    c->size);
+    if (in != out && in < out + bytes && out < in + bytes)
+        return fail(STATUS_USAGE, "%s: input and output overlap partly: they must be identical or disjoint", c->name);
+    return c->link != NULL ? check_memory_kinds(c, input, output) : STATUS_OK;
+}
+
+static enum status prepare_slices(struct collective *c, bool aliased)
+{
+    struct slices **slices = &c->slices[aliased];
+    if (*slices != NULL) {
+        if (!c->exchanges)
+            slices_restart(*slices);
+        c->running = *slices;
+        return STATUS_OK;
+    }
+    const size_t segment = c->wire != NULL ? c->wire->segment : c->mail->segment / c->size;
+    const struct progression_params params = {.count = c->count,
+                                              .segment = segment > 0 ? segment : 1,
+                                              .window = c->calls->window,
+                                              .lookahead = PROGRESSION_LOOKAHEAD,
+                                              .aliased = aliased};
+    TRY(slices_create(c->shape, c->team->rank, &params, c->slice, slices));
+    c->running = *slices;
+    return STATUS_OK;
+}
+
+/* The additional arguments of collective_start_compressed(). */
+struct compression {
+    void *sent;
+    uint64_t key;
+};
+
+/* Fill `sent`, which then serves as the input. The schedule encodes it again, without further loss. */
+static enum status fill_sent(struct collective *c, const void *input, const void *output, void *sent)
+{
+    if (c->count == 0)
+        return STATUS_OK;
+    if (sent == input || sent == output)
+        return fail(STATUS_USAGE, "%s: `sent` is also the input or the output: give it its own buffer", c->name);
+    TRY(check_buffers(c, input, sent));
+    TRY(check_buffers(c, sent, output));
+    if (c->wire != NULL)
+        return wire_state_round_all(c->wire, sent, input, c->count, c->slice);
+    if (c->on_device) {
+        struct device *device = c->team->comm->request.device;
+        return device->ops->copy(device->ops->compute(device), sent, input, c->count * c->size);
+    }
+    memcpy(sent, input, c->count * c->size);
+    return STATUS_OK;
+}
+
+static enum status start_locked(struct collective *c, const void *input, void *output,
+                                const struct compression *compression)
+{
+    struct team *team = c->team;
+    struct comm *comm = team->comm;
+    TRY(comm_failed(comm));
+    TRY(check_buffers(c, input, output));
+    if (!TAILQ_EMPTY(&team->running) && team->next_epoch - TAILQ_FIRST(&team->running)->owner.epoch >= WIRE_EPOCHS)
+        return fail(STATUS_USAGE, "%s: %d collectives are under way already: wait for the oldest first", c->name,
+                    WIRE_EPOCHS);
+    if (c->compressed != (compression != NULL))
+        return fail(STATUS_USAGE, "%s: use collective_start_compressed() exactly if the request sets `compressed`",
+                    c->name);
+    if (c->wire != NULL) {
+        c->wire->key = compression != NULL ? compression->key : ++c->wire->run;
+        c->wire->statistics = (struct codec_statistics){0};
+    }
+    if (compression != NULL) {
+        TRY(fill_sent(c, input, output, compression->sent));
+        input = compression->sent;
+    }
+    c->unscaled = input;
+    if (collective_scales(c)) {
+        if (!c->on_device)
+            kernel_scale(c->dtype, output, input, mean_scale(c->shape->workers), c->count);
+        input = output;
+    }
+    TRY(prepare_slices(c, input == output));
+    c->input = input;
+    c->output = output;
+    c->traffic = (struct collective_traffic){.started_ns = clock_ns()};
+    collective_link(c);
+    comm->moved = true;
+    const enum status status = executor_start(c);
+    return status < 0 ? comm_fail(comm, status) : STATUS_OK;
+}
+
+enum status collective_start(struct collective *c, const void *input, void *output)
+{
+    struct comm *comm = c->team->comm;
+    comm_enter(comm);
+    const enum status status = start_locked(c, input, output, NULL);
+    comm_leave(comm);
+    return status;
+}
+
+enum status collective_start_compressed(struct collective *c, const void *input, void *output, void *sent, uint64_t key)
+{
+    struct comm *comm = c->team->comm;
+    comm_enter(comm);
+    const enum status status = start_locked(c, input, output, &(struct compression){.sent = sent, .key = key});
+    comm_leave(comm);
+    return status;
+}
+
+enum status collective_test(struct collective *c)
+{
+    struct comm *comm = c->team->comm;
+    bool moved = false;
+    comm_enter(comm);
+    enum status status = comm_failed(comm);
+    if (status >= 0 && c->running != NULL)
+        status = comm_progress(comm, &moved);
+    if (status >= 0)
+        status = c->running == NULL ? STATUS_OK : STATUS_AGAIN;
+    comm_leave(comm);
+    return status;
+}
+
+static bool all_running(struct collective *const *collectives, size_t count)
+{
+    for (size_t k = 0; k < count; k++)
+        if (collectives[k]->running == NULL)
+            return false;
+    return true;
+}
+
+enum status collective_wait_any(struct collective *const *collectives, size_t count)
+{
+    struct comm *comm = collectives[0]->team->comm;
+    unsigned idle = 0;
+    comm_enter(comm);
+    comm->waiters++;
+    comm->moved = true; /* restarts the deadline */
+    enum status status = comm_failed(comm);
+    while (status >= 0 && all_running(collectives, count))
+        status = comm_wait_step(comm, &idle);
+    comm->waiters--;
+    comm_leave(comm);
+    return status;
+}
+
+enum status collective_wait(struct collective *c)
+{
+    return collective_wait_any(&c, 1);
+}
+
+void collective_traffic(const struct collective *c, struct collective_traffic *traffic)
+{
+    *traffic = c->traffic;
+    traffic->control_messages = c->owner.control_messages;
+    if (c->wire != NULL)
+        traffic->wire = c->wire->statistics;
+}
+
+struct collective_feedback collective_feedback(struct collective *c)
+{
+    struct collective_feedback feedback = {.residual = NULL};
+    if (c->wire != NULL)
+        feedback = (struct collective_feedback){.residual = c->wire->residual, .runs = &c->wire->run};
+    return feedback;
+}
+
+enum status collective_due(const struct collective *c, size_t size, size_t *bytes_sent, size_t *messages)
+{
+    const size_t whole = c->slice > 0 ? c->count / c->slice : 1, rest = c->slice > 0 ? c->count % c->slice : 0;
+    size_t bytes = 0, more_bytes = 0, sends = 0, more_sends = 0;
+    TRY(shape_traffic(c->shape, c->team->rank, c->slice, size, &bytes, &sends));
+    if (rest > 0)
+        TRY(shape_traffic(c->shape, c->team->rank, rest, size, &more_bytes, &more_sends));
+    *bytes_sent = whole * bytes + more_bytes;
+    *messages = whole * sends + more_sends;
+    return STATUS_OK;
+}
+
+size_t collective_scratch(const struct shape *shape, size_t count, size_t size)
+{
+    size_t bytes = 0;
+    if (slices_scratch(shape, count, size, slice_elements(shape, count, size, SLICES_SCRATCH), &bytes) < 0)
+        return SIZE_MAX;
+    return bytes;
+}

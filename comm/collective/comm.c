@@ -1,0 +1,581 @@
+/* comm.c - the communicator: progress loop, progress thread, deadlines and memory for vectors. */
+#include "comm/collective/comm.h"
+
+#include <sched.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/comm_internal.h"
+#include "comm/collective/device_link.h"
+#include "comm/collective/executor.h"
+#include "comm/machine/host.h"
+
+#define DEFAULT_WINDOW 4
+#define DEFAULT_DEADLINE 30.0
+#define NAMED_OPS 4     /* a timeout message lists at most this many pending ops per collective */
+#define REPORTED_OPS 64 /* the timeout report file lists at most this many pending ops per collective */
+#define LONGEST_WAIT_NS 1000000
+#define POLLED_WAIT_NS 50000 /* longest sleep while a device or another library needs polling */
+#define DRIVE_ROUNDS 64      /* number of idle polls before a waiting thread calls request.drive() */
+#define SHORTEST_SLEEP_NS 20000
+/* If two deadline checks are further apart than this, assume that the process was suspended. */
+#define STANDSTILL_NS UINT64_C(250000000)
+#define MIXED_WAIT_NS 200000 /* longest sleep between polls if both shared memory and a network are in use */
+#define MIXED_YIELDS 100     /* idle polls before sleeping, with both shared memory and a network */
+#define THREAD_YIELDS 50     /* idle polls before the progress thread sleeps */
+#define BATCH 32             /* completions or messages handled per poll */
+
+/* A sender must wait while a pending reduction still needs the sender's memory. After this many idle polls, the
+ * receiver copies the data, so that the sender can continue. */
+#define QUIET_ROUNDS 16
+
+/* ---- progress ---- */
+
+enum status comm_fail(struct comm *comm, enum status status)
+{
+    if (comm->status == STATUS_OK) {
+        node_revoke(comm->calls.mail.node);
+        comm->status = status;
+        snprintf(comm->message, sizeof comm->message, "%s", status_message());
+    }
+    return status;
+}
+
+/* Handle the messages in a pre-posted receive buffer. Reductions that can run now read that buffer without a copy. */
+static enum status pool_arrived(struct calls *calls, const struct task *task)
+{
+    const unsigned char *bytes = task->data;
+    bool moved = false;
+    for (size_t at = 0; at < task->transfer.bytes || at == 0;) {
+        struct wire_header header;
+        TRY(wire_decode(bytes + at, task->transfer.bytes - at, &header));
+        TRY(executor_arrived(calls, &header, bytes + at + WIRE_HEADER_BYTES));
+        at += WIRE_HEADER_BYTES + header.bytes;
+    }
+    if (!TAILQ_EMPTY(&calls->transient))
+        TRY(executor_advance(collective_of(TAILQ_FIRST(&calls->transient)), &moved));
+    return executor_copy_transient(calls);
+}
+
+static enum status task_done(struct calls *calls, struct task *task)
+{
+    TRY(mail_completed(&calls->mail, task));
+    if (task->kind == TASK_POOL) {
+        TRY(pool_arrived(calls, task));
+        return task_submit(&calls->mail, task);
+    }
+    if (task->kind != TASK_SMALL)
+        return executor_task_done(calls, task);
+    task_give(&calls->mail, task);
+    return STATUS_OK;
+}
+
+static enum status progress_transport(struct calls *calls, bool *moved)
+{
+    struct transfer *done[BATCH];
+    size_t count = 0;
+    TRY(calls->mail.transport->ops->progress(calls->mail.transport, done, BATCH, &count));
+    *moved = count > 0;
+    for (size_t i = 0; i < count; i++)
+        TRY(task_done(calls, done[i]->context));
+    TRY(mail_post_receives(&calls->mail, moved));
+    TRY(mail_post_sends(&calls->mail, moved));
+    if (*moved)
+        TRY(executor_advance_all(calls, moved));
+    return mail_flush(&calls->mail);
+}
+
+/* Process messages directly in the shared-memory ring buffers. Stop at a message whose collective has not started here
+ * yet. Such a message would have to be copied now, but the collective has often started by the next poll. */
+static enum status progress_node(struct calls *calls, bool *moved)
+{
+    struct node_message message;
+    int taken = 0;
+    for (; taken < BATCH && node_peek(calls->mail.node, &message); taken++) {
+        struct wire_header header;
+        TRY(wire_decode(message.header, WIRE_HEADER_BYTES + message.bytes, &header));
+        if (header.bytes != message.bytes)
+            return fail(STATUS_FORMAT, "wire: the header announces %u bytes of payload, but %zu arrived",
+                        (unsigned)header.bytes, message.bytes);
+        if (taken > 0 && executor_is_ahead(calls, &header))
+            break;
+        node_take(calls->mail.node, &message);
+        TRY(executor_arrived(calls, &header, message.payload));
+    }
+    *moved = taken > 0;
+    if (calls->mail.backlog != NULL)
+        TRY(mail_post_sends(&calls->mail, moved));
+    if (!*moved)
+        return STATUS_OK;
+    TRY(executor_advance_all(calls, moved));
+    TRY(executor_copy_transient(calls));
+    node_release(calls->mail.node);
+    node_kick(calls->mail.node);
+    return STATUS_OK;
+}
+
+/* Poll shared memory and the network. Then wake local peers, in case network data was forwarded to them. */
+static enum status progress_both(struct calls *calls, bool *moved)
+{
+    bool by_network = false;
+    TRY(progress_node(calls, moved));
+    TRY(progress_transport(calls, &by_network));
+    if (by_network)
+        node_kick(calls->mail.node);
+    *moved = *moved || by_network;
+    return STATUS_OK;
+}
+
+static enum status progress_host(struct comm *comm, bool *moved)
+{
+    if (comm->calls.mail.node == NULL)
+        return progress_transport(&comm->calls, moved);
+    TRY(comm->calls.mail.mixed ? progress_both(&comm->calls, moved) : progress_node(&comm->calls, moved));
+    comm->quiet = *moved ? 0 : comm->quiet + 1;
+    if (comm->quiet % QUIET_ROUNDS != QUIET_ROUNDS - 1)
+        return STATUS_OK;
+    TRY(executor_copy_borrowed(&comm->calls));
+    node_kick(comm->calls.mail.node);
+    return STATUS_OK;
+}
+
+static enum status progress_once(struct comm *comm, bool *moved)
+{
+    bool device_moved = false;
+    if (comm->calls.link == NULL)
+        return progress_host(comm, moved);
+    TRY(executor_device_progress(&comm->calls, &device_moved));
+    TRY(progress_host(comm, moved));
+    *moved = *moved || device_moved;
+    return STATUS_OK;
+}
+
+enum status comm_progress(struct comm *comm, bool *moved)
+{
+    *moved = false;
+    TRY(comm_failed(comm));
+    const enum status status = progress_once(comm, moved);
+    if (status < 0) {
+        (void)comm_fail(comm, status);
+        (void)!mail_flush(&comm->calls.mail); /* send queued messages, so peers learn of a mismatched call */
+        return comm_failed(comm);
+    }
+    comm->moved = comm->moved || *moved;
+    return STATUS_OK;
+}
+
+enum status comm_drive(struct comm *comm)
+{
+    bool moved = !comm->has_thread && comm->calls.active > 0;
+    while (moved)
+        TRY(comm_progress(comm, &moved));
+    return STATUS_OK;
+}
+
+bool comm_has_thread(const struct comm *comm)
+{
+    return comm->has_thread;
+}
+
+/* Send a list of this worker's pending collectives to the control server, which writes the timeout report. */
+static void report_pending(struct comm *comm)
+{
+    struct text text = {0};
+    text_addf(&text,
+              "%.3f s without any progress, segments of %zu bytes: ", (double)(clock_ns() - comm->progressed_ns) / 1e9,
+              comm->request.segment);
+    calls_describe(&comm->calls, REPORTED_OPS, &text);
+    job_send_pending(comm->request.job, text_string(&text));
+    text_release(&text);
+}
+
+static enum status check_deadline(struct comm *comm)
+{
+    struct job *job = comm->request.job;
+    const uint64_t now = clock_ns(), gap = now - comm->checked_ns;
+    comm->checked_ns = now;
+    if (comm->moved || (job != NULL && job_extends_deadline(job)))
+        comm->progressed_ns = now;
+    else if (gap > STANDSTILL_NS) /* this process was stopped, or the machine suspended */
+        comm->progressed_ns += gap - STANDSTILL_NS;
+    comm->moved = false;
+    if (comm->calls.mismatch_until != 0 && now > comm->calls.mismatch_until)
+        return fail(STATUS_MISMATCH, "%s (no details received): all workers must call the same collective",
+                    comm->calls.mismatch);
+    if (comm->waiters == 0 || (double)(now - comm->progressed_ns) / 1e9 <= comm->request.deadline)
+        return STATUS_OK; /* the deadline applies only while a caller is waiting */
+    struct text text = {0};
+    if (job != NULL)
+        report_pending(comm);
+    calls_describe(&comm->calls, NAMED_OPS, &text);
+    const enum status status = fail(
+        STATUS_TIMEOUT, "nothing moved for %.0f s: %s: a worker is hung or slow; raise the deadline to wait longer",
+        comm->request.deadline, text_string(&text));
+    text_release(&text);
+    return status;
+}
+
+/* On every 64th idle poll, check whether another worker has failed or this wait has timed out. */
+static enum status idle_check(struct comm *comm, unsigned idle)
+{
+    struct job *job = comm->request.job;
+    if (idle % 64 != 63)
+        return STATUS_OK;
+    enum status status = job != NULL ? job_check(job) : STATUS_OK;
+    /* Answer the control server's request for pending operations only if this worker is blocked in a wait. */
+    if (job != NULL && comm->waiters > 0 && job_wants_pending(job))
+        report_pending(comm);
+    if (status >= 0)
+        status = check_deadline(comm);
+    return status < 0 ? comm_fail(comm, status) : STATUS_OK;
+}
+
+/* Linear backoff. */
+static uint64_t sleep_ns(unsigned idle, unsigned yields, uint64_t longest)
+{
+    const uint64_t ns = SHORTEST_SLEEP_NS * (uint64_t)(1 + (idle - yields) / 16);
+    return ns < longest ? ns : longest;
+}
+
+static uint64_t longest_wait(const struct comm *comm, uint64_t ns)
+{
+    return comm->calls.link != NULL || comm->request.drive != NULL ? POLLED_WAIT_NS : ns;
+}
+
+/* A thread can't block on shared memory and the network at once. Sleep on shared memory briefly, then poll both. */
+static void wait_for_both(struct comm *comm, unsigned idle)
+{
+    if (idle < MIXED_YIELDS)
+        (void)sched_yield();
+    else if (node_prepare_sleep(comm->calls.mail.node))
+        node_sleep(comm->calls.mail.node, sleep_ns(idle, MIXED_YIELDS, longest_wait(comm, MIXED_WAIT_NS)));
+}
+
+static enum status back_off(struct comm *comm, unsigned idle)
+{
+    struct job *job = comm->request.job;
+    struct node *node = comm->calls.mail.node;
+    const uint64_t ns = longest_wait(comm, LONGEST_WAIT_NS);
+    TRY(idle_check(comm, idle));
+    if (comm->request.drive != NULL && (idle >= DRIVE_ROUNDS || (job != NULL && job_is_crowded(job))))
+        TRY(comm->request.drive(comm->request.context));
+    if (node != NULL && comm->calls.mail.mixed)
+        wait_for_both(comm, idle);
+    else if (node != NULL)
+        node_wait(node, ns, idle);
+    else
+        comm->request.transport->ops->wait(comm->request.transport, ns, idle);
+    return STATUS_OK;
+}
+
+enum status comm_wait_step(struct comm *comm, unsigned *idle)
+{
+    bool moved = false;
+    TRY(comm_progress(comm, &moved));
+    *idle = moved ? 0 : *idle + 1;
+    return moved ? STATUS_OK : back_off(comm, *idle);
+}
+
+void comm_enter(struct comm *comm)
+{
+    if (!comm->has_thread)
+        return;
+    atomic_fetch_add(&comm->wanted, 1);
+    pthread_mutex_lock(&comm->lock);
+    atomic_fetch_sub(&comm->wanted, 1);
+}
+
+void comm_leave(struct comm *comm)
+{
+    if (comm->calls.mail.node != NULL)
+        node_kick(comm->calls.mail.node);
+    if (comm->calls.mail.open != NULL && comm->status == STATUS_OK) {
+        const enum status status = mail_flush(&comm->calls.mail);
+        if (status < 0)
+            (void)!comm_fail(comm, status);
+    }
+    if (!comm->has_thread)
+        return;
+    if (comm->sleeps && (comm->stop || (comm->calls.active > 0 && comm->waiters == 0)))
+        pthread_cond_signal(&comm->work);
+    pthread_mutex_unlock(&comm->lock);
+}
+
+/* Idle without holding the lock. The transport's wait() is not thread-safe, so the progress thread sleeps instead. */
+static void thread_wait(struct comm *comm, unsigned idle)
+{
+    struct node *node = comm->calls.mail.node;
+    const bool tired = idle > THREAD_YIELDS, asleep = tired && node != NULL && node_prepare_sleep(node);
+    const uint64_t longest = longest_wait(comm, LONGEST_WAIT_NS / 2);
+    const uint64_t ns = tired ? sleep_ns(idle, THREAD_YIELDS, longest) : 0;
+    pthread_mutex_unlock(&comm->lock);
+    if (asleep)
+        node_sleep(node, comm->calls.mail.mixed ? ns : longest_wait(comm, LONGEST_WAIT_NS));
+    else if (tired && node == NULL)
+        clock_sleep_ns(ns);
+    else
+        (void)sched_yield();
+    pthread_mutex_lock(&comm->lock);
+}
+
+/* Drive progress while collectives run and no caller is waiting. A failure is stored for the next caller. */
+static void *progress_thread(void *context)
+{
+    struct comm *comm = context;
+    unsigned idle = 0;
+    pthread_mutex_lock(&comm->lock);
+    while (!comm->stop) {
+        if (comm->calls.active == 0 || comm->waiters > 0 || comm->status != STATUS_OK) {
+            comm->sleeps = true;
+            pthread_cond_wait(&comm->work, &comm->lock);
+            comm->sleeps = false;
+            idle = 0;
+            continue;
+        }
+        bool moved = false;
+        const enum status status = comm_progress(comm, &moved);
+        idle = status < 0 || moved ? 0 : idle + 1;
+        if (idle > 0 && idle_check(comm, idle) >= 0)
+            thread_wait(comm, idle);
+        if (atomic_load(&comm->wanted) > 0) {
+            pthread_mutex_unlock(&comm->lock);
+            while (atomic_load(&comm->wanted) > 0)
+                clock_sleep_ns(20000); /* mutexes are unfair, so let the waiting caller lock first */
+            pthread_mutex_lock(&comm->lock);
+        }
+    }
+    pthread_mutex_unlock(&comm->lock);
+    return NULL;
+}
+
+/* ---- memory for vectors ---- */
+
+/* A vector outside shared memory. */
+struct plain {
+    void *memory;
+    size_t bytes;
+    struct plain *next;
+};
+
+static enum status plain_alloc(struct comm *comm, size_t bytes, void **out)
+{
+    enum status status = STATUS_OK;
+    struct plain *plain;
+    const uint64_t available = host_memory_available();
+    *out = NULL;
+    if (available != 0 && bytes > available)
+        return fail(STATUS_NO_MEMORY, "out of memory: a buffer of %zu MiB is needed, but only %llu MiB are available",
+                    bytes >> 20, (unsigned long long)(available >> 20));
+    TRY(NEW(plain, 1));
+    TRY_TO(done, memory_pages(&plain->memory, bytes));
+    plain->bytes = bytes;
+    plain->next = comm->plains;
+    comm->plains = plain;
+    *out = plain->memory;
+done:
+    if (status < 0)
+        free(plain);
+    return status;
+}
+
+static void plain_free(struct comm *comm, void *memory)
+{
+    for (struct plain **at = &comm->plains; *at != NULL; at = &(*at)->next) {
+        struct plain *plain = *at;
+        if (plain->memory != memory)
+            continue;
+        *at = plain->next;
+        memory_pages_release(plain->memory, plain->bytes);
+        free(plain);
+        return;
+    }
+}
+
+enum status comm_alloc(struct comm *comm, size_t bytes, void **memory)
+{
+    comm_enter(comm);
+    enum status status =
+        comm->calls.mail.node != NULL ? node_alloc(comm->calls.mail.node, bytes, ARENA_HOST, memory) : STATUS_AGAIN;
+    if (status == STATUS_AGAIN)
+        status = plain_alloc(comm, bytes, memory);
+    comm_leave(comm);
+    return status;
+}
+
+enum status comm_adopt(struct comm *comm, void *memory, size_t bytes, int fd)
+{
+    if (comm->calls.mail.node == NULL)
+        return fail(STATUS_UNAVAILABLE, "adopt memory: no other worker shares memory with this one");
+    comm_enter(comm);
+    const enum status status = node_adopt(comm->calls.mail.node, memory, bytes, fd);
+    comm_leave(comm);
+    return status;
+}
+
+void comm_free(struct comm *comm, void *memory)
+{
+    if (memory == NULL)
+        return;
+    comm_enter(comm);
+    if (comm->calls.mail.node == NULL || !node_free(comm->calls.mail.node, memory))
+        plain_free(comm, memory);
+    comm_leave(comm);
+}
+
+enum status comm_device_alloc(struct comm *comm, size_t bytes, void **memory)
+{
+    if (comm->calls.link == NULL)
+        return fail(STATUS_USAGE, "comm: can't allocate device memory: the communicator has no device");
+    comm_enter(comm);
+    const enum status status = device_memory_alloc(comm->calls.link, bytes, false, memory);
+    comm_leave(comm);
+    return status;
+}
+
+void comm_device_free(struct comm *comm, void *memory)
+{
+    if (memory == NULL || comm->calls.link == NULL)
+        return;
+    comm_enter(comm);
+    device_memory_free(comm->calls.link, memory);
+    comm_leave(comm);
+}
+
+bool comm_owns_host(const struct comm *comm, const void *memory)
+{
+    const unsigned char *at = memory;
+    struct arena_ref ref;
+    for (const struct plain *p = comm->plains; p != NULL; p = p->next)
+        if (at >= (const unsigned char *)p->memory && at < (const unsigned char *)p->memory + p->bytes)
+            return true;
+    return comm->calls.mail.node != NULL && node_locate(comm->calls.mail.node, memory, 1, &ref) &&
+           !device_memory_owns(comm->calls.link, memory);
+}
+
+/* ---- open, close ---- */
+
+static enum status world_create(struct comm *comm)
+{
+    comm->world = (struct team){.comm = comm, .rank = comm_rank(comm), .size = comm_size(comm)};
+    TRY(NEW(comm->world.ranks, (size_t)comm->world.size));
+    for (int r = 0; r < comm->world.size; r++)
+        comm->world.ranks[r] = r;
+    calls_add_team(&comm->calls, &comm->world);
+    return STATUS_OK;
+}
+
+static struct comm_request with_defaults(struct comm_request request)
+{
+    if (request.segment == 0)
+        request.segment = request.transport->segment > 0 ? request.transport->segment : DEFAULT_SEGMENT;
+    if (request.window == 0)
+        request.window = request.transport->window > 0 ? request.transport->window : DEFAULT_WINDOW;
+    request.scratch = request.scratch > 0 ? request.scratch : SLICES_SCRATCH;
+    request.deadline = request.deadline > 0 ? request.deadline : DEFAULT_DEADLINE;
+    return request;
+}
+
+static enum status start_thread(struct comm *comm)
+{
+    comm->has_thread = true;
+    const int error = pthread_create(&comm->thread, NULL, progress_thread, comm);
+    if (error == 0)
+        return STATUS_OK;
+    comm->has_thread = false;
+    return fail(STATUS_INTERNAL, "comm: can't start the progress thread: %s", strerror(error));
+}
+
+enum status comm_open(const struct comm_request *request, struct comm **out)
+{
+    enum status status = STATUS_OK;
+    struct comm *comm;
+    if (NEW(comm, 1) < 0) {
+        request->transport->ops->close(request->transport);
+        return STATUS_NO_MEMORY;
+    }
+    comm->request = with_defaults(*request);
+    comm->calls.mail.transport = request->transport;
+    comm->calls.job = request->job;
+    comm->calls.window = comm->request.window;
+    TAILQ_INIT(&comm->calls.transient);
+    pthread_mutex_init(&comm->lock, NULL);
+    pthread_cond_init(&comm->work, NULL);
+    if (comm->request.window > 64 || comm->request.segment < 8)
+        TRY_TO(done, fail(STATUS_USAGE,
+                          "comm: the segment size must be at least 8 bytes, and the receive window from 1 to 64"));
+    TRY_TO(done, world_create(comm));
+    TRY_TO(done, mail_open(&comm->calls.mail, comm->request.segment));
+    if (request->device != NULL)
+        TRY_TO(done, device_link_open(&comm->request, &comm->calls.mail, &comm->calls.link));
+    comm->progressed_ns = comm->checked_ns = clock_ns();
+    if (request->progress_thread && comm->request.transport->size > 1)
+        TRY_TO(done, start_thread(comm));
+    *out = comm;
+done:
+    if (status < 0)
+        comm_close(comm);
+    return status;
+}
+
+void comm_close(struct comm *comm)
+{
+    if (comm == NULL)
+        return;
+    if (comm->has_thread) {
+        comm_enter(comm);
+        comm->stop = true;
+        comm_leave(comm);
+        pthread_join(comm->thread, NULL);
+    }
+    device_link_release(comm->calls.link, comm->status == STATUS_OK);
+    mail_close(&comm->calls.mail);
+    device_link_close(comm->calls.link);
+    while (comm->plains != NULL)
+        plain_free(comm, comm->plains->memory);
+    early_free(&comm->calls.early);
+    calls_remove_team(&comm->calls, &comm->world);
+    pthread_cond_destroy(&comm->work);
+    pthread_mutex_destroy(&comm->lock);
+    free(comm);
+}
+
+int comm_rank(const struct comm *comm)
+{
+    return comm->request.transport->rank;
+}
+
+int comm_size(const struct comm *comm)
+{
+    return comm->request.transport->size;
+}
+
+size_t comm_segment(const struct comm *comm)
+{
+    return comm->request.segment;
+}
+
+unsigned comm_window(const struct comm *comm)
+{
+    return comm->request.window;
+}
+
+const char *comm_transport(const struct comm *comm)
+{
+    return comm->request.transport->name;
+}
+
+void comm_describe(const struct comm *comm, struct text *text)
+{
+    comm->request.transport->ops->describe(comm->request.transport, text);
+    text_addf(text, ", segment %zu B, window %u", comm->request.segment, comm->request.window);
+    if (comm->calls.link != NULL)
+        device_link_describe(comm->calls.link, text);
+}
+
+struct team *comm_world(struct comm *comm)
+{
+    return &comm->world;
+}

@@ -1,0 +1,246 @@
+/* device_link.c - a communicator's device queues, events and staging buffers. User buffers are in device_memory.c. */
+#include "comm/collective/device_link.h"
+
+#include <stdlib.h>
+
+#define FIRST_SLAB 8 /* a pool first allocates this many buffers, then twice as many each time it grows */
+
+/* One allocation, cut into buffers. */
+struct device_slab {
+    void *memory;
+    enum shelf shelf;
+    bool of_node, registered; /* whether `memory` is from node_alloc(), and whether we could pin it */
+    struct device_slab *next;
+};
+
+/* Get an unused event (mark) for the caller to record in queue `side`. Each queue has its own pool, so reusing an event
+ * can only move it later in the same queue. */
+static enum status mark_make(struct device_link *link, enum side side, struct device_mark **out)
+{
+    struct device_mark *mark = link->spare[side];
+    if (mark == NULL) {
+        TRY(NEW_IN(&link->region, mark, 1));
+        TRY(link->device->ops->event_create(link->device, &mark->event));
+        mark->older = link->marks;
+        link->marks = mark;
+    }
+    link->spare[side] = mark->next;
+    *mark = (struct device_mark){.event = mark->event, .side = side, .users = 1, .older = mark->older};
+    *out = mark;
+    return STATUS_OK;
+}
+
+void device_mark_give(struct device_link *link, struct device_mark *mark)
+{
+    if (mark == NULL || --mark->users > 0)
+        return;
+    mark->next = link->spare[mark->side];
+    link->spare[mark->side] = mark;
+}
+
+enum status device_mark_take(struct device_link *link, enum side side, struct device_mark **out)
+{
+    struct device_side *s = &link->side[side];
+    struct device_mark *mark = NULL;
+    if (s->latest == NULL || s->latest->number != s->number) {
+        TRY(mark_make(link, side, &mark));
+        TRY(link->device->ops->record(s->queue, mark->event));
+        mark->number = s->number;
+        device_mark_give(link, s->latest);
+        s->latest = mark;
+    }
+    s->latest->users++;
+    *out = s->latest;
+    return STATUS_OK;
+}
+
+enum status device_mark_compute(struct device_link *link, struct device_mark **out)
+{
+    const struct device_ops *ops = link->device->ops;
+    struct device_mark *mark = NULL;
+    TRY(mark_make(link, SIDES, &mark));
+    TRY(ops->record(ops->compute(link->device), mark->event));
+    *out = mark;
+    return STATUS_OK;
+}
+
+enum status device_mark_query(struct device_link *link, struct device_mark *mark)
+{
+    if (mark->happened)
+        return STATUS_OK;
+    const enum status status = link->device->ops->query(mark->event);
+    mark->happened = status == STATUS_OK;
+    return status;
+}
+
+enum status device_after(struct device_link *link, enum side side, struct device_mark *mark)
+{
+    struct device_side *s = &link->side[side];
+    if (mark == NULL || mark->side == side || mark->happened || s->after[mark->side] >= mark->number)
+        return STATUS_OK;
+    TRY(link->device->ops->order(s->queue, mark->event));
+    s->after[mark->side] = mark->number;
+    s->number++;
+    return STATUS_OK;
+}
+
+enum status device_after_all(struct device_link *link, enum side side, enum side other)
+{
+    struct device_mark *mark = NULL;
+    if (link->side[side].after[other] >= link->side[other].number)
+        return STATUS_OK;
+    TRY(device_mark_take(link, other, &mark));
+    const enum status status = device_after(link, side, mark);
+    device_mark_give(link, mark);
+    return status;
+}
+
+enum status device_wait_for(struct device_link *link, enum side side, struct task *task)
+{
+    TRY(device_mark_take(link, side, &task->mark));
+    TAILQ_INSERT_TAIL(&link->side[side].waiting, task, entry);
+    link->waiting++;
+    return STATUS_OK;
+}
+
+static enum status slab_memory(struct device_link *link, struct device_slab *slab, size_t bytes)
+{
+    const struct device_ops *ops = link->device->ops;
+    if (slab->shelf == SHELF_SLOT)
+        return device_memory_alloc(link, bytes, true, &slab->memory);
+    if (slab->shelf == SHELF_SMALL || link->mail->node == NULL)
+        return ops->host_alloc(link->device, bytes, &slab->memory);
+    const enum status status = node_alloc(link->mail->node, bytes, ARENA_STAGING, &slab->memory);
+    if (status != STATUS_OK)
+        return status < 0 ? status : fail(STATUS_NO_MEMORY, "comm: out of shared memory for staging buffers");
+    slab->of_node = true;
+    slab->registered = ops->host_register(link->device, slab->memory, bytes) == STATUS_OK;
+    return STATUS_OK; /* unpinned memory works too, only more slowly */
+}
+
+static enum status slab_make(struct device_link *link, enum shelf which)
+{
+    struct device_shelf *shelf = &link->shelf[which];
+    const size_t each = (shelf->bytes + 255) / 256 * 256, buffers = shelf->slab;
+    struct device_slab *slab;
+    struct device_buffer *buffer;
+    TRY(NEW_IN(&link->region, slab, 1));
+    TRY(NEW_IN(&link->region, buffer, buffers));
+    slab->shelf = which;
+    const size_t pages = (buffers * each + 4095) / 4096 * 4096;
+    const enum status status = slab_memory(link, slab, pages);
+    if (status < 0)
+        return fail_context(status, "comm: can't allocate %zu buffers of %zu bytes for a device", buffers, each);
+    slab->next = link->slabs;
+    link->slabs = slab;
+    shelf->slab *= 2;
+    for (size_t i = 0; i < buffers; i++) {
+        buffer[i] = (struct device_buffer){.memory = (unsigned char *)slab->memory + i * each, .shelf = which};
+        STAILQ_INSERT_TAIL(&shelf->free, &buffer[i], entry);
+    }
+    return STATUS_OK;
+}
+
+enum status device_buffer_take(struct device_link *link, enum shelf which, struct device_buffer **out)
+{
+    struct device_shelf *shelf = &link->shelf[which];
+    if (STAILQ_EMPTY(&shelf->free))
+        TRY(slab_make(link, which));
+    *out = STAILQ_FIRST(&shelf->free);
+    STAILQ_REMOVE_HEAD(&shelf->free, entry);
+    return STATUS_OK;
+}
+
+void device_buffer_give(struct device_link *link, struct device_buffer *buffer, struct device_mark *mark)
+{
+    device_mark_give(link, buffer->mark);
+    buffer->mark = mark;
+    STAILQ_INSERT_TAIL(&link->shelf[buffer->shelf].free, buffer, entry);
+}
+
+static void task_release(struct device_link *link, struct task *task)
+{
+    if (task->staging != NULL)
+        device_buffer_give(link, task->staging, NULL);
+    if (task->slot != NULL)
+        device_buffer_give(link, task->slot, task->mark);
+    else
+        device_mark_give(link, task->mark);
+    task->staging = task->slot = NULL;
+    task->mark = NULL;
+}
+
+enum status device_link_open(const struct comm_request *request, struct mail *mail, struct device_link **out)
+{
+    struct device *device = request->device;
+    TRY(NEW(*out, 1));
+    struct device_link *link = *out;
+    *link = (struct device_link){.request = request, .mail = mail, .device = device};
+    mail->link = link;
+    mail->release = task_release;
+    for (int shelf = 0; shelf < SHELVES; shelf++) {
+        link->shelf[shelf].bytes = shelf == SHELF_SMALL ? mail->small.bytes : mail->segment;
+        link->shelf[shelf].slab = FIRST_SLAB;
+        STAILQ_INIT(&link->shelf[shelf].free);
+    }
+    TRY(NEW_IN(&link->region, link->staged, (size_t)mail->transport->size));
+    TRY(NEW_IN(&link->region, link->refuses, (size_t)mail->transport->size));
+    for (int side = 0; side < SIDES; side++) {
+        TAILQ_INIT(&link->side[side].waiting);
+        TRY(device->ops->queue_create(device, &link->side[side].queue));
+        TRY(device->ops->alloc(device, mail->segment, &link->half_buffer[side]));
+    }
+    return device_share(link);
+}
+
+void device_link_describe(const struct device_link *link, struct text *text)
+{
+    text_add(text, ", device memory ");
+    text_add(text, link->shares               ? "read in place by neighbours"
+                   : link->mail->node != NULL ? "through pinned memory read by neighbours"
+                                              : "through pinned memory");
+    text_add(text, " (");
+    link->device->ops->describe(link->device, text);
+    text_add(text, ")");
+}
+
+static void drain(struct device_link *link)
+{
+    struct device_mark *mark = NULL;
+    for (int side = 0; side < SIDES; side++) {
+        if (link->side[side].queue == NULL || device_mark_take(link, (enum side)side, &mark) < 0)
+            continue;
+        (void)!link->device->ops->wait(mark->event); /* best effort during shutdown */
+        device_mark_give(link, mark);
+    }
+}
+
+void device_link_release(struct device_link *link, bool wait)
+{
+    if (link == NULL)
+        return;
+    drain(link);
+    for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
+        if (slab->registered)
+            link->device->ops->host_unregister(link->device, slab->memory);
+    device_unshare(link, wait);
+}
+
+void device_link_close(struct device_link *link)
+{
+    if (link == NULL)
+        return;
+    const struct device_ops *ops = link->device->ops;
+    for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
+        if (slab->shelf != SHELF_SLOT && !slab->of_node) /* only these came from host_alloc() */
+            ops->host_free(link->device, slab->memory);
+    for (int side = 0; side < SIDES; side++) {
+        ops->queue_destroy(link->side[side].queue);
+        ops->free(link->device, link->half_buffer[side]);
+    }
+    for (struct device_mark *mark = link->marks; mark != NULL; mark = mark->older)
+        ops->event_destroy(mark->event);
+    device_memory_close(link);
+    region_release(&link->region);
+    free(link);
+}

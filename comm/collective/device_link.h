@@ -1,0 +1,110 @@
+/* device_link.h - a comm's device queues, events, buffers and vectors. Private to comm/; callers hold the comm's
+ * lock.
+ *
+ * Three queues (CUDA streams) run concurrently: IN copies to the device, WORK computes, and OUT copies from the
+ * device. Each queue runs in order. Events, called marks here, order the work of different queues. */
+#ifndef CHORALE_COMM_DEVICE_LINK_H
+#define CHORALE_COMM_DEVICE_LINK_H
+
+#include "comm/collective/comm.h"
+#include "comm/collective/mail.h"
+#include "comm/machine/device.h"
+
+enum side { SIDE_IN, SIDE_WORK, SIDE_OUT, SIDES };
+
+/* A reference-counted event, recorded in a queue. */
+struct device_mark {
+    struct device_event *event;
+    enum side side;
+    uint64_t number; /* number of operations that precede the event in its queue */
+    unsigned users;
+    bool happened;                    /* a query has found the event complete */
+    struct device_mark *next, *older; /* links in device_link.spare and device_link.marks */
+};
+
+struct device_side {
+    struct device_queue *queue;
+    uint64_t number;            /* operations enqueued so far */
+    uint64_t after[SIDES];      /* for each other queue, how many of its operations this queue waits for */
+    struct device_mark *latest; /* the most recent mark, or NULL */
+    struct task_list waiting;   /* tasks that wait for marks of this queue, oldest first */
+};
+
+/* A shelf is a free list for one kind of buffer. */
+enum shelf {
+    SHELF_SMALL,   /* pinned host memory for a small message */
+    SHELF_STAGING, /* pinned host memory for a segment; other workers on this node can read it */
+    SHELF_SLOT,    /* device memory for a segment */
+    SHELVES
+};
+struct device_buffer {
+    void *memory;
+    enum shelf shelf;
+    struct device_mark *mark; /* the next user must wait for this mark; may be NULL */
+    STAILQ_ENTRY(device_buffer) entry;
+};
+struct device_shelf {
+    STAILQ_HEAD(, device_buffer) free; /* least recently used first */
+    size_t bytes, slab;                /* size of one buffer; number of buffers to allocate when the list is empty */
+};
+
+struct device_link {
+    const struct comm_request *request;
+    struct mail *mail;
+    struct region region; /* owns the marks, slabs and per-rank arrays */
+    struct device *device;
+    struct device_side side[SIDES];
+    struct device_mark *vector_copy;      /* event that follows the latest copy of received data into a vector */
+    struct device_mark *spare[SIDES + 1]; /* free marks per queue; the last list is for the compute queue */
+    struct device_mark *marks;            /* all marks, for destroying their events */
+    struct device_shelf shelf[SHELVES];
+    struct device_slab *slabs;
+    void *half_buffer[SIDES];      /* per queue: device buffer for converting a segment to or from f16/bf16 */
+    bool shares;                   /* workers on one node can map each other's device memory (CUDA IPC) */
+    bool *staged;                  /* staged[r]: rank r can't map our device memory, so we send via host memory */
+    bool *refuses;                 /* refuses[r]: we can't map rank r's device memory and have warned about it */
+    int waiting;                   /* number of tasks that wait for marks */
+    int gated;                     /* number of collectives whose input is still being computed */
+    struct device_memory *vectors; /* allocations of device_memory_alloc() */
+};
+
+/* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in
+ * use, all workers must call this together. They then test whether they can map each other's device memory. */
+enum status device_link_open(const struct comm_request *request, struct mail *mail,
+                             struct device_link **link) MUST_CHECK;
+/* Drain the queues and release imported memory. Accepts NULL. Call before closing the transport. If `wait` is set,
+ * give neighbours a short time to release their imports of our memory. */
+void device_link_release(struct device_link *link, bool wait);
+void device_link_close(struct device_link *link); /* accepts NULL; call after closing the transport */
+void device_link_describe(const struct device_link *link, struct text *text);
+
+/* Record an event (mark) at the current end of a queue. Release the mark with device_mark_give(). */
+enum status device_mark_take(struct device_link *link, enum side side, struct device_mark **mark) MUST_CHECK;
+/* Record an event (mark) in the queue that runs the model. Do not pass this mark to device_after(). */
+enum status device_mark_compute(struct device_link *link, struct device_mark **mark) MUST_CHECK;
+void device_mark_give(struct device_link *link, struct device_mark *mark); /* accepts NULL */
+/* Returns STATUS_AGAIN until the queue has reached the mark. */
+enum status device_mark_query(struct device_link *link, struct device_mark *mark) MUST_CHECK;
+/* device_after() makes future work in queue `side` wait for `mark`, which may be NULL. device_after_all() makes it wait
+ * for everything enqueued so far in queue `other`. */
+enum status device_after(struct device_link *link, enum side side, struct device_mark *mark) MUST_CHECK;
+enum status device_after_all(struct device_link *link, enum side side, enum side other) MUST_CHECK;
+/* Suspend `task` until queue `side` has finished all work enqueued so far. */
+enum status device_wait_for(struct device_link *link, enum side side, struct task *task) MUST_CHECK;
+
+enum status device_buffer_take(struct device_link *link, enum shelf shelf, struct device_buffer **buffer) MUST_CHECK;
+/* Recycle a buffer and take ownership of `mark`, the event after its last use. Pass NULL for an idle buffer. */
+void device_buffer_give(struct device_link *link, struct device_buffer *buffer, struct device_mark *mark);
+
+/* --- device_memory.c --- */
+
+/* Allocate device memory and, if possible, share it with this node's workers. Only a limited number of allocations can
+ * be shared. Set `buffers` for internal buffers, which have a reserved quota. */
+enum status device_memory_alloc(struct device_link *link, size_t bytes, bool buffers, void **memory) MUST_CHECK;
+void device_memory_free(struct device_link *link, void *memory);
+bool device_memory_owns(const struct device_link *link, const void *memory); /* accepts interior pointers */
+void device_memory_close(struct device_link *link);                          /* frees all vectors */
+enum status device_share(struct device_link *link) MUST_CHECK;               /* tests CUDA IPC and sets link->shares */
+void device_unshare(struct device_link *link, bool wait);
+
+#endif

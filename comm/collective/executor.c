@@ -1,0 +1,877 @@
+/* executor.c - runs a schedule (a worker's list of sends, receives and reductions), one segment of data at a time.
+ *
+ * Network: small segments are sent eagerly; early arrivals wait in the collective's task table. A large segment is
+ * sent only after the receiver has posted its receive and sent a grant (clear-to-send). The provider therefore never
+ * buffers unexpected payload.
+ *
+ * Shared memory: small segments are copied through ring buffers. For a large segment the sender sends only the address,
+ * which is called an offer. The receiver reads the data there, then acknowledges. Data in private memory is first
+ * copied to a shared bounce buffer. A collective ends only after all its offers are acknowledged.
+ *
+ * Delaying an acknowledgement until a reduction can run could cause a deadlock. If the sender might be blocked,
+ * the receiver therefore copies the data and acknowledges early.
+ *
+ * With compression (wire_state.h), each segment is encoded into a bounce buffer and decoded on arrival.
+ *
+ * All work runs in the thread that drives progress. Device vectors use the same messages (executor_device.c). */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/device_link.h"
+#include "comm/collective/executor_internal.h"
+#include "comm/kernels/kernels.h"
+
+#define CHAIN_BYTES ((size_t)8192) /* fused reductions work on blocks of this size, which fit in the cache */
+
+#define COPIED_MOST ((size_t)8 << 20) /* vector size limit in bytes for prefers_copies() */
+
+/* An offer is a message that points the receiver to a segment in shared memory. */
+struct offer {
+    struct arena_ref ref;
+    uint64_t bytes;
+};
+
+/* ---- the task table ---- */
+
+static size_t table_index(const struct collective *c, bool sending, int peer, uint16_t lane, uint64_t sequence)
+{
+    const uint64_t key = (uint64_t)peer * 40503 + (uint64_t)lane * 9973 + sequence * 2 + sending;
+    return (size_t)(key & (c->table_size - 1));
+}
+
+static bool is_sending(const struct task *task)
+{
+    return task->kind == TASK_SEND || task->kind == TASK_OFFER ||
+           (task->kind == TASK_EARLY && task->class == WIRE_GRANT);
+}
+
+static void table_insert(struct collective *c, struct task *task)
+{
+    struct task **ref =
+        &c->table[table_index(c, is_sending(task), task->peer, task->action.op.lane, task->action.sequence)];
+    task->link = *ref;
+    *ref = task;
+    c->tabled++;
+}
+
+/* If allocation fails, the table keeps working at its old size. */
+static void table_grow(struct collective *c)
+{
+    struct task **larger = NULL;
+    if (c->tabled < 2 * c->table_size || NEW(larger, c->table_size * 4) < 0)
+        return;
+    struct task **old = c->table;
+    const size_t table_size = c->table_size;
+    c->table = larger;
+    c->table_size *= 4;
+    c->tabled = 0;
+    for (size_t i = 0; i < table_size; i++) {
+        while (old[i] != NULL) {
+            struct task *task = old[i];
+            old[i] = task->link;
+            table_insert(c, task);
+        }
+    }
+    free(old);
+}
+
+void table_add(struct collective *c, struct task *task)
+{
+    table_grow(c);
+    table_insert(c, task);
+}
+
+/* Remove and return the matching task, or NULL. */
+static struct task *table_take(struct collective *c, bool sending, int peer, uint16_t lane, uint64_t sequence)
+{
+    struct task **at = &c->table[table_index(c, sending, peer, lane, sequence)];
+    for (; *at != NULL; at = &(*at)->link) {
+        struct task *task = *at;
+        if (task->peer != peer || task->action.op.lane != lane || task->action.sequence != sequence ||
+            is_sending(task) != sending)
+            continue;
+        *at = task->link;
+        c->tabled--;
+        return task;
+    }
+    return NULL;
+}
+
+bool executor_clear(struct collective *c)
+{
+    for (size_t i = 0; c->table != NULL && i < c->table_size; i++) {
+        while (c->table[i] != NULL) {
+            struct task *task = c->table[i];
+            c->table[i] = task->link;
+            if (task->borrowed)
+                TAILQ_REMOVE(&c->borrowed, task, entry);
+            if (task->transient)
+                TAILQ_REMOVE(&c->calls->transient, task, entry);
+            if (task->kind == TASK_OFFER)
+                TAILQ_REMOVE(&c->offers, task, entry);
+            task_give(c->mail, task);
+        }
+    }
+    c->tabled = 0;
+    while (!TAILQ_EMPTY(&c->uncopied)) {
+        struct task *task = TAILQ_FIRST(&c->uncopied);
+        TAILQ_REMOVE(&c->uncopied, task, entry);
+        task_give(c->mail, task);
+    }
+    const bool queued = c->on_device && device_orphan(c);
+    return mail_orphan(c->mail, &c->owner) || queued;
+}
+
+/* ---- helpers ---- */
+
+static bool overlap(const unsigned char *a, size_t a_bytes, const unsigned char *b, size_t b_bytes)
+{
+    return a < b + b_bytes && b < a + a_bytes;
+}
+
+static void transient_remove(struct calls *calls, struct task *task)
+{
+    task->transient = false;
+    TAILQ_REMOVE(&calls->transient, task, entry);
+}
+
+/* True if a message is sent eagerly, without waiting for the receiver. Large vectors need flow control, so eager
+ * sending is disabled if even a full-size segment would qualify. */
+bool is_eager(const struct collective *c, int peer, size_t bytes)
+{
+    const size_t limit = eager_most(c->mail, peer);
+    return bytes <= limit && c->mail->segment > limit;
+}
+
+static enum status send_hellos(struct collective *c)
+{
+    const struct action none = {0};
+    c->hellos = 0;
+    for (int r = 0; r < c->shape->workers; r++) {
+        c->hellos += c->awaits[r];
+        if (c->greets[r])
+            TRY(mail_send_for(c->mail, &c->owner, c->team->ranks[r], WIRE_HELLO, &none, NULL, 0));
+    }
+    return STATUS_OK;
+}
+
+static enum status sender_failed(const struct collective *c, int peer)
+{
+    if (c->calls->job != NULL)
+        TRY(job_await_cause(c->calls->job));
+    return fail(STATUS_PEER_LOST, "rank %d failed while this worker read its shared memory", peer);
+}
+
+/* Notify the sender that we have read its segment from shared memory, so that it can reuse that memory. A failed sender
+ * may have reused it already, so call this before forwarding the data. */
+enum status acknowledge(struct collective *c, const struct task *task)
+{
+    if (node_is_revoked(c->mail->node, task->peer))
+        return sender_failed(c, task->peer);
+    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_READ, &task->action, NULL, 0);
+}
+
+/* ---- reductions ---- */
+
+static double divisor_of(const struct collective *c, const struct op *op)
+{
+    if (c->op != REDUCE_AVG || !(op->flags & OP_FINAL))
+        return 1;
+    return collective_scales(c) ? mean_divisor(c->shape->workers) : c->shape->workers;
+}
+
+static void chain_compute(const struct collective *c, const struct chain *chain, size_t begin, size_t count)
+{
+    unsigned char *out = span_write(c, &chain->dst) + begin * c->size;
+    const unsigned char *left = chain->first + begin * c->size;
+    for (size_t k = 0; k < chain->terms; k++) {
+        const unsigned char *right = (const unsigned char *)chain->term[k].data + begin * c->size;
+        if (c->mixes)
+            kernel_axpy(c->dtype, out, left, right, k == 0 ? chain->first_weight : 1, chain->term[k].weight, count);
+        else
+            kernel_reduce(c->dtype, c->op, out, left, right, count, chain->term[k].divisor);
+        left = out;
+    }
+}
+
+/* Run the reductions collected in `chain`. Then notify the senders whose memory these reductions read directly. */
+static enum status chain_close(struct collective *c, struct chain *chain)
+{
+    if (!chain->open)
+        return STATUS_OK;
+    if (c->on_device)
+        return device_compute(c, chain);
+    const size_t count = chain->dst.count, step = chain->terms > 1 ? CHAIN_BYTES / c->size : count;
+    if (count * c->size > CHAIN_BYTES) /* flush queued messages first: peers should not wait for this reduction */
+        TRY(mail_flush(c->mail));
+    for (size_t begin = 0; begin < count; begin += step)
+        chain_compute(c, chain, begin, count - begin < step ? count - begin : step);
+    chain->open = false;
+    for (size_t k = 0; k < chain->tasks; k++) {
+        if (chain->task[k]->borrowed)
+            TRY(acknowledge(c, chain->task[k]));
+        task_give(c->mail, chain->task[k]);
+    }
+    return STATUS_OK;
+}
+
+/* Add a reduction to `chain`, a batch of reductions that run in one pass over memory. If the new reduction does not
+ * accumulate onto the batch's result, run the batch and start a new one. */
+static enum status chain_add(struct collective *c, struct chain *chain, const struct action *action,
+                             const unsigned char *data, struct task *task)
+{
+    const size_t bytes = action->dst.count * c->size;
+    const bool extends = chain->open && (action->op.flags & OP_BLEND) == 0 && chain->terms < DEVICE_TERMS &&
+                         action->operand.storage == action->dst.storage && chain->dst.storage == action->dst.storage &&
+                         chain->dst.offset == action->dst.offset && chain->dst.count == action->dst.count &&
+                         (task != NULL || !overlap(data, bytes, span_write(c, &chain->dst), bytes));
+    if (!extends) {
+        TRY(chain_close(c, chain));
+        chain->open = true;
+        chain->dst = action->dst;
+        chain->first = span_read(c, &action->operand);
+        chain->first_weight = op_dst_weight(&action->op);
+        chain->terms = chain->tasks = 0;
+    }
+    chain->term[chain->terms].data = data;
+    chain->term[chain->terms].weight = action->op.weight;
+    chain->term[chain->terms++].divisor = divisor_of(c, &action->op);
+    if (task != NULL)
+        chain->task[chain->tasks++] = task;
+    slices_complete(c->running, action);
+    return STATUS_OK;
+}
+
+static enum status add_reduce(struct collective *c, struct chain *chain, const struct action *action)
+{
+    const int peer = c->team->ranks[action->op.peer];
+    struct task *task = table_take(c, false, peer, action->op.lane, action->sequence);
+    if (task == NULL)
+        return fail(STATUS_INTERNAL, "%s: the operand of a reduction is missing", c->name);
+    if (task->borrowed)
+        TAILQ_REMOVE(&c->borrowed, task, entry);
+    if (task->transient)
+        transient_remove(c->calls, task);
+    return chain_add(c, chain, action, task->data, task);
+}
+
+static enum status do_local(struct collective *c, struct chain *chain, const struct action *action)
+{
+    if (action->op.kind == OP_REDUCE)
+        return chain_add(c, chain, action, span_read(c, &action->src), NULL);
+    TRY(chain_close(c, chain));
+    if (c->on_device)
+        return device_local(c, action);
+    if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
+        TRY(wire_state_round(c->wire, (float *)(void *)span_write(c, &action->dst),
+                             (const float *)(const void *)span_read(c, &action->operand), action->dst.offset,
+                             action->dst.count));
+    else if (action->op.kind == OP_COPY)
+        memmove(span_write(c, &action->dst), span_read(c, &action->src), action->dst.count * c->size);
+    else if (!c->mixes)
+        return fail(STATUS_FORMAT, "%s: only gossip algorithms may use the SCALE operation", c->name);
+    else
+        kernel_scale(c->dtype, span_write(c, &action->dst), span_read(c, &action->operand), action->op.weight,
+                     action->dst.count);
+    slices_complete(c->running, action);
+    return STATUS_OK;
+}
+
+/* ---- receiving ---- */
+
+void operand_arrived(struct collective *c, struct task *task)
+{
+    slices_complete(c->running, &task->action);
+    table_add(c, task);
+}
+
+/* Copy the task's data into a bounce buffer. */
+static enum status copy_to_bounce(struct mail *mail, struct task *task)
+{
+    TRY(bounce_take(mail, &task->buffer));
+    copy_bytes(task->buffer, task->data, task->bytes);
+    task->data = task->buffer;
+    return STATUS_OK;
+}
+
+static bool length_fits(const struct collective *c, const struct task *task, size_t bytes)
+{
+    return c->wire != NULL && !c->on_device ? bytes <= task->bytes : bytes == task->bytes;
+}
+
+static enum status wrong_length(const struct collective *c, const struct task *task, size_t bytes)
+{
+    return fail(STATUS_FORMAT, "%s: received %zu bytes from rank %d, expected %zu", c->name, bytes, task->peer,
+                task->bytes);
+}
+
+/* Decompress a segment into its destination or, for a reduction, into the task's buffer. If `offered` is set, `bytes`
+ * points into the sender's memory, and the sender gets an acknowledgement. */
+static enum status decode(struct collective *c, struct task *task, const void *bytes, size_t length, bool offered)
+{
+    const size_t count = task->action.dst.count;
+    const bool reduces = task->action.op.kind == OP_RECV_REDUCE, moves = reduces && task->buffer != NULL;
+    void *to = span_write(c, &task->action.dst);
+    if (reduces && !moves)
+        TRY(bounce_take(c->mail, &task->buffer));
+    if (reduces)
+        /* If `moves` is set, task->buffer still holds the compressed data, so decode into a temporary buffer. */
+        to = moves ? c->wire->buffer : task->buffer;
+    TRY(wire_format_decode(&c->wire->format, bytes, length, to, count));
+    if (offered)
+        TRY(acknowledge(c, task));
+    if (!reduces)
+        return task_finish(c, task);
+    task->data = task->buffer;
+    task->bytes = count * c->size;
+    if (moves)
+        memcpy(task->buffer, to, task->bytes);
+    operand_arrived(c, task);
+    return STATUS_OK;
+}
+
+/* Receive an eager segment. A reduction that can run at once reads it directly from the message. */
+static enum status deliver(struct collective *c, struct task *task, const void *payload, size_t bytes)
+{
+    if (!length_fits(c, task, bytes))
+        return wrong_length(c, task, bytes);
+    if (c->on_device)
+        return device_deliver(c, task, payload, bytes);
+    if (c->wire != NULL)
+        return decode(c, task, payload, bytes, false);
+    if (task->action.op.kind == OP_RECV) {
+        copy_bytes(span_write(c, &task->action.dst), payload, bytes);
+        return task_finish(c, task);
+    }
+    task->data = payload;
+    task->transient = true;
+    TAILQ_INSERT_TAIL(&c->calls->transient, task, entry);
+    operand_arrived(c, task);
+    return STATUS_OK;
+}
+
+/* Receive a segment from shared memory. `payload` holds its location, as a struct offer. */
+static enum status take_offer(struct collective *c, struct task *task, const void *payload, size_t bytes)
+{
+    struct offer offer;
+    const void *data = NULL;
+    if (bytes != sizeof offer)
+        return fail(STATUS_FORMAT, "%s: malformed shared-memory address (%zu bytes) from rank %d", c->name, bytes,
+                    task->peer);
+    memcpy(&offer, payload, sizeof offer);
+    if (!length_fits(c, task, (size_t)offer.bytes))
+        return wrong_length(c, task, (size_t)offer.bytes);
+    const enum status mapped = node_map(c->mail->node, task->peer, &offer.ref, (size_t)offer.bytes, &data);
+    if (mapped == STATUS_UNAVAILABLE && c->on_device)
+        return device_refuse_offer(c, task);
+    TRY(mapped);
+    if (c->on_device) {
+        const bool from_device = node_is_device(c->mail->node, task->peer, &offer.ref);
+        if (!from_device || c->wire != NULL || task->action.op.kind != OP_RECV_REDUCE)
+            return device_take_offer(c, task, data, from_device);
+    }
+    if (c->wire != NULL)
+        return decode(c, task, data, (size_t)offer.bytes, true);
+    task->data = data;
+    if (task->action.op.kind != OP_RECV) { /* the reduction will read the sender's memory directly */
+        task->borrowed = true;
+        TAILQ_INSERT_TAIL(&c->borrowed, task, entry);
+        operand_arrived(c, task);
+        return STATUS_OK;
+    }
+    copy_bytes(span_write(c, &task->action.dst), data, task->bytes);
+    TRY(acknowledge(c, task));
+    return task_finish(c, task);
+}
+
+static enum status received(struct collective *c, struct task *task, uint8_t class, const void *payload, size_t bytes)
+{
+    if (task->kind == TASK_EXPECT && class == WIRE_EAGER)
+        return deliver(c, task, payload, bytes);
+    if (task->kind == TASK_EXPECT && class == WIRE_OFFER && is_near(c->mail, task->peer))
+        return take_offer(c, task, payload, bytes);
+    return fail(STATUS_FORMAT, "%s: unexpected message from rank %d", c->name, task->peer);
+}
+
+enum status executor_copy_transient(struct calls *calls)
+{
+    while (!TAILQ_EMPTY(&calls->transient)) {
+        struct task *task = TAILQ_FIRST(&calls->transient);
+        transient_remove(calls, task);
+        TRY(copy_to_bounce(&calls->mail, task));
+    }
+    return STATUS_OK;
+}
+
+static enum status copy_borrowed(struct collective *c, struct task *task)
+{
+    TAILQ_REMOVE(&c->borrowed, task, entry);
+    task->borrowed = false;
+    if (c->on_device)
+        return device_copy_borrowed(c, task);
+    TRY(copy_to_bounce(c->mail, task));
+    return acknowledge(c, task);
+}
+
+enum status executor_copy_borrowed(struct calls *calls)
+{
+    for (struct team *team = calls->teams; team != NULL; team = team->next)
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry))
+            /* Wait while the device is busy: the reduction might then become ready and make copying unnecessary. */
+            while (!TAILQ_EMPTY(&c->borrowed) && !(c->on_device && calls->link->waiting > 0))
+                TRY(copy_borrowed(c, TAILQ_FIRST(&c->borrowed)));
+    return STATUS_OK;
+}
+
+/* Prevent a deadlock when two workers swap and reduce the same range. Each would wait for the other to read the range
+ * before overwriting it. To break the cycle, copy the peer's data and acknowledge at once. */
+static enum status copy_crossed(struct collective *c)
+{
+    for (struct task *task = TAILQ_FIRST(&c->borrowed); task != NULL;) {
+        struct task *next = TAILQ_NEXT(task, entry);
+        const unsigned char *dst = span_write(c, &task->action.dst);
+        for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry)) {
+            if (!overlap(dst, task->bytes, sent->data, sent->bytes))
+                continue;
+            TRY(copy_borrowed(c, task));
+            break;
+        }
+        task = next;
+    }
+    return STATUS_OK;
+}
+
+/* ---- arrivals ---- */
+
+/* Store early data until this worker starts the receive, or an early grant until it starts the send. */
+static enum status keep_early(struct collective *c, const struct wire_header *header, const void *payload)
+{
+    struct task *task = NULL;
+    if (header->bytes > c->mail->small.bytes)
+        return fail(STATUS_FORMAT, "%s: oversized message of %u bytes from rank %d", c->name, (unsigned)header->bytes,
+                    (int)header->source);
+    TRY(task_take(c->mail, TASK_EARLY, &task));
+    if (header->bytes > 0) {
+        TRY(small_take(c->mail, &task->buffer));
+        memcpy(task->buffer, payload, header->bytes);
+    }
+    task->class = header->class;
+    task->bytes = header->bytes;
+    task->peer = header->source;
+    task->action.op.lane = header->lane;
+    task->action.sequence = header->sequence;
+    table_add(c, task);
+    return STATUS_OK;
+}
+
+/* Encode a segment. Its position in the vector seeds random-k. */
+static size_t encode_segment(const struct collective *c, const struct action *send, void *bytes)
+{
+    const size_t offset = slices_position(c->running, send);
+    return wire_state_encode(c->wire, (const void *)span_read(c, &send->src), offset, send->src.count, bytes);
+}
+
+/* Replace the task's data with an encoded copy. */
+static enum status encode(struct collective *c, struct task *task)
+{
+    TRY(bounce_take(c->mail, &task->buffer));
+    task->bytes = encode_segment(c, &task->action, task->buffer);
+    task->data = task->buffer;
+    c->traffic.bytes_sent += task->bytes;
+    return STATUS_OK;
+}
+
+enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref)
+{
+    const struct offer offer = {.ref = *ref, .bytes = task->bytes};
+    TAILQ_INSERT_TAIL(&c->offers, task, entry);
+    table_add(c, task);
+    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_OFFER, &task->action, &offer, sizeof offer);
+}
+
+static bool is_on(const struct task *task, int peer, uint16_t lane)
+{
+    return task->peer == peer && task->action.op.lane == lane;
+}
+
+/* True if `task` is allowed a bounce buffer now. The limit, `window`, applies per peer and lane (like an NCCL channel).
+ * With one common limit, a lane could hold all buffers and deadlock the others. */
+static bool may_copy(const struct collective *c, const struct task *task)
+{
+    unsigned copies = 0;
+    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry))
+        copies += sent->buffer != NULL && is_on(sent, task->peer, task->action.op.lane);
+    return copies < c->calls->window;
+}
+
+static enum status copy_segment(struct calls *calls, struct task *task)
+{
+    TRY(bounce_take(&calls->mail, &task->buffer));
+    copy_for_neighbour(&calls->copy_costs, task->buffer, task->data, task->bytes);
+    task->data = task->buffer;
+    return STATUS_OK;
+}
+
+/* Copy the segment to shared memory and send its location to the peer. The send counts as complete at once, because its
+ * source is no longer needed. */
+static enum status offer_copy(struct collective *c, struct task *task)
+{
+    struct arena_ref ref;
+    TRY(c->wire != NULL ? encode(c, task) : copy_segment(c->calls, task));
+    if (!node_locate(c->mail->node, task->data, task->bytes, &ref))
+        return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
+    slices_complete(c->running, &task->action);
+    return send_offer(c, task, &ref);
+}
+
+/* A bounce buffer has become free. Start the next waiting send with the same `peer` and `lane`. */
+static enum status copy_next(struct collective *c, int peer, uint16_t lane)
+{
+    struct task *task = TAILQ_FIRST(&c->uncopied);
+    while (task != NULL && !is_on(task, peer, lane))
+        task = TAILQ_NEXT(task, entry);
+    if (task == NULL)
+        return STATUS_OK;
+    TAILQ_REMOVE(&c->uncopied, task, entry);
+    return offer_copy(c, task);
+}
+
+/* Finish a send after the peer has confirmed that it read the segment from shared memory. */
+static enum status offer_acknowledged(struct collective *c, struct task *task)
+{
+    if (task->kind != TASK_OFFER)
+        return fail(STATUS_FORMAT, "%s: rank %d acknowledged a segment that was not sent to it", c->name, task->peer);
+    TAILQ_REMOVE(&c->offers, task, entry);
+    if (c->on_device) {
+        device_acknowledged(c, task);
+        return STATUS_OK;
+    }
+    const bool copied = task->buffer != NULL;
+    const int peer = task->peer;
+    const uint16_t lane = task->action.op.lane;
+    if (!copied)
+        slices_complete(c->running, &task->action);
+    task_give(c->mail, task); /* free the buffer first, so that the next copy reuses it while it is in the CPU cache */
+    return copied ? copy_next(c, peer, lane) : STATUS_OK;
+}
+
+static enum status granted(struct collective *c, struct task *task)
+{
+    if (task->kind == TASK_OFFER && c->on_device) {
+        TAILQ_REMOVE(&c->offers, task, entry);
+        return device_refused(c, task);
+    }
+    if (task->kind != TASK_SEND)
+        return fail(STATUS_FORMAT, "%s: duplicate clear-to-send message from rank %d", c->name, task->peer);
+    if (c->on_device)
+        return device_granted(c, task);
+    if (c->wire != NULL)
+        TRY(encode(c, task));
+    return task_submit(c->mail, task);
+}
+
+/* Start the fast path for two workers: each sends its whole small vector to the other. Sending must come first, because
+ * an in-place sum overwrites the input. */
+static enum status start_exchange(struct collective *c)
+{
+    const struct action whole = {.op = c->addition};
+    const size_t bytes = c->count * c->size;
+    c->exchanged = false;
+    c->traffic.messages_sent = 1;
+    c->traffic.bytes_sent = bytes;
+    return mail_send_for(c->mail, &c->owner, c->team->ranks[c->addition.peer], WIRE_EAGER, &whole, c->input, bytes);
+}
+
+static enum status take_exchanged(struct collective *c, const struct wire_header *header, const void *payload)
+{
+    if (header->class != WIRE_EAGER || header->bytes != c->count * c->size || c->exchanged)
+        return fail(STATUS_FORMAT, "%s: unexpected message from rank %d", c->name, (int)header->source);
+    kernel_reduce(c->dtype, c->op, c->output, c->input, payload, c->count, divisor_of(c, &c->addition));
+    c->exchanged = true;
+    return STATUS_OK;
+}
+
+static enum status dispatch(struct collective *c, const struct wire_header *header, const void *payload)
+{
+    const bool sending = header->class == WIRE_GRANT || header->class == WIRE_READ;
+    if (header->hash != c->owner.hash)
+        return mismatch_report(c->calls, c, header->source);
+    if (header->class == WIRE_HELLO) {
+        c->hellos--;
+        return STATUS_OK;
+    }
+    if (c->exchanges)
+        return take_exchanged(c, header, payload);
+    struct task *task = table_take(c, sending, header->source, header->lane, header->sequence);
+    if (task == NULL)
+        return keep_early(c, header, payload);
+    if (header->class == WIRE_GRANT)
+        return granted(c, task);
+    return sending ? offer_acknowledged(c, task) : received(c, task, header->class, payload, header->bytes);
+}
+
+enum status executor_arrived(struct calls *calls, const struct wire_header *header, const void *payload)
+{
+    if (header->source >= calls->mail.transport->size)
+        return fail(STATUS_FORMAT, "wire: a message from unknown rank %d", (int)header->source);
+    struct team *team = team_find(calls, header->team);
+    struct collective *c = team != NULL ? collective_find(team, header->epoch) : NULL;
+    if (header->class == WIRE_CALL)
+        return mismatch_received(calls, c, header, payload);
+    if (team == NULL || header->class == WIRE_TEAM)
+        return early_add(&calls->early, header, payload);
+    if (c != NULL)
+        return dispatch(c, header, payload);
+    if ((int32_t)(header->epoch - team->next_epoch) >= 0)
+        return early_add(&team->early[header->epoch % EARLY_LISTS], header, payload);
+    return mismatch_report_late(calls, team, header);
+}
+
+bool executor_is_ahead(struct calls *calls, const struct wire_header *header)
+{
+    const struct team *team = team_find(calls, header->team);
+    return team != NULL && (int32_t)(header->epoch - team->next_epoch) >= 0;
+}
+
+/* ---- starting ---- */
+
+enum status new_task(struct collective *c, enum task_kind kind, const struct action *action, struct task **task)
+{
+    TRY(task_take(c->mail, kind, task));
+    (*task)->owner = &c->owner;
+    (*task)->action = *action;
+    (*task)->peer = c->team->ranks[action->op.peer];
+    (*task)->tag = wire_payload_tag(c->team->id, c->owner.epoch, action->op.lane, action->sequence);
+    return STATUS_OK;
+}
+
+/* True if the peer should read a copy instead of our vector. Reading the vector pulls it into the peer's cache, which
+ * slows our next write. The gain depends on the CPU: at 1 MiB, copying saves 40 % on Zen 5. It costs 60 % more on Zen 3
+ * cores that share a cache. */
+static bool prefers_copies(const struct collective *c)
+{
+    return c->shape->workers == 2 && c->count * c->size <= COPIED_MOST;
+}
+
+/* Let the peer read the segment directly from the vector if possible, otherwise from a bounce buffer. */
+static enum status start_offer(struct collective *c, struct task *task)
+{
+    struct arena_ref ref;
+    if (c->wire == NULL && !prefers_copies(c) && node_locate(c->mail->node, task->data, task->bytes, &ref))
+        return send_offer(c, task, &ref);
+    if (may_copy(c, task))
+        return offer_copy(c, task);
+    TAILQ_INSERT_TAIL(&c->uncopied, task, entry);
+    return STATUS_OK;
+}
+
+enum status await_grant(struct collective *c, struct task *task)
+{
+    struct task *early = table_take(c, true, task->peer, task->action.op.lane, task->action.sequence);
+    if (early == NULL) {
+        table_add(c, task);
+        return STATUS_OK;
+    }
+    task_give(c->mail, early);
+    return granted(c, task);
+}
+
+static enum status start_send(struct collective *c, const struct action *action)
+{
+    struct task *task = NULL;
+    const void *data = span_read(c, &action->src);
+    const int peer = c->team->ranks[action->op.peer];
+    size_t bytes = most_bytes(c, action->src.count);
+    c->traffic.messages_sent += action->first;
+    if (is_eager(c, peer, bytes)) {
+        if (c->wire != NULL) {
+            bytes = encode_segment(c, action, c->wire->buffer);
+            data = c->wire->buffer;
+        }
+        c->traffic.bytes_sent += bytes;
+        TRY(mail_send_for(c->mail, &c->owner, peer, WIRE_EAGER, action, data, bytes));
+        slices_complete(c->running, action); /* mail_send_for() copied the data, so the source is free again */
+        return STATUS_OK;
+    }
+    if (c->wire == NULL)
+        c->traffic.bytes_sent += bytes;
+    const bool offers = is_near(c->mail, peer);
+    TRY(new_task(c, offers ? TASK_OFFER : TASK_SEND, action, &task));
+    task->data = data;
+    task->bytes = bytes;
+    return offers ? start_offer(c, task) : await_grant(c, task);
+}
+
+static enum status start_expecting(struct collective *c, struct task *task)
+{
+    struct task *early = table_take(c, false, task->peer, task->action.op.lane, task->action.sequence);
+    if (early == NULL) {
+        table_add(c, task);
+        return STATUS_OK;
+    }
+    enum status status = received(c, task, early->class, early->buffer, early->bytes);
+    if (status >= 0 && task->transient) { /* the data is still in `early`, which is recycled below */
+        transient_remove(c->calls, task);
+        status = copy_to_bounce(c->mail, task);
+    }
+    task_give(c->mail, early);
+    return status;
+}
+
+static enum status start_post(struct collective *c, const struct action *action)
+{
+    struct task *task = NULL;
+    const size_t bytes = most_bytes(c, action->dst.count);
+    const int peer = c->team->ranks[action->op.peer];
+    const bool expect = is_near(c->mail, peer) || is_eager(c, peer, bytes);
+    TRY(new_task(c, expect ? TASK_EXPECT : TASK_RECEIVE, action, &task));
+    task->bytes = bytes;
+    if (c->on_device && expect && !is_eager(c, peer, bytes) && !c->link->shares)
+        TRY(mail_grant(c->mail, task)); /* ask the neighbour to stage the segment in pinned memory */
+    if (expect)
+        return start_expecting(c, task);
+    if (c->on_device) {
+        TRY(device_buffer_take(c->link, SHELF_STAGING, &task->staging));
+        task->data = task->staging->memory;
+    } else if (action->op.kind == OP_RECV && c->wire == NULL) {
+        task->data = span_write(c, &action->dst);
+    } else {
+        TRY(bounce_take(c->mail, &task->buffer));
+        task->data = task->buffer;
+    }
+    return task_submit(c->mail, task);
+}
+
+static enum status start_action(struct collective *c, struct chain *chain, const struct action *action)
+{
+    if (action->kind == ACTION_REDUCE)
+        return add_reduce(c, chain, action);
+    if (action->kind == ACTION_LOCAL)
+        return do_local(c, chain, action);
+    TRY(chain_close(c, chain));
+    if (action->kind != ACTION_SEND)
+        return start_post(c, action);
+    return c->on_device ? device_start_send(c, action) : start_send(c, action);
+}
+
+/* Get the next operation to start. Returns STATUS_AGAIN while too many tasks are waiting for the device. */
+static enum status next_action(struct collective *c, struct action *action)
+{
+    if (c->on_device && device_is_behind(c))
+        return STATUS_AGAIN;
+    return slices_next(c->running, action);
+}
+
+static enum status start_all(struct collective *c, bool *moved)
+{
+    struct chain chain; /* left uninitialised, because zeroing this large struct on every call is slow */
+    struct action action;
+    chain.open = false;
+    enum status status = next_action(c, &action);
+    while (status == STATUS_OK) {
+        *moved = true;
+        TRY(start_action(c, &chain, &action));
+        status = next_action(c, &action);
+    }
+    return status < 0 ? status : chain_close(c, &chain);
+}
+
+/* Returns STATUS_OK if the run is complete, otherwise STATUS_AGAIN. */
+static enum status is_over(struct collective *c)
+{
+    if (c->exchanges)
+        return c->exchanged && c->owner.outgoing == 0 ? STATUS_OK : STATUS_AGAIN;
+    if (!slices_finished(c->running) || c->hellos > 0 || c->owner.outgoing > 0 || !TAILQ_EMPTY(&c->offers))
+        return STATUS_AGAIN;
+    return c->on_device ? device_close(c) : STATUS_OK;
+}
+
+enum status executor_advance(struct collective *c, bool *moved)
+{
+    if (c->gate != NULL)
+        return STATUS_OK;
+    enum status status = c->exchanges ? STATUS_OK : start_all(c, moved);
+    if (status >= 0 && !TAILQ_EMPTY(&c->borrowed))
+        status = copy_crossed(c);
+    if (status >= 0)
+        status = is_over(c);
+    if (status < 0)
+        return fail_context(status, "%s", c->name);
+    if (status == STATUS_AGAIN)
+        return STATUS_OK;
+    c->traffic.finished_ns = clock_ns();
+    collective_unlink(c);
+    *moved = true;
+    return STATUS_OK;
+}
+
+/* Handle the messages that arrived before this worker started the collective. */
+static enum status adopt_early(struct collective *c, bool *moved)
+{
+    for (struct early **at = &c->team->early[c->owner.epoch % EARLY_LISTS]; *at != NULL && c->running != NULL;) {
+        struct early *early = *at;
+        if (early->header.epoch != c->owner.epoch) {
+            at = &early->next;
+            continue;
+        }
+        *at = early->next;
+        enum status status = dispatch(c, &early->header, early->payload);
+        if (status >= 0)
+            status = executor_advance(c, moved);
+        if (status >= 0)
+            status = executor_copy_transient(c->calls);
+        free(early);
+        TRY(status);
+    }
+    return STATUS_OK;
+}
+
+enum status executor_start(struct collective *c)
+{
+    bool moved = false;
+    if (c->on_device)
+        TRY(device_start(c));
+    TRY(c->exchanges ? start_exchange(c) : send_hellos(c));
+    TRY(executor_advance(c, &moved));
+    return adopt_early(c, &moved);
+}
+
+enum status executor_advance_all(struct calls *calls, bool *moved)
+{
+    for (struct team *team = calls->teams; team != NULL; team = team->next) {
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL;) {
+            struct collective *next = TAILQ_NEXT(c, entry);
+            TRY(executor_advance(c, moved));
+            c = next;
+        }
+    }
+    return STATUS_OK;
+}
+
+enum status executor_task_done(struct calls *calls, struct task *task)
+{
+    struct collective *c = collective_of(task);
+    if (c == NULL || c->running == NULL) {
+        task_give(&calls->mail, task);
+        return STATUS_OK;
+    }
+    if (task->kind == TASK_SEND ? task->transfer.bytes != task->bytes : !length_fits(c, task, task->transfer.bytes))
+        return fail(STATUS_FORMAT, "%s: %zu bytes were transferred to or from rank %d, but %zu were expected", c->name,
+                    task->transfer.bytes, task->peer, task->bytes);
+    if (c->on_device && task->kind == TASK_RECEIVE)
+        return device_received(c, task);
+    if (c->on_device) { /* send_staged() has already marked this send as complete */
+        c->owner.outgoing--;
+        task_give(&calls->mail, task);
+        return STATUS_OK;
+    }
+    if (task->kind == TASK_RECEIVE && c->wire != NULL)
+        return decode(c, task, task->buffer, task->transfer.bytes, false);
+    if (task->kind == TASK_RECEIVE && task->action.op.kind == OP_RECV_REDUCE) {
+        operand_arrived(c, task);
+        return STATUS_OK;
+    }
+    return task_finish(c, task);
+}

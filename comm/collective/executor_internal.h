@@ -1,0 +1,85 @@
+/* executor_internal.h - shared by executor.c (messages, host vectors) and executor_device.c (device vectors) only. */
+#ifndef CHORALE_COMM_EXECUTOR_INTERNAL_H
+#define CHORALE_COMM_EXECUTOR_INTERNAL_H
+
+#include "comm/collective/executor.h"
+#include "comm/machine/device.h"
+
+/* A batch of reductions into one range that run in one pass: dst = first (+) term[0] (+) term[1] ... A reduction is
+ * marked complete before the batch runs, so that dependent reductions can join the same batch. */
+struct chain {
+    bool open;
+    struct span dst;
+    const unsigned char *first;
+    double first_weight; /* gossip multiplies `first` by this value */
+    size_t terms, tasks;
+    struct device_term term[DEVICE_TERMS];
+    struct task *task[DEVICE_TERMS]; /* the tasks that own the terms' data */
+};
+
+static inline unsigned char *span_write(const struct collective *c, const struct span *span)
+{
+    unsigned char *base = span->storage == STORAGE_SCRATCH ? c->scratch : c->output;
+    return base + span->offset * c->size;
+}
+
+static inline const unsigned char *span_read(const struct collective *c, const struct span *span)
+{
+    return span->storage == STORAGE_INPUT ? c->input + span->offset * c->size : span_write(c, span);
+}
+
+/* Upper bound on a segment's wire size, known to both sender and receiver. */
+static inline size_t most_bytes(const struct collective *c, size_t count)
+{
+    return c->wire != NULL ? wire_format_bound(&c->wire->format, count) : count * c->size;
+}
+
+/* Mark the task's operation as complete and recycle the task. Always returns STATUS_OK. */
+static inline enum status task_finish(struct collective *c, struct task *task)
+{
+    slices_complete(c->running, &task->action);
+    task_give(c->mail, task);
+    return STATUS_OK;
+}
+
+/* Hidden visibility allows inlining in position-independent code. */
+#pragma GCC visibility push(hidden)
+
+/* --- executor.c --- */
+void table_add(struct collective *c, struct task *task);
+bool is_eager(const struct collective *c, int peer, size_t bytes);
+/* Send the task's segment as soon as the receiver's grant (clear-to-send) has arrived. */
+enum status await_grant(struct collective *c, struct task *task) MUST_CHECK;
+enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref) MUST_CHECK;
+enum status acknowledge(struct collective *c, const struct task *task) MUST_CHECK;
+/* Record that the data for a RECV_REDUCE has arrived. The task stays in c->table until the reduction runs. */
+void operand_arrived(struct collective *c, struct task *task);
+enum status new_task(struct collective *c, enum task_kind kind, const struct action *action,
+                     struct task **task) MUST_CHECK;
+
+/* --- executor_device.c: the counterparts for device vectors --- */
+enum status device_start(struct collective *c) MUST_CHECK;
+bool device_orphan(struct collective *c); /* like mail_orphan(), for tasks that wait for the device */
+enum status device_compute(struct collective *c, struct chain *chain) MUST_CHECK; /* also releases the chain's tasks */
+enum status device_local(struct collective *c, const struct action *action) MUST_CHECK;
+enum status device_start_send(struct collective *c, const struct action *action) MUST_CHECK;
+enum status device_granted(struct collective *c, struct task *task) MUST_CHECK;
+enum status device_deliver(struct collective *c, struct task *task, const void *payload, size_t bytes) MUST_CHECK;
+/* Copy a segment from the sender's memory. `data` is device memory if `from_device` is set, else pinned memory. */
+enum status device_take_offer(struct collective *c, struct task *task, const void *data, bool from_device) MUST_CHECK;
+/* Call this right after failing to map the sender's device memory. It warns with status_message() and asks the sender
+ * to use pinned host memory from now on. */
+enum status device_refuse_offer(struct collective *c, struct task *task) MUST_CHECK;
+/* Resend a segment through pinned memory. The caller must first remove the task from c->offers. */
+enum status device_refused(struct collective *c, struct task *task) MUST_CHECK;
+/* Copy an operand out of the sender's memory. The caller has removed the task from `c->borrowed`. */
+enum status device_copy_borrowed(struct collective *c, struct task *task) MUST_CHECK;
+void device_acknowledged(struct collective *c, struct task *task);
+enum status device_received(struct collective *c, struct task *task) MUST_CHECK; /* a network receive completed */
+bool device_is_behind(const struct collective *c); /* true if too many tasks are waiting for the device */
+/* Call when the schedule is complete. Returns STATUS_AGAIN until the queued device work is complete too. */
+enum status device_close(struct collective *c) MUST_CHECK;
+
+#pragma GCC visibility pop
+
+#endif

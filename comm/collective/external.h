@@ -1,0 +1,70 @@
+/* external.h - the allreduce of MPI or NCCL, loaded on demand so that the program does not depend on them.
+ *
+ * A module is a shared library, chorale-external-STEM.so (base/module.h), that exports a struct external_module. An MPI
+ * module (openmpi, mpich) provides the job: rank, size and all-gather come from MPI. The NCCL module joins an existing
+ * job. chorale does not see these libraries' messages, so it cannot verify them or count their bytes.
+ *
+ * Not thread-safe.
+ */
+#ifndef CHORALE_COMM_EXTERNAL_H
+#define CHORALE_COMM_EXTERNAL_H
+
+#include <stddef.h>
+
+#include "base/dtype.h"
+#include "base/status.h"
+#include "base/text.h"
+#include "comm/bootstrap/job.h"
+#include "comm/machine/device.h"
+
+/* ---- module interface ---- */
+
+#define EXTERNAL_VERSION 4u
+#define EXTERNAL_SYMBOL "chorale_external"
+
+/* An MPI module must set `open` and `abort`; an NCCL module must set `join` instead. All workers must call `open`,
+ * `join`, `allreduce` and `close` together. */
+struct external_module {
+    unsigned version;                                            /* EXTERNAL_VERSION */
+    void (*share)(status_buffer_fn *buffer);                     /* the module's status_share() */
+    enum status (*open)(struct job_manager *job);                /* initialises MPI and fills `job` */
+    enum status (*join)(const struct job_manager *job, int gpu); /* `job` is valid during the call only */
+    /* Enqueues the allreduce on the CUDA stream `queue`. With a NULL queue, it reduces host buffers and blocks. */
+    enum status (*allreduce)(const void *input, void *output, size_t count, enum dtype dtype, enum reduce_op op,
+                             void *queue);
+    enum status (*check)(void);                /* returns asynchronous errors; may be NULL */
+    void (*describe)(char *text, size_t size); /* writes the library's name and version */
+    void (*abort)(int exit_code);              /* ends the whole job */
+    void (*close)(void);
+};
+
+/* ---- for the program ---- */
+
+struct external_library;
+
+/* Returns "openmpi" or "mpich" if that MPI's mpiexec started this process, otherwise NULL. */
+const char *external_manager(void);
+
+/* Load an MPI module and initialise MPI; collective. Returns STATUS_UNAVAILABLE if the module is missing, has the wrong
+ * version or fails to initialise. Close with external_close(). */
+enum status external_open(const char *stem, struct external_library **library) MUST_CHECK;
+/* Create a job on top of an MPI library. Call job_destroy() before closing the library. */
+enum status external_job(struct external_library *library, const struct job_options *options,
+                         struct job **job) MUST_CHECK;
+/* Load a module that reduces on a device (NCCL); collective. `job` and `device` must outlive the library. Returns
+ * STATUS_UNAVAILABLE if loading fails and STATUS_REFUSED if initialisation fails. Close with external_close(). */
+enum status external_join(const char *stem, struct job *job, struct device *device,
+                          struct external_library **library) MUST_CHECK;
+/* With MPI this is a blocking call on host buffers. With NCCL it takes device buffers and is enqueued on the compute
+ * queue. `input` may equal `output`. Returns STATUS_IO for library errors and unsupported types. */
+enum status external_allreduce(struct external_library *library, const void *input, void *output, size_t count,
+                               enum dtype dtype, enum reduce_op op) MUST_CHECK;
+/* Wait for an event recorded after asynchronous calls, without hanging on a dead peer. Returns STATUS_PEER_LOST,
+ * STATUS_IO for library errors, or STATUS_TIMEOUT after the job's deadline. */
+enum status external_wait(struct external_library *library, struct device_event *event) MUST_CHECK;
+void external_describe(const struct external_library *library, struct text *text);
+/* Call MPI_Abort(). Does nothing for NCCL. */
+void external_abort(struct external_library *library, int exit_code);
+void external_close(struct external_library *library); /* accepts NULL; collective */
+
+#endif

@@ -1,0 +1,437 @@
+/* mail.c - tasks, buffers, and the queues in front of the transport (mail.h). */
+#include "comm/collective/mail.h"
+
+#include <string.h>
+
+#define SLAB_BYTES ((size_t)2 << 20) /* shared memory for bounce buffers is allocated in blocks of this size */
+#define ALIGNMENT 64
+#define POOL_BUFFERS 64 /* pre-posted receives for small messages */
+#define SMALL_LEAST 512 /* smallest allowed value of `mail.network_bytes` */
+/* These limits apply if the transport sets none. The shm provider allows 1024 posted receives. DEFAULT_RECEIVES is much
+ * lower, because small messages and the oldest collective post additional ones. */
+#define DEFAULT_RECEIVES 512
+#define DEFAULT_SENDS 512
+#define DEFAULT_AHEAD 4
+
+/* Outgoing messages for one peer. Each peer has its own queues, so that a blocked peer can't delay the others. Small
+ * messages have priority, and only a few large ones are posted at a time. Bulk data therefore does not hold up
+ * clear-to-send messages. */
+struct outbox {
+    struct task_list small, payload;
+    size_t posted;     /* bytes of large sends that are posted but not yet complete */
+    struct task *open; /* the batch that small messages are being appended to, or NULL */
+    bool listed;       /* this outbox is in the list `mail->backlog` */
+    struct outbox *next, *next_open;
+};
+
+/* ---- tasks and buffers ---- */
+
+enum status task_take(struct mail *mail, enum task_kind kind, struct task **out)
+{
+    struct task *task = TAILQ_FIRST(&mail->spare);
+    if (task != NULL)
+        TAILQ_REMOVE(&mail->spare, task, entry);
+    else
+        TRY(NEW_IN(&mail->region, task, 1));
+    /* Tasks are large, so only these fields are reset. The caller sets the others that it needs. */
+    task->kind = kind;
+    task->owner = NULL;
+    task->data = task->buffer = NULL;
+    task->transient = task->borrowed = false;
+    task->staging = task->slot = NULL;
+    task->mark = NULL;
+    task->transfer.context = task;
+    *out = task;
+    return STATUS_OK;
+}
+
+void task_give(struct mail *mail, struct task *task)
+{
+    const bool small = task->kind == TASK_SMALL || task->kind == TASK_POOL || task->kind == TASK_EARLY;
+    struct buffer_stack *stack = small ? &mail->small : &mail->bounce;
+    if (task->buffer != NULL)
+        stack->buffer[stack->count++] = task->buffer;
+    task->buffer = NULL;
+    if (mail->release != NULL)
+        mail->release(mail->link, task);
+    TAILQ_INSERT_TAIL(&mail->spare, task, entry);
+}
+
+/* Add new buffers to the stack. Reserve stack space for the buffers in use too, so that recycling them can't fail. */
+static enum status stack_refill(struct mail *mail, struct buffer_stack *stack, bool shared)
+{
+    const size_t bytes = (stack->bytes + ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT;
+    const size_t slots = shared && bytes < SLAB_BYTES ? SLAB_BYTES / bytes : 1;
+    void *memory = NULL;
+    TRY(GROW_IN(&mail->region, stack->buffer, stack->capacity, stack->allocated + slots));
+    if (!shared)
+        memory = region_new(&mail->region, 1, bytes + ALIGNMENT);
+    else if (node_alloc(mail->node, slots * bytes, ARENA_BUFFERS, &memory) != STATUS_OK)
+        return fail(STATUS_NO_MEMORY,
+                    "comm: out of shared memory for a send buffer of %zu bytes: free some shared buffers, or use "
+                    "the transport tcp",
+                    bytes);
+    if (memory == NULL)
+        return STATUS_NO_MEMORY;
+    unsigned char *aligned = (unsigned char *)memory + -(uintptr_t)memory % ALIGNMENT;
+    for (size_t i = 0; i < slots; i++)
+        stack->buffer[stack->count++] = aligned + i * bytes;
+    stack->allocated += slots;
+    return STATUS_OK;
+}
+
+static enum status stack_pop(struct mail *mail, struct buffer_stack *stack, bool shared, void **buffer)
+{
+    if (stack->count == 0)
+        TRY(stack_refill(mail, stack, shared));
+    *buffer = stack->buffer[--stack->count];
+    return STATUS_OK;
+}
+
+enum status small_take(struct mail *mail, void **buffer)
+{
+    return stack_pop(mail, &mail->small, false, buffer);
+}
+
+enum status bounce_take(struct mail *mail, void **buffer)
+{
+    return stack_pop(mail, &mail->bounce, mail->node != NULL, buffer);
+}
+
+/* ---- posting ---- */
+
+static enum status transport_post(struct mail *mail, struct task *task)
+{
+    struct transport *transport = mail->transport;
+    void *into = (void *)(uintptr_t)task->data; /* used only for receive buffers, which are writable */
+    if (task->kind == TASK_POOL)
+        return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, WIRE_TAG_IGNORE, into, task->bytes,
+                                       &task->transfer);
+    if (task->kind == TASK_RECEIVE)
+        return transport->ops->receive(transport, task->peer, task->tag, 0, into, task->bytes, &task->transfer);
+    return transport->ops->send(transport, task->peer, task->tag, task->data, task->bytes, &task->transfer);
+}
+
+/* Post a task that is queued in `list`. Returns STATUS_AGAIN if the transport is full. */
+static enum status post(struct mail *mail, struct task_list *list, struct task *task)
+{
+    const enum status status = transport_post(mail, task);
+    if (status != STATUS_OK)
+        return status;
+    TAILQ_REMOVE(list, task, entry);
+    TAILQ_INSERT_TAIL(&mail->posted, task, entry);
+    if (task->kind == TASK_SEND) {
+        mail->sending++;
+        mail->outbox[task->peer].posted += task->bytes;
+    }
+    if (task->kind != TASK_RECEIVE)
+        return STATUS_OK;
+    mail->receiving++;
+    return mail_grant(mail, task);
+}
+
+/* Decrement the count of unsent messages. The check for 0 covers messages whose collective was destroyed: they have no
+ * owner, but mail->outgoing does not include them. */
+static void small_sent(struct mail *mail, const struct task *task)
+{
+    if (task->owner != NULL)
+        task->owner->outgoing--;
+    else if (mail->outgoing > 0)
+        mail->outgoing--;
+}
+
+static enum status send_first(struct mail *mail, struct task_list *list)
+{
+    struct task *task = TAILQ_FIRST(list);
+    const unsigned char *bytes = task->data;
+    if (!is_near(mail, task->peer))
+        return post(mail, list, task);
+    if (node_send(mail->node, task->peer, bytes, bytes + WIRE_HEADER_BYTES, task->bytes - WIRE_HEADER_BYTES) ==
+        STATUS_AGAIN)
+        return STATUS_AGAIN;
+    TAILQ_REMOVE(list, task, entry);
+    small_sent(mail, task);
+    task_give(mail, task);
+    return STATUS_OK;
+}
+
+static bool may_post_payload(const struct mail *mail, const struct outbox *outbox)
+{
+    return !TAILQ_EMPTY(&outbox->payload) && outbox->posted < mail->ahead && mail->sending < mail->send_limit;
+}
+
+static enum status flush_outbox(struct mail *mail, struct outbox *outbox, bool *moved)
+{
+    enum status status = STATUS_OK;
+    while (status == STATUS_OK && (!TAILQ_EMPTY(&outbox->small) || may_post_payload(mail, outbox))) {
+        status = send_first(mail, !TAILQ_EMPTY(&outbox->small) ? &outbox->small : &outbox->payload);
+        *moved = *moved || status == STATUS_OK;
+    }
+    return status < 0 ? status : STATUS_OK;
+}
+
+static bool is_empty(const struct outbox *outbox)
+{
+    return TAILQ_EMPTY(&outbox->small) && TAILQ_EMPTY(&outbox->payload);
+}
+
+enum status mail_post_sends(struct mail *mail, bool *moved)
+{
+    for (struct outbox **at = &mail->backlog; *at != NULL;) {
+        struct outbox *outbox = *at;
+        TRY(flush_outbox(mail, outbox, moved));
+        if (!is_empty(outbox)) {
+            at = &outbox->next;
+            continue;
+        }
+        *at = outbox->next;
+        outbox->listed = false;
+    }
+    return STATUS_OK;
+}
+
+/* Return the next receive task to post. The oldest running collective of each team (sub-communicator) ignores
+ * `receive_limit`. Without this exception, newer collectives could use up the limit and deadlock the oldest. */
+static struct task *next_receive(const struct mail *mail)
+{
+    struct task *task = TAILQ_FIRST(&mail->receives);
+    while (task != NULL && mail->receiving >= mail->receive_limit && (task->owner == NULL || !task->owner->oldest))
+        task = TAILQ_NEXT(task, entry);
+    return task;
+}
+
+enum status mail_post_receives(struct mail *mail, bool *moved)
+{
+    for (;;) {
+        struct task *task = !TAILQ_EMPTY(&mail->pool) ? TAILQ_FIRST(&mail->pool) : next_receive(mail);
+        if (task == NULL)
+            return STATUS_OK;
+        const enum status status = post(mail, task->kind == TASK_POOL ? &mail->pool : &mail->receives, task);
+        if (status != STATUS_OK)
+            return status < 0 ? status : STATUS_OK;
+        *moved = true;
+    }
+}
+
+static enum status submit_send(struct mail *mail, struct task *task)
+{
+    struct outbox *outbox = &mail->outbox[task->peer];
+    struct task_list *list = task->kind == TASK_SEND ? &outbox->payload : &outbox->small;
+    bool moved = false;
+    TAILQ_INSERT_TAIL(list, task, entry);
+    if (TAILQ_FIRST(list) == task)
+        TRY(flush_outbox(mail, outbox, &moved));
+    if (is_empty(outbox) || outbox->listed)
+        return STATUS_OK;
+    outbox->listed = true;
+    outbox->next = mail->backlog;
+    mail->backlog = outbox;
+    return STATUS_OK;
+}
+
+enum status task_submit(struct mail *mail, struct task *task)
+{
+    struct task_list *list = task->kind == TASK_POOL ? &mail->pool : &mail->receives;
+    bool moved = false;
+    if (task->kind != TASK_POOL && task->kind != TASK_RECEIVE)
+        return submit_send(mail, task);
+    TAILQ_INSERT_TAIL(list, task, entry);
+    return TAILQ_FIRST(list) == task ? mail_post_receives(mail, &moved) : STATUS_OK;
+}
+
+enum status mail_completed(struct mail *mail, struct task *task)
+{
+    /* TCP providers cancel the transfers of a broken connection. This file cancels only after the comm has failed. */
+    const enum status status = task->transfer.status == STATUS_INTERRUPTED ? STATUS_PEER_LOST : task->transfer.status;
+    TAILQ_REMOVE(&mail->posted, task, entry);
+    mail->receiving -= task->kind == TASK_RECEIVE;
+    if (task->kind == TASK_SEND) {
+        mail->sending--;
+        mail->outbox[task->peer].posted -= task->bytes;
+    }
+    if (task->kind == TASK_SMALL)
+        small_sent(mail, task);
+    if (status >= 0)
+        return STATUS_OK;
+    if (task->kind == TASK_POOL)
+        return fail_context(status, "%s: receive of a small message", mail->transport->name);
+    return fail_context(status, "%s: %s rank %d", mail->transport->name,
+                        task->kind == TASK_RECEIVE ? "receive from" : "send to", task->peer);
+}
+
+/* ---- small messages ---- */
+
+static void small_append(struct task *task, const struct wire_header *header, const void *payload)
+{
+    unsigned char *to = (unsigned char *)task->buffer + task->bytes;
+    wire_encode(header, to);
+    if (header->bytes > 0)
+        memcpy(to + WIRE_HEADER_BYTES, payload, header->bytes);
+    task->bytes += WIRE_HEADER_BYTES + header->bytes;
+}
+
+static enum status small_task(struct mail *mail, struct task_owner *owner, int peer, struct task **out)
+{
+    struct task *task = NULL;
+    TRY(task_take(mail, TASK_SMALL, &task));
+    TRY(small_take(mail, &task->buffer));
+    task->owner = owner;
+    task->peer = peer;
+    task->tag = WIRE_TAG_SMALL;
+    task->data = task->buffer;
+    task->bytes = 0;
+    if (owner != NULL)
+        owner->outgoing++;
+    else
+        mail->outgoing++;
+    *out = task;
+    return STATUS_OK;
+}
+
+static enum status outbox_close(struct mail *mail, struct outbox *outbox)
+{
+    struct task *task = outbox->open;
+    outbox->open = NULL;
+    return task != NULL ? task_submit(mail, task) : STATUS_OK;
+}
+
+enum status mail_flush(struct mail *mail)
+{
+    while (mail->open != NULL) {
+        struct outbox *outbox = mail->open;
+        mail->open = outbox->next_open;
+        TRY(outbox_close(mail, outbox));
+    }
+    return STATUS_OK;
+}
+
+static enum status send_on_network(struct mail *mail, struct task_owner *owner, int peer,
+                                   const struct wire_header *header, const void *payload)
+{
+    struct outbox *outbox = &mail->outbox[peer];
+    struct task *task = outbox->open;
+    const bool listed = task != NULL;
+    if (task != NULL &&
+        (task->owner != owner || task->bytes + WIRE_HEADER_BYTES + header->bytes > mail->network_bytes)) {
+        TRY(outbox_close(mail, outbox));
+        task = NULL;
+    }
+    if (task == NULL)
+        TRY(small_task(mail, owner, peer, &task));
+    small_append(task, header, payload);
+    outbox->open = task;
+    if (listed)
+        return STATUS_OK;
+    outbox->next_open = mail->open;
+    mail->open = outbox;
+    return STATUS_OK;
+}
+
+enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, struct wire_header *header,
+                      const void *payload, size_t bytes)
+{
+    struct task *task = NULL;
+    header->source = (uint16_t)mail->transport->rank;
+    header->bytes = (uint32_t)bytes;
+    if (!is_near(mail, peer))
+        return send_on_network(mail, owner, peer, header, payload);
+    if (TAILQ_EMPTY(&mail->outbox[peer].small)) {
+        unsigned char encoded[WIRE_HEADER_BYTES];
+        wire_encode(header, encoded);
+        if (node_send(mail->node, peer, encoded, payload, bytes) == STATUS_OK)
+            return STATUS_OK;
+    }
+    TRY(small_task(mail, owner, peer, &task));
+    small_append(task, header, payload);
+    return task_submit(mail, task);
+}
+
+enum status mail_grant(struct mail *mail, const struct task *receive)
+{
+    if (receive->owner == NULL)
+        return STATUS_OK;
+    return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, NULL, 0);
+}
+
+/* ---- open, close ---- */
+
+bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner)
+{
+    bool any = false;
+    for (struct task *task = TAILQ_FIRST(list); task != NULL; task = TAILQ_NEXT(task, entry)) {
+        if (task->owner != owner)
+            continue;
+        any = true;
+        task->owner = NULL;
+        if (list == &mail->posted && task->kind == TASK_RECEIVE)
+            mail->transport->ops->cancel(mail->transport, &task->transfer);
+    }
+    return any;
+}
+
+bool mail_orphan(struct mail *mail, const struct task_owner *owner)
+{
+    bool any = tasks_orphan(mail, &mail->posted, owner);
+    any = tasks_orphan(mail, &mail->receives, owner) || any;
+    for (struct outbox *outbox = mail->backlog; outbox != NULL; outbox = outbox->next) {
+        any = tasks_orphan(mail, &outbox->small, owner) || any;
+        any = tasks_orphan(mail, &outbox->payload, owner) || any;
+    }
+    for (struct outbox *outbox = mail->open; outbox != NULL; outbox = outbox->next_open)
+        if (outbox->open != NULL && outbox->open->owner == owner)
+            outbox->open->owner = NULL;
+    return any;
+}
+
+static enum status pool_post(struct mail *mail)
+{
+    struct task *task = NULL;
+    TRY(task_take(mail, TASK_POOL, &task));
+    TRY(small_take(mail, &task->buffer));
+    task->data = task->buffer;
+    task->bytes = mail->network_bytes;
+    return task_submit(mail, task);
+}
+
+/* Keep the eager limit below the segment size, so that full segments always wait for a clear-to-send. */
+static size_t eager_bytes(const struct mail *mail)
+{
+    size_t most = mail->transport->eager_limit;
+    if (most >= WIRE_HEADER_BYTES + mail->segment)
+        most = WIRE_HEADER_BYTES + mail->segment / 2;
+    return most > SMALL_LEAST ? most : SMALL_LEAST;
+}
+
+enum status mail_open(struct mail *mail, size_t segment)
+{
+    const struct transport *transport = mail->transport;
+    const bool uses_network = transport->node == NULL || transport->mixed;
+    mail->node = transport->node;
+    mail->mixed = transport->mixed;
+    mail->segment = mail->bounce.bytes = segment;
+    mail->ahead = segment * (transport->ahead > 0 ? transport->ahead : DEFAULT_AHEAD);
+    mail->send_limit = transport->sends > 0 ? transport->sends : DEFAULT_SENDS;
+    mail->receive_limit = transport->receives > 0 ? transport->receives : DEFAULT_RECEIVES;
+    mail->network_bytes = eager_bytes(mail);
+    mail->small.bytes = uses_network ? mail->network_bytes : 0;
+    if (mail->node != NULL && mail->small.bytes < WIRE_HEADER_BYTES + NODE_PAYLOAD_BYTES_MOST)
+        mail->small.bytes = WIRE_HEADER_BYTES + NODE_PAYLOAD_BYTES_MOST;
+    TAILQ_INIT(&mail->pool);
+    TAILQ_INIT(&mail->receives);
+    TAILQ_INIT(&mail->posted);
+    TAILQ_INIT(&mail->spare);
+    TRY(NEW_IN(&mail->region, mail->outbox, (size_t)transport->size));
+    for (int peer = 0; peer < transport->size; peer++) {
+        TAILQ_INIT(&mail->outbox[peer].small);
+        TAILQ_INIT(&mail->outbox[peer].payload);
+    }
+    for (int i = 0; i < POOL_BUFFERS && uses_network; i++)
+        TRY(pool_post(mail));
+    return STATUS_OK;
+}
+
+void mail_close(struct mail *mail)
+{
+    mail->transport->ops->close(mail->transport);
+    region_release(&mail->region);
+}

@@ -1,0 +1,147 @@
+/* mail.h - send and receive queues on top of the transport and shared memory, with their tasks and buffers.
+ * Private to comm/; callers hold the comm's lock. */
+#ifndef CHORALE_COMM_MAIL_H
+#define CHORALE_COMM_MAIL_H
+
+#include <sys/queue.h>
+
+#include "algos/interpreter/progression.h"
+#include "base/memory.h"
+#include "comm/transport/node.h"
+#include "comm/transport/transport.h"
+#include "comm/transport/wire.h"
+
+enum task_kind {
+    TASK_POOL,    /* a pre-posted receive for small messages */
+    TASK_SMALL,   /* outgoing small messages; `buffer` holds headers and payload */
+    TASK_EARLY,   /* a small message that arrived before it was expected; `buffer` holds the payload */
+    TASK_EXPECT,  /* a pending receive; a small message will bring the data or its shared-memory address */
+    TASK_RECEIVE, /* a large network receive; posting it sends the grant (clear-to-send) */
+    TASK_SEND,    /* a large network send, which waits for the receiver's clear-to-send */
+    TASK_OFFER    /* a send through shared memory, which waits until the receiver has read the data */
+};
+
+/* The part of a collective's state that mail.c needs. */
+struct task_owner {
+    uint8_t team; /* team, epoch and hash are copied into each wire_header */
+    uint32_t epoch;
+    uint64_t hash;
+    bool oldest;     /* no earlier collective of its team is still running */
+    size_t outgoing; /* unsent small messages plus pending device tasks; must be 0 for the collective to finish */
+    size_t control_messages;
+};
+
+/* The state of one pending send or receive operation. */
+struct task {
+    struct transfer transfer;
+    enum task_kind kind;
+    struct task_owner *owner; /* NULL if it belongs to no collective */
+    struct action action;
+    int peer; /* rank in the comm */
+    uint64_t tag;
+    const void *data; /* the memory to send from, receive into or reduce from */
+    size_t bytes;
+    void *buffer;   /* from small_take() or bounce_take(); released with the task */
+    uint8_t class;  /* the wire_class of a TASK_EARLY */
+    bool transient; /* `data` points into a received message that will soon be released */
+    bool borrowed;  /* `data` points into the sender's memory; acknowledge after reading */
+    TAILQ_ENTRY(task) entry;
+    struct task *link; /* hash chain in the collective's task table */
+
+    /* Only executor_device.c uses the remaining fields. */
+    struct device_buffer *staging, *slot; /* pinned host buffer and device buffer; both are released with the task */
+    /* The device event that the task waits for. On release, `slot` keeps this event to prevent early reuse. */
+    struct device_mark *mark;
+    uint8_t step; /* enum device_step */
+};
+TAILQ_HEAD(task_list, task);
+
+/* A stack of free buffers of one size. */
+struct buffer_stack {
+    void **buffer;
+    size_t bytes, count, allocated, capacity;
+};
+
+struct mail {
+    struct transport *transport;
+    struct node *node;               /* this node's shared memory, or NULL */
+    bool mixed;                      /* the job uses both shared memory and the network */
+    size_t segment;                  /* bytes per segment and per bounce buffer */
+    size_t network_bytes;            /* size limit of a small network message, equal on all workers */
+    size_t ahead;                    /* limit on the bytes in flight to one peer */
+    int sending, send_limit;         /* posted TASK_SEND tasks */
+    int receiving, receive_limit;    /* number of posted TASK_RECEIVE tasks, and its limit (see next_receive()) */
+    size_t outgoing;                 /* number of unsent small messages that belong to no collective */
+    struct outbox *outbox;           /* one per peer */
+    struct outbox *backlog, *open;   /* lists of outboxes with queued messages (backlog) or an unsent batch (open) */
+    struct task_list pool, receives; /* TASK_POOL and TASK_RECEIVE tasks that are not yet posted */
+    struct task_list posted, spare;
+    struct buffer_stack small, bounce;
+    struct region region; /* owns all tasks and all buffers outside shared memory */
+    struct device_link *link;
+    void (*release)(struct device_link *link, struct task *task); /* frees a task's device resources; may be NULL */
+};
+
+/* True if the peer is reached through shared memory instead of the transport. */
+static inline bool is_near(const struct mail *mail, int peer)
+{
+    return mail->node != NULL && (!mail->mixed || node_has(mail->node, peer));
+}
+
+/* The largest payload of a small message to this peer. */
+static inline size_t eager_most(const struct mail *mail, int peer)
+{
+    return is_near(mail, peer) ? NODE_PAYLOAD_BYTES_MOST : mail->network_bytes - WIRE_HEADER_BYTES;
+}
+
+#pragma GCC visibility push(hidden)
+
+/* The caller must zero `mail` and set mail->transport first. Call mail_close() even if mail_open() fails. mail_close()
+ * also closes the transport. */
+enum status mail_open(struct mail *mail, size_t segment) MUST_CHECK;
+void mail_close(struct mail *mail);
+
+/* Get an unused task. Error paths need not recycle it, because mail_close() frees all tasks. */
+enum status task_take(struct mail *mail, enum task_kind kind, struct task **task) MUST_CHECK;
+void task_give(struct mail *mail, struct task *task); /* recycles the task and its buffers */
+enum status small_take(struct mail *mail, void **buffer) MUST_CHECK;
+/* Get a buffer for one segment. If shared memory is in use, other workers on this node can read the buffer. */
+enum status bounce_take(struct mail *mail, void **buffer) MUST_CHECK;
+/* Post a send or receive, or queue it if the transport is full. */
+enum status task_submit(struct mail *mail, struct task *task) MUST_CHECK;
+
+/* Send a copy of a small message, filling in header->source and header->bytes. `owner` may be NULL.
+ * Network messages with the same owner and peer are batched until mail_flush(). */
+enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, struct wire_header *header,
+                      const void *payload, size_t bytes) MUST_CHECK;
+enum status mail_grant(struct mail *mail, const struct task *receive) MUST_CHECK;
+enum status mail_flush(struct mail *mail) MUST_CHECK;
+
+/* Post queued tasks until the transport is full. Sets *moved if any was posted. */
+enum status mail_post_receives(struct mail *mail, bool *moved) MUST_CHECK;
+enum status mail_post_sends(struct mail *mail, bool *moved) MUST_CHECK;
+/* Update the queues and counters after the transport has completed `task`. Returns the transfer's error, if any. */
+enum status mail_completed(struct mail *mail, struct task *task) MUST_CHECK;
+/* Detach all tasks from `owner` before it is destroyed, and cancel posted receives among them. True if any existed. */
+bool mail_orphan(struct mail *mail, const struct task_owner *owner);
+/* Like mail_orphan(), but only for the tasks in `list`. */
+bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner);
+
+#pragma GCC visibility pop
+
+/* Like mail_send(), but builds the header from `owner`, `class` and `action`. It is inline to reduce latency. */
+static inline MUST_CHECK enum status mail_send_for(struct mail *mail, struct task_owner *owner, int peer,
+                                                   enum wire_class class, const struct action *action,
+                                                   const void *payload, size_t bytes)
+{
+    struct wire_header header = {.class = (uint8_t) class,
+                                 .team = owner->team,
+                                 .lane = action->op.lane,
+                                 .epoch = owner->epoch,
+                                 .sequence = action->sequence,
+                                 .hash = owner->hash};
+    owner->control_messages += class != WIRE_EAGER && class != WIRE_OFFER;
+    return mail_send(mail, owner, peer, &header, payload, bytes);
+}
+
+#endif

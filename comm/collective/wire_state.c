@@ -1,0 +1,127 @@
+/* wire_state.c - encoding of segments with error feedback. */
+#include "comm/collective/wire_state.h"
+
+#include <assert.h>
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/interpreter/rounding.h"
+#include "base/rng.h"
+
+enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
+                              struct wire_state **out)
+{
+    const struct wire_format *format = request->wire;
+    if (!wire_format_changes(format, request->dtype))
+        return STATUS_OK;
+    TRY(wire_format_check(format, request->dtype, request->op, request->shape));
+    if (request->compressed)
+        TRY(wire_format_check_compressed(format, request->shape));
+    TRY(NEW(*out, 1));
+    struct wire_state *state = *out;
+    const bool by_element = wire_format_by_element(format);
+    state->format.codec = format->codec;
+    if (format->options.table != NULL)
+        TRY(option_values_copy(&state->format.options, &format->options));
+    wire_format_canonical(format, &state->name);
+    TRY(text_check(&state->name));
+    TRY(rounding_shape(request->shape, rank, by_element ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS, &state->shape));
+    state->half = DTYPE_F32;
+    if (by_element)
+        (void)!dtype_parse(format->codec->name, &state->half);
+    state->segment = wire_format_segment(format, segment);
+    if (wire_format_bound(format, state->segment) > segment)
+        return fail(STATUS_REFUSED,
+                    "%s: even one encoded element does not fit a segment of %zu bytes: use a larger --segment",
+                    wire_state_name(state), segment);
+    TRY(NEW_IN(&state->region, state->buffer, segment));
+    TRY(NEW_IN(&state->region, state->values, state->segment));
+    TRY(NEW_IN(&state->region, state->decoded, state->segment));
+    if (by_element || request->compressed)
+        return STATUS_OK;
+    state->decay = (float)wire_format_decay(format);
+    state->residual = request->residual;
+    return state->residual != NULL ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
+}
+
+void wire_state_destroy(struct wire_state *state)
+{
+    if (state == NULL)
+        return;
+    wire_format_release(&state->format);
+    shape_destroy(state->shape);
+    text_release(&state->name);
+    region_release(&state->region);
+    free(state);
+}
+
+const char *wire_state_name(const struct wire_state *state)
+{
+    return state != NULL ? text_string(&state->name) : "";
+}
+
+/* The random seed does not depend on the rank, so all workers encode the same values to the same bytes. */
+static size_t encode(const struct wire_state *state, const float *values, size_t offset, size_t count, void *bytes)
+{
+    assert(count <= state->segment && "the progression cuts segments to this size");
+    return wire_format_encode(&state->format, rng_key(state->key, "wire", offset, count), values, count, bytes);
+}
+
+size_t wire_state_encode(struct wire_state *state, const float *values, size_t offset, size_t count, void *bytes)
+{
+    const size_t length = encode(state, values, offset, count, bytes);
+    if (state->half != DTYPE_F32 && wire_format_decode(&state->format, bytes, length, state->decoded, count) >= 0)
+        codec_examine(values, state->decoded, count, &state->statistics);
+    return length; /* the other formats collect their statistics in wire_state_round() instead */
+}
+
+static const float *add_residual(struct wire_state *state, const float *from, size_t offset, size_t count)
+{
+    const float *residual = state->residual + offset;
+    for (size_t i = 0; i < count; i++)
+        state->values[i] = from[i] + state->decay * residual[i];
+    return state->values;
+}
+
+/* Save the encoding error for the next call. Replace Inf and NaN by 0, or they would spoil all later calls. */
+static void keep_residual(struct wire_state *state, const float *values, const float *decoded, size_t offset,
+                          size_t count)
+{
+    float *residual = state->residual + offset;
+    for (size_t i = 0; i < count; i++) {
+        const float left = values[i] - decoded[i];
+        residual[i] = isfinite(left) ? left : 0;
+    }
+}
+
+enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset, size_t count)
+{
+    const float *values = state->residual != NULL ? add_residual(state, from, offset, count) : from;
+    const size_t length = encode(state, values, offset, count, state->buffer);
+    TRY(wire_format_decode(&state->format, state->buffer, length, state->decoded, count));
+    codec_examine(values, state->decoded, count, &state->statistics);
+    if (state->residual != NULL)
+        keep_residual(state, values, state->decoded, offset, count);
+    memcpy(to, state->decoded, count * sizeof(float));
+    return STATUS_OK;
+}
+
+static enum status round_chunk(struct wire_state *state, float *to, const float *from, size_t begin, size_t end)
+{
+    for (size_t at = begin; at < end; at += state->segment)
+        TRY(wire_state_round(state, to + at, from + at, at, end - at < state->segment ? end - at : state->segment));
+    return STATUS_OK;
+}
+
+enum status wire_state_round_all(struct wire_state *state, float *to, const float *from, size_t count, size_t slice)
+{
+    const uint32_t chunks = state->shape->chunks;
+    for (size_t at = 0; at < count; at += slice) {
+        const size_t length = count - at < slice ? count - at : slice;
+        for (uint32_t c = 0; c < chunks; c++)
+            TRY(round_chunk(state, to, from, at + partition_offset(length, chunks, c),
+                            at + partition_offset(length, chunks, c + 1)));
+    }
+    return STATUS_OK;
+}

@@ -1,0 +1,44 @@
+/* wire_state.h - the compression state of one collective. Private to comm/.
+ *
+ * With error feedback, the worker that produces a segment compresses it once, before the first send (algos/interpreter/rounding.h).
+ * That worker encodes x + residual, then overwrites x with the decoded values. The encoding error is the new residual.
+ * Encoding the decoded values again loses nothing, so forwarding adds no error. */
+#ifndef CHORALE_COMM_WIRE_STATE_H
+#define CHORALE_COMM_WIRE_STATE_H
+
+#include "base/memory.h"
+#include "comm/collective/comm.h"
+
+struct wire_state {
+    struct wire_format format;
+    struct text name;                   /* the format's name and options as text */
+    struct shape *shape;                /* the algorithm's schedule, with rounding operations inserted */
+    size_t segment;                     /* elements per segment */
+    enum dtype half;                    /* the 16-bit type for --wire=f16 or bf16; DTYPE_F32 for other formats */
+    uint32_t run;                       /* number of collective calls started; seeds randomized compression */
+    uint64_t key;                       /* the seed of the current call: `run`, or the caller's key */
+    float decay;                        /* factor on the residual */
+    unsigned char *buffer;              /* temporary space for one segment, encoded or not */
+    float *values, *decoded;            /* one segment each */
+    float *residual;                    /* one value per element of the vector, or NULL without error feedback */
+    struct codec_statistics statistics; /* encoding errors of the current collective call */
+    struct region region;
+};
+
+/* Create *state, unless the request needs no compression. Call wire_state_destroy() even after a failure. `rank` is the
+ * rank in the team, and `segment` is in bytes. Returns STATUS_REFUSED if the format does not support the request. */
+enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
+                              struct wire_state **state) MUST_CHECK;
+void wire_state_destroy(struct wire_state *state);           /* accepts NULL */
+const char *wire_state_name(const struct wire_state *state); /* "" for NULL */
+/* Encode the segment that starts at element `offset` of the vector. Returns the encoded length in bytes. */
+size_t wire_state_encode(struct wire_state *state, const float *values, size_t offset, size_t count, void *bytes);
+/* Encode `from` and decode it into `to`, so that the sender holds the same values as its receivers. This implements
+ * OP_ROUND_SOURCE. The two buffers must be identical or must not overlap. */
+enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset,
+                             size_t count) MUST_CHECK;
+/* Round a whole vector of `count` elements, cut into the same slices, chunks and segments as its messages. */
+enum status wire_state_round_all(struct wire_state *state, float *to, const float *from, size_t count,
+                                 size_t slice) MUST_CHECK;
+
+#endif

@@ -1,0 +1,124 @@
+/* device.h - the interface to an accelerator's memory and queues, for collectives and the trainer.
+ *
+ * A dynamically loaded module (nn/cuda) or a test implements it. Queues behave like CUDA streams: each runs in
+ * order, and only events order different queues. Enqueuing is asynchronous, so any later call may report an error of
+ * earlier work. The host must not dereference device memory.
+ *
+ * Only one thread at a time may use a queue or event. Functions that take the device itself are thread-safe. */
+#ifndef CHORALE_COMM_DEVICE_H
+#define CHORALE_COMM_DEVICE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/dtype.h"
+#include "base/status.h"
+#include "base/text.h"
+
+struct device;
+struct device_queue;
+struct device_event;
+
+/* A handle with which another process on this host imports device memory (CUDA: an IPC handle). */
+struct device_export {
+    unsigned char bytes[64];
+};
+
+/* One operand of reduce() or mix(). */
+struct device_term {
+    const void *data;
+    double divisor; /* REDUCE_AVG divides the sum by this value after adding `data` */
+    double weight;  /* mix() multiplies `data` by this value */
+};
+
+/* The maximum number of terms in one call. */
+#define DEVICE_TERMS 16
+
+struct device_ops {
+    const char *name; /* "cuda" */
+
+    void (*close)(struct device *device);                             /* the device must be idle */
+    void (*describe)(const struct device *device, struct text *text); /* GPU, driver and library versions */
+
+    /* --- memory --- */
+
+    /* Allocate zeroed device memory, without pooling. An out-of-memory error states the needed and the free bytes. */
+    enum status (*alloc)(struct device *device, size_t bytes, void **memory);
+    void (*free)(struct device *device, void *memory); /* accepts NULL */
+    /* Allocate zeroed, pinned host memory. */
+    enum status (*host_alloc)(struct device *device, size_t bytes, void **memory);
+    void (*host_free)(struct device *device, void *memory); /* accepts NULL */
+    /* Pin whole pages of existing host memory. Returns STATUS_UNAVAILABLE if that is not possible. */
+    enum status (*host_register)(struct device *device, void *memory, size_t bytes);
+    void (*host_unregister)(struct device *device, void *memory);
+
+    /* Share memory from alloc() with other processes on this host, or return STATUS_UNAVAILABLE with the reason.
+     * Importers must release the memory before its owner frees it. A process can't import its own export. */
+    enum status (*export_memory)(struct device *device, void *memory, struct device_export *handle);
+    enum status (*import_memory)(struct device *device, const struct device_export *handle, void **memory);
+    void (*import_release)(struct device *device, void *memory);
+
+    /* --- queues and events --- */
+
+    /* Create a queue for communication. If possible, give it priority over computation, so that peers wait less. */
+    enum status (*queue_create)(struct device *device, struct device_queue **queue);
+    void (*queue_destroy)(struct device_queue *queue);      /* accepts NULL; its work must be done */
+    struct device_queue *(*compute)(struct device *device); /* the queue that runs the model; the device owns it */
+    void *(*native)(struct device_queue *queue);            /* the handle for vendor libraries (cudaStream_t) */
+
+    enum status (*event_create)(struct device *device, struct device_event **event);
+    void (*event_destroy)(struct device_event *event);                             /* accepts NULL */
+    enum status (*record)(struct device_queue *queue, struct device_event *event); /* like cudaEventRecord() */
+    /* Make future work in the queue wait for the event, like cudaStreamWaitEvent(). The event may be reused at once. */
+    enum status (*order)(struct device_queue *queue, struct device_event *event);
+    enum status (*query)(struct device_event *event); /* STATUS_AGAIN until the event is complete */
+    enum status (*wait)(struct device_event *event);  /* blocks the caller */
+
+    /* --- work --- */
+
+    /* `to` and `from` may each be device or host memory. With unpinned host memory the call may block. */
+    enum status (*copy)(struct device_queue *queue, void *to, const void *from, size_t bytes);
+    /* These kernels match comm/kernels/kernels.h bit for bit. All ranges are device memory; inputs may be a peer's. `out`
+     * may equal an input, but must not overlap one partly. `terms` is 1 to DEVICE_TERMS.
+     *     reduce: out = (first (op) term[0]) (op) term[1] ..., each step with its divisor
+     *     mix:    out = first + weight[0] * term[0] + ..., for f32 and f64 */
+    enum status (*reduce)(struct device_queue *queue, enum dtype dtype, enum reduce_op op, void *out, const void *first,
+                          const struct device_term *term, size_t terms, size_t count);
+    enum status (*mix)(struct device_queue *queue, enum dtype dtype, void *out, const void *first,
+                       const struct device_term *term, size_t terms, size_t count);
+    enum status (*scale)(struct device_queue *queue, enum dtype dtype, void *out, const void *from, double weight,
+                         size_t count);
+    /* Convert between f32 and f16 or bf16, rounding to nearest even. */
+    enum status (*convert)(struct device_queue *queue, enum dtype to_type, void *to, enum dtype from_type,
+                           const void *from, size_t count);
+};
+
+/* A module embeds this as the first member of its own struct. */
+struct device {
+    const struct device_ops *ops;
+    int number;                 /* GPU index in this process; depends on CUDA_VISIBLE_DEVICES */
+    unsigned char identity[16]; /* the GPU's UUID; if it is all zero, compare GPUs by host and `number` */
+};
+
+#define DEVICE_MODULE_VERSION 4u
+#define DEVICE_MODULE_SYMBOL "chorale_device"
+
+struct device_request {
+    int number;     /* GPU index; negative = local_rank modulo the number of GPUs */
+    int local_rank; /* this worker's rank within its host */
+};
+
+/* The table that chorale-device-NAME.so exports. The program must call `share` first, so that the module writes its
+ * error messages to the program's buffer. */
+struct device_module {
+    unsigned version;
+    void (*share)(status_buffer_fn *buffer);
+    /* Returns STATUS_UNAVAILABLE with advice if the driver or GPU is missing, or a library has the wrong version. */
+    enum status (*open)(const struct device_request *request, struct device **device);
+    const void *backend; /* the device's compute backend; opaque to comm/ */
+};
+
+/* Load chorale-device-NAME.so permanently, or return STATUS_UNAVAILABLE. See base/module.h for the search path. */
+enum status device_module_load(const char *name, const struct device_module **module) MUST_CHECK;
+
+#endif

@@ -1,0 +1,74 @@
+/* solo.c - the transport of a single worker or a single node. It has no network, so posted receives never complete. */
+#include <sched.h>
+#include <stdlib.h>
+
+#include "base/clock.h"
+#include "base/memory.h"
+#include "comm/transport/node.h"
+#include "comm/transport/transport.h"
+
+#define YIELDS 64 /* idle polls before wait() sleeps */
+
+static void solo_close(struct transport *transport)
+{
+    if (transport != NULL)
+        node_close(transport->node);
+    free(transport);
+}
+
+static enum status solo_send(struct transport *transport, int peer, uint64_t tag, const void *data, size_t bytes,
+                             struct transfer *transfer)
+{
+    (void)tag, (void)data, (void)bytes, (void)transfer;
+    return fail(STATUS_USAGE, "%s: there is no network for a message to rank %d", transport->name, peer);
+}
+
+static enum status solo_receive(struct transport *transport, int peer, uint64_t tag, uint64_t ignore, void *data,
+                                size_t bytes, struct transfer *transfer)
+{
+    (void)transport, (void)peer, (void)tag, (void)ignore, (void)data, (void)bytes, (void)transfer;
+    return STATUS_OK;
+}
+
+static enum status solo_progress(struct transport *transport, struct transfer **done, size_t limit, size_t *count)
+{
+    (void)transport, (void)done, (void)limit;
+    *count = 0;
+    return STATUS_OK;
+}
+
+/* A single worker has no messages to wait for. This is called only while a collective waits for the GPU. */
+static void solo_wait(struct transport *transport, uint64_t ns, unsigned idle)
+{
+    (void)transport;
+    if (idle < YIELDS)
+        (void)sched_yield();
+    else
+        clock_sleep_ns(ns);
+}
+
+static void solo_cancel(struct transport *transport, struct transfer *transfer)
+{
+    (void)transport, (void)transfer;
+}
+
+static void solo_describe(const struct transport *transport, struct text *text)
+{
+    text_addf(text, "%s, %s", transport->name, transport->node != NULL ? "node memory yes, no libfabric" : "in order");
+}
+
+enum status solo_open(struct transport **transport)
+{
+    static const struct transport_ops ops = {solo_close, solo_send,   solo_receive, solo_progress,
+                                             solo_wait,  solo_cancel, solo_describe};
+    TRY(NEW(*transport, 1));
+    **transport = (struct transport){.ops = &ops, .name = "loopback", .size = 1};
+    return STATUS_OK;
+}
+
+enum status solo_open_node(struct node *node, int rank, int size, struct transport **transport)
+{
+    TRY(solo_open(transport));
+    **transport = (struct transport){.ops = (*transport)->ops, .name = "shm", .node = node, .rank = rank, .size = size};
+    return STATUS_OK;
+}

@@ -1,0 +1,481 @@
+/* data.c - opens a data set and turns its samples into network inputs. */
+#include "nn/data/data.h"
+
+#include <math.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/hash.h"
+#include "base/memory.h"
+#include "base/rng.h"
+#include "nn/data/images/decoder.h"
+#include "nn/data/images/jpeg.h"
+#include "nn/data/images/view.h"
+#include "nn/data/reader.h"
+
+enum { CHANNELS = 3, SUBSTITUTES = 64 };
+
+static const float colour_mean[CHANNELS] = {0.485F, 0.456F, 0.406F}; /* ImageNet statistics */
+static const float colour_deviation[CHANNELS] = {0.229F, 0.224F, 0.225F};
+
+struct data {
+    struct data_set set;
+    char *path;
+    int size; /* side of the output images in pixels */
+    bool augments;
+    bool encoded; /* samples are image files, which can be bad */
+    bool decoded; /* samples pass through the decoder: image files, and packs of whole image files */
+    struct stored_images form;
+    float value[CHANNELS][256]; /* lookup table from an 8-bit pixel value to its normalised value */
+    uint64_t class_hash, hash;
+    _Atomic size_t skipped;
+};
+
+/* ---- opening ---- */
+
+static void normalisation(struct data *data)
+{
+    const bool grey = data->set.channels == 1;
+    for (int c = 0; c < CHANNELS; c++) {
+        data->form.mean[c] = grey ? DATA_MEAN : colour_mean[c];
+        data->form.deviation[c] = grey ? DATA_DEVIATION : colour_deviation[c];
+        for (int v = 0; v < 256; v++)
+            data->value[c][v] = ((float)v / 255.0F - data->form.mean[c]) / data->form.deviation[c];
+    }
+}
+
+static uint64_t hash_classes(const struct data_set *set)
+{
+    uint64_t hash = hash_bytes(HASH_START, &set->classes, sizeof set->classes);
+    for (int c = 0; set->class_name != NULL && c < set->classes; c++)
+        hash = hash_bytes(hash, set->class_name[c], strlen(set->class_name[c]) + 1);
+    return hash;
+}
+
+static uint64_t hash_labels(uint64_t hash, const struct data_set *set)
+{
+    for (int part = 0; part < PARTS; part++) {
+        hash = hash_bytes(hash, &set->count[part], sizeof set->count[part]);
+        hash = hash_bytes(hash, set->label[part], set->count[part] * sizeof(int32_t));
+    }
+    return hash;
+}
+
+/* Replace control characters, which can come from file names, so that the warnings print as one line. */
+static void into_one_line(struct text *notes)
+{
+    for (size_t i = 0; i < notes->length; i++)
+        if ((unsigned char)notes->data[i] < ' ' || notes->data[i] == 127)
+            notes->data[i] = '?';
+}
+
+static enum status open_set(const struct data_request *request, struct data *data)
+{
+    struct data_set *set = &data->set;
+    if (request->rules < 0 || request->rules > DATA_RULES_NEWEST)
+        return fail(STATUS_USAGE, "data: unknown rules %d; this chorale has rules 1 to %d", request->rules,
+                    DATA_RULES_NEWEST);
+    set->rules = request->rules > 0 ? request->rules : DATA_RULES_NEWEST;
+    TRY(reader_choose(&set->memory, request->path, &set->reader, &data->path));
+    set->traits = (set->reader->photographs ? DATA_PHOTOGRAPHS : 0U) | (set->reader->repeats ? DATA_REPEATS : 0U) |
+                  (set->reader->encoded != NULL ? DATA_DECODED : 0U);
+    TRY(set->reader->open(data->path, set));
+    TRY(set_check_classes(set, data->path));
+    TRY(text_check(&set->notes));
+    into_one_line(&set->notes);
+    if (!set->has_jpeg)
+        return STATUS_OK;
+    struct jpeg *jpeg = NULL; /* fail early if the build has no JPEG support */
+    enum status status = jpeg_open(&jpeg);
+    jpeg_close(jpeg);
+    return status;
+}
+
+enum status data_open(const struct data_request *request, struct data **out)
+{
+    *out = NULL;
+    struct data *data = NULL;
+    TRY(NEW(data, 1));
+    data->size = request->image_size;
+    data->set.size = request->image_size;
+    data->set.seed = request->seed;
+    enum status status = open_set(request, data);
+    if (status < 0) {
+        data_close(data);
+        return status;
+    }
+    data->encoded = data->set.reader->encoded != NULL;
+    data->decoded = (data->set.traits & DATA_DECODED) != 0;
+    data->augments =
+        request->augment == AUGMENT_CROP_FLIP ||
+        (request->augment == AUGMENT_USUAL && (data->set.traits & DATA_PHOTOGRAPHS) != 0 && data->set.channels != 1);
+    data->class_hash = hash_classes(&data->set);
+    data->hash = hash_labels(data->class_hash, &data->set);
+    data->form = (struct stored_images){.height = data->decoded ? data->size : data->set.height,
+                                        .width = data->decoded ? data->size : data->set.width,
+                                        .channels = data->decoded ? CHANNELS : data->set.channels};
+    normalisation(data);
+    *out = data;
+    return STATUS_OK;
+}
+
+void data_close(struct data *data)
+{
+    if (data == NULL)
+        return;
+    set_release(&data->set);
+    free(data);
+}
+
+size_t data_train_count(const struct data *data)
+{
+    return data->set.count[PART_TRAIN];
+}
+
+size_t data_test_count(const struct data *data)
+{
+    return data->set.count[PART_TEST];
+}
+
+int data_classes(const struct data *data)
+{
+    return data->set.classes;
+}
+
+int data_size(const struct data *data)
+{
+    return data->size;
+}
+
+void data_facts(const struct data *data, struct data_facts *facts)
+{
+    const struct data_set *set = &data->set;
+    *facts = (struct data_facts){.format = set->reader->name,
+                                 .path = data->path,
+                                 .augment = data->augments ? "crop-flip" : "none",
+                                 .notes = text_string(&set->notes),
+                                 .labels = set->label[PART_TRAIN],
+                                 .class_name = set->class_name,
+                                 .class_hash = data->class_hash,
+                                 .hash = data->hash,
+                                 .repeats = (set->traits & DATA_REPEATS) != 0,
+                                 .traits = set->traits,
+                                 .skipped = atomic_load(&data->skipped)};
+}
+
+/* ---- contents ---- */
+
+static uint64_t hash_lengths(uint64_t hash, const struct data_set *set, enum part part)
+{
+    for (size_t i = 0; set->reader->length != NULL && i < set->count[part]; i++) {
+        const uint64_t length = set->reader->length(set, part, i);
+        hash = hash_bytes(hash, &length, sizeof length);
+    }
+    return hash;
+}
+
+/* Add one image to `hash`. For raw pixels, `stored` is the image's size, and the buffer `bytes` must be that large. */
+static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part part, size_t index,
+                            struct bytes *bytes, size_t stored)
+{
+    bytes->length = 0;
+    const enum status status = set->reader->encoded != NULL ? set->reader->encoded(set, part, index, bytes)
+                                                            : set->reader->pixels(set, part, index, bytes->data);
+    const size_t length = status < 0 ? 0 : set->reader->encoded != NULL ? bytes->length : stored;
+    const uint64_t words[] = {index, length, hash_quick(bytes->data, length)};
+    return hash_bytes(hash, words, sizeof words);
+}
+
+enum status data_contents(const struct data *data, uint64_t *hash)
+{
+    enum { SAMPLES = 64 };
+    const struct data_set *set = &data->set;
+    const size_t stored = (size_t)set->height * (size_t)set->width * (size_t)set->channels;
+    const uint64_t key = rng_key(0, "contents", 0, 0);
+    struct bytes bytes = {.data = NULL};
+    *hash = HASH_START;
+    TRY(bytes_reserve(&bytes, stored > 0 ? stored : 1));
+    for (enum part part = PART_TRAIN; part < PARTS; part++) {
+        const size_t count = set->count[part];
+        *hash = hash_lengths(*hash, set, part);
+        for (size_t k = 0; k < count && k < SAMPLES; k++)
+            *hash = hash_sample(*hash, set, part, (size_t)rng_permute(key, count, k), &bytes, stored);
+    }
+    free(bytes.data);
+    return STATUS_OK;
+}
+
+/* ---- resizing ---- */
+
+/* Bilinear interpolation along one axis: output pixel o = (1 - weight[o]) * in[low[o]] + weight[o] * in[high[o]]. */
+struct axis {
+    int *low, *high;
+    float *weight;
+};
+
+struct data_scratch {
+    const struct data *data;
+    struct decoder *decoder;
+    bool whole; /* see data_square_is_whole() */
+    struct region memory;
+    struct bytes bytes;
+    struct axis vertical, horizontal; /* cached interpolation weights for resizing `box` */
+    struct image_box box;             /* the most recently resized crop; initially zero */
+};
+
+static enum status make_axis(struct region *memory, int out, struct axis *axis)
+{
+    TRY(NEW_IN(memory, axis->low, (size_t)out));
+    TRY(NEW_IN(memory, axis->high, (size_t)out));
+    return NEW_IN(memory, axis->weight, (size_t)out);
+}
+
+static int clamped(int value, int least, int most)
+{
+    return value < least ? least : value > most ? most : value;
+}
+
+/* Compute the bilinear weights that resize the range [begin, begin + extent) of one axis to `out` pixels. The source
+ * axis has `in` pixels. nn/cuda/element.h does the same on the GPU. */
+static void map_axis(const struct axis *axis, int out, float begin, float extent, int in)
+{
+    const float scale = extent / (float)out, from = floorf(begin);
+    const int first = clamped((int)from, 0, in - 1), last = clamped((int)ceilf(begin + extent) - 1, first, in - 1);
+    for (int o = 0; o < out; o++) {
+        float source = fmaxf(scale * ((float)o + 0.5F) - 0.5F, 0.0F) + (begin - from);
+        int low = first + (int)source < last ? first + (int)source : last;
+        axis->low[o] = low;
+        axis->high[o] = low + 1 <= last ? low + 1 : low;
+        axis->weight[o] = source - (float)(low - first);
+    }
+}
+
+static bool same_crop(const struct image_box *a, const struct image_box *b)
+{
+    return a->left == b->left && a->top == b->top && a->width == b->width && a->height == b->height;
+}
+
+/* Resize and normalise one channel of a stored image. */
+static void resize_channel(const struct data_scratch *scratch, const struct stored_images *form, const uint8_t *bytes,
+                           int channel, bool flip, float *to)
+{
+    const struct axis *vertical = &scratch->vertical, *horizontal = &scratch->horizontal;
+    const size_t size = (size_t)scratch->data->size, step = (size_t)form->channels;
+    const size_t row = (size_t)form->width * step;
+    const float *value = scratch->data->value[channel];
+    const uint8_t *image = bytes + (form->channels == 1 ? 0 : channel);
+    for (size_t y = 0; y < size; y++) {
+        const uint8_t *upper = image + (size_t)vertical->low[y] * row;
+        const uint8_t *lower = image + (size_t)vertical->high[y] * row;
+        float down = vertical->weight[y], up = 1.0F - down;
+        for (size_t x = 0; x < size; x++) {
+            size_t west = (size_t)horizontal->low[x] * step, east = (size_t)horizontal->high[x] * step;
+            float right = horizontal->weight[x], left = 1.0F - right;
+            to[y * size + (flip ? size - 1 - x : x)] = up * (left * value[upper[west]] + right * value[upper[east]]) +
+                                                       down * (left * value[lower[west]] + right * value[lower[east]]);
+        }
+    }
+}
+
+/* Normalise one channel that needs no resizing. */
+static void copy_channel(const struct data *data, const struct stored_images *form, const uint8_t *bytes, int channel,
+                         bool flip, float *to)
+{
+    const size_t size = (size_t)data->size, step = (size_t)form->channels;
+    const float *value = data->value[channel];
+    const uint8_t *image = bytes + (form->channels == 1 ? 0 : channel);
+    for (size_t y = 0; y < size; y++, image += size * step, to += size)
+        for (size_t x = 0; x < size; x++)
+            to[flip ? size - 1 - x : x] = value[image[x * step]];
+}
+
+void data_canonical(const struct data *data, struct data_scratch *scratch, const uint8_t *bytes,
+                    const struct image_box *box, float *image)
+{
+    const struct stored_images form = data->form;
+    const size_t plane = (size_t)data->size * (size_t)data->size;
+    const struct image_box all = {.width = (float)form.width, .height = (float)form.height};
+    const bool copies = same_crop(box, &all) && form.width == data->size && form.height == data->size;
+    if (!copies && !same_crop(box, &scratch->box)) {
+        map_axis(&scratch->vertical, data->size, box->top, box->height, form.height);
+        map_axis(&scratch->horizontal, data->size, box->left, box->width, form.width);
+        scratch->box = *box;
+    }
+    for (int channel = 0; channel < form.channels; channel++) {
+        float *to = image + (size_t)channel * plane;
+        if (copies)
+            copy_channel(data, &form, bytes, channel, box->flip, to);
+        else
+            resize_channel(scratch, &form, bytes, channel, box->flip, to);
+    }
+    for (int channel = form.channels; channel < CHANNELS; channel++)
+        memcpy(image + (size_t)channel * plane, image, plane * sizeof(float));
+}
+
+/* ---- one image ---- */
+
+void data_form(const struct data *data, struct stored_images *form)
+{
+    *form = data->form;
+}
+
+enum status data_scratch_open(const struct data *data, struct data_scratch **out)
+{
+    struct data_scratch *scratch = NULL;
+    *out = NULL;
+    TRY(NEW(scratch, 1));
+    enum status status = STATUS_OK;
+    scratch->data = data;
+    TRY_TO(failed, make_axis(&scratch->memory, data->size, &scratch->vertical));
+    TRY_TO(failed, make_axis(&scratch->memory, data->size, &scratch->horizontal));
+    if (data->decoded)
+        TRY_TO(failed, decoder_open(data->set.rules <= DATA_RULES_JPEG, &scratch->decoder));
+    *out = scratch;
+    return STATUS_OK;
+failed:
+    data_scratch_close(scratch);
+    return status;
+}
+
+void data_scratch_close(struct data_scratch *scratch)
+{
+    if (scratch == NULL)
+        return;
+    region_release(&scratch->memory);
+    decoder_close(scratch->decoder);
+    free(scratch->bytes.data);
+    free(scratch);
+}
+
+static struct view view_of(const struct data *data, enum part part, uint64_t epoch, size_t index, int width, int height)
+{
+    if (part == PART_TRAIN && data->augments)
+        return view_random(width, height, data->size, data->set.seed, epoch, index);
+    if ((data->set.traits & DATA_PHOTOGRAPHS) != 0)
+        return view_middle(width, height, data->size);
+    return view_whole(width, height, data->size);
+}
+
+static enum status begin_image(struct data_scratch *scratch, enum part part, size_t index, int *width, int *height)
+{
+    const struct data_set *set = &scratch->data->set;
+    if (scratch->data->encoded) {
+        TRY(set->reader->encoded(set, part, index, &scratch->bytes));
+        return decoder_begin(scratch->decoder, scratch->bytes.data, scratch->bytes.length, width, height);
+    }
+    *width = set->width;
+    *height = set->height;
+    TRY(bytes_reserve(&scratch->bytes, (size_t)set->height * (size_t)set->width * CHANNELS));
+    decoder_begin_raw(scratch->decoder, scratch->bytes.data, set->width, set->height);
+    return set->reader->pixels(set, part, index, scratch->bytes.data);
+}
+
+/* Load one image and its label. Returns STATUS_FORMAT if the image can't be decoded. */
+static enum status load_image(const struct data *data, struct data_scratch *scratch, enum part part, uint64_t epoch,
+                              size_t index, const struct data_image *to)
+{
+    const struct data_set *set = &data->set;
+    int width = set->width, height = set->height;
+    *to->label = set->label[part][index];
+    if (data->decoded)
+        TRY(begin_image(scratch, part, index, &width, &height));
+    const struct view view = view_of(data, part, epoch, index, width, height);
+    if (!data->decoded) {
+        *to->box = view_box(&view);
+        return set->reader->pixels(set, part, index, to->bytes);
+    }
+    *to->box = (struct image_box){.width = (float)data->size, .height = (float)data->size, .flip = view.flip};
+    return decoder_view(scratch->decoder, &view, part == PART_TRAIN, to->bytes);
+}
+
+static void count_skipped(const struct data *data)
+{
+    atomic_fetch_add(&((struct data *)(uintptr_t)data)->skipped, 1); /* casts away const for this counter only */
+}
+
+enum status data_train_image(const struct data *data, struct data_scratch *scratch, const struct data_order *order,
+                             uint64_t step, int rank, int i, const struct data_image *to)
+{
+    const struct data_cursor at = data_order_cursor(order, step);
+    const uint64_t epoch = at.epoch;
+    const size_t wanted = data_order_sample(order, epoch, at.batch, rank, i);
+    size_t index = wanted;
+    for (int attempt = 0; attempt < SUBSTITUTES; attempt++) {
+        enum status status = load_image(data, scratch, PART_TRAIN, epoch, index, to);
+        if (status != STATUS_FORMAT || !data->encoded)
+            return status;
+        count_skipped(data);
+        index = data_order_substitute(order, epoch, rank, wanted, attempt);
+    }
+    return fail_context(STATUS_FORMAT, "data %s: %d images in a row can't be decoded; chorale data inspect lists them",
+                        data->path, SUBSTITUTES);
+}
+
+enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
+                            const struct data_image *to)
+{
+    enum status status = load_image(data, scratch, PART_TEST, 0, index, to);
+    if (status != STATUS_FORMAT || !data->encoded)
+        return status;
+    count_skipped(data);
+    *to->label = -1;
+    return STATUS_OK;
+}
+
+static enum part part_of(bool test)
+{
+    return test ? PART_TEST : PART_TRAIN;
+}
+
+int32_t data_label(const struct data *data, bool test, size_t index)
+{
+    return data->set.label[part_of(test)][index];
+}
+
+void data_name(const struct data *data, bool test, size_t index, struct text *text)
+{
+    data->set.reader->name_of(&data->set, part_of(test), index, text);
+}
+
+enum status data_check_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
+                             bool decode, int *width, int *height)
+{
+    *width = data->set.width;
+    *height = data->set.height;
+    if (!data->encoded)
+        return STATUS_OK;
+    TRY(begin_image(scratch, part_of(test), index, width, height));
+    if (!decode)
+        return STATUS_OK;
+    uint8_t rgb[3]; /* Only decoding errors matter here, so one output pixel is enough. */
+    struct view view = view_whole(*width, *height, 1);
+    return decoder_view(scratch->decoder, &view, false, rgb);
+}
+
+enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,
+                        int32_t *label)
+{
+    const enum part part = part_of(test);
+    int width = 0, height = 0;
+    *label = data->set.label[part][index];
+    scratch->whole = true;
+    if (!data->decoded)
+        return data->set.reader->pixels(&data->set, part, index, bytes);
+    enum status status = begin_image(scratch, part, index, &width, &height);
+    if (status >= 0) {
+        scratch->whole = width == data->size && height == data->size;
+        struct view view = view_square(width, height, data->size);
+        status = decoder_view(scratch->decoder, &view, false, bytes);
+    }
+    if (status == STATUS_FORMAT && data->encoded) {
+        *label = -1;
+        return STATUS_OK;
+    }
+    return status;
+}
+
+bool data_square_is_whole(const struct data_scratch *scratch)
+{
+    return scratch->whole;
+}

@@ -1,0 +1,124 @@
+/* data.h - labelled images from a data set in one of several formats (nn/data/README.md).
+ *
+ * Network inputs have 3 channels; grey is replicated. Grey images are normalised with the statistics of Fashion-MNIST,
+ * colour images with those of ImageNet.
+ *
+ * Stored pixels (idx, cifar, most packs, synthetic) are resized on the host or the GPU, without antialiasing. That matches
+ * PyTorch's interpolate(mode="bilinear", align_corners=False). Image files (folder, tar) are always decoded and resized
+ * on the host, with antialiasing (nn/data/images/decoder.h).
+ *
+ * The augmentation `crop-flip` crops and flips at random (nn/data/images/view.h). `none` centre-crops all images except
+ * idx and synthetic images and their packs, which are used whole.
+ * Random draws depend only on seed, epoch and sample.
+ *
+ * Training replaces an undecodable file with another image, and evaluation skips it. Both count the failure. */
+#ifndef CHORALE_NN_DATA_H
+#define CHORALE_NN_DATA_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/status.h"
+#include "base/text.h"
+#include "nn/data/images/batch.h"
+#include "nn/data/order.h"
+
+#define DATA_FOLDER "/usr/share/datasets/fashion-mnist"
+/* Advice if DATA_FOLDER is missing. */
+#define DATA_CURE "run chorale data fetch fashion-mnist, or pass --data=synthetic or --data=FOLDER"
+#define DATA_MEAN 0.2860F
+#define DATA_DEVIATION 0.3530F
+
+/* AUGMENT_USUAL is the default. It selects CROP_FLIP for colour photographs and NONE for other images. */
+enum data_augment { AUGMENT_USUAL, AUGMENT_NONE, AUGMENT_CROP_FLIP };
+
+/* The rules that decide which files of a folder or of tar shards are samples (nn/data/README.md). A run keeps its rules
+ * when it resumes. Release e98d41f has rules 1 and release 81d4c50 has rules 2. */
+enum { DATA_RULES_FLAT = 1, DATA_RULES_JPEG = 2, DATA_RULES_NEWEST = 3 };
+
+struct data_request {
+    const char *path;          /* PATH, FORMAT:PATH or "synthetic"; NULL selects DATA_FOLDER or its download */
+    int image_size;            /* side of the output images in pixels */
+    uint64_t seed;             /* for augmentation and synthetic images */
+    enum data_augment augment; /* applies to training only */
+    int rules;                 /* 1 to DATA_RULES_NEWEST; 0 selects the newest */
+};
+
+struct data;
+
+/* Open a data set; free it with data_close(). Returns STATUS_IO for a missing file and STATUS_FORMAT for a damaged
+ * file. Returns STATUS_UNAVAILABLE for JPEG data if the build lacks libjpeg-turbo. */
+enum status data_open(const struct data_request *request, struct data **data) MUST_CHECK;
+void data_close(struct data *data); /* accepts NULL */
+size_t data_train_count(const struct data *data);
+size_t data_test_count(const struct data *data); /* 0 without a test set */
+int data_classes(const struct data *data);
+int data_size(const struct data *data); /* side of the output images in pixels */
+
+/* How a data set's images are treated. A pack stores these bits, so that it trains like its source. */
+enum data_trait {
+    DATA_PHOTOGRAPHS = 1, /* training crops and flips by default, and evaluation uses a centre crop */
+    DATA_DECODED = 2,     /* the images are whole image files, so they are resized on the host, with antialiasing */
+    DATA_REPEATS = 4,     /* synthetic data: the loader reuses one batch for all steps */
+    DATA_ALL_TRAITS = 7
+};
+
+/* A description of the data set, for printing and for summary.json. */
+struct data_facts {
+    const char *format, *path; /* format: "idx", "tar", ... */
+    const char *augment;       /* "none" or "crop-flip" */
+    const char *notes;         /* warnings, such as files left out; may be "" */
+    const int32_t *labels;     /* the training labels */
+    char *const *class_name;   /* NULL if the format has no names */
+    uint64_t class_hash;       /* hash of the number and names of the classes */
+    uint64_t hash;             /* hash of the classes and labels; must be equal on all workers */
+    bool repeats;              /* true for synthetic data: the loader reuses one batch for all steps */
+    unsigned traits;           /* enum data_trait */
+    size_t skipped;            /* failed decodes so far, over all threads and epochs */
+};
+void data_facts(const struct data *data, struct data_facts *facts);
+
+/* Compute a hash for checking that two data sets have the same images. Only 64 training and 64 test images are read, so
+ * changes to other images can go unnoticed. For tar archives, the hash also covers every image's size in bytes.
+ * Unreadable images count as empty. */
+enum status data_contents(const struct data *data, uint64_t *hash) MUST_CHECK;
+
+/* Fill *form with the dimensions and normalisation constants of loaded images. The pointers in *form are set to NULL.
+ * Image files are resized during loading, so they have the network's input size. */
+void data_form(const struct data *data, struct stored_images *form);
+
+/* Per-thread buffers for reading and decoding. */
+struct data_scratch;
+enum status data_scratch_open(const struct data *data, struct data_scratch **scratch) MUST_CHECK;
+void data_scratch_close(struct data_scratch *scratch); /* accepts NULL */
+
+/* The destination of one loaded image. */
+struct data_image {
+    uint8_t *bytes; /* (height, width, channels), see data_form() */
+    struct image_box *box;
+    int32_t *label; /* -1 for an undecodable test image; bytes and box are then undefined */
+};
+
+/* Load image `i` of the batch for worker `rank` at `step`. `order` must have at least one batch per epoch. Each thread
+ * needs its own `scratch`. An undecodable image is replaced; if the replacements also fail, returns STATUS_FORMAT. */
+enum status data_train_image(const struct data *data, struct data_scratch *scratch, const struct data_order *order,
+                             uint64_t step, int rank, int i, const struct data_image *to) MUST_CHECK;
+enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
+                            const struct data_image *to) MUST_CHECK;
+int32_t data_label(const struct data *data, bool test, size_t index);
+/* Append the sample's location to `text`: either its path, or its position within a file. */
+void data_name(const struct data *data, bool test, size_t index, struct text *text);
+/* Read an image's dimensions. If `decode` is set, also check that it decodes. Returns STATUS_FORMAT for a bad image. */
+enum status data_check_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
+                             bool decode, int *width, int *height) MUST_CHECK;
+/* Load a sample without augmentation; image files are cropped to a centred square. *label is -1 if decoding fails. */
+enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,
+                        int32_t *label) MUST_CHECK;
+/* True if the latest data_square() neither cropped nor scaled its image. */
+bool data_square_is_whole(const struct data_scratch *scratch);
+/* Crop, resize and normalise a loaded image into a network input of shape (3, side, side). */
+void data_canonical(const struct data *data, struct data_scratch *scratch, const uint8_t *bytes,
+                    const struct image_box *box, float *image);
+
+#endif

@@ -1,0 +1,297 @@
+/* tar.c - WebDataset: a folder of tar files (tar_index.h), optionally with class names in classes.txt. Each file name
+ * must contain the word train, val or test, as in imagenet1k-validation-00.tar, or the files must lie in subfolders with
+ * such names. Samples are ordered by shard name, then by position. */
+#include <string.h>
+#include <strings.h>
+
+#include "nn/data/data.h"
+#include "nn/data/formats/tar_index.h"
+#include "nn/data/formats/tar_list.h"
+#include "nn/data/reader.h"
+
+#define LARGEST_IMAGE ((uint64_t)1 << 30)
+
+struct shard {
+    struct data_file file;
+    size_t until; /* cumulative sample count */
+    struct tar_index index;
+};
+
+struct tar {
+    struct shard *shard[PARTS];
+    size_t shards[PARTS];
+};
+
+static bool is_compressed(const char *name)
+{
+    static const char *const endings[] = {".tar.gz", ".tgz", ".tar.zst", ".tar.xz", ".tar.bz2"};
+    for (size_t i = 0; i < sizeof endings / sizeof endings[0]; i++)
+        if (name[0] != '.' && ends_with(name, endings[i]))
+            return true;
+    return false;
+}
+
+static bool is_letter(char c)
+{
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z');
+}
+
+/* Classify a tar file as training or test data by its name. Use the last word that starts with "train", "val" or
+ * "test". Returns PARTS, meaning neither, if there is no such word. */
+static enum part part_of(const char *name)
+{
+    static const struct {
+        const char *word;
+        enum part part;
+    } words[] = {{"train", PART_TRAIN}, {"val", PART_TEST}, {"test", PART_TEST}};
+    enum part part = PARTS;
+    for (const char *at = name; *at != '\0'; at++)
+        for (size_t k = 0; k < sizeof words / sizeof words[0]; k++)
+            if ((at == name || !is_letter(at[-1])) && strncasecmp(at, words[k].word, strlen(words[k].word)) == 0)
+                part = words[k].part;
+    return part;
+}
+
+static bool is_train(const char *name)
+{
+    return is_tar(name) && part_of(name) == PART_TRAIN;
+}
+
+static bool is_test(const char *name)
+{
+    return is_tar(name) && part_of(name) == PART_TEST;
+}
+
+static bool is_neither(const char *name)
+{
+    return is_tar(name) && part_of(name) == PARTS;
+}
+
+/* Compressed files are recognised too, so that tar_open() can explain why they are unusable. */
+static bool is_any(const char *name)
+{
+    return is_tar(name) || is_compressed(name);
+}
+
+/* Under DATA_RULES_FLAT the name must begin with the word. */
+static bool begins_with_train(const char *name)
+{
+    return is_tar(name) && strncmp(name, "train", 5) == 0;
+}
+
+static bool begins_with_test(const char *name)
+{
+    return is_tar(name) && (strncmp(name, "val", 3) == 0 || strncmp(name, "test", 4) == 0);
+}
+
+/* List the shards of the first subfolder of a split that has some, as paths relative to `folder`. */
+static enum status shards_below(struct region *region, const char *folder, enum split split, struct names *shards)
+{
+    struct names below;
+    *shards = (struct names){.count = 0};
+    TRY(folder_subfolders(region, folder, &below));
+    for (size_t f = 0; shards->count == 0 && f < below.count; f++) {
+        char *path = NULL;
+        if (split_of(below.name[f]) != split)
+            continue;
+        TRY(format_in(region, &path, "%s/%s", folder, below.name[f]));
+        TRY(folder_names(region, path, is_tar, shards));
+        for (size_t s = 0; s < shards->count; s++)
+            TRY(format_in(region, &shards->name[s], "%s/%s", below.name[f], shards->name[s]));
+    }
+    return STATUS_OK;
+}
+
+static enum status list_shards(struct region *region, const char *folder, int rules, struct names shards[PARTS])
+{
+    const bool begins = rules == DATA_RULES_FLAT;
+    TRY(folder_names(region, folder, begins ? begins_with_train : is_train, &shards[PART_TRAIN]));
+    TRY(folder_names(region, folder, begins ? begins_with_test : is_test, &shards[PART_TEST]));
+    if (shards[PART_TRAIN].count > 0)
+        return STATUS_OK;
+    TRY(shards_below(region, folder, SPLIT_TRAIN, &shards[PART_TRAIN]));
+    if (shards[PART_TEST].count == 0)
+        TRY(shards_below(region, folder, SPLIT_VALIDATION, &shards[PART_TEST]));
+    return shards[PART_TEST].count > 0 ? STATUS_OK : shards_below(region, folder, SPLIT_TEST, &shards[PART_TEST]);
+}
+
+bool tar_has_training(const char *folder)
+{
+    struct region scratch = {0};
+    struct names shards[PARTS] = {{.count = 0}};
+    bool any = false;
+    const bool listed = list_shards(&scratch, folder, DATA_RULES_NEWEST, shards) >= 0;
+    for (size_t s = 0; listed && !any && s < shards[PART_TRAIN].count; s++) {
+        char *path = NULL;
+        any =
+            format_in(&scratch, &path, "%s/%s", folder, shards[PART_TRAIN].name[s]) >= 0 && tar_peek(path) == TAR_SHARD;
+    }
+    region_release(&scratch);
+    return any;
+}
+
+static bool recognises(const char *path)
+{
+    struct region scratch = {0};
+    struct names names;
+    const bool any = (folder_names(&scratch, path, is_any, &names) >= 0 && names.count > 0) ||
+                     (shards_below(&scratch, path, SPLIT_TRAIN, &names) >= 0 && names.count > 0);
+    region_release(&scratch);
+    return any;
+}
+
+/* Keep the samples that the set's rules and this build read. Add the number of the others to *unread. */
+static enum status select_samples(struct data_set *set, const char *path, struct tar_index *index, size_t *unread)
+{
+    const bool first_only = set->rules == DATA_RULES_FLAT;
+    if (first_only && index->first_end == 0) {
+        tar_index_release(index);
+        TRY(tar_index_scan(path, index));
+    }
+    const size_t count = index->count;
+    index->count = 0;
+    for (size_t i = 0; i < count && (!first_only || index->sample[i].offset <= index->first_end); i++) {
+        const struct tar_sample sample = index->sample[i];
+        set->has_jpeg = set->has_jpeg || sample.kind == IMAGE_JPEG;
+        if (set_reads(set, sample.kind))
+            index->sample[index->count++] = sample;
+        else
+            ++*unread;
+    }
+    return STATUS_OK;
+}
+
+static enum status open_part(const char *folder, struct names names, struct data_set *set, enum part part)
+{
+    struct tar *tar = set->state;
+    size_t samples = 0, at = 0, unread = 0, odd[TAR_ODDS] = {0};
+    bool all_stored = true, unproven = false;
+    TRY(NEW_IN(&set->memory, tar->shard[part], names.count));
+    tar->shards[part] = names.count;
+    for (size_t s = 0; s < names.count; s++) {
+        struct shard *shard = &tar->shard[part][s];
+        bool scanned = false, stored = true;
+        char *path = NULL;
+        TRY(format_in(&set->memory, &path, "%s/%s", folder, names.name[s]));
+        TRY(tar_index_open(path, &shard->index, &scanned, &stored));
+        TRY(select_samples(set, path, &shard->index, &unread));
+        TRY(set_open_file(set, path, &shard->file));
+        all_stored = all_stored && stored;
+        unproven = unproven || shard->index.unproven;
+        samples += shard->index.count;
+        shard->until = samples;
+        for (enum tar_odd k = 0; k < TAR_ODDS; k++)
+            odd[k] += shard->index.odd[k];
+    }
+    TRY(set_labels(set, part, samples));
+    for (size_t s = 0; s < names.count; s++)
+        for (size_t i = 0; i < tar->shard[part][s].index.count; i++)
+            set->label[part][at++] = tar->shard[part][s].index.sample[i].label;
+    if (tar_left_out(odd) > 0) {
+        text_addf(set_note(set), "left out of the %s images: ", part_name(part));
+        tar_describe_left_out(odd, &set->notes);
+    }
+    if (unread > 0)
+        text_addf(set_note(set), "%zu %s image%s left out (%s)", unread, part_name(part), plural(unread),
+                  set_why_unread(set));
+    if (unproven)
+        text_addf(set_note(set), "an older index of the %s shards is trusted by size, mtime and spot checks",
+                  part_name(part));
+    if (odd[TAR_TWICE] > 0)
+        text_addf(set_note(set), "%zu %s sample%s with a duplicate key in the same shard", odd[TAR_TWICE],
+                  part_name(part), plural(odd[TAR_TWICE]));
+    if (!all_stored)
+        text_add(set_note(set), "index files can't be written to this folder, so every run scans the shards");
+    return STATUS_OK;
+}
+
+/* Warn about ignored tar files. The filter which() selects these files, and `why` is the reason to print. */
+static enum status note_others(const char *folder, struct data_set *set, bool (*which)(const char *), const char *why)
+{
+    struct names names;
+    TRY(folder_names(&set->memory, folder, which, &names));
+    if (names.count > 0)
+        text_addf(set_note(set), "%zu tar file%s left out, %s: %s%s", names.count, plural(names.count), why,
+                  names.name[0], names.count > 1 ? ", ..." : "");
+    return STATUS_OK;
+}
+
+static enum status tar_open(const char *folder, struct data_set *set)
+{
+    struct tar *tar = NULL;
+    struct names shards[PARTS] = {{.count = 0}};
+    TRY(NEW_IN(&set->memory, tar, 1));
+    set->state = tar;
+    TRY(list_shards(&set->memory, folder, set->rules, shards));
+    TRY(open_part(folder, shards[PART_TRAIN], set, PART_TRAIN));
+    TRY(open_part(folder, shards[PART_TEST], set, PART_TEST));
+    TRY(note_others(folder, set, is_compressed, "compressed (unpack them to .tar)"));
+    TRY(note_others(folder, set, is_neither, "without train, val or test in their names"));
+    if (tar->shards[PART_TRAIN] == 0)
+        return fail(STATUS_IO, "data %s: found no train*.tar%s%s", folder, set->notes.length > 0 ? ": " : "",
+                    text_string(&set->notes));
+    if (tar->shards[PART_TEST] == 0 && set->count[PART_TRAIN] > 0)
+        text_add(set_note(set), "no val*.tar or test*.tar: nothing is evaluated");
+    return set_class_names(set, folder, "classes.txt");
+}
+
+static void tar_close(struct data_set *set)
+{
+    struct tar *tar = set->state;
+    for (int part = 0; part < PARTS; part++)
+        for (size_t s = 0; s < tar->shards[part]; s++)
+            tar_index_release(&tar->shard[part][s].index);
+}
+
+/* Find sample `index` and return its shard. */
+static const struct shard *find(const struct tar *tar, enum part part, size_t index, const struct tar_sample **sample)
+{
+    const struct shard *shards = tar->shard[part];
+    size_t low = 0, high = tar->shards[part] - 1;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        if (index < shards[middle].until)
+            high = middle;
+        else
+            low = middle + 1;
+    }
+    *sample = &shards[low].index.sample[index - (shards[low].until - shards[low].index.count)];
+    return &shards[low];
+}
+
+static enum status tar_encoded(const struct data_set *set, enum part part, size_t index, struct bytes *bytes)
+{
+    const struct tar_sample *sample = NULL;
+    const struct shard *shard = find(set->state, part, index, &sample);
+    if (sample->length > LARGEST_IMAGE)
+        return fail(STATUS_FORMAT, "data %s: byte %llu: an image of %llu bytes exceeds the limit of 1 GiB",
+                    shard->file.path, (unsigned long long)sample->offset, (unsigned long long)sample->length);
+    TRY(bytes_reserve(bytes, (size_t)sample->length));
+    return data_file_read(&shard->file, sample->offset, bytes->data, bytes->length);
+}
+
+static uint64_t tar_length(const struct data_set *set, enum part part, size_t index)
+{
+    const struct tar_sample *sample = NULL;
+    (void)find(set->state, part, index, &sample);
+    return sample->length;
+}
+
+static void tar_name(const struct data_set *set, enum part part, size_t index, struct text *text)
+{
+    const struct tar_sample *sample = NULL;
+    const struct shard *shard = find(set->state, part, index, &sample);
+    text_addf(text, "%s byte %llu", shard->file.path, (unsigned long long)sample->offset);
+}
+
+const struct reader reader_tar = {
+    .name = "tar",
+    .summary = "WebDataset: train*.tar and val*.tar or test*.tar of KEY.jpg and KEY.cls",
+    .photographs = true,
+    .recognises = recognises,
+    .open = tar_open,
+    .close = tar_close,
+    .encoded = tar_encoded,
+    .length = tar_length,
+    .name_of = tar_name,
+};

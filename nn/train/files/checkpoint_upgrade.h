@@ -1,0 +1,27 @@
+/* checkpoint_upgrade.h - presents a checkpoint of an earlier release as one of CHECKPOINT_VERSION.
+ *
+ *   version 2   release e98d41f
+ *   version 3   release 81d4c50
+ *
+ * Only this module knows the older layouts. It changes the open checkpoint, never its file. Stored options get today's
+ * spelling of their former meaning, and "first_version" records the stored version; see inherit.h.
+ */
+#ifndef CHORALE_NN_TRAIN_CHECKPOINT_UPGRADE_H
+#define CHORALE_NN_TRAIN_CHECKPOINT_UPGRADE_H
+
+#include "algos/plan/bucket.h"
+#include "nn/train/files/checkpoint.h"
+
+/* Upgrade a main file, a worker's file or a final model. Call this once. Returns STATUS_FORMAT for an invalid file. */
+enum status checkpoint_upgrade(struct checkpoint *checkpoint) MUST_CHECK;
+/* Upgrade the section "residuals" of a worker's file, whose older layout depends on the run's buckets. */
+enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const struct bucket *bucket,
+                                         size_t buckets) MUST_CHECK;
+
+/* Append today's canonical spelling of what `spec` meant to the program that wrote `version`. */
+enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded) MUST_CHECK;
+/* Return the default of option `key` in the program that wrote `version`, for a run with these upgraded `options`.
+ * Returns NULL if today's default has the same effect. */
+const char *checkpoint_former_default(int version, const json_t *options, const char *key);
+
+#endif

@@ -1,0 +1,99 @@
+/* inherit.c - see inherit.h. */
+#include "nn/train/files/inherit.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/spec.h"
+#include "nn/train/files/checkpoint_upgrade.h"
+
+/* Return the upgraded checkpoint, or NULL. Only its header and its metrics are read. */
+static struct checkpoint *open_upgraded(const char *path)
+{
+    struct checkpoint *checkpoint = NULL;
+    if (checkpoint_open(path, &checkpoint) >= 0 && checkpoint_upgrade(checkpoint) >= 0)
+        return checkpoint;
+    checkpoint_close(checkpoint);
+    return NULL;
+}
+
+/* `place` is a checkpoint or a run's folder. All checkpoints of a run have the same first version and options. */
+static struct checkpoint *open_any(const char *place)
+{
+    struct checkpoint *checkpoint = NULL;
+    uint64_t *steps = NULL;
+    size_t count = 0;
+    if (checkpoint_is(place))
+        return open_upgraded(place);
+    if (checkpoint_list(place, &steps, &count) < 0)
+        return NULL;
+    for (size_t k = 0; checkpoint == NULL && k < count; k++) {
+        struct text path = {0};
+        checkpoint_path(place, steps[k], -1, &path);
+        checkpoint = open_upgraded(text_string(&path));
+        text_release(&path);
+    }
+    free(steps);
+    return checkpoint;
+}
+
+static bool means_today(const char *typed, const char *stored)
+{
+    struct text canonical = {0};
+    struct spec spec;
+    if (spec_parse(typed, &spec) < 0)
+        return false;
+    spec_canonical(&spec, &canonical);
+    const bool same = strcmp(text_string(&canonical), stored) == 0;
+    spec_release(&spec);
+    text_release(&canonical);
+    return same;
+}
+
+/* A spec that was not the run's in either reading stays, so that the later comparison names it. */
+static enum status inherit_spec(struct option_values *options, int version, const char *stored, struct text *changes)
+{
+    const char *typed = option_text(options, "allreduce");
+    struct text former = {0};
+    if (stored == NULL || means_today(typed, stored))
+        return STATUS_OK;
+    const bool meant =
+        checkpoint_upgrade_spec(version, typed, &former) >= 0 && strcmp(text_string(&former), stored) == 0;
+    text_release(&former);
+    if (!meant)
+        return STATUS_OK;
+    text_addf(changes, " --allreduce=%s", stored);
+    return option_set(options, "allreduce", stored);
+}
+
+static enum status inherit_from(const json_t *header, struct option_values *options, int *first_version,
+                                struct text *changes)
+{
+    const json_int_t version = json_integer_value(json_object_get(header, "first_version"));
+    const json_t *stored = json_object_get(header, "options");
+    if (version < CHECKPOINT_OLDEST || version >= CHECKPOINT_VERSION)
+        return STATUS_OK;
+    *first_version = (int)version;
+    TRY(inherit_spec(options, *first_version, json_string_value(json_object_get(stored, "allreduce")), changes));
+    for (const struct option *option = options->table; option->key != NULL; option++) {
+        const char *former = checkpoint_former_default(*first_version, stored, option->key);
+        if (former == NULL || option_given(options, option->key))
+            continue;
+        TRY(option_set(options, option->key, former));
+        if (choice_index("data-rules|winograd", option->key) < 0) /* These are set for every such run. */
+            text_addf(changes, " --%s=%s", option->key, former);
+    }
+    return text_check(changes);
+}
+
+enum status inherit_options(struct option_values *options, int *first_version, struct text *changes)
+{
+    const char *resume = option_text(options, "resume");
+    const char *place = resume != NULL && resume[0] == '\0' ? option_text(options, "out") : resume;
+    struct checkpoint *checkpoint = place != NULL ? open_any(place) : NULL;
+    if (checkpoint == NULL)
+        return STATUS_OK;
+    const enum status status = inherit_from(checkpoint_header(checkpoint), options, first_version, changes);
+    checkpoint_close(checkpoint);
+    return status;
+}

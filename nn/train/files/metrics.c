@@ -1,0 +1,390 @@
+/* metrics.c - see metrics.h. */
+#include "nn/train/files/metrics.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+#include <zlib.h>
+
+#include "base/clock.h"
+#include "base/file.h"
+#include "base/formats/json.h"
+#include "comm/bootstrap/together.h"
+
+enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
+#define GATHER_EVERY_S 1.0
+
+/* ---- rows ---- */
+
+struct metrics {
+    struct metrics_request request;       /* the `saved` fields are valid only during metrics_open() */
+    FILE *log;                            /* NULL except on rank 0 */
+    struct step_row pending[MAX_PENDING]; /* this worker's rows since the last gather */
+    size_t pendings, gather_at;
+    struct step_row *gathered; /* all workers' pending rows, in rank order */
+    struct metrics_totals totals;
+    double *time; /* seconds of each timed step */
+    size_t times, capacity;
+    bool unwritten; /* `latest` is not in the log yet */
+    struct step_row latest;
+    uint64_t lines_bytes; /* length of metrics.jsonl */
+    uint32_t lines_crc32;
+};
+
+/* ---- resuming ---- */
+
+/* Copy the log lines written before the checkpoint from file `from` to file `to`. Set *same if the lines match the
+ * saved checksum. If `to` is negative, only verify the checksum. */
+static enum status copy_log(int from, int to, const struct metrics *metrics, bool *same)
+{
+    enum { PIECE = 1 << 16 };
+    char piece[PIECE];
+    uint32_t crc = 0;
+    *same = false;
+    for (uint64_t done = 0; done < metrics->lines_bytes;) {
+        const uint64_t left = metrics->lines_bytes - done;
+        const ssize_t got = pread(from, piece, left < PIECE ? (size_t)left : PIECE, (off_t)done);
+        if (got < 0 && errno == EINTR)
+            continue;
+        if (got <= 0)
+            return STATUS_OK;
+        crc = (uint32_t)crc32_z(crc, (const unsigned char *)piece, (size_t)got);
+        if (to >= 0 && write(to, piece, (size_t)got) != got)
+            return fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
+        done += (uint64_t)got;
+    }
+    *same = crc == metrics->lines_crc32;
+    return STATUS_OK;
+}
+
+static enum status truncate_log(const struct metrics *metrics, uint64_t bytes)
+{
+    const int fd = fileno(metrics->log);
+    if (ftruncate(fd, (off_t)bytes) != 0 && errno != EINVAL) /* EINVAL: the log is a pipe */
+        return fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
+    (void)lseek(fd, (off_t)bytes, SEEK_SET);
+    return STATUS_OK;
+}
+
+static enum status restore_from(const struct metrics *metrics, const char *name, bool *same)
+{
+    struct text path = {0};
+    struct stat ours, theirs;
+    enum status status = STATUS_OK;
+    const int log = fileno(metrics->log);
+    const int from =
+        open(run_folder_file(metrics->request.saved_folder, name, &path), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (from >= 0 && fstat(from, &theirs) == 0 && S_ISREG(theirs.st_mode) && fstat(log, &ours) == 0) {
+        const bool here = ours.st_dev == theirs.st_dev && ours.st_ino == theirs.st_ino;
+        if (!here)
+            status = truncate_log(metrics, 0);
+        if (status >= 0)
+            status = copy_log(from, here ? -1 : log, metrics, same);
+    }
+    if (from >= 0)
+        (void)close(from);
+    text_release(&path);
+    return status;
+}
+
+/* Roll metrics.jsonl back to the checkpoint. Edit the file in place, because replacing it would drop our file lock. */
+static enum status restore_log(struct metrics *metrics, bool *lost_lines)
+{
+    bool same = false;
+    TRY(restore_from(metrics, "metrics.jsonl", &same));
+    if (!same)
+        TRY(restore_from(metrics, METRICS_ORIGINAL, &same));
+    if (!same) {
+        *lost_lines = metrics->lines_bytes > 0;
+        metrics->lines_bytes = metrics->lines_crc32 = 0;
+    }
+    return truncate_log(metrics, metrics->lines_bytes);
+}
+
+static enum status restore_totals(struct metrics *metrics)
+{
+    const struct metrics_request *request = &metrics->request;
+    const struct metrics_mark saved = *request->saved;
+    metrics->totals = saved.totals;
+    metrics->latest = saved.latest;
+    metrics->unwritten = saved.unwritten > 0;
+    metrics->lines_bytes = (uint64_t)saved.lines_bytes;
+    metrics->lines_crc32 = (uint32_t)saved.lines_crc32;
+    metrics->times = request->saved_time_count;
+    TRY(GROW_IN(metrics->request.memory, metrics->time, metrics->capacity, metrics->times + 1));
+    if (metrics->times > 0)
+        memcpy(metrics->time, request->saved_times, metrics->times * sizeof(double));
+    return STATUS_OK;
+}
+
+/* Reset the timing totals, unless this run continues a measurement that began before the checkpoint. */
+static void begin_times(struct metrics *metrics)
+{
+    struct metrics_totals *totals = &metrics->totals;
+    const double from = (double)metrics->request.timed_from;
+    if (from < totals->steps)
+        return;
+    totals->timed_from = from;
+    totals->timed = totals->images = 0;
+    totals->step_s = totals->compute_s = totals->comm_s = totals->exposed_s = 0;
+    metrics->times = 0;
+}
+
+enum status metrics_open(const struct metrics_request *request, struct metrics **out, bool *lost_lines)
+{
+    TRY(NEW_IN(request->memory, *out, 1));
+    struct metrics *metrics = *out;
+    metrics->request = *request;
+    metrics->log = request->log;
+    metrics->gather_at = request->lockstep ? 1 : MIN_GOSSIP_PENDING;
+    TRY(NEW_IN(request->memory, metrics->gathered, MAX_PENDING * (size_t)job_size(request->job)));
+    if (request->saved != NULL)
+        TRY(restore_totals(metrics));
+    begin_times(metrics);
+    if (metrics->log == NULL)
+        return STATUS_OK;
+    return request->saved != NULL ? restore_log(metrics, lost_lines) : truncate_log(metrics, 0);
+}
+
+/* ---- steps ---- */
+
+static const struct step_accuracy not_evaluated = {NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN};
+
+/* Combine row i of all workers. Summing in rank order gives all workers the same bits. */
+static struct step_row combine(const struct metrics *metrics, size_t i)
+{
+    const size_t workers = (size_t)job_size(metrics->request.job);
+    const struct step_row *own = &metrics->gathered[i];
+    struct step_row sum = {.epoch = own->epoch, .rate = own->rate, .accuracy = not_evaluated};
+    for (size_t rank = 0; rank < workers; rank++) {
+        const struct step_row *row = &metrics->gathered[rank * metrics->pendings + i];
+        sum.loss += row->loss;
+        sum.images += row->images;
+        sum.step_s += row->step_s;
+        sum.compute_s += row->compute_s;
+        sum.comm_s += row->comm_s;
+        sum.exposed_s += row->exposed_s;
+        sum.bytes = row->bytes > sum.bytes ? row->bytes : sum.bytes;
+    }
+    const double share = 1 / (double)workers;
+    sum.loss *= share;
+    sum.step_s *= share;
+    sum.compute_s *= share;
+    sum.comm_s *= share;
+    sum.exposed_s *= share;
+    return sum;
+}
+
+static double mean_bytes(const struct metrics *metrics, size_t i)
+{
+    const size_t workers = (size_t)job_size(metrics->request.job);
+    double sum = 0;
+    for (size_t rank = 0; rank < workers; rank++)
+        sum += metrics->gathered[rank * metrics->pendings + i].bytes;
+    return sum / (double)workers;
+}
+
+static json_t *add_finite(json_t *object, const char *key, double value)
+{
+    return isfinite(value) ? JSON_EXTEND(object, {key, json_real(value)}) : object;
+}
+
+static json_t *row_json(const struct step_row *row, uint64_t step)
+{
+    json_t *object =
+        json_pack("{sI sI so so sI so so so so so}", "step", (json_int_t)step, "epoch", (json_int_t)row->epoch, "loss",
+                  json_number(row->loss), "lr", json_number(row->rate), "images", (json_int_t)row->images,
+                  "images_per_s", json_number(row->images / row->step_s), "step_ms", json_number(row->step_s * 1e3),
+                  "compute_ms", json_number(row->compute_s * 1e3), "comm_ms", json_number(row->comm_s * 1e3),
+                  "exposed_ms", json_number(row->exposed_s * 1e3));
+    object = add_finite(object, "top1", row->accuracy.top1);
+    object = add_finite(object, "top5", row->accuracy.top5);
+    object = add_finite(object, "top1_ema", row->accuracy.top1_ema);
+    object = add_finite(object, "top5_ema", row->accuracy.top5_ema);
+    object = add_finite(object, "top1_worst", row->accuracy.top1_worst);
+    object = add_finite(object, "consensus", row->accuracy.consensus);
+    object = add_finite(object, "consensus_worst", row->accuracy.consensus_worst);
+    object = add_finite(object, "top1_average", row->accuracy.top1_average);
+    return add_finite(object, "top5_average", row->accuracy.top5_average);
+}
+
+/* Append a line to the log. If the write fails, for example on a full disk, remove the partial line. */
+static enum status write_line(FILE *log, const struct text *line)
+{
+    const int fd = fileno(log);
+    const off_t before = lseek(fd, 0, SEEK_CUR); /* -1 if the log is a pipe */
+    if (fwrite(line->data, 1, line->length, log) == line->length)
+        return STATUS_OK;
+    const enum status status = fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
+    if (before >= 0 && ftruncate(fd, before) == 0)
+        (void)lseek(fd, before, SEEK_SET);
+    return status;
+}
+
+static enum status write_latest(struct metrics *metrics)
+{
+    struct text line = {0};
+    if (!metrics->unwritten)
+        return STATUS_OK;
+    metrics->unwritten = false;
+    if (metrics->log == NULL)
+        return STATUS_OK;
+    json_t *object = row_json(&metrics->latest, (uint64_t)metrics->totals.steps - 1);
+    if (metrics->request.counts_bytes)
+        object = JSON_EXTEND(object, {"bytes_sent", json_integer(llround(metrics->totals.sent))});
+    char *dump = object != NULL ? json_dumps(object, JSON_COMPACT | JSON_REAL_PRECISION(12)) : NULL;
+    if (dump != NULL)
+        text_addf(&line, "%s\n", dump);
+    job_enter(metrics->request.job, JOB_FILES);
+    enum status status = dump == NULL || line.failed
+                             ? fail(STATUS_NO_MEMORY, "out of memory for a line of metrics.jsonl")
+                             : write_line(metrics->log, &line);
+    job_enter(metrics->request.job, JOB_COMPUTES);
+    if (status >= 0) {
+        metrics->lines_bytes += line.length;
+        metrics->lines_crc32 = (uint32_t)crc32_z(metrics->lines_crc32, (const unsigned char *)line.data, line.length);
+    }
+    text_release(&line);
+    free(dump);
+    json_decref(object);
+    return status;
+}
+
+static enum status add_to_totals(struct metrics *metrics, const struct step_row *row)
+{
+    struct metrics_totals *totals = &metrics->totals;
+    const double step = totals->steps;
+    TRY(write_latest(metrics));
+    if (step < METRICS_LOSSES)
+        totals->first[(size_t)step] = row->loss;
+    totals->last[(uint64_t)step % METRICS_LOSSES] = row->loss;
+    if (step >= totals->timed_from) {
+        TRY(GROW_IN(metrics->request.memory, metrics->time, metrics->capacity, metrics->times + 1));
+        metrics->time[metrics->times++] = row->step_s;
+        totals->timed++;
+        totals->images += row->images;
+        totals->step_s += row->step_s;
+        totals->compute_s += row->compute_s;
+        totals->comm_s += row->comm_s;
+        totals->exposed_s += row->exposed_s;
+    }
+    if (step == (double)metrics->request.origin)
+        totals->bytes = totals->byte_steps = 0;
+    totals->bytes += row->bytes;
+    totals->byte_steps++;
+    totals->steps++;
+    metrics->latest = *row;
+    metrics->unwritten = true;
+    return STATUS_OK;
+}
+
+/* Return the number of steps until the next gather. It depends only on gathered data, so all workers agree. */
+static size_t next_gathering(const struct metrics *metrics)
+{
+    double step_s = metrics->latest.step_s;
+    double steps = step_s > 0 ? GATHER_EVERY_S / step_s : MAX_PENDING;
+    size_t least = metrics->request.lockstep ? 1 : MIN_GOSSIP_PENDING;
+    if (!(steps < MAX_PENDING))
+        return MAX_PENDING;
+    return steps > (double)least ? (size_t)steps : least;
+}
+
+enum status metrics_gather(struct metrics *metrics)
+{
+    const size_t count = metrics->pendings;
+    if (count == 0)
+        return STATUS_OK;
+    TRY(job_allgather(metrics->request.job, metrics->pending, count * sizeof metrics->pending[0], metrics->gathered));
+    for (size_t i = 0; i < count; i++) {
+        const struct step_row row = combine(metrics, i);
+        TRY(add_to_totals(metrics, &row));
+        metrics->totals.sent += mean_bytes(metrics, i);
+    }
+    metrics->pendings = 0;
+    metrics->gather_at = next_gathering(metrics);
+    return STATUS_OK;
+}
+
+enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *accuracy)
+{
+    TRY(metrics_gather(metrics));
+    if (metrics->unwritten && accuracy != NULL)
+        metrics->latest.accuracy = *accuracy;
+    return write_latest(metrics);
+}
+
+enum status metrics_add(struct metrics *metrics, const struct step_row *row)
+{
+    if (metrics->pendings >= metrics->gather_at)
+        TRY(metrics_flush(metrics, NULL));
+    metrics->pending[metrics->pendings++] = *row;
+    return STATUS_OK;
+}
+
+enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent)
+{
+    row.step_s = row.compute_s = row.comm_s = row.exposed_s = NAN;
+    row.accuracy = not_evaluated;
+    TRY(add_to_totals(metrics, &row));
+    metrics->totals.sent += sent;
+    return STATUS_OK;
+}
+
+enum status metrics_add_final(struct metrics *metrics, double bytes)
+{
+    TRY(metrics_gather(metrics));
+    TRY(together_sum(metrics->request.job, &bytes, 1));
+    metrics->totals.sent += bytes / job_size(metrics->request.job);
+    return STATUS_OK;
+}
+
+/* ---- totals ---- */
+
+const struct metrics_totals *metrics_totals(const struct metrics *metrics)
+{
+    return &metrics->totals;
+}
+
+static int by_value(const void *a, const void *b)
+{
+    const double x = *(const double *)a, y = *(const double *)b;
+    return (x > y) - (x < y);
+}
+
+const double *metrics_sorted_times(struct metrics *metrics, size_t *count)
+{
+    if (metrics->times > 0)
+        qsort(metrics->time, metrics->times, sizeof(double), by_value);
+    *count = metrics->times;
+    return metrics->time;
+}
+
+static struct metrics_mark current_mark(const struct metrics *metrics)
+{
+    return (struct metrics_mark){.totals = metrics->totals,
+                                 .lines_bytes = (double)metrics->lines_bytes,
+                                 .lines_crc32 = (double)metrics->lines_crc32,
+                                 .unwritten = metrics->unwritten,
+                                 .latest = metrics->latest};
+}
+
+enum status metrics_mark(struct metrics *metrics, struct metrics_mark *mark)
+{
+    TRY(metrics_gather(metrics));
+    *mark = current_mark(metrics);
+    return together_broadcast(metrics->request.job, 0, mark, sizeof *mark);
+}
+
+enum status metrics_save(struct metrics *metrics, struct metrics_mark *mark, const double **times, size_t *count)
+{
+    if (metrics->log != NULL && fsync(fileno(metrics->log)) != 0 && errno != EINVAL)
+        return fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
+    *mark = current_mark(metrics);
+    *times = metrics->time;
+    *count = metrics->times;
+    return STATUS_OK;
+}

@@ -1,0 +1,33 @@
+/* summary_upgrade.c - see summary_upgrade.h. */
+#include "nn/train/files/summary_upgrade.h"
+
+#include "algos/compat/spec_upgrade.h"
+
+static enum status checked(const json_t *summary)
+{
+    return summary != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the summary");
+}
+
+enum status summary_upgrade(const json_t *stored, json_t **upgraded)
+{
+    const json_t *version = json_object_get(stored, "summary_version");
+    const char *spec = json_string_value(json_object_get(stored, "allreduce"));
+    const bool first = json_object_get(stored, "accumulate") == NULL;
+    struct text today = {0};
+    *upgraded = NULL;
+    if (json_integer_value(version) > SUMMARY_VERSION)
+        return fail(STATUS_REFUSED, "written by a newer chorale (version %lld, this one reads 1 to %d): update chorale",
+                    (long long)json_integer_value(version), SUMMARY_VERSION);
+    if (spec == NULL || (version != NULL && json_integer_value(version) != SUMMARY_VERSION))
+        return fail(STATUS_FORMAT, "a setting is missing or invalid: train again");
+    *upgraded = json_deep_copy(stored);
+    if (version != NULL)
+        return checked(*upgraded);
+    if (first)
+        *upgraded = JSON_EXTEND(*upgraded, {"accumulate", json_integer(1)});
+    const enum status status = spec_upgrade(first ? SPEC_OF_E98D41F : SPEC_OF_81D4C50, spec, &today);
+    if (status >= 0)
+        *upgraded = JSON_EXTEND(*upgraded, {"allreduce", json_name(text_string(&today))});
+    text_release(&today);
+    return status < 0 ? status : checked(*upgraded);
+}

@@ -1,0 +1,18 @@
+/* summary_upgrade.h - presents a summary.json of an earlier release in this version's terms.
+ *
+ *   version 1   release e98d41f; has neither "summary_version" nor "accumulate"
+ *   version 2   release 81d4c50; has no "summary_version"
+ *
+ * A new field needs no new version. A field or spec that changes its meaning does. */
+#ifndef CHORALE_NN_TRAIN_SUMMARY_UPGRADE_H
+#define CHORALE_NN_TRAIN_SUMMARY_UPGRADE_H
+
+#include "base/formats/json.h"
+
+enum { SUMMARY_VERSION = 3 };
+
+/* Return a copy of `stored` whose settings have today's spelling of their former meaning. The caller releases it with
+ * json_decref(), even after a failure. Returns STATUS_REFUSED for a newer version, and STATUS_FORMAT if it is invalid. */
+enum status summary_upgrade(const json_t *stored, json_t **upgraded) MUST_CHECK;
+
+#endif

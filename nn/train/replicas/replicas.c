@@ -1,0 +1,396 @@
+/* replicas.c - see replicas.h. */
+#include <math.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "nn/layer_times.h"
+#include "nn/train/repeat.h"
+#include "nn/train/replicas/replicas_internal.h"
+
+#define MEASURE_S 1.0 /* replicas_measure() stops early after this time */
+
+/* ---- threads ---- */
+
+struct shared_tasks {
+    struct replicas *replicas;
+    replicas_task *run;
+    void *context;
+    int count;
+    atomic_int next;
+};
+
+static void *take_tasks(void *argument)
+{
+    struct compute_thread *thread = argument;
+    struct shared_tasks *tasks = thread->tasks;
+    thread->status = STATUS_OK;
+    while (thread->status >= 0 && (thread->task = atomic_fetch_add(&tasks->next, 1)) < tasks->count)
+        thread->status = tasks->run(tasks->replicas, thread, tasks->context, thread->task);
+    if (thread->status < 0)
+        (void)snprintf(thread->message, sizeof thread->message, "%s", status_message());
+    return NULL;
+}
+
+/* Each call starts new threads, because an OpenMP pool would spin during the exchanges. New threads also inherit
+ * the caller's flush-to-zero mode, which the backend has set. */
+enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context)
+{
+    struct shared_tasks tasks = {.replicas = replicas, .run = run, .context = context, .count = count};
+    struct compute_thread *thread = replicas->thread, *failed = NULL;
+    int started = 1;
+    for (int t = 0; t < replicas->threads; t++)
+        thread[t].tasks = &tasks;
+    while (started < replicas->threads && started < count &&
+           pthread_create(&thread[started].id, NULL, take_tasks, &thread[started]) == 0)
+        started++;
+    (void)take_tasks(thread);
+    for (int t = 0; t < started; t++) {
+        if (t > 0)
+            pthread_join(thread[t].id, NULL);
+        if (thread[t].status < 0 && (failed == NULL || thread[t].task < failed->task))
+            failed = &thread[t];
+    }
+    return failed != NULL ? fail(failed->status, "%s", failed->message) : STATUS_OK;
+}
+
+/* ---- opening ---- */
+
+static enum status open_threads(struct replicas *replicas)
+{
+    struct trainer *trainer = &replicas->trainer;
+    const struct train_settings *settings = trainer->settings;
+    TRY(NEW_IN(&trainer->memory, replicas->thread, (size_t)settings->threads));
+    while (replicas->threads < settings->threads) {
+        struct compute_thread *thread = &replicas->thread[replicas->threads++];
+        TRY(trainer_open_backend(trainer, 1, &thread->backend));
+        trainer->backend = replicas->thread[0].backend;
+        TRY(optimizer_create(trainer->model, &settings->optimizer, NULL, &thread->optimizer));
+        TRY(arena_create(&trainer->space, trainer->model->parameters, &thread->scratch));
+    }
+    return STATUS_OK;
+}
+
+static enum status check_memory(const struct replicas *replicas)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    const struct acts_request acts = {.plan = trainer->plan,
+                                      .optimizer = replicas->thread[0].optimizer,
+                                      .squares = optimizer_needs_squares(&trainer->settings->optimizer)};
+    const int each = acts_arenas(&acts), workers = replicas->workers;
+    const int vectors = trainer->plan->facts.replicated ? each + workers : each * workers;
+    const int copies = trainer->plan->facts.exact ? 0 : workers - 1; /* in ensemble_average() */
+    return trainer_check_memory(trainer, workers, replicas->threads, vectors + copies + replicas->threads + 2);
+}
+
+static enum status open_loader(const struct replicas *replicas, int rank, struct loader **loader)
+{
+    struct loader_request request = steps_loader_request(&replicas->trainer);
+    request.rank = rank;
+    request.batches = UINT64_MAX; /* an asynchronous worker can make more passes than the run has steps */
+    return loader_open(&request, loader);
+}
+
+static enum status open_workers(struct replicas *replicas)
+{
+    struct region *memory = &replicas->trainer.memory;
+    TRY(NEW_IN(memory, replicas->replica, (size_t)replicas->workers));
+    TRY(NEW_IN(memory, replicas->state, (size_t)replicas->workers));
+    TRY(NEW_IN(memory, replicas->mean_state, (size_t)replicas->workers));
+    for (int rank = 0; rank < replicas->workers; rank++) {
+        TRY(NEW_IN(memory, replicas->state[rank], replicas->trainer.model->state));
+        TRY(NEW_IN(memory, replicas->mean_state[rank], replicas->trainer.model->state));
+        TRY(open_loader(replicas, rank, &replicas->replica[rank].loader));
+    }
+    return STATUS_OK;
+}
+
+static enum status initialise(struct replicas *replicas)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    const struct model *model = trainer->model;
+    float *canonical = replicas->thread[0].scratch;
+    TRY(arena_create(&trainer->space, model->parameters, &replicas->initial));
+    TRY(arena_create(&trainer->space, model->parameters, &replicas->average));
+    model_initialise(model, trainer->settings->seed, canonical, replicas->state[0]);
+    for (int rank = 1; rank < replicas->workers; rank++)
+        memcpy(replicas->state[rank], replicas->state[0], model->state * sizeof(float));
+    return trainer->settings->backend->to_native(trainer->backend, canonical, replicas->initial);
+}
+
+/* List the algorithms that a selector such as `auto` chooses for the buckets. */
+static enum status describe_choices(struct replicas *replicas, const struct carrier *carrier)
+{
+    const struct act exchange = {.kind = ACT_EXCHANGE, .by = carrier->key, .sent = NO_VECTOR};
+    struct text *decided = &replicas->trainer.decided;
+    for (size_t b = 0; carrier->used && b < replicas->trainer.buckets; b++) {
+        struct text choice = {0};
+        struct shape *shape;
+        TRY(plan_shape(replicas->trainer.plan, &exchange, replicas->trainer.bucket[b].count, &shape));
+        if (shape_describe(shape, &choice) && strstr(text_string(decided), text_string(&choice)) == NULL)
+            text_addf(decided, "%s%s", decided->length > 0 ? "; " : "", text_string(&choice));
+        shape_destroy(shape);
+        text_release(&choice);
+    }
+    return text_check(decided);
+}
+
+enum status replicas_open(const struct train_request *request, struct replicas **out)
+{
+    TRY(NEW(*out, 1));
+    struct replicas *replicas = *out;
+    struct trainer *trainer = &replicas->trainer;
+    replicas->workers = request->settings->layout->workers;
+    TRY(trainer_prepare(request, trainer));
+    TRY(trainer_plan_steps(trainer));
+    TRY(repeat_read(trainer));
+    for (int c = 0; trainer->plan->gathering == NULL && c < trainer->plan->carriers; c++)
+        TRY(describe_choices(replicas, &trainer->plan->carrier[c]));
+    TRY(open_threads(replicas));
+    TRY(check_memory(replicas));
+    TRY(open_workers(replicas));
+    TRY(initialise(replicas));
+    return evaluate_open(trainer);
+}
+
+void replicas_close(struct replicas *replicas)
+{
+    if (replicas == NULL)
+        return;
+    struct trainer *trainer = &replicas->trainer;
+    ensemble_destroy(replicas->ensemble);
+    for (int rank = 0; replicas->replica != NULL && rank < replicas->workers; rank++)
+        loader_close(replicas->replica[rank].loader);
+    for (int t = 0; t < replicas->threads; t++) {
+        if (t > 0)
+            trainer->settings->backend->close(replicas->thread[t].backend);
+        optimizer_destroy(replicas->thread[t].optimizer);
+        arena_destroy(&trainer->space, replicas->thread[t].scratch);
+    }
+    arena_destroy(&trainer->space, replicas->initial);
+    arena_destroy(&trainer->space, replicas->average);
+    text_release(&trainer->folder);
+    trainer_close(trainer);
+    free(replicas);
+}
+
+uint64_t replicas_steps(const struct replicas *replicas)
+{
+    return replicas->trainer.steps;
+}
+
+const char *replicas_folder(const struct replicas *replicas)
+{
+    return text_string(&replicas->trainer.folder);
+}
+
+const struct meetings *replicas_stored_meetings(const struct replicas *replicas)
+{
+    return replicas->trainer.meetings;
+}
+
+enum status replicas_measure(struct replicas *replicas, struct text *profile)
+{
+    const struct backend_ops *ops = replicas->trainer.settings->backend;
+    const struct compute_thread *thread = replicas->thread;
+    const double until = clock_seconds() + MEASURE_S;
+    const struct batch *batch;
+    struct loader *loader;
+    struct step_result result;
+    enum status status;
+    TRY(open_loader(replicas, 0, &loader));
+    TRY_TO(done, loader_next(loader, &batch));
+    for (int k = 0; k <= LAYER_TIMES_WARM_UP || (k < LAYER_TIMES_STEPS && clock_seconds() < until); k++) {
+        TRY_TO(done,
+               ops->step(thread->backend, replicas->initial, replicas->mean_state[0], batch, thread->scratch, NULL));
+        TRY_TO(done, ops->collect(thread->backend, &result));
+    }
+    status = ops->profile(thread->backend, profile);
+done:
+    loader_close(loader);
+    return status;
+}
+
+/* ---- turns ---- */
+
+/* Compute the gradient of the worker's next batch, and add its loss to *loss. */
+static enum status run_batch(const struct replicas *replicas, struct backend *backend, const struct turn *turn,
+                             float *gradient, double *loss)
+{
+    const struct backend_ops *ops = replicas->trainer.settings->backend;
+    struct loader *loader = replicas->replica[turn->rank].loader;
+    const struct batch *batch;
+    struct step_result result;
+    TRY(loader_next(loader, &batch));
+    TRY(ops->step(backend, turn->parameters, replicas->state[turn->rank], batch, gradient, NULL));
+    TRY(ops->collect(backend, &result));
+    loader_done(loader);
+    *loss += result.loss;
+    return isfinite(result.loss) ? STATUS_OK : steps_not_finite(turn->step, result.loss);
+}
+
+/* Accumulated gradients must round as in acts.c. */
+static enum status run_pass(struct replicas *replicas, const struct compute_thread *thread, struct turn *turn)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    const int batches = trainer->settings->accumulate;
+    double loss = 0;
+    TRY(run_batch(replicas, thread->backend, turn, turn->gradient, &loss));
+    for (int k = 2; k <= batches; k++) {
+        const float factor = k == batches ? 1 / (float)batches : 1;
+        const struct combination sum = {.count = trainer->model->parameters,
+                                        .to = turn->gradient,
+                                        .terms = 2,
+                                        .factor = {factor, factor},
+                                        .from = {turn->gradient, thread->scratch}};
+        TRY(run_batch(replicas, thread->backend, turn, thread->scratch, &loss));
+        TRY(optimizer_combine(thread->optimizer, &sum, NULL));
+    }
+    replicas->replica[turn->rank].loss += loss / batches;
+    const uint64_t step = replicas->meetings != NULL ? replicas->meetings->entry[turn->entry].rate_step : turn->step;
+    turn->rate = learning_rate_at(&trainer->rate, step);
+    return STATUS_OK;
+}
+
+static enum status run_update(const struct replicas *replicas, struct optimizer *optimizer, const struct turn *turn)
+{
+    const struct update update = {.rate = turn->rate,
+                                  .number = turn->number,
+                                  .count = replicas->trainer.model->parameters,
+                                  .gradient = turn->gradient,
+                                  .parameters = turn->parameters,
+                                  .momentum = turn->momentum,
+                                  .squares = turn->squares};
+    return optimizer_update(optimizer, &update, &(bool){true}); /* The ensemble has checked the gradient. */
+}
+
+static enum status run_turn(struct replicas *replicas, struct compute_thread *thread, void *turns, int index)
+{
+    struct turn *turn = (struct turn *)turns + index;
+    if (turn->kind == TURN_JOIN) {
+        memcpy(replicas->state[turn->rank], replicas->state[turn->donor],
+               replicas->trainer.model->state * sizeof(float));
+        return STATUS_OK;
+    }
+    const enum status status =
+        turn->kind == TURN_PASS ? run_pass(replicas, thread, turn) : run_update(replicas, thread->optimizer, turn);
+    return status < 0 ? fail_context(status, "rank %d", turn->rank) : status;
+}
+
+static enum status reach_goal(struct replicas *replicas)
+{
+    for (;;) {
+        struct turn *turn;
+        int turns;
+        TRY(ensemble_next(replicas->ensemble, &turn, &turns));
+        if (turns == 0)
+            return STATUS_OK;
+        TRY(replicas_share(replicas, turns, run_turn, turn));
+    }
+}
+
+/* ---- steps ---- */
+
+/* Combine the workers' losses and bytes since the last call into *row. Return the mean of the bytes. */
+static double take_totals(struct replicas *replicas, struct step_row *row)
+{
+    double sum = 0;
+    for (int rank = 0; rank < replicas->workers; rank++) {
+        struct replica *replica = &replicas->replica[rank];
+        const size_t bytes = ensemble_worker(replicas->ensemble, rank)->bytes_sent - replica->bytes_sent;
+        sum += (double)bytes;
+        row->bytes = fmax(row->bytes, (double)bytes);
+        row->loss += replica->loss;
+        replica->bytes_sent += bytes;
+        replica->loss = 0;
+    }
+    row->loss *= 1 / (double)replicas->workers;
+    return sum / replicas->workers;
+}
+
+static enum status run_step(struct replicas *replicas, uint64_t step)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    struct step_row row = {.images = (double)data_order_all_images(&trainer->order, step),
+                           .epoch = (double)data_order_cursor(&trainer->order, step).epoch,
+                           .rate = learning_rate_at(&trainer->rate, step)};
+    ensemble_run_to(replicas->ensemble,
+                    replicas->meetings != NULL ? meetings_after(replicas->meetings, step + 1) : step + 1);
+    TRY(reach_goal(replicas));
+    const double sent = take_totals(replicas, &row);
+    TRY(metrics_add_untimed(trainer->metrics, row, sent));
+    steps_report(trainer, &(struct train_progress){
+                              .event = PROGRESS_STEP, .step = step + 1, .steps = trainer->steps, .loss = row.loss});
+    return STATUS_OK;
+}
+
+static enum status average_statistics(struct replicas *replicas)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    return trainer_averages_statistics(trainer)
+               ? ensemble_mean(replicas->ensemble, replicas->state, trainer->model->state)
+               : STATUS_OK;
+}
+
+static enum status between_steps(struct replicas *replicas, uint64_t step)
+{
+    const bool epoch_ends = trainer_epoch_ends(&replicas->trainer, step),
+               tests = evaluate_due(&replicas->trainer, step);
+    if (epoch_ends)
+        TRY(average_statistics(replicas));
+    return epoch_ends || tests ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
+}
+
+static enum status finish(struct replicas *replicas)
+{
+    struct trainer *trainer = &replicas->trainer;
+    const uint64_t rate_step = trainer->steps - (replicas->meetings != NULL); /* as in the list's final entries */
+    ensemble_finish(replicas->ensemble, learning_rate_at(&trainer->rate, rate_step));
+    TRY(reach_goal(replicas));
+    TRY(metrics_add_final(trainer->metrics, take_totals(replicas, &(struct step_row){0})));
+    for (int rank = 0; rank < replicas->workers; rank++)
+        codec_statistics_add(&trainer->counters.wire, &ensemble_worker(replicas->ensemble, rank)->wire);
+    TRY(average_statistics(replicas));
+    return replicas_evaluate(replicas, trainer->steps - 1, trainer->settings->eval != EVAL_NEVER);
+}
+
+static enum status begin(struct replicas *replicas)
+{
+    struct trainer *trainer = &replicas->trainer;
+    const struct wire_format *wire = &trainer->settings->wire;
+    const struct ensemble_request ensemble = {
+        .plan = trainer->plan,
+        .bucket = replicas->trainer.bucket,
+        .buckets = replicas->trainer.buckets,
+        .encoding = {wire_format_changes(wire, DTYPE_F32) ? wire : NULL, comm_segment(trainer->request->comm)},
+        .start = replicas->initial,
+        .squares = optimizer_needs_squares(&trainer->settings->optimizer),
+        .meetings = replicas->meetings};
+    const struct metrics_request metrics = {.job = trainer->job,
+                                            .memory = &trainer->memory,
+                                            .log = trainer->log,
+                                            .counts_bytes = true,
+                                            .timed_from = trainer->steps};
+    TRY(ensemble_create(&ensemble, &replicas->ensemble));
+    TRY(metrics_open(&metrics, &trainer->metrics, &(bool){false}));
+    trainer_report_start(trainer);
+    return STATUS_OK;
+}
+
+enum status replicas_train(struct replicas *replicas, const struct meetings *meetings)
+{
+    struct trainer *trainer = &replicas->trainer;
+    const struct worker_time start = trainer_time_since((struct worker_time){0});
+    json_t *summary = NULL;
+    replicas->meetings = meetings;
+    TRY(begin(replicas));
+    for (uint64_t step = 0; step < trainer->steps; step++) {
+        TRY(run_step(replicas, step));
+        TRY(step + 1 < trainer->steps ? between_steps(replicas, step) : finish(replicas));
+    }
+    const struct worker_time used = trainer_time_since(start);
+    const enum status status = summary_write(trainer, &used, &summary);
+    json_decref(summary);
+    return status;
+}

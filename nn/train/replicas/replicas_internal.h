@@ -1,0 +1,48 @@
+/* replicas_internal.h - the state that replicas.c and replicas_evaluate.c share. */
+#ifndef CHORALE_NN_TRAIN_REPLICAS_INTERNAL_H
+#define CHORALE_NN_TRAIN_REPLICAS_INTERNAL_H
+
+#include <pthread.h>
+
+#include "comm/training/ensemble.h"
+#include "nn/train/replicas/replicas.h"
+#include "nn/train/trainer.h"
+
+/* A compute thread can work for any replica. */
+struct compute_thread {
+    struct backend *backend;
+    struct optimizer *optimizer;
+    float *scratch; /* one vector */
+
+    pthread_t id;
+    struct shared_tasks *tasks;
+    int task; /* the latest one; a thread stops after a failure */
+    enum status status;
+    char message[1024];
+};
+
+struct replica {
+    struct loader *loader;
+    double loss;       /* the sum over its passes in the current step */
+    size_t bytes_sent; /* before the current step */
+};
+
+struct replicas {
+    struct trainer trainer; /* it owns the backend of thread 0, and has no acts or exchanges */
+    int workers, threads;
+    struct compute_thread *thread;
+    struct replica *replica;
+    float **state, **mean_state; /* each worker's running statistics, and copies for averaging them */
+    float *initial, *average;    /* parameters */
+    const struct meetings *meetings;
+    struct ensemble *ensemble;
+};
+
+typedef enum status replicas_task(struct replicas *replicas, struct compute_thread *thread, void *context, int task);
+/* Share `count` independent tasks among the threads. Returns the error of the lowest failing task. */
+enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context) MUST_CHECK;
+
+/* The counterpart of evaluate_model(). */
+enum status replicas_evaluate(struct replicas *replicas, uint64_t step, bool test) MUST_CHECK;
+
+#endif

@@ -1,0 +1,359 @@
+/* acts.c - see acts.h. run_ready() runs all tasks that can start, and a pass calls it again between layers. */
+#include "nn/train/step/acts.h"
+
+#include <stdlib.h>
+
+#include "base/clock.h"
+
+struct acts {
+    struct acts_request request;
+    struct agenda *agenda;
+    const struct bucket *bucket;
+    size_t buckets, count; /* `count` is the number of elements of a vector */
+    size_t *cut;           /* offset of each bucket */
+    float *arena[MAX_ARENAS];
+    uint64_t written_in[MAX_ARENAS]; /* the step that last wrote each arena */
+    bool whole_updates;
+
+    acts_pass *compute;
+    void *context;
+    struct act_task pass; /* the latest pass */
+    float *earlier;       /* the sum of the gradients before its last batch; NULL without accumulation */
+    bool releases;        /* other acts may use the buckets that backward is finishing now */
+    size_t computed;      /* number of buckets that this pass has finished */
+    bool unchecked;       /* an update or sum has run since optimizer_finite() */
+    bool stopped;         /* an exchange was withheld, because its input might not be finite */
+    struct acts_report report;
+};
+
+/* ---- tasks ---- */
+
+static enum status run_update(struct acts *acts, const struct act_task *task)
+{
+    const struct bucket range =
+        acts->whole_updates ? (struct bucket){.count = acts->count} : acts->bucket[task->bucket];
+    const struct update update = {.rate = task->when.rate,
+                                  .number = task->number,
+                                  .offset = range.offset,
+                                  .count = range.count,
+                                  .gradient = acts->arena[task->from[0]],
+                                  .parameters = acts->arena[task->to],
+                                  .momentum = acts->arena[task->momentum],
+                                  .squares = acts->arena[task->squares]};
+    acts->report.late_gradient = acts->written_in[task->from[0]] < task->when.step;
+    return optimizer_update(acts->request.optimizer, &update, &acts->report.finite);
+}
+
+static enum status run_sum(struct acts *acts, const struct act_task *task)
+{
+    const struct bucket *range = &acts->bucket[task->bucket];
+    struct combination sum = {
+        .offset = range->offset, .count = range->count, .to = acts->arena[task->to], .terms = task->act.terms};
+    for (int k = 0; k < sum.terms; k++) {
+        sum.factor[k] = (float)task->act.term[k].factor;
+        sum.from[k] = acts->arena[task->from[k]];
+    }
+    /* Replicated workers must all fail in the same step, so only their updates report non-finite values. */
+    return optimizer_combine(acts->request.optimizer, &sum,
+                             acts->request.plan->facts.replicated ? NULL : &acts->report.finite);
+}
+
+static enum status run_local(struct acts *acts, const struct act_task *task)
+{
+    const bool updates = task->act.kind == ACT_UPDATE;
+    if (acts->request.optimizer == NULL || (updates && acts->whole_updates && task->bucket > 0))
+        return STATUS_OK;
+    const uint64_t before = clock_ns();
+    TRY(updates ? run_update(acts, task) : run_sum(acts, task));
+    acts->unchecked = true;
+    if (acts->request.space.device != NULL) { /* the host cannot time a GPU's work */
+        exchanges_note_gpu_work(acts->request.exchanges);
+        return STATUS_OK;
+    }
+    const uint64_t now = clock_ns();
+    timeline_add(acts->request.timeline, updates ? "update" : "sum", TIMELINE_STEPS, task->when.step, before, now);
+    if (acts->computed < acts->buckets)
+        acts->report.inside_ns += now - before;
+    return STATUS_OK;
+}
+
+/* Clear report.finite if the input of an exchange might not be finite. On a GPU this waits for the compute queue. */
+static enum status check_input(struct acts *acts, const struct act_task *exchange)
+{
+    const int input = exchange->from[0];
+    if (input == acts->pass.to) { /* The gradient might be unchecked. Copying it onto itself checks it. */
+        struct act_task copy = *exchange;
+        copy.to = input;
+        TRY(run_local(acts, &copy));
+    }
+    if (acts->unchecked)
+        TRY(optimizer_finite(acts->request.optimizer, &acts->report.finite));
+    acts->unchecked = false;
+    return STATUS_OK;
+}
+
+/* Create an arena unless it exists. With --device=replay, the optimizer's arenas are created only on demand. */
+static enum status provide(struct acts *acts, int arena)
+{
+    if (arena < 0 || acts->arena[arena] != NULL)
+        return STATUS_OK;
+    return arena_create(&acts->request.space, acts->count, &acts->arena[arena]);
+}
+
+static enum status start_exchange(struct acts *acts, const struct act_task *task)
+{
+    const struct method_plan *plan = acts->request.plan;
+    if (!plan->facts.replicated && plan->layout.workers > 1) {
+        TRY(check_input(acts, task));
+        acts->stopped = !acts->report.finite;
+    }
+    if (acts->stopped)
+        return STATUS_OK;
+    TRY(provide(acts, task->from[0]));
+    TRY(provide(acts, task->to));
+    TRY(provide(acts, task->sent));
+    return exchanges_start(acts->request.exchanges, task, acts->arena);
+}
+
+static enum status run_ready(struct acts *acts);
+
+/* Compute to = factor * (earlier gradients + latest gradient). The acts that use it report non-finite values. */
+static enum status add_gradients(struct acts *acts, float *to, float factor, struct bucket range)
+{
+    const struct combination sum = {.offset = range.offset,
+                                    .count = range.count,
+                                    .to = to,
+                                    .terms = 2,
+                                    .factor = {factor, factor},
+                                    .from = {acts->earlier, acts->arena[acts->pass.to]}};
+    return acts->earlier != NULL ? optimizer_combine(acts->request.optimizer, &sum, NULL) : STATUS_OK;
+}
+
+/* Complete the next bucket of the gradient, and let other acts use it. */
+static enum status release_bucket(struct acts *acts)
+{
+    if (acts->request.accumulate > 1)
+        TRY(add_gradients(acts, acts->arena[acts->pass.to], 1 / (float)acts->request.accumulate,
+                          acts->bucket[acts->computed]));
+    acts->computed++;
+    agenda_done(acts->agenda, &acts->pass);
+    return STATUS_OK;
+}
+
+/* The backend has computed the gradient from `offset` on. The last bucket is held back until the loss is known. */
+static enum status between_layers(void *context, size_t offset)
+{
+    struct acts *acts = context;
+    while (acts->releases && acts->computed + 1 < acts->buckets && acts->cut[acts->computed] >= offset)
+        TRY(release_bucket(acts));
+    return run_ready(acts);
+}
+
+/* Run forward and backward for each batch of the pass. Only the last batch releases buckets. */
+static enum status compute_batches(struct acts *acts, const struct gradient_watch *watch)
+{
+    const float *parameters = acts->arena[acts->pass.from[0]];
+    float *gradient = acts->arena[acts->pass.to];
+    acts->releases = false;
+    for (int k = 0; k + 1 < acts->request.accumulate; k++) {
+        float *to = k == 0 && acts->earlier != NULL ? acts->earlier : gradient;
+        TRY(acts->compute(acts->context, acts->pass.when.step, parameters, to, watch));
+        if (k > 0)
+            TRY(add_gradients(acts, acts->earlier, 1, (struct bucket){.count = acts->count}));
+    }
+    acts->releases = acts->request.overlap;
+    return acts->compute(acts->context, acts->pass.when.step, parameters, gradient, watch);
+}
+
+static enum status run_pass(struct acts *acts, const struct act_task *task)
+{
+    const struct acts_request *request = &acts->request;
+    const struct gradient_watch watch = {
+        .context = acts, .ready = between_layers, .cut = acts->cut, .cuts = acts->buckets - 1};
+    const bool lone_gpu = request->space.device != NULL && request->plan->layout.workers == 1;
+    const bool watches = (request->overlap && !lone_gpu) || exchanges_need_driving(request->exchanges);
+    TRY(provide(acts, task->to));
+    acts->pass = *task;
+    acts->computed = 0;
+    acts->report.inside_ns = 0;
+    exchanges_note_pass(request->exchanges, true);
+    TRY(compute_batches(acts, watches ? &watch : NULL));
+    exchanges_note_pass(request->exchanges, false);
+    while (acts->computed < acts->buckets)
+        TRY(release_bucket(acts));
+    return STATUS_OK;
+}
+
+static enum status run_task(struct acts *acts, const struct act_task *task)
+{
+    acts->written_in[task->to] = task->when.step;
+    if (task->act.kind == ACT_PASS)
+        return run_pass(acts, task);
+    if (task->act.kind == ACT_EXCHANGE)
+        return start_exchange(acts, task);
+    TRY(run_local(acts, task));
+    agenda_done(acts->agenda, task);
+    return STATUS_OK;
+}
+
+/* Run all tasks that can start without waiting. A bucket is used as soon as it arrives, while it is in the cache. */
+static enum status run_ready(struct acts *acts)
+{
+    struct act_task task;
+    while (!acts->stopped) {
+        if (agenda_next(acts->agenda, &task)) {
+            TRY(run_task(acts, &task));
+            continue;
+        }
+        const enum status status = exchanges_poll(acts->request.exchanges, &task);
+        if (status != STATUS_OK)
+            return status < 0 ? status : STATUS_OK;
+        agenda_done(acts->agenda, &task);
+    }
+    return STATUS_OK;
+}
+
+/* ---- steps ---- */
+
+static enum status run_until(struct acts *acts, bool (*done)(const struct agenda *))
+{
+    TRY(run_ready(acts));
+    while (!acts->stopped && !done(acts->agenda)) {
+        TRY(exchanges_wait(acts->request.exchanges));
+        TRY(run_ready(acts));
+    }
+    return STATUS_OK;
+}
+
+/* Between steps, the caller may start other collectives. Every worker must have started the same exchanges by then. */
+static bool step_can_end(const struct agenda *agenda)
+{
+    return agenda_step_is_over(agenda) && agenda_exchanges_started(agenda);
+}
+
+enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context)
+{
+    acts->compute = pass;
+    acts->context = context;
+    TRY(agenda_add(acts->agenda, when));
+    TRY(run_until(acts, step_can_end));
+    return provide(acts, agenda_arena(acts->agenda, PARAMETERS));
+}
+
+enum status acts_settle(struct acts *acts)
+{
+    return run_until(acts, agenda_is_idle);
+}
+
+static enum status perform_pass(struct acts *acts, const struct act_task *task)
+{
+    acts->pass = *task;
+    TRY(compute_batches(acts, NULL));
+    return add_gradients(acts, acts->arena[task->to], 1 / (float)acts->request.accumulate,
+                         (struct bucket){.count = acts->count});
+}
+
+enum status acts_perform(struct acts *acts, const struct act *act, struct plan_step when, acts_pass *pass,
+                         void *context)
+{
+    struct act_task task = {.act = *act, .when = when, .to = act->vector, .momentum = MOMENTUM, .squares = SQUARES};
+    for (int k = 0; k < act->terms; k++)
+        task.from[k] = act->term[k].vector;
+    acts->compute = pass;
+    acts->context = context;
+    acts->written_in[task.to] = when.step;
+    if (act->kind == ACT_PASS)
+        return perform_pass(acts, &task);
+    if (act->kind == ACT_UPDATE)
+        task.number = ++acts_state(acts)->updates;
+    for (; task.bucket < acts->buckets; task.bucket++)
+        TRY(run_local(acts, &task));
+    return STATUS_OK;
+}
+
+float *acts_vector(const struct acts *acts, int vector)
+{
+    return acts->arena[agenda_arena(acts->agenda, vector)];
+}
+
+struct agenda_state *acts_state(struct acts *acts)
+{
+    return agenda_state(acts->agenda);
+}
+
+const struct acts_report *acts_report(const struct acts *acts)
+{
+    return &acts->report;
+}
+
+/* ---- create, destroy ---- */
+
+static bool is_needed(const struct acts_request *request, int arena)
+{
+    if (request->optimizer == NULL)
+        return arena != MOMENTUM && arena != SQUARES;
+    return arena != SQUARES || request->squares || request->plan->facts.uses_squares;
+}
+
+static bool adds_gradients(const struct acts_request *request)
+{
+    return request->accumulate > 1 && request->optimizer != NULL;
+}
+
+int acts_arenas(const struct acts_request *request)
+{
+    return agenda_arenas(request->plan) - !is_needed(request, MOMENTUM) - !is_needed(request, SQUARES) +
+           adds_gradients(request);
+}
+
+static enum status set_up(struct acts *acts)
+{
+    const struct acts_request *request = &acts->request;
+    acts->bucket = exchanges_buckets(request->exchanges, &acts->buckets);
+    acts->count = acts->bucket[0].offset + acts->bucket[0].count;
+    acts->computed = acts->buckets;
+    /* On a GPU one large kernel is the fastest update, unless an exchange waits for the first buckets. */
+    const bool one_kernel =
+        request->space.device != NULL && (request->plan->facts.replicated || request->plan->layout.workers == 1);
+    acts->whole_updates = request->optimizer != NULL && (one_kernel || !optimizer_takes_parts(request->optimizer));
+    TRY(NEW(acts->cut, acts->buckets));
+    for (size_t b = 0; b < acts->buckets; b++)
+        acts->cut[b] = acts->bucket[b].offset;
+    for (int arena = 0; arena < agenda_arenas(request->plan); arena++)
+        if (is_needed(request, arena))
+            TRY(provide(acts, arena));
+    if (adds_gradients(request))
+        TRY(arena_create(&request->space, acts->count, &acts->earlier));
+    /* Starting an exchange can copy a bucket. A GPU does that beside its pass, so a replayed pass must not wait. */
+    const struct agenda_request agenda = {.plan = request->plan,
+                                          .rank = comm_rank(request->space.comm),
+                                          .bucket = acts->bucket,
+                                          .buckets = acts->buckets,
+                                          .whole_updates = acts->whole_updates,
+                                          .pass_first = request->optimizer == NULL && request->overlap};
+    return agenda_create(&agenda, &acts->agenda);
+}
+
+enum status acts_create(const struct acts_request *request, struct acts **out)
+{
+    TRY(NEW(*out, 1));
+    **out = (struct acts){.request = *request, .pass = {.to = -1}, .report = {.finite = true}};
+    const enum status status = set_up(*out);
+    if (status < 0) {
+        acts_destroy(*out, false);
+        *out = NULL;
+    }
+    return status;
+}
+
+void acts_destroy(struct acts *acts, bool in_flight)
+{
+    if (acts == NULL)
+        return;
+    for (int arena = 0; arena < MAX_ARENAS && !in_flight; arena++)
+        arena_destroy(&acts->request.space, acts->arena[arena]);
+    arena_destroy(&acts->request.space, acts->earlier);
+    agenda_destroy(acts->agenda);
+    free(acts->cut);
+    free(acts);
+}

@@ -1,0 +1,63 @@
+/* acts.h - runs the acts of a training method on one worker. It drives algos/plan/agenda.h and owns the method's vectors.
+ *
+ * Updates and sums run in the calling thread, or in the GPU's compute queue. Exchanges run in the background. */
+#ifndef CHORALE_NN_TRAIN_ACTS_H
+#define CHORALE_NN_TRAIN_ACTS_H
+
+#include "algos/plan/agenda.h"
+#include "comm/training/exchange.h"
+#include "nn/arena.h"
+#include "nn/train/step/optimizer.h"
+
+/* Everything in the request must stay valid until the last step. */
+struct acts_request {
+    const struct method_plan *plan;
+    struct exchanges *exchanges;
+    struct arena_space space;
+    struct optimizer *optimizer; /* NULL with --device=replay, which skips updates and sums */
+    bool squares;                /* the optimizer needs the vector SQUARES */
+    int accumulate;              /* if above 1, a pass computes this many gradients and averages them */
+    bool overlap;                /* acts may use a bucket's gradient before the backward pass ends */
+    struct timeline *timeline;   /* may be NULL */
+};
+
+/* Compute the gradient, and hand `watch` to the backend. No act uses the gradient's first element before this callback
+ * returns, so the callback can still overwrite that element with a NaN. */
+typedef enum status acts_pass(void *context, uint64_t step, const float *parameters, float *gradient,
+                              const struct gradient_watch *watch);
+
+struct acts;
+
+/* Return the number of model-sized arenas that acts_create() allocates. */
+int acts_arenas(const struct acts_request *request);
+/* All vectors start as zeros. Before the first step, the caller fills them through acts_vector(). */
+enum status acts_create(const struct acts_request *request, struct acts **acts) MUST_CHECK;
+/* Accepts NULL. The GPU must be idle. If `in_flight` is set, the arenas are left for comm_close() to free. */
+void acts_destroy(struct acts *acts, bool in_flight);
+
+/* Collective. Run a step, or the acts that follow the last step. Returns when PARAMETERS is up to date and all
+ * exchanges have started. Exchanges that only later steps need stay in flight. */
+enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context) MUST_CHECK;
+/* Collective. Complete all acts that are still in flight. This does not change the results of later steps. */
+enum status acts_settle(struct acts *acts) MUST_CHECK;
+/* Run one pass, update or sum on whole vectors. A run uses either this function or acts_step(). Here vectors never
+ * share memory, so the caller may write them between acts. */
+enum status acts_perform(struct acts *acts, const struct act *act, struct plan_step when, acts_pass *pass,
+                         void *context) MUST_CHECK;
+
+/* Return the memory of a vector, or NULL if the run does not need the vector. The address can change in each step.
+ * PARAMETERS may be read between steps, and the other vectors after acts_settle(). Vectors may be written only before
+ * the first step, because they can share memory later. */
+float *acts_vector(const struct acts *acts, int vector);
+struct agenda_state *acts_state(struct acts *acts); /* valid before the first step, and after acts_settle() */
+
+struct acts_report {
+    /* False once a gradient or sum was not finite; the run must then end. Unless facts.replicated is set, the worker
+     * sends nothing more, so its peers stay finite. A GPU also reports through optimizer_finite(). */
+    bool finite;
+    bool late_gradient; /* the latest update applied the gradient of an earlier step */
+    uint64_t inside_ns; /* time of the updates and sums that the host ran during the latest pass */
+};
+const struct acts_report *acts_report(const struct acts *acts);
+
+#endif
