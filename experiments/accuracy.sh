@@ -4,7 +4,7 @@
 #   experiments/accuracy.sh [--workers=2] [--allreduce=SPECS] [--transport=shm] [--iters=50] [--program=PATH] [--record]
 #
 # Fits a platform to every second vector size, and compares predictions with measurements at the other sizes.
-# Writes results/accuracy/{measured.json,fit.json,platform.txt,table.md}; with --record also experiments/RESULTS.md.
+# Writes results/accuracy/{measured.json,fit.json,platform.txt,table.md}; with --record also docs/results.md.
 set -euo pipefail
 
 me=accuracy.sh

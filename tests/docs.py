@@ -1,5 +1,6 @@
 #!/usr/bin/python3
 """Checks the Markdown files: links, named source files, the README's size, and every command in an `sh` block.
+It also checks the generated tables against the program, and the table of environment variables against the sources.
 
     tests/docs.py BUILD [FILE...]
 
@@ -8,10 +9,12 @@ The blocks of a file run in order, in a scratch copy of the tree that uses the p
 syntax is checked, and its options are looked up in the help of chorale or of the script.
 """
 
+import fnmatch
 import functools
 import os
 import pathlib
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -19,6 +22,7 @@ import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 FOLDERS = ("base", "algos", "comm", "nn", "sim", "experiments", "plots", "tests", "docs")
+READS = r"\b(?:getenv|environment_variable|environment_number)\("
 BLOCK = re.compile(r"(?:<!-- needs: (.*?) -->\s*)?^ *```(\w*)\n((?s:.*?))^ *```$", re.M)
 
 
@@ -39,7 +43,51 @@ def check_references(path):
             yield name, None if (ROOT / name).exists() or (path.parent / name).exists() else "no such file"
     if path == ROOT / "README.md":
         lines = path.read_text().splitlines()
-        yield "size", None if len(lines) <= 150 and max(map(len, lines)) <= 100 else "over 150 lines of 100 characters"
+        yield "size", None if len(lines) <= 110 and max(map(len, lines)) <= 100 else "over 110 lines of 100 characters"
+        for page in sorted((ROOT / "docs").glob("*.md")):
+            yield page.name, None if f"(docs/{page.name})" in prose else "the README does not link this page"
+
+
+@functools.cache
+def sources():
+    paths = (path for part in FOLDERS if part != "tests" for path in sorted((ROOT / part).rglob("*")))
+    return {path: path.read_text() for path in paths if path.suffix in (".c", ".h", ".cu", ".def", ".py", ".sh", ".cmake")}
+
+
+def variables_read(path, text):
+    """C files also keep names in arrays, so every literal like A_B counts in a file that reads the environment."""
+    if path.suffix in (".c", ".cu") and re.search(READS, text):
+        return re.findall(READS + r'"(\w+)"', text) + re.findall(r'"([A-Z][A-Z0-9]*_[A-Z0-9_]*[A-Z0-9])"', text)
+    if path.suffix == ".py" and not {"bench", "peers", "pytorch"} & set(path.relative_to(ROOT).parts):
+        return re.findall(r"""(?:environ(?:\.get\(|\[)|getenv\(|\b_variable\()["']([A-Z]\w*)["']""", text)
+    return []
+
+
+def check_variables(path):
+    listed = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\|(.*?)\|", path.read_text(), re.M)))
+    for source, text in sources().items():
+        for name in sorted(set(variables_read(source, text))):
+            known = any(fnmatch.fnmatchcase(name, pattern) for pattern in listed)
+            yield name, None if known else f"{source.relative_to(ROOT)} reads it, but the table has no row"
+    for name in listed:
+        yield name, None if any(name.rstrip("*") in text for text in sources().values()) else "no source uses it"
+
+
+def check_manual(path, build):
+    """Checks the pages that repeat facts of the sources or the program."""
+    if path == ROOT / "docs/environment.md":
+        yield from check_variables(path)
+    if "<!-- generated" in path.read_text():
+        yield "table", "stale: run docs/tables.py build/release" if path in stale_pages(build) else None
+    if path == ROOT / "README.md":
+        for source, text in sources().items():
+            for name in sorted(set(re.findall(r"\bdocs/[a-z-]+\.md", text))):
+                yield name, None if (ROOT / name).exists() else f"{source.relative_to(ROOT)} names a missing page"
+
+
+@functools.cache
+def stale_pages(build):
+    return runpy.run_path(str(ROOT / "docs/tables.py"))["stale_pages"](build)
 
 
 def bash(script, folder, *options):
@@ -62,6 +110,13 @@ def check_options(block):
 
 
 def check_commands(path, build):
+    blocks = [(needs, block) for needs, language, block in BLOCK.findall(path.read_text()) if language == "sh"]
+    runnable = [block for needs, block in blocks if not needs or shutil.which(needs)]
+    for _, block in blocks:
+        if block not in runnable:
+            yield from check_options(block)
+    if not runnable:
+        return
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         for part in FOLDERS:
@@ -69,11 +124,8 @@ def check_commands(path, build):
         (folder / "build").mkdir()
         (folder / "build/release").symlink_to(build)
         (folder / "experiments/setup.sh").write_text("#!/bin/sh\n")  # tests/run.sh has run the real one.
-        for needs, language, block in BLOCK.findall(path.read_text()):
-            if language == "sh" and needs and not shutil.which(needs):
-                yield from check_options(block)
-            elif language == "sh":
-                yield block, bash(block, folder, "-e")[1]
+        for block in runnable:
+            yield block, bash(block, folder, "-e")[1]
 
 
 def main(build, *names):
@@ -83,7 +135,7 @@ def main(build, *names):
     everything = [ROOT / "README.md", *(path for part in FOLDERS for path in sorted((ROOT / part).rglob("*.md")))]
     checks = failed = 0
     for path in [pathlib.Path(name).resolve() for name in names] or everything:
-        for subject, error in (*check_references(path), *check_commands(path, build)):
+        for subject, error in (*check_references(path), *check_manual(path, build), *check_commands(path, build)):
             checks += 1
             if error:
                 failed += 1

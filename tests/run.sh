@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh - sets up, builds the tests and runs them. tests/README.md describes each step.
+# run.sh - sets up, builds the tests and runs them. docs/testing.md describes each step.
 #
 #   tests/run.sh [--all | --rest] [--jobs=N] [NAME...]
 #

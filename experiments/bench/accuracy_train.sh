@@ -6,7 +6,7 @@
 #
 # Trains the recipe fashion-cnn. With --data=FOLDER (WebDataset shards of 32 x 32 pixels) it also trains cifar-resnet18.
 # Each finished run is appended to OUT/accuracy.csv (default results/accuracy) and is not repeated later.
-# --record writes the table into experiments/RESULTS.md.
+# --record writes the table into docs/results.md.
 # Exits with 1 if the means differ by more than one point, and with 77 without PyTorch.
 set -euo pipefail
 

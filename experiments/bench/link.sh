@@ -3,7 +3,7 @@
 #
 #   experiments/bench/link.sh [--rate=1gbit] [--mtu=1500] [--rounds=5] [--program=PATH] [--record] [BENCH OPTION...]
 #
-# Makes two hosts with experiments/hosts.sh and prints MB/s per direction. --record writes experiments/RESULTS.md.
+# Makes two hosts with experiments/hosts.sh and prints MB/s per direction. --record writes docs/results.md.
 # A frame of 1514 bytes carries 1448 bytes of payload, so the limit is 95.6 % of the rate.
 set -euo pipefail
 

@@ -5,7 +5,7 @@
 #
 # Efficiency refers to 1 worker in the same round. `none` exchanges nothing and shows the ceiling. Prints medians.
 # The variables ALLREDUCE (default ring), BUCKET and CHORALE (the program) change the runs.
-# --record writes the table into experiments/RESULTS.md.
+# --record writes the table into docs/results.md.
 set -euo pipefail
 
 me=overlap.sh

@@ -21,6 +21,7 @@ endforeach()
 set(data ${prefix}share/chorale)
 install(DIRECTORY platforms profiles recipes sweep studies ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/__pycache__$|\\.(md|png|svg|pdf)$" EXCLUDE)
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
 install(PROGRAMS hosts.sh python.sh DESTINATION ${data})
 install(FILES peers/common.sh DESTINATION ${data}/peers)
 

@@ -1,4 +1,4 @@
-# common.sh - options, packages, the machine's description and RESULTS.md, for scripts that measure. They set `me` first.
+# common.sh - options, packages, the machine's description and docs/results.md, for scripts that measure. They set `me` first.
 # shellcheck shell=bash disable=SC2154,SC2034
 
 export LC_ALL=C # Print decimal points in every locale.
@@ -153,11 +153,11 @@ add_rows() {
 }
 
 # publish SECTION FILE [ORIGIN]: prints the table in FILE. With --record it also replaces that section of
-# experiments/RESULTS.md. ORIGIN introduces the command if the figures are not measured.
+# docs/results.md. ORIGIN introduces the command if the figures are not measured.
 publish() {
     cat "$2"
     [[ $failures -eq 0 ]] || die "$failures runs failed or had wrong results: see $log"
     [[ $record ]] || return 0
-    "${PYTHON:-python3}" "$peers/table.py" record --to="$root/experiments/RESULTS.md" --from="$2" --section="$1" \
+    "${PYTHON:-python3}" "$peers/table.py" record --to="$root/docs/results.md" --from="$2" --section="$1" \
         --origin="${3:-Measured ${started%T*} at commit $commit on $machine, by}" --command="$invocation"
 }

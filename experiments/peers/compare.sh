@@ -11,7 +11,7 @@
 #   --pytorch        one table that adds chorale under PyTorch and a DDP step, in place and in shared memory;
 #                    5 rounds, 2 workers and sizes up to DDP's bucket of 25M, unless given
 #   --program=PATH   chorale to measure (default: builds build/release/chorale)
-#   --record         write the tables into experiments/RESULTS.md; needs a single network
+#   --record         write the tables into docs/results.md; needs a single network
 #
 # chorale bench times and checks both MPIs and our algorithms with the same loop. Missing packages are installed.
 # Writes every row to results/peers/DATE.csv and medians to results/peers/table.md. Exits with 1 if a run failed.

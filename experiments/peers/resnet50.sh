@@ -8,7 +8,7 @@
 #   --steps=N          steps per run; the first 20 are not timed (default 120; cpu: 12, with 2 not timed)
 #   --python=PATH      Python with torch and torchvision (default: the first on PATH; cpu: installs Debian's)
 #   --program=PATH     chorale to measure (default: builds build/release/chorale)
-#   --record           write the table into experiments/RESULTS.md
+#   --record           write the table into docs/results.md
 #
 # The ratio refers to PyTorch's faster variant: compiled or not on a GPU, NCHW or NHWC on the processor.
 # Writes every row to results/peers/train-DEVICE-DATE.csv and medians to results/peers/train-DEVICE.md.

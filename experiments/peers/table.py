@@ -8,7 +8,7 @@
     table.py pytorch FILE                     print the table of compare.sh --pytorch
     table.py training FILE [--ceilings=FILE]  print the table of resnet50.sh, and the share of a GPU's peak
     table.py record --to=FILE --from=TABLE --section=NAME --origin=TEXT --command=TEXT
-                                              replace a marked section of RESULTS.md
+                                              replace a marked section of docs/results.md
 
 Exit: 0 done, 1 rows have wrong elements or are missing, 2 wrong usage.
 """

@@ -8,7 +8,7 @@
 #   deaths     Three workers die and two of them return, with AD-PSGD and with quorum DiLoCo.
 #   momentum   Four unequal workers run DiLoCo together, each alone, or with the delayed update of arXiv:2401.09135.
 # The study takes under 2 minutes on 2 cores. It writes table.md to results/asynchronous/.
-# --record copies the tables into experiments/RESULTS.md.
+# --record copies the tables into docs/results.md.
 set -euo pipefail
 
 me=asynchronous.sh

@@ -5,7 +5,7 @@
 #
 # The first table repeats table 4 of the Streaming DiLoCo paper. The second explains the deviations by a closed form.
 # The third adds gossip and NoLoCo, on --workers workers. The last compares simulated DiLoCo with measurements.
-# Writes profiles, platforms and table.md to results/bandwidth/; with --record also experiments/RESULTS.md.
+# Writes profiles, platforms and table.md to results/bandwidth/; with --record also docs/results.md.
 set -euo pipefail
 
 me=bandwidth.sh
@@ -83,7 +83,7 @@ def needed(model, spec, bits, count):
 
 
 def closed_form(model, spec, bits, percent, strided=False, by_layer=False):
-    """Return Gbit/s on 2 workers without the simulator. experiments/RESULTS.md explains the formula."""
+    """Return Gbit/s on 2 workers without the simulator. docs/results.md explains the formula."""
     parameters, layers, step_s = MODELS[model]
     count, forward_s = layers // 3 if "fragments" in spec else 1, step_s / layers / 3
     fragments = [range(p, layers, count) if strided else range(p * layers // count, (p + 1) * layers // count)

@@ -7,7 +7,7 @@
 # Real workers train the tiny lenet on Fashion-MNIST. Every method gets three tuning trials on a seed of its own.
 # methods.py lists the methods and their trials. The study takes about 10 minutes on 2 cores, and resumes if restarted.
 # It writes table.md, runs.csv and methods.png to results/methods/.
-# --record copies the table into experiments/RESULTS.md and the figure into plots/.
+# --record copies the table into docs/results.md and the figure into plots/.
 set -euo pipefail
 
 me=methods.sh

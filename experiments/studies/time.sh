@@ -7,7 +7,7 @@
 # The tiny lenet learns Fashion-MNIST, while the simulator times ResNet-50 on P100 GPUs. Every method gets three tuning
 # trials on a seed of its own; time_to_accuracy.py lists them. The study takes about 7 minutes on 2 cores, and resumes if
 # restarted. It writes table.md, runs.csv and time.png to results/time/.
-# --record copies the table into experiments/RESULTS.md and the figure into plots/.
+# --record copies the table into docs/results.md and the figure into plots/.
 set -euo pipefail
 
 me=time.sh

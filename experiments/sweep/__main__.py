@@ -1,4 +1,4 @@
-"""Run each algorithm at each worker count in each mode, then write the plot and the report. See ../README.md."""
+"""Run each algorithm at each worker count in each mode, then write the plot and the report. See docs/sweep.md."""
 
 import contextlib
 import functools

@@ -139,7 +139,7 @@ class Cluster:
         with open(os.path.join(out, "summary.json"), encoding="utf-8") as file:
             summary = json.load(file)
         if summary["workers"] != workers:
-            raise Failure("failed", f"{command[0]} gave its processes no ranks, so each trained alone: see comm/README.md")
+            raise Failure("failed", f"{command[0]} gave its processes no ranks, so each trained alone: see docs/running.md")
         return {**summary, "hosts": in_order(re.findall(r"chorale-worker on (\S+)", errors))}
 
     def counts(self) -> list[int]:

@@ -1,0 +1,76 @@
+#!/usr/bin/python3
+"""Write the manual's tables of algorithms, methods and wire formats from what the program prints.
+
+    docs/tables.py BUILD
+
+A table replaces the lines between `<!-- generated NAME -->` and `<!-- end -->`. tests/docs.py fails if one is stale.
+"""
+from __future__ import annotations
+
+import json
+import pathlib
+import re
+import subprocess
+import sys
+
+WORKERS = 16
+BYTES = 1 << 20
+TABLE = re.compile(r"(<!-- generated (\S+) -->\n).*?(<!-- end -->)", re.S)
+
+
+def chorale(build: pathlib.Path, *words: str) -> str:
+    return subprocess.run([str(build / "chorale"), *words], capture_output=True, text=True, timeout=200, check=False).stdout
+
+
+def explained(build: pathlib.Path, spec: str, *options: str) -> dict[str, str]:
+    """Return the figures of `chorale explain` by label, with bytes in vectors. A figure that it lacks is a dash."""
+    text = chorale(build, "explain", f"--allreduce={spec}", f"--workers={WORKERS}", f"--bytes={BYTES}", *options)
+    figures = {}
+    for label, unit in ("rounds", 1), ("memory", 1), ("most sent", BYTES), ("step sends", BYTES):
+        found = re.search(rf"^{label} +([\d.]+)", text, re.M)
+        figures[label] = f"{float(found[1]) / unit:.4g}" if found else "-"
+    return figures
+
+
+def tables(build: pathlib.Path) -> dict[str, list[list[str]]]:
+    catalogue = json.loads(chorale(build, "list", "--json"))
+    algorithms = [["algorithm", "rounds", "vectors sent", "idea, and when to use it", "source"]]
+    methods = [["method", "defaults", "models sent", "vectors held", "idea, and when to use it", "source"]]
+    formats = [["format", "bytes, relative to f32", "encoding", "source"]]
+    for entry in catalogue["algorithms"]:
+        if entry["kind"] == "schedule":
+            figures = explained(build, entry["name"])
+            algorithms.append([f"`{entry['name']}`", figures["rounds"], figures["most sent"], entry["summary"], entry["source"]])
+        elif entry["kind"] == "method":
+            defaults = ", ".join(f"`{option['key']}={option['default']}`" for option in entry["options"]
+                                 if option["key"] in ("graph", "period") and option["default"] != "0")
+            presets = [{**preset, "source": f"a preset of `{entry['name']}`"} for preset in catalogue["presets"]
+                       if preset["spec"].partition(":")[0] == entry["name"]]
+            for method in entry, *presets:
+                figures = explained(build, method["name"])
+                methods.append([f"`{method['name']}`", f"`{method['spec']}`" if "spec" in method else defaults,
+                                figures["step sends"], figures["memory"], method["summary"], method["source"]])
+    for entry in catalogue["wire_formats"]:  # Each of two workers sends its vector once.
+        figures = explained(build, "synchronous:inner=one-shot", "--workers=2", "--wire=" + entry["name"])
+        formats.append([f"`{entry['name']}`", figures["step sends"], entry["summary"], entry["source"]])
+    return {"algorithms": algorithms, "methods": methods, "wire-formats": formats}
+
+
+def markdown(rows: list[list[str]]) -> str:
+    return "".join(f"| {' | '.join(row)} |\n" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+
+
+def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
+    """Return the current text of each page whose table differs from the program's."""
+    rows = tables(build)
+    pages = {path: path.read_text(encoding="utf-8") for path in pathlib.Path(__file__).resolve().parent.glob("*.md")}
+    current = {path: TABLE.sub(lambda found: found[1] + markdown(rows[found[2]]) + found[3], text) for path, text in pages.items()}
+    return {path: text for path, text in current.items() if text != pages[path]}
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2 or not pathlib.Path(sys.argv[1], "chorale").is_file():
+        sys.exit(__doc__)
+    for page, content in stale_pages(pathlib.Path(sys.argv[1]).resolve()).items():
+        page.write_text(content, encoding="utf-8")
+        print("wrote", page)
