@@ -2,7 +2,7 @@
  *
  * A spec is NAME[:key=value[,key=value...]], such as gossip:graph=ring. NAME is an allreduce algorithm, a training
  * method, a preset (short name for a spec) or an external library such as MPI.
- * algos/README.md explains nesting, lists and deterministic=1.
+ * docs/algorithms.md explains nesting, lists and deterministic=1.
  *
  * algos/ does no I/O. After parsing, call spec_read_files() to load the files that OPTION_FILE options name.
  */

@@ -2,7 +2,7 @@
  *
  * The topology is a star. Each worker has a full-duplex port within its node. The workers of a node share one
  * full-duplex network interface. A message of n bytes occupies both ends for n * seconds_per_byte, cut-through. Without
- * contention it arrives after latency + n * seconds_per_byte. README.md describes the file format.
+ * contention it arrives after latency + n * seconds_per_byte. docs/simulation.md describes the file format.
  */
 #ifndef CHORALE_SIM_PLATFORM_H
 #define CHORALE_SIM_PLATFORM_H

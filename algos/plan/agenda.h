@@ -1,4 +1,4 @@
-/* agenda.h - decides which acts of a training method may run now. It is the only interpreter of methods.
+/* agenda.h - decides which acts of a training method may run now. docs/architecture.md lists its users.
  *
  * An agenda is a state machine for one worker and touches no data. The caller adds steps, asks for tasks (one act on
  * one bucket), and reports finished tasks. The trainer drives it with memory, the simulator with times, and the checks

@@ -98,7 +98,7 @@ enum status meetings_shape(int members, struct shape **shape) MUST_CHECK;
 
 /* ---- files ---- */
 
-/* Append a complete list in the format of meetings.txt, which algos/README.md describes. */
+/* Append a complete list in the format of meetings.txt, which docs/asynchronous.md describes. */
 void meetings_text(const struct meetings *list, struct text *text);
 /* Parse the contents of file `name`. Returns STATUS_USAGE if the list is truncated or impossible, or if it was made for
  * another method, worker count or number of steps. steps = 0 accepts any number. */

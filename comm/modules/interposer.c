@@ -1,4 +1,4 @@
-/* interposer.c - replaces MPI_Allreduce through LD_PRELOAD. Built once per MPI; see README.md for use and limits.
+/* interposer.c - replaces MPI_Allreduce through LD_PRELOAD. Built once per MPI; see docs/c-and-mpi.md.
  *
  * All ranks must agree on whether chorale or MPI handles a call. The decision therefore uses only arguments that MPI
  * requires to match. Buffer alignment can differ between ranks, so chorale copies a misaligned buffer instead of using

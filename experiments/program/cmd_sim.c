@@ -19,7 +19,7 @@
 
 static const char head[] =
     "usage: chorale sim allreduce|train --allreduce=SPECS -n COUNTS --platform=FILE [options]\n"
-    "Predicts the time of an allreduce or a training step on a simulated platform (see sim/README.md).\n"
+    "Predicts the time of an allreduce or a training step on a simulated platform (see docs/simulation.md).\n"
     "Training uses the compute times of a profile. Nothing is measured.\n";
 
 static const struct option options_table[] = {

@@ -44,7 +44,8 @@ static int print_commands(void)
          "  chorale bench --allreduce=ring,rhd -n 2 -e 1M --check\n"
          "  chorale train --allreduce=ring -n 2 --model=cnn --steps=20 --eval=never\n"
          "  chorale sim allreduce --allreduce=ring,rhd -n 64 --platform=dgx-a100\n"
-         "\nRun chorale COMMAND --help for the options of a command.");
+         "\nRun chorale COMMAND --help for the options of a command.\n"
+         "The manual is docs/ in the source tree, and share/chorale/docs/ in an installation.");
     return end_output();
 }
 

@@ -45,6 +45,7 @@ Without --allreduce and --modes, rd, binomial and overlapped gossip are only sim
 HELP_TAIL = """
 docs/cluster.md describes --launcher and the options after it.
 docs/sweep.md defines efficiency, and explains when a cell is repeated or marked uncertain.
+An installation has these pages in share/chorale/docs/.
 Exit codes: 0 done or submitted; 1 a cell or the plot failed; 2 wrong usage; 130 interrupted (results are kept).
 """
 

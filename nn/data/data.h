@@ -1,4 +1,4 @@
-/* data.h - labelled images from a data set in one of several formats (nn/data/README.md).
+/* data.h - labelled images from a data set in one of several formats (docs/data.md).
  *
  * Network inputs have 3 channels; grey is replicated. Grey images are normalised with the statistics of Fashion-MNIST,
  * colour images with those of ImageNet.
@@ -33,7 +33,7 @@
 /* AUGMENT_USUAL is the default. It selects CROP_FLIP for colour photographs and NONE for other images. */
 enum data_augment { AUGMENT_USUAL, AUGMENT_NONE, AUGMENT_CROP_FLIP };
 
-/* The rules that decide which files of a folder or of tar shards are samples (nn/data/README.md). A run keeps its rules
+/* The rules that decide which files of a folder or of tar shards are samples (docs/data.md). A run keeps its rules
  * when it resumes. Release e98d41f has rules 1 and release 81d4c50 has rules 2. */
 enum { DATA_RULES_FLAT = 1, DATA_RULES_JPEG = 2, DATA_RULES_NEWEST = 3 };
 

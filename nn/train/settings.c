@@ -158,7 +158,7 @@ static const struct setting table[] = {
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
     ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("3", 1, DATA_RULES_NEWEST),
-        "rules that select a data set's files; 1 and 2 read only JPEG, as earlier releases do (nn/data/README.md)"),
+        "rules that select a data set's files; 1 and 2 read only JPEG, as earlier releases do (docs/data.md)"),
     ROW("eval-images", FIELD(eval_images), WORKERS | SUMMARY, "data", INT("0", 0, 1e9),
         "evaluate on this many test images from the start of the set, rounded up to whole batches; 0 = all"),
     ROW("loaders", FIELD(loaders), LOCAL, "data", INT(NULL, 0, 1024),

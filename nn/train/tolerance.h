@@ -1,4 +1,4 @@
-/* tolerance.h - continues a run in the next generation of its job (--tolerate). nn/README.md has the rules.
+/* tolerance.h - continues a run in the next generation of its job (--tolerate). docs/recovery.md has the rules.
  *
  * Each generation builds a new trainer, and this state outlives them. Methods that mix over a graph continue from a
  * snapshot in each worker's memory. All workers take it after the same step, while no exchange is in flight.

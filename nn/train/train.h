@@ -1,4 +1,4 @@
-/* train.h - run a training job. All workers call train_run(); nn/README.md describes the results and timings. */
+/* train.h - run a training job. All workers call train_run(); docs/training.md describes the results and timings. */
 #ifndef CHORALE_NN_TRAIN_TRAIN_H
 #define CHORALE_NN_TRAIN_TRAIN_H
 

@@ -25,6 +25,7 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     shows 'unknown method' bash -c '! moved/share/chorale/studies/time.sh --only=nosuch'
 fi
 test -x moved/share/chorale/hosts.sh
+test -s moved/share/chorale/docs/values.md
 shows 'DiLoCo' moved/share/chorale/studies/bandwidth.sh --models=1B --workers=2
 test -s results/bandwidth/table.md
 

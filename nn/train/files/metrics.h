@@ -33,7 +33,7 @@ bool run_folder_has(const char *folder, const char *name); /* true if the file e
 /* The metrics of one step. Checkpoints store the fields that metrics_mark.c lists. */
 struct step_row {
     double loss;
-    double step_s, compute_s, comm_s, exposed_s; /* see nn/README.md */
+    double step_s, compute_s, comm_s, exposed_s; /* see docs/training.md */
     double bytes;                                /* payload sent */
     double images;                               /* summed over the workers when rows are gathered */
     double epoch, rate;
