@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Write the manual's tables of algorithms, methods and wire formats from what the program prints.
 
     docs/tables.py BUILD

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Checks the Markdown files: links, named source files, the README's size, and every command in an `sh` block.
 It also checks the generated tables against the program, and the table of environment variables against the sources.
 

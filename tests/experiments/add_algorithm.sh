@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that one file and one catalogue line add an algorithm, a training method or a graph to all commands.
-# The test adds a reversed ring, DES-LOC and a tree graph to a copy of the sources. Wrong entries follow.
+# The test adds two algorithms, DES-LOC and a tree graph to a copy of the sources. Wrong entries follow.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -69,6 +69,9 @@ const struct algorithm algorithm_reversed_ring = {
 };
 C
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(reversed_ring)/' algos/catalogue.def
+
+awk '/^```/ { code = $0 == "```c"; next } code' docs/tutorial.md >algos/algorithms/mine.c
+sed -i '/^ALGORITHM(ring)/a ALGORITHM(mine)' algos/catalogue.def
 
 cat >algos/methods/des_loc.c <<'C'
 /* des_loc.c - averages the parameters and the optimizer's two moments every K, 3K and 6K steps. */
@@ -151,6 +154,7 @@ shows sim 'reversed-ring' "$chorale" sim train --allreduce=reversed-ring -n 8 "$
 shows train '"allreduce": *"reversed-ring"' "$chorale" train --allreduce=reversed-ring -n 2 --model=cnn --image-size=28 \
     --batch=8 --steps=3 --eval=never --out=build/train --json
 shows explain 'reversed-ring' "$chorale" explain --allreduce=reversed-ring -n 4
+shows "the tutorial's algorithm" 'mine +32 of 32 worker counts proved' "$chorale" verify --allreduce=mine -n 1..32
 
 train=(train -n 3 --model=cnn --image-size=28 --batch=4 --steps=13 --optimizer=adamw --eval=never --json)
 shows "list of methods" '^ +des-loc' "$chorale" list
