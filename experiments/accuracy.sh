@@ -8,8 +8,8 @@
 set -euo pipefail
 
 me=accuracy.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 python=${PYTHON:-python3}
 workers=2 allreduce="ring rd rhd binomial naive" transport=shm iters=50
 read_options "workers= allreduce= transport= iters= program= record" "$@"

@@ -12,12 +12,8 @@ import sys
 from typing import NamedTuple
 
 import runs
-from canvas import GRID, INK, PAGE_INCHES, QUIET, SMALL, import_pyplot, keep_literal, save, wrapped
+from canvas import GRID, PAGE_INCHES, QUIET, SMALL, curve_style, import_pyplot, keep_literal, save, wrapped
 
-# Each curve has its own marker, and neighbours differ in their dashes, so the figure is readable in grey.
-COLORS = (INK, "#0b62a4", "#d1660f", "#5f7d22", "#8b3fa0", "#b3262e", "#12848c", "#8a6d1d")
-MARKERS = "os^DvPX*<"
-DASHES = ("-", (0, (4, 1.6)), (0, (1, 1.2)), (0, (5, 1.4, 1, 1.4)))
 PANEL_INCHES = 2.1
 
 
@@ -69,16 +65,10 @@ def models(summaries):
     return names.pop()
 
 
-def style(number):
-    """Return the arguments of plot() for the curve with this number."""
-    return {"color": COLORS[number % len(COLORS)], "marker": MARKERS[number % len(MARKERS)], "markersize": 3.5,
-            "linestyle": DASHES[number % len(DASHES)], "linewidth": 1.1}  # fmt: skip
-
-
 def draw_panel(axes, name, curves, labels):
     for label, points in curves.items():
         axes.plot([point.seconds for point in points], [100 * point.top1 for point in points],
-                  markevery=max(1, len(points) // 8), **style(labels.index(label)))  # fmt: skip
+                  markevery=max(1, len(points) // 8), **curve_style(labels.index(label)))  # fmt: skip
     axes.set_title(name, fontsize=SMALL + 1, loc="left")
     axes.set_xlabel("simulated seconds", color=QUIET)
     axes.set_xlim(left=0)
@@ -106,7 +96,7 @@ def figure(pyplot, panels, summaries, columns=3):
     drawing.subplots_adjust(left=0.08, right=0.98, top=1 - above / height, bottom=below / height, hspace=0.4, wspace=0.1)
     drawing.text(left, 1 - 0.08 / height, "Accuracy against simulated time", fontsize=10, fontweight="bold", va="top")
     drawing.text(left, 1 - 0.28 / height, title, va="top")
-    drawing.legend(handles=[pyplot.Line2D([], [], label=label, **style(k)) for k, label in enumerate(labels)], ncol=keys,
+    drawing.legend(handles=[pyplot.Line2D([], [], label=label, **curve_style(k)) for k, label in enumerate(labels)], ncol=keys,
                    loc="upper left", bbox_to_anchor=(left, 1 - legend / height), frameon=False, borderpad=0, borderaxespad=0,
                    handlelength=3.4)  # fmt: skip
     drawing.text(left, 0.06 / height, note, color=QUIET, va="bottom", linespacing=1.4)

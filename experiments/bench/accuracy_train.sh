@@ -11,8 +11,8 @@
 set -euo pipefail
 
 me=accuracy_train.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 python=$("$root/experiments/python.sh" torch torchvision || true)
 seeds=3 data='' epochs='' threads=1 out=$root/results/accuracy program=${CHORALE_PROGRAM-}
 read_options "seeds= data= epochs= threads= out= program= record" "$@"

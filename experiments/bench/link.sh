@@ -8,8 +8,8 @@
 set -euo pipefail
 
 me=link.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 hosts=$root/experiments/hosts.sh
 rate=1gbit mtu=1500 rounds=5 options=()
 for argument in "$@"; do

@@ -9,8 +9,8 @@
 set -euo pipefail
 
 me=overlap.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 [[ ${1-} != -* ]] || { read_options record "$1" && shift; }
 rounds=${1:-5} steps=${2:-8} workers=${3:-2}
 program=${CHORALE-} allreduce=${ALLREDUCE:-ring} bucket=${BUCKET:+--bucket=$BUCKET}

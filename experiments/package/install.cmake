@@ -23,7 +23,7 @@ install(DIRECTORY platforms profiles recipes sweep studies ${CMAKE_SOURCE_DIR}/p
         REGEX "/__pycache__$|\\.(md|png|svg|pdf)$" EXCLUDE)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
 install(PROGRAMS hosts.sh python.sh DESTINATION ${data})
-install(FILES peers/common.sh DESTINATION ${data}/peers)
+install(FILES common.sh DESTINATION ${data})
 
 # CMake would pad the run paths of the built files with empty entries, which mean the working folder.
 foreach(target chorale_library chorale_bootstrap_pmix)

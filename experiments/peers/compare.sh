@@ -18,8 +18,8 @@
 set -euo pipefail
 
 me=compare.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 
 limit=300 # A run that takes more seconds hangs.
 rounds='' workers='' sizes='' networks='' calls='' in_place='' quick='' pytorch=''

@@ -16,8 +16,8 @@
 set -euo pipefail
 
 me=resnet50.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 
 torch=$root/experiments/bench/torch_train.py
 device=cuda rounds='' cases='' steps='' python='' ceilings=() packages=(python3 dataset-fashion-mnist)

@@ -2,7 +2,7 @@
 
 from statistics import median
 
-from study import Study, markdown, spread
+from study import Study, averaged, markdown, spread
 
 COMMON = (
     "--model=lenet --image-size=16 --batch=16 --lr=0.03 --lr-batch=0 --lr-schedule=cosine --warmup-steps=20 "
@@ -20,7 +20,7 @@ STEP_S = (0.58, 0.75, 1.51, 3.33)  # The code of arXiv:2401.09135 uses these ste
 def cell(study, options):
     """Train with each seed, and format the accuracy and the time."""
     runs = [study.train(f"{COMMON} {options} --seed={seed + 1}".split()) for seed in range(study.seeds)]
-    accuracy = spread([100 * run["top1_average"] if run else 0 for run in runs])
+    accuracy = spread([averaged(run) for run in runs])
     seconds = [time for run in runs if run for time in run["simulated_s"].values()]
     study.note(f"{options}: {accuracy} %")
     return f"{accuracy}, {median(seconds):.0f} s" if seconds else accuracy

@@ -12,14 +12,9 @@
 set -euo pipefail
 
 me=asynchronous.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 workers=16 steps=300 seeds=3 only='' out=$root/results/asynchronous
 read_options "workers= steps= seeds= only= out= program= record" "$@"
-need_program
-describe
-
-python=$("$experiments/python.sh" matplotlib) || true
-"$python" -B "$experiments/studies/asynchronous.py" --program="$program" --out="$out" \
-    --workers="$workers" --steps="$steps" --seeds="$seeds" --only="$only"
+run_study asynchronous.py
 publish asynchronous "$out/table.md" "Trained in simulated time ${started%T*} at commit $commit, by"

@@ -2,56 +2,40 @@
 
 from statistics import median
 
-from study import TUNING_SEED, Study, markdown, spread
+from study import ALONE, TUNING_SEED, Study, averaged, by_outer_momentum, by_rate, canvas, markdown, spread
 
-BATCH, PIXELS = 16, 16
+BATCH = 16
 SHARDS = {"equal data": "global", "Dirichlet 0.1": "dirichlet:0.1"}
 RATES = (0.02, 0.06, 0.18)
-ALONE = "diloco-1-worker"  # It has the whole batch, and shows what the outer optimizer gains by itself.
-
-
-def by_rate(spec):
-    return [(spec, rate) for rate in RATES]
-
-
-def by_outer_momentum(spec):
-    return [(f"{spec},momentum={momentum}", rate) for momentum, rate in ((0.9, 0.02), (0.6, 0.02), (0.6, 0.06))]
-
+OUTER = ((0.9, 0.02), (0.6, 0.02), (0.6, 0.06))  # outer momentum, and rate
 
 # The three tuning trials of each method, as (--allreduce, --lr). Where the authors' code differs from a default, the
 # trial selects their form. CHOCO needs a bucket per tensor for that.
 METHODS = {
-    "synchronous": by_rate("ring"),
-    ALONE: by_outer_momentum("diloco:period=10"),
-    "gossip-ring": by_rate("gossip:graph=ring"),
-    "tracking-ring": by_rate("gradient-tracking:graph=ring"),
-    "quasi-global-ring": by_rate("quasi-global:graph=ring"),
-    "d2-ring": by_rate("d2:gamma=1"),
-    "relay-sum": by_rate("relay-sum-trees"),
-    "push-sum-exponential": by_rate("sgp"),
-    "choco-ring": by_rate("choco:order=overlapped --bucket=tensor"),
-    "local": by_rate("local:period=10"),
-    "diloco": by_outer_momentum("diloco:period=10"),
-    "noloco": by_rate("noloco:period=10"),
+    "synchronous": by_rate("ring", RATES),
+    ALONE: by_outer_momentum("diloco:period=10", OUTER),
+    "gossip-ring": by_rate("gossip:graph=ring", RATES),
+    "tracking-ring": by_rate("gradient-tracking:graph=ring", RATES),
+    "quasi-global-ring": by_rate("quasi-global:graph=ring", RATES),
+    "d2-ring": by_rate("d2:gamma=1", RATES),
+    "relay-sum": by_rate("relay-sum-trees", RATES),
+    "push-sum-exponential": by_rate("sgp", RATES),
+    "choco-ring": by_rate("choco:order=overlapped --bucket=tensor", RATES),
+    "local": by_rate("local:period=10", RATES),
+    "diloco": by_outer_momentum("diloco:period=10", OUTER),
+    "noloco": by_rate("noloco:period=10", RATES),
 }
 
 
+def options(method, data):
+    return f"--shard={'global' if method == ALONE else SHARDS[data]} --eval=end"
+
+
 def run(study, method, data, trial, seed):
-    """Train once. A run that diverged scores 0."""
-    spec, rate = trial
-    workers, shard = (1, "global") if method == ALONE else (study.workers, SHARDS[data])
-    summary = study.train(
-        f"-n {workers} --allreduce={spec} --lr={rate} --seed={seed} --shard={shard} --steps={study.steps} --model=lenet "
-        f"--batch={BATCH * study.workers // workers} --image-size={PIXELS} --lr-batch=0 --lr-schedule=cosine "
-        f"--warmup-steps={study.steps // 20} --eval=end".split()
-    ) or {"top1": 0, "bytes_sent": 0}
-    return {
-        **{"method": method, "data": data, "allreduce": spec, "lr": rate, "seed": seed},
-        "averaged": 100 * (summary.get("top1_average") or summary["top1"]),
-        "mean": 100 * summary["top1"],
-        "worst": 100 * min(summary.get("top1_of_workers") or [summary["top1"]]),
-        "megabytes": summary["bytes_sent"] / 1e6,
-    }
+    summary = study.run(method, trial, seed, BATCH, options(method, data)) or {"top1": 0, "bytes_sent": 0}
+    return {"method": method, "data": data, "allreduce": trial[0], "lr": trial[1], "seed": seed,
+            "averaged": averaged(summary), "mean": 100 * summary["top1"],
+            "worst": 100 * min(summary.get("top1_of_workers") or [summary["top1"]]), "megabytes": summary["bytes_sent"] / 1e6}
 
 
 def measure(study):
@@ -59,10 +43,9 @@ def measure(study):
     results, rows = {}, []
     for method, trials in study.methods.items():
         for data in SHARDS:
-            tuning = {trial: run(study, method, data, trial, TUNING_SEED) for trial in trials}
-            best = max(tuning, key=lambda trial: tuning[trial]["averaged"])
+            best = study.tune(method, BATCH, options(method, data))
             runs = results[method, data] = [run(study, method, data, best, seed + 1) for seed in range(study.seeds)]
-            rows += [*tuning.values(), *runs]
+            rows += [*(run(study, method, data, trial, TUNING_SEED) for trial in trials), *runs]
             study.note(f"{len(results)} of {len(study.methods) * len(SHARDS)}: {method}, {data}: "
                        f"{spread(column(runs, 'averaged'))} %")
     study.write_csv("runs.csv", rows)
@@ -92,7 +75,7 @@ def table(study, results):
 
 
 def setting(study):
-    return f"{study.workers} workers, lenet on Fashion-MNIST at {PIXELS} pixels, {study.steps} steps of {BATCH} images"
+    return f"{study.workers} workers, lenet on Fashion-MNIST at 16 pixels, {study.steps} steps of {BATCH} images"
 
 
 def draw(study, results):
@@ -102,14 +85,13 @@ def draw(study, results):
             scores = column(results[method, data], "averaged")
             middle = median(scores)
             if method == ALONE:
-                axes.axhline(middle, color="grey", linestyle=":", linewidth=1, label=method)
+                axes.axhline(middle, color=canvas.QUIET, linestyle=":", linewidth=1, label=method)
                 continue
             aside = 1.05 ** (index % 4 - 1.5)  # keeps methods with equal bytes apart
             axes.errorbar(megabytes(results, method) * aside, middle, [[middle - min(scores)], [max(scores) - middle]],
-                          fmt="o*s^vDP<X>ph"[index % 12], color=f"C{index - 2}" if index > 1 else "black",
-                          markersize=4.5, elinewidth=0.7, label=method)
+                          **{**canvas.curve_style(index), "linestyle": "none"}, elinewidth=0.7, label=method)
         axes.set(title=data, xscale="log", xlabel="MB sent per worker")
-        axes.grid(alpha=0.3)
+        axes.grid(color=canvas.GRID)
     panels[0].set_ylabel("test accuracy of the averaged model, %")
     panels[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
     figure.suptitle(f"Measured: {setting(study)}; range of {study.seeds} seeds")

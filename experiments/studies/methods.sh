@@ -11,16 +11,11 @@
 set -euo pipefail
 
 me=methods.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 workers=8 steps=600 seeds=3 only='' out=$root/results/methods
 read_options "workers= steps= seeds= only= out= program= record" "$@"
-need_program
-describe
-
-python=$("$experiments/python.sh" matplotlib) || true
-"$python" -B "$experiments/studies/methods.py" --program="$program" --out="$out" --workers="$workers" \
-    --steps="$steps" --seeds="$seeds" --only="$only"
+run_study methods.py
 publish methods "$out/table.md"
 [[ -z $record ]] || cp "$out/methods.png" "$root/plots/methods.png"
 note "the figure is $out/methods.png"

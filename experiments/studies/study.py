@@ -1,4 +1,4 @@
-"""Shared parts of the studies: options, cached training runs, and tables."""
+"""Shared parts of the studies: options, cached training runs, tuning, and tables."""
 
 import argparse
 import csv
@@ -12,10 +12,24 @@ import sys
 
 # plots/ is beside studies/ in an installation, and one level higher in a checkout.
 sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[up] / "plots") for up in (1, 2)]
-import efficiency  # noqa: E402
+import canvas  # noqa: E402
 
 FASHION_MNIST = "/usr/share/datasets/fashion-mnist"
 TUNING_SEED = 1000  # Tuning uses a seed that no reported run uses.
+ALONE = "diloco-1-worker"  # It computes the whole batch, and shows what the outer optimizer gains by itself.
+
+
+def by_rate(spec, rates):
+    return [(spec, rate) for rate in rates]
+
+
+def by_outer_momentum(spec, pairs):
+    return [(f"{spec},momentum={momentum}", rate) for momentum, rate in pairs]
+
+
+def averaged(summary):
+    """Return the accuracy of the averaged model in percent. A run that diverged scores 0."""
+    return 100 * (summary.get("top1_average") or summary["top1"]) if summary else 0
 
 
 def positive(text):
@@ -43,9 +57,9 @@ class Study:
         self.methods = {method: methods[method] for method in chosen}
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
         try:
-            self.pyplot = efficiency.import_pyplot()
+            self.pyplot = canvas.import_pyplot()
             (self.out / "runs").mkdir(parents=True, exist_ok=True)
-        except (OSError, efficiency.runs.Unreadable) as error:
+        except (OSError, canvas.runs.Unreadable) as error:
             sys.exit(f"{name}: {error}")
         self.data = self.out / "fashion-mnist.pack"  # Packing saves each worker from decompressing the images.
         if not self.data.exists():
@@ -74,6 +88,18 @@ class Study:
             result.with_suffix(".new").rename(result)
         summary = json.loads(result.read_text())
         return summary and {**summary, "folder": folder}
+
+    def run(self, method, trial, seed, batch, options):
+        """Train a trial, which is (--allreduce, --lr), with `batch` images per worker."""
+        workers = 1 if method == ALONE else self.workers
+        return self.train(
+            f"-n {workers} --allreduce={trial[0]} --lr={trial[1]} --seed={seed} --steps={self.steps} --model=lenet "
+            f"--image-size=16 --batch={batch * self.workers // workers} --lr-batch=0 --lr-schedule=cosine "
+            f"--warmup-steps={self.steps // 20} {options}".split())
+
+    def tune(self, method, batch, options):
+        """Return the method's trial with the best final accuracy."""
+        return max(self.methods[method], key=lambda trial: averaged(self.run(method, trial, TUNING_SEED, batch, options)))
 
     def write_csv(self, name, rows):
         with open(self.out / name, "w", newline="") as file:

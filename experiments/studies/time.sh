@@ -11,16 +11,11 @@
 set -euo pipefail
 
 me=time.sh
-# shellcheck source=experiments/peers/common.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../peers/common.sh"
+# shellcheck source=experiments/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 workers=64 steps=300 seeds=3 only='' out=$root/results/time
 read_options "workers= steps= seeds= only= out= program= record" "$@"
-need_program
-describe
-
-python=$("$experiments/python.sh" matplotlib) || true
-"$python" -B "$experiments/studies/time_to_accuracy.py" --program="$program" --out="$out" --workers="$workers" \
-    --steps="$steps" --seeds="$seeds" --only="$only"
+run_study time_to_accuracy.py
 publish time "$out/table.md" "Simulated ${started%T*} at commit $commit on $machine, by"
 [[ -z $record ]] || cp "$out/time.png" "$root/plots/time.png"
 note "the figure is $out/time.png"

@@ -3,7 +3,7 @@
 import math
 from statistics import median
 
-from study import TUNING_SEED, Study, markdown, spread
+from study import ALONE, Study, by_outer_momentum, by_rate, canvas, markdown, spread
 
 import accuracy  # study.py has added plots/ to the path
 
@@ -11,18 +11,9 @@ BATCH, EVALUATIONS, TEST_IMAGES, TARGET = 8, 30, 2000, 0.78
 NETWORKS = {"ethernet-1g": "1 Gbit/s", "ethernet-10g": "10 Gbit/s", "ethernet-100g": "100 Gbit/s"}
 STRAGGLER = "straggler=0:4"
 # The keys of simulated_s, and their titles.
-CASES = NETWORKS | {f"{key}+{STRAGGLER}": f"{name}, one 4x slower" for key, name in NETWORKS.items()}
-ALONE = "diloco-1-worker"  # It computes the whole batch, and shows what the outer optimizer gains by itself.
+CASES = {**NETWORKS, **{f"{key}+{STRAGGLER}": f"{name}, one 4x slower" for key, name in NETWORKS.items()}}
 ASYNCHRONOUS = ("ad-psgd", "quorum-diloco")
-
-
-def by_rate(spec, rates):
-    return [(spec, rate) for rate in rates]
-
-
-def by_outer_momentum(spec):
-    return [(f"{spec},momentum={momentum}", rate) for momentum, rate in ((0.8, 0.02), (0.8, 0.05), (0.6, 0.05))]
-
+OUTER = ((0.8, 0.02), (0.8, 0.05), (0.6, 0.05))  # outer momentum, and rate
 
 # The three tuning trials of each method, as (--allreduce, --lr).
 METHODS = {
@@ -30,41 +21,25 @@ METHODS = {
     "double-buffered": by_rate("double-buffered", (0.006, 0.015, 0.04)),
     "gossip": by_rate("gossip", (0.04, 0.1, 0.25)),
     "ad-psgd": by_rate("ad-psgd", (0.02, 0.04, 0.1)),
-    "diloco": by_outer_momentum("diloco:period=10"),
-    "quorum-diloco": by_outer_momentum("diloco:period=10,inner=[quorum:count={quorum},grace=100ms]"),
+    "diloco": by_outer_momentum("diloco:period=10", OUTER),
+    "quorum-diloco": by_outer_momentum("diloco:period=10,inner=[quorum:count={quorum},grace=100ms]", OUTER),
     "noloco": by_rate("noloco:period=10", (0.01, 0.02, 0.05)),
-    ALONE: by_outer_momentum("diloco:period=10"),
+    ALONE: by_outer_momentum("diloco:period=10", OUTER),
 }
 
 
-def train(study, method, trial, seed, case, evaluations=EVALUATIONS):
-    spec, rate = trial
-    workers = 1 if method == ALONE else study.workers
+def options(study, case, evaluations=EVALUATIONS):
     platforms, _, inject = case.partition("+")
-    return study.train(
-        f"-n {workers} --allreduce={spec.format(quorum=math.ceil(0.75 * workers))} --lr={rate} --seed={seed} "
-        f"--steps={study.steps} --model=lenet --image-size=16 --batch={BATCH * study.workers // workers} --lr-batch=0 "
-        f"--lr-schedule=cosine --warmup-steps={study.steps // 20} --eval={max(1, study.steps // evaluations)} "
-        f"--eval-images={TEST_IMAGES} --profile=p100-fp32 --platform={platforms} {inject and '--inject=' + inject}".split()
-    )
-
-
-def tune(study, method):
-    """Return the trial with the best final accuracy, at 10 Gbit/s without a straggler."""
-
-    def score(trial):
-        summary = train(study, method, trial, TUNING_SEED, "ethernet-10g", evaluations=1)
-        return summary.get("top1_average") or summary["top1"] if summary else 0
-
-    return max(study.methods[method], key=score)
+    return (f"--eval={max(1, study.steps // evaluations)} --eval-images={TEST_IMAGES} --profile=p100-fp32 "
+            f"--platform={platforms} {inject and '--inject=' + inject}")
 
 
 def measure(study, method, trial, seed):
     """Return the run for each case, or None where it diverged. With fixed partners, one run serves all cases."""
     if method in ASYNCHRONOUS:
-        summaries = {case: train(study, method, trial, seed, case) for case in CASES}
+        summaries = {case: study.run(method, trial, seed, BATCH, options(study, case)) for case in CASES}
     else:
-        summary = train(study, method, trial, seed, ",".join(NETWORKS))
+        summary = study.run(method, trial, seed, BATCH, options(study, ",".join(NETWORKS)))
         if summary and len(accuracy.load(summary["folder"]).curves) < len(CASES):
             study.call([f"--add-times={summary['folder']}", f"--platform={','.join(NETWORKS)}", f"--inject={STRAGGLER}"])
         summaries = dict.fromkeys(CASES, summary)
@@ -112,11 +87,11 @@ def draw(study, results, summaries):
         axes.set(xlim=(0, 1.03 * max(ends) if ends else None), ylim=(68, 85))
         if curves.get(ALONE):  # One worker is too slow for most panels, so also mark its final accuracy.
             axes.plot(1, 100 * curves[ALONE][-1].top1, transform=axes.get_yaxis_transform(), clip_on=False,
-                      **accuracy.style(list(curves).index(ALONE)) | {"markersize": 6})
-        axes.axhline(100 * TARGET, color=accuracy.QUIET, linewidth=0.5)
+                      **{**canvas.curve_style(list(curves).index(ALONE)), "markersize": 6})
+        axes.axhline(100 * TARGET, color=canvas.QUIET, linewidth=0.5)
     figure.text(0.98, 0.983, setting(study), ha="right", va="top")
     figure.text(0.98, 0.01, "Line: the target.\nAt the right edge: one\nworker's final accuracy.", ha="right",
-                color=accuracy.QUIET)
+                color=canvas.QUIET)
     figure.savefig(study.out / "time.png", dpi=150)
 
 
@@ -124,7 +99,8 @@ def main():
     study = Study("time.sh", METHODS)
     results, rows = {}, []
     for method in study.methods:
-        trial = tune(study, method)
+        study.methods[method] = [(spec.format(quorum=math.ceil(0.75 * study.workers)), rate) for spec, rate in METHODS[method]]
+        trial = study.tune(method, BATCH, options(study, "ethernet-10g", evaluations=1))
         results[method] = [measure(study, method, trial, seed + 1) for seed in range(study.seeds)]
         rows += [{"method": method, "allreduce": run and run.summary["allreduce"], "lr": trial[1], "seed": seed + 1,
                   "case": case, **outcome(run, case)}
