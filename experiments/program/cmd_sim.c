@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "algos/plan/traffic.h"
+#include "base/file.h"
+#include "base/formats/csv.h"
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
@@ -113,6 +115,9 @@ static const struct option options_table[] = {
      .default_text = "event",
      .choices = "event",
      .help = "simulation engine; the discrete-event engine is the only one"},
+    {.key = "costs-out",
+     .type = OPTION_STRING,
+     .help = "write the times of chorale sim allreduce to this file, for auto:costs=FILE"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
@@ -133,7 +138,8 @@ struct run {
     double target[TARGETS_MOST]; /* --efficiency, as fractions */
     int targets;
     json_t *rows;
-    size_t count; /* f32 elements in the vector, or in the whole gradient */
+    struct text costs; /* for --costs-out */
+    size_t count;      /* f32 elements in the vector, or in the whole gradient */
     size_t simulated;
     struct text refused; /* error message of the first unsupported combination of algorithm and worker count */
 };
@@ -167,120 +173,6 @@ static json_t *totals_json(const struct run *run, const char *name, int workers,
                             (json_int_t)result->events, "wall_s", json_number(result->wall_s), "refused");
     text_release(&wire);
     return row;
-}
-
-/* ---- auto ---- */
-
-/* --allreduce=auto normally picks an algorithm by cost formulas, which ignore contention on links. `chorale sim`
- * simulates the candidate algorithms instead, and passes their times to `auto` through its `costs` option. */
-struct simulated {
-    const struct run *run;
-    const struct layout *layout;
-    struct spec *specs;
-    size_t count;
-};
-
-#define SIMULATED "simulated" /* dummy file name for auto's `costs` option; the table is generated in memory */
-enum { SMALLEST_BUCKET = 1 << 12 /* bytes */, FORM_MOST = 2 };
-
-/* Build a candidate algorithm's schedule in *shape. Sets *shape to NULL if the candidate does not support this worker
- * count, or if its schedule depends on the vector size. */
-static enum status shape_candidate(const struct simulated *table, const struct spec *spec, size_t count,
-                                   struct shape **shape)
-{
-    *shape = NULL;
-    if (spec_is_size_dependent(spec))
-        return STATUS_OK;
-    const enum status status = spec_shape(spec, table->layout, 0, count, shape);
-    return status == STATUS_REFUSED ? STATUS_OK : status;
-}
-
-/* Find the lowest closed-form cost among all candidates. */
-static enum status least_form(const struct simulated *table, const struct cost_model *model, size_t count,
-                              double *least)
-{
-    *least = INFINITY;
-    for (size_t i = 0; i < table->count; i++) {
-        struct shape *shape;
-        TRY(shape_candidate(table, &table->specs[i], count, &shape));
-        if (shape != NULL && shape->algorithm->cost != NULL)
-            *least = fmin(*least, shape->algorithm->cost(shape, model, count * 4));
-        shape_destroy(shape);
-    }
-    return STATUS_OK;
-}
-
-/* Append each candidate algorithm's simulated time for `count` elements to `csv`. To save time, skip candidates that
- * are clearly too slow. A candidate is too slow if its estimated time, even at zero latency, exceeds FORM_MOST times
- * the best estimate. */
-static enum status add_size(const struct simulated *table, size_t count, struct text *csv)
-{
-    const struct sim_request all = network_of(table->run, table->layout);
-    const int workers = table->layout->workers;
-    struct cost_model model;
-    double least;
-    platform_cost_model(&table->run->platform, workers, &model);
-    TRY(least_form(table, &model, count, &least));
-    model.latency_s = 0;
-    for (size_t i = 0; i < table->count; i++) {
-        const struct sim_request request = sim_part(&all, (double)i / (double)table->count, 1 / (double)table->count);
-        struct sim_result result = {0};
-        struct shape *shape;
-        enum status status = STATUS_OK;
-        TRY(shape_candidate(table, &table->specs[i], count, &shape));
-        const bool runs = shape != NULL && (shape->algorithm->cost == NULL ||
-                                            shape->algorithm->cost(shape, &model, count * 4) <= FORM_MOST * least);
-        if (runs)
-            status = sim_time(&request, shape, count, 4, &result);
-        shape_destroy(shape);
-        TRY(status);
-        if (runs) /* The cost table needs positive times, but an ideal network can yield 0. */
-            text_addf(csv, "%s,%d,%zu,%.17g\n", table->specs[i].algorithm->name, workers, count * 4,
-                      fmax(result.time_s * 1e6, 1e-9));
-    }
-    return text_check(csv);
-}
-
-/* Generate the table of simulated times that `auto` reads as its `costs` file. The table covers a range of bucket sizes
- * for `chorale sim train`, and only --bytes for `chorale sim allreduce`. */
-static enum status simulated_costs(void *context, const char *path, char **text, size_t *length)
-{
-    const struct simulated *table = context;
-    const struct run *run = table->run;
-    struct text csv = {0};
-    size_t count = run->count;
-    enum status status = STATUS_OK;
-    (void)path;
-    text_add(&csv, "allreduce,workers,bytes,time_us\n");
-    do {
-        status = add_size(table, count, &csv);
-        count /= 4;
-    } while (status >= 0 && run->train && count >= SMALLEST_BUCKET / 4);
-    if (status >= 0)
-        status = memory_string(text, text_string(&csv));
-    *length = csv.length;
-    text_release(&csv);
-    return status;
-}
-
-/* Copy `spec` to *own. If `spec` is plain `auto`, attach the simulated times of the candidate algorithms. */
-static enum status decide(const struct run *run, const struct spec *spec, const struct layout *layout, struct spec *own)
-{
-    struct text name = {0};
-    struct simulated table = {.run = run, .layout = layout};
-    spec_canonical(spec, &name);
-    const bool is_auto = strcmp(text_string(&name), "auto") == 0;
-    text_release(&name);
-    if (!is_auto)
-        return spec_copy(spec, own);
-    TRY(spec_parse("auto:costs=" SIMULATED, own));
-    enum status status = spec_list_parse("all", &table.specs, &table.count);
-    if (status >= 0)
-        status = spec_read_files(own, simulated_costs, &table);
-    spec_list_release(table.specs, table.count);
-    if (status < 0)
-        spec_release(own);
-    return status;
 }
 
 /* ---- rows ---- */
@@ -317,28 +209,17 @@ static enum status sim_period(const struct run *run, const struct spec *spec, co
     return STATUS_OK;
 }
 
-/* `auto` describes its choice with the words "as measured". Change them to "as simulated" if we simulated the times. */
-static void name_source(const struct spec *spec, struct text *decided)
-{
-    static const char measured[] = "as measured on";
-    const char *text = text_string(decided), *at = strstr(text, measured);
-    struct text named = {0};
-    if (at == NULL || spec->algorithm != algorithm_find("auto") ||
-        strcmp(option_text(&spec->options, "costs"), SIMULATED) != 0)
-        return;
-    text_addf(&named, "%.*sas simulated on%s", (int)(at - text), text, at + sizeof measured - 1);
-    text_release(decided);
-    *decided = named;
-}
-
-static enum status sim_collective(const struct run *run, const struct spec *spec, const char *name,
+static enum status sim_collective(struct run *run, const struct spec *spec, const char *name,
                                   const struct layout *layout)
 {
     struct sim_result result = {.time_s = 0};
     struct text decided = {0};
     const enum status status = sim_period(run, spec, layout, &result, &decided);
-    name_source(spec, &decided);
     const char *words = decided.length > 0 ? text_string(&decided) : NULL;
+    if (status >= 0 && !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
+        csv_add(&run->costs, name);
+        text_addf(&run->costs, ",%d,%zu,%.17g\n", layout->workers, run->count * 4, fmax(result.time_s * 1e6, 1e-9));
+    }
     if (status >= 0 && run->json) {
         json_t *row = totals_json(run, name, layout->workers, &result);
         json_object_set_new(row, "platform", json_string(run->platform.name));
@@ -411,8 +292,7 @@ static void print_training(const struct run *run, const struct sim_train_result 
     printf("\n");
 }
 
-static enum status sim_training(const struct run *run, const struct spec *spec, const char *name,
-                                const struct layout *layout)
+static enum status sim_training(struct run *run, const struct spec *spec, const char *name, const struct layout *layout)
 {
     struct sim_train_result result = {.step_s = 0};
     const struct sim_train_request request = training_of(run, spec, layout);
@@ -476,17 +356,14 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
 {
     struct layout layout = {0};
     struct text name = {0};
-    struct spec own = {0};
     spec_canonical(spec, &name);
     progress_begin(run->train ? PROGRESS_REUSING : PROGRESS_STEADY, "sim: %s on %d workers", text_string(&name),
                    workers);
     enum status status = program_layout(run->options, &run->platform, workers, &layout);
-    if (status >= 0)
-        status = decide(run, spec, &layout, &own);
     if (status >= 0 && !run->train)
-        status = check_wire(run, &own, &layout);
+        status = check_wire(run, spec, &layout);
     if (status >= 0)
-        status = (run->train ? sim_training : sim_collective)(run, &own, text_string(&name), &layout);
+        status = (run->train ? sim_training : sim_collective)(run, spec, text_string(&name), &layout);
     if (status == STATUS_OK)
         run->simulated++;
     if (status == STATUS_REFUSED) {
@@ -496,7 +373,6 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
     if (status == STATUS_OK)
         status = program_flush(); /* show this row now, because simulating the next one can be slow */
     progress_end();
-    spec_release(&own);
     layout_release(&layout);
     text_release(&name);
     return status;
@@ -664,11 +540,19 @@ static enum status simulate(struct run *run)
     TRY(parse_inject(run));
     TRY_TO(done, read_files(run));
     TRY_TO(done, read_grid(run, &grid));
+    const char *costs = option_text(run->options, "costs-out");
+    if (costs != NULL && (run->train || run->platform_count > 1))
+        TRY_TO(done,
+               fail(STATUS_USAGE, "--costs-out holds allreduce times: use chorale sim allreduce, with one platform"));
+    text_add(&run->costs, "allreduce,workers,bytes,time_us\n");
     program_warn(run->options);
     for (size_t p = 0; p < run->platform_count; p++) {
         run->platform = run->platforms[p];
         TRY_TO(done, sim_grid(run, &grid));
     }
+    TRY_TO(done, text_check(&run->costs));
+    if (costs != NULL && run->simulated > 0)
+        TRY_TO(done, file_write_atomic(costs, run->costs.data, run->costs.length));
     if (run->simulated == 0)
         status = fail(STATUS_REFUSED, "%s", text_string(&run->refused));
     else if (run->json && json_array_size(run->rows) == 1)
@@ -702,6 +586,7 @@ int cmd_sim(int argc, char **argv)
     struct run run = {.options = &options, .train = train, .json = option_flag(&options, "json"), .rows = json_array()};
     const enum status status = simulate(&run);
     text_release(&run.refused);
+    text_release(&run.costs);
     text_release(&run.injected);
     json_decref(run.rows);
     option_values_release(&options);

@@ -405,31 +405,46 @@ Test(catalogue, one_simulation_is_one_object)
 }
 
 /* The workers of a node share one interface here, which the cost formulas do not model. */
-Test(catalogue, auto_matches_the_fastest_simulated_algorithm)
+Test(catalogue, auto_with_simulated_costs_matches_the_fastest_algorithm)
 {
     static const char *const sizes[] = {"8", "60K", "3000000"};
     for (int i = 0; i < 3; i++) {
         char words[200];
         size_t index = 0;
         json_t *row = NULL;
-        double least_us = INFINITY, auto_us = 0;
-        (void)snprintf(words, sizeof words,
-                       "sim allreduce --allreduce=all -n 12 --json --bytes=%s --platform=" PLATFORM, sizes[i]);
+        double least_us = INFINITY;
+        (void)snprintf(
+            words, sizeof words,
+            "sim allreduce --allreduce=all -n 12 --json --costs-out=costs.csv --bytes=%s --platform=" PLATFORM,
+            sizes[i]);
         json_t *document = program_json(words);
         json_array_foreach(json_object_get(document, "rows"), index, row)
         {
             const json_t *time = json_object_get(row, "time_us");
-            if (strcmp(string_of(row, "allreduce"), "auto") == 0) {
-                auto_us = json_number_value(time);
-                cr_expect(contains(string_of(row, "decided"), "as simulated on 12 workers"));
-            } else if (json_is_number(time)) {
+            if (json_is_number(time) && strcmp(string_of(row, "allreduce"), "auto") != 0)
                 least_us = fmin(least_us, json_number_value(time));
-            }
         }
+        (void)snprintf(words, sizeof words,
+                       "sim allreduce --allreduce=auto:costs=costs.csv -n 12 --json --bytes=%s --platform=" PLATFORM,
+                       sizes[i]);
+        row = program_json(words);
+        const double auto_us = json_number_value(json_object_get(row, "time_us"));
+        json_decref(row);
         cr_expect(auto_us > 0 && auto_us <= least_us * (1 + 1e-9), "%s B: auto %g us, the quickest %g us", sizes[i],
                   auto_us, least_us);
         json_decref(document);
     }
+}
+
+Test(catalogue, auto_means_the_same_at_every_depth)
+{
+    json_t *document = program_json("sim train --allreduce=auto --allreduce=synchronous:inner=auto -n 7 --batch=4 "
+                                    "--steps=4 --json --platform=" PLATFORM " --profile=" PROFILE);
+    const json_t *rows = json_object_get(document, "rows");
+    cr_assert_eq(json_array_size(rows), 2);
+    cr_expect(json_equal(json_object_get(json_array_get(rows, 0), "step_ms"),
+                         json_object_get(json_array_get(rows, 1), "step_ms")));
+    json_decref(document);
 }
 
 /* The second row would take many minutes: the first must be in the file before it. */
