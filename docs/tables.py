@@ -46,7 +46,7 @@ def tables(build: pathlib.Path) -> dict[str, list[list[str]]]:
                                  if option["key"] in ("graph", "period") and option["default"] != "0")
             presets = [{**preset, "source": f"a preset of `{entry['name']}`"} for preset in catalogue["presets"]
                        if preset["spec"].partition(":")[0] == entry["name"]]
-            for method in entry, *presets:
+            for method in [entry, *presets]:
                 figures = explained(build, method["name"])
                 methods.append([f"`{method['name']}`", f"`{method['spec']}`" if "spec" in method else defaults,
                                 figures["step sends"], figures["memory"], method["summary"], method["source"]])
@@ -64,7 +64,7 @@ def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
     """Return the current text of each page whose table differs from the program's."""
     rows = tables(build)
     pages = {path: path.read_text(encoding="utf-8") for path in pathlib.Path(__file__).resolve().parent.glob("*.md")}
-    current = {path: TABLE.sub(lambda found: found[1] + markdown(rows[found[2]]) + found[3], text) for path, text in pages.items()}
+    current = {path: TABLE.sub(lambda mark: mark[1] + markdown(rows[mark[2]]) + mark[3], text) for path, text in pages.items()}
     return {path: text for path, text in current.items() if text != pages[path]}
 
 

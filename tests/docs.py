@@ -48,7 +48,7 @@ def check_references(path):
             yield page.name, None if f"(docs/{page.name})" in prose else "the README does not link this page"
 
 
-@functools.cache
+@functools.lru_cache(None)
 def sources():
     paths = (path for part in FOLDERS if part != "tests" for path in sorted((ROOT / part).rglob("*")))
     return {path: path.read_text() for path in paths if path.suffix in (".c", ".h", ".cu", ".def", ".py", ".sh", ".cmake")}
@@ -85,7 +85,7 @@ def check_manual(path, build):
                 yield name, None if (ROOT / name).exists() else f"{source.relative_to(ROOT)} names a missing page"
 
 
-@functools.cache
+@functools.lru_cache(None)
 def stale_pages(build):
     return runpy.run_path(str(ROOT / "docs/tables.py"))["stale_pages"](build)
 
@@ -96,7 +96,7 @@ def bash(script, folder, *options):
     return done.stdout, f"exit code {done.returncode}\n{done.stdout[-1500:]}" if done.returncode else None
 
 
-@functools.cache
+@functools.lru_cache(None)
 def help_of(command):
     return bash(command + (" --help=all" if command.startswith("chorale") else " --help"), ROOT)[0]
 
