@@ -23,6 +23,8 @@ set_source_files_properties(program/doctor/doctor.c PROPERTIES COMPILE_DEFINITIO
 set_target_properties(chorale PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR})
 
 # Each bench/NAME.c is the program bench_NAME, which times one part alone.
+add_executable(bench_bare_exchange bench/bare_exchange.c)
+target_link_libraries(bench_bare_exchange PRIVATE chorale_flags)
 add_executable(bench_progression bench/progression.c)
 target_link_libraries(bench_progression PRIVATE chorale_flags chorale_algos)
 if(DNNL_FOUND)
