@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hash.h"
 
 #define MISMATCH_NS UINT64_C(2000000000) /* how long to wait for the reply to a mismatch report */
 
@@ -70,10 +69,8 @@ void collective_link(struct collective *c)
 {
     struct team *team = c->team;
     const uint32_t epoch = team->next_epoch++;
-    c->owner = (struct task_owner){.team = team->id,
-                                   .epoch = epoch,
-                                   .hash = hash_bytes(c->signature, &epoch, sizeof epoch),
-                                   .oldest = TAILQ_EMPTY(&team->running)};
+    c->owner = (struct task_owner){
+        .team = team->id, .epoch = epoch, .hash = c->signature, .oldest = TAILQ_EMPTY(&team->running)};
     TAILQ_INSERT_TAIL(&team->running, c, entry);
     c->calls->active++;
 }
@@ -87,6 +84,14 @@ void collective_unlink(struct collective *c)
     c->calls->active--;
 }
 
+static void describe_relay(const struct collective *c, struct text *text)
+{
+    const bool reduces = c->relay.reduced.done < c->relay.reduced.bytes;
+    const struct relay_half *half = reduces ? &c->relay.reduced : &c->relay.sent;
+    text_addf(text, "round %u lane 0: %s from %d (%zu of %zu bytes done)", c->addition.round + !reduces,
+              reduces ? "reducing" : "receiving", (int)c->addition.peer, half->done, half->bytes);
+}
+
 void calls_describe(struct calls *calls, size_t ops, struct text *text)
 {
     bool any = false;
@@ -97,6 +102,8 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
             if (c->exchanges && !c->exchanged)
                 text_addf(text, "round 0 lane 0: reducing from %d (0 of 1 segments done, 1 begun, next is number 0)",
                           (int)c->addition.peer);
+            else if (c->relay.state != RELAY_OFF)
+                describe_relay(c, text);
             else
                 slices_describe(c->running, ops, text);
             if (slices_finished(c->running) && !TAILQ_EMPTY(&c->offers))

@@ -44,6 +44,21 @@ struct calls {
     char mismatch[512];         /* the error message if no reply arrives */
 };
 
+/* The half of a vector that a relay sends or reduces. All fields count bytes. */
+struct relay_half {
+    size_t offset, bytes, done;
+};
+
+/* The state of relay.c. */
+struct relay {
+    bool possible;
+    enum { RELAY_OFF, RELAY_ASKING, RELAY_ON } state;
+    struct relay_half sent, reduced;
+    size_t piece;         /* bytes per slot */
+    struct task *task;    /* owns the buffer of the slots; NULL between runs */
+    struct arena_ref ref; /* the location of that buffer */
+};
+
 struct collective {
     struct task_owner owner; /* must be first */
     struct team *team;
@@ -76,7 +91,11 @@ struct collective {
     int hellos;         /* number of WIRE_HELLO messages still expected */
     bool exchanges;     /* use the fast path in which two workers swap small vectors */
     bool exchanged;     /* the fast path has added the peer's vector */
-    struct op addition; /* the fast path's reduction */
+    struct op addition; /* the reduction of the fast path or the relay */
+    struct relay relay;
+    bool chooses;               /* `trial` decides whether to copy */
+    bool copies;                /* this run copies the vector even if the peer could read it directly */
+    struct copy_trial trial[2]; /* for out-of-place and in-place runs */
     struct collective_traffic traffic;
     struct device_mark *gate;      /* device event that fires when the input is ready; NULL afterwards */
     const unsigned char *unscaled; /* the caller's input before scaling; see collective_scales() */
@@ -103,6 +122,13 @@ static inline struct collective *collective_find(const struct team *team, uint32
         if (c->owner.epoch == epoch)
             return c;
     return NULL;
+}
+
+/* True for two workers of one node that exchange host vectors without compression. */
+static inline bool collective_is_near_pair(const struct collective *c)
+{
+    return c->shape->workers == 2 && is_near(c->mail, c->team->ranks[1 - c->team->rank]) && !c->on_device &&
+           c->wire == NULL;
 }
 
 /* True if the inputs are scaled down first, so that an average in half precision does not overflow. */

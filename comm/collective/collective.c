@@ -3,11 +3,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/clock.h"
 #include "base/hash.h"
 #include "comm/collective/comm_internal.h"
 #include "comm/collective/device_link.h"
 #include "comm/collective/executor.h"
+#include "comm/collective/relay.h"
 #include "comm/kernels/kernels.h"
 
 #define FIRST_TABLE_SIZE 16 /* initial size of the task table */
@@ -175,6 +175,8 @@ enum status collective_create(const struct collective_request *request, struct c
         c->shape = c->wire->shape;
     c->slice = slice_elements(c->shape, c->count, c->size, c->team->comm->request.scratch);
     TRY_TO(done, find_greetings(c));
+    TRY_TO(done, relay_plan(c));
+    c->chooses = collective_is_near_pair(c) && !c->exchanges;
     TRY_TO(done, slices_scratch(c->shape, c->count, c->size, c->slice, &planes));
     if (planes > 0)
         TRY_TO(done,
@@ -247,7 +249,7 @@ static enum status check_buffers(const struct collective *c, const void *input, 
         return fail(STATUS_USAGE, "%s: started again before its previous run had finished", c->name);
     if (c->count == 0)
         return STATUS_OK;
-    if (input == NULL || output == NULL || in % c->size != 0 || out % c->size != 0)
+    if (input == NULL || output == NULL || ((in | out) & (c->size - 1)) != 0) /* sizes are powers of two */
         return fail(STATUS_USAGE, "%s: a buffer is missing or not aligned to the element size of %zu bytes", c->name,
                     c->size);
     if (in != out && in < out + bytes && out < in + bytes)
@@ -330,7 +332,7 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     TRY(prepare_slices(c, input == output));
     c->input = input;
     c->output = output;
-    c->traffic = (struct collective_traffic){.started_ns = clock_ns()};
+    c->traffic = (struct collective_traffic){0};
     collective_link(c);
     comm->moved = true;
     const enum status status = executor_start(c);
@@ -385,6 +387,8 @@ enum status collective_wait_any(struct collective *const *collectives, size_t co
     comm->waiters++;
     comm->moved = true; /* restarts the deadline */
     enum status status = comm_failed(comm);
+    if (status >= 0 && collectives[0]->exchanges && all_running(collectives, count))
+        executor_finish_exchange(collectives[0]);
     while (status >= 0 && all_running(collectives, count))
         status = comm_wait_step(comm, &idle);
     comm->waiters--;

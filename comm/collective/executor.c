@@ -11,6 +11,8 @@
  * Delaying an acknowledgement until a reduction can run could cause a deadlock. If the sender might be blocked,
  * the receiver therefore copies the data and acknowledges early.
  *
+ * Two workers measure whether copies or direct reads are faster. Their ring allreduce copies through relay.c.
+ *
  * With compression (wire_state.h), each segment is encoded into a bounce buffer and decoded on arrival.
  *
  * All work runs in the thread that drives progress. Device vectors use the same messages (executor_device.c). */
@@ -21,17 +23,12 @@
 #include "comm/bootstrap/job.h"
 #include "comm/collective/device_link.h"
 #include "comm/collective/executor_internal.h"
+#include "comm/collective/relay.h"
 #include "comm/kernels/kernels.h"
 
 #define CHAIN_BYTES ((size_t)8192) /* fused reductions work on blocks of this size, which fit in the cache */
 
-#define COPIED_MOST ((size_t)8 << 20) /* vector size limit in bytes for prefers_copies() */
-
-/* An offer is a message that points the receiver to a segment in shared memory. */
-struct offer {
-    struct arena_ref ref;
-    uint64_t bytes;
-};
+#define COPIED_MOST ((size_t)8 << 20) /* bytes; longer vectors are read directly until a trial decides */
 
 /* ---- the task table ---- */
 
@@ -115,6 +112,7 @@ bool executor_clear(struct collective *c)
         }
     }
     c->tabled = 0;
+    relay_release(c);
     while (!TAILQ_EMPTY(&c->uncopied)) {
         struct task *task = TAILQ_FIRST(&c->uncopied);
         TAILQ_REMOVE(&c->uncopied, task, entry);
@@ -157,8 +155,10 @@ static enum status send_hellos(struct collective *c)
     return STATUS_OK;
 }
 
-static enum status sender_failed(const struct collective *c, int peer)
+enum status check_sender(const struct collective *c, int peer)
 {
+    if (!node_is_revoked(c->mail->node, peer))
+        return STATUS_OK;
     if (c->calls->job != NULL)
         TRY(job_await_cause(c->calls->job));
     return fail(STATUS_PEER_LOST, "rank %d failed while this worker read its shared memory", peer);
@@ -168,19 +168,11 @@ static enum status sender_failed(const struct collective *c, int peer)
  * may have reused it already, so call this before forwarding the data. */
 enum status acknowledge(struct collective *c, const struct task *task)
 {
-    if (node_is_revoked(c->mail->node, task->peer))
-        return sender_failed(c, task->peer);
+    TRY(check_sender(c, task->peer));
     return mail_send_for(c->mail, &c->owner, task->peer, WIRE_READ, &task->action, NULL, 0);
 }
 
 /* ---- reductions ---- */
-
-static double divisor_of(const struct collective *c, const struct op *op)
-{
-    if (c->op != REDUCE_AVG || !(op->flags & OP_FINAL))
-        return 1;
-    return collective_scales(c) ? mean_divisor(c->shape->workers) : c->shape->workers;
-}
 
 static void chain_compute(const struct collective *c, const struct chain *chain, size_t begin, size_t count)
 {
@@ -576,20 +568,27 @@ static enum status granted(struct collective *c, struct task *task)
  * an in-place sum overwrites the input. */
 static enum status start_exchange(struct collective *c)
 {
-    const struct action whole = {.op = c->addition};
+    static const struct action whole; /* lane 0, segment 0 */
     const size_t bytes = c->count * c->size;
     c->exchanged = false;
     c->traffic.messages_sent = 1;
     c->traffic.bytes_sent = bytes;
-    return mail_send_for(c->mail, &c->owner, c->team->ranks[c->addition.peer], WIRE_EAGER, &whole, c->input, bytes);
+    TRY(mail_send_for(c->mail, &c->owner, c->team->ranks[c->addition.peer], WIRE_EAGER, &whole, c->input, bytes));
+    c->traffic.started_ns = clock_ns(); /* The message travels meanwhile. */
+    return STATUS_OK;
+}
+
+static void add_exchanged(struct collective *c, const void *payload)
+{
+    kernel_reduce(c->dtype, c->op, c->output, c->input, payload, c->count, divisor_of(c, &c->addition));
+    c->exchanged = true;
 }
 
 static enum status take_exchanged(struct collective *c, const struct wire_header *header, const void *payload)
 {
     if (header->class != WIRE_EAGER || header->bytes != c->count * c->size || c->exchanged)
         return fail(STATUS_FORMAT, "%s: unexpected message from rank %d", c->name, (int)header->source);
-    kernel_reduce(c->dtype, c->op, c->output, c->input, payload, c->count, divisor_of(c, &c->addition));
-    c->exchanged = true;
+    add_exchanged(c, payload);
     return STATUS_OK;
 }
 
@@ -598,6 +597,8 @@ static enum status dispatch(struct collective *c, const struct wire_header *head
     const bool sending = header->class == WIRE_GRANT || header->class == WIRE_READ;
     if (header->hash != c->owner.hash)
         return mismatch_report(c->calls, c, header->source);
+    if (c->relay.state != RELAY_OFF)
+        return relay_arrived(c, header, payload);
     if (header->class == WIRE_HELLO) {
         c->hellos--;
         return STATUS_OK;
@@ -647,19 +648,11 @@ enum status new_task(struct collective *c, enum task_kind kind, const struct act
     return STATUS_OK;
 }
 
-/* True if the peer should read a copy instead of our vector. Reading the vector pulls it into the peer's cache, which
- * slows our next write. The gain depends on the CPU: at 1 MiB, copying saves 40 % on Zen 5. It costs 60 % more on Zen 3
- * cores that share a cache. */
-static bool prefers_copies(const struct collective *c)
-{
-    return c->shape->workers == 2 && c->count * c->size <= COPIED_MOST;
-}
-
 /* Let the peer read the segment directly from the vector if possible, otherwise from a bounce buffer. */
 static enum status start_offer(struct collective *c, struct task *task)
 {
     struct arena_ref ref;
-    if (c->wire == NULL && !prefers_copies(c) && node_locate(c->mail->node, task->data, task->bytes, &ref))
+    if (c->wire == NULL && !c->copies && node_locate(c->mail->node, task->data, task->bytes, &ref))
         return send_offer(c, task, &ref);
     if (may_copy(c, task))
         return offer_copy(c, task);
@@ -783,16 +776,50 @@ static enum status is_over(struct collective *c)
 {
     if (c->exchanges)
         return c->exchanged && c->owner.outgoing == 0 ? STATUS_OK : STATUS_AGAIN;
+    if (c->relay.state != RELAY_OFF)
+        return relay_is_complete(c) && c->owner.outgoing == 0 ? STATUS_OK : STATUS_AGAIN;
     if (!slices_finished(c->running) || c->hellos > 0 || c->owner.outgoing > 0 || !TAILQ_EMPTY(&c->offers))
         return STATUS_AGAIN;
     return c->on_device ? device_close(c) : STATUS_OK;
+}
+
+static void finish(struct collective *c)
+{
+    c->traffic.finished_ns = clock_ns();
+    if (c->chooses)
+        copy_trial_record(&c->trial[c->input == c->output], c->traffic.finished_ns - c->traffic.started_ns);
+    collective_unlink(c);
+}
+
+void executor_finish_exchange(struct collective *c)
+{
+    struct node *node = c->mail->node;
+    struct node_message message;
+    const int peer = c->team->ranks[c->addition.peer];
+    if (c->exchanged || c->owner.outgoing > 0 || c->calls->active > 1 || !is_near(c->mail, peer))
+        return;
+    const struct wire_header expected = {.class = WIRE_EAGER,
+                                         .team = c->owner.team,
+                                         .source = (uint16_t)peer,
+                                         .bytes = (uint32_t)(c->count * c->size),
+                                         .epoch = c->owner.epoch,
+                                         .hash = c->owner.hash};
+    unsigned char header[WIRE_HEADER_BYTES];
+    wire_encode(&expected, header);
+    if (!node_await(node, peer, &message) || message.bytes != expected.bytes ||
+        memcmp(message.header, header, sizeof header) != 0)
+        return;
+    add_exchanged(c, message.payload);
+    node_take(node, &message);
+    node_release(node);
+    finish(c);
 }
 
 enum status executor_advance(struct collective *c, bool *moved)
 {
     if (c->gate != NULL)
         return STATUS_OK;
-    enum status status = c->exchanges ? STATUS_OK : start_all(c, moved);
+    enum status status = c->exchanges || c->relay.state != RELAY_OFF ? STATUS_OK : start_all(c, moved);
     if (status >= 0 && !TAILQ_EMPTY(&c->borrowed))
         status = copy_crossed(c);
     if (status >= 0)
@@ -801,8 +828,7 @@ enum status executor_advance(struct collective *c, bool *moved)
         return fail_context(status, "%s", c->name);
     if (status == STATUS_AGAIN)
         return STATUS_OK;
-    c->traffic.finished_ns = clock_ns();
-    collective_unlink(c);
+    finish(c);
     *moved = true;
     return STATUS_OK;
 }
@@ -828,13 +854,31 @@ static enum status adopt_early(struct collective *c, bool *moved)
     return STATUS_OK;
 }
 
+/* True if the peer should read a copy instead of our vector. Reading the vector pulls it into the peer's cache, which
+ * slows our next write. The gain depends on the CPU: at 1 MiB, copying saves 40 % on Zen 5. It costs 60 % more on Zen 3
+ * cores that share a cache. For a private vector, the choice is between the relay and the interpreter's copies. */
+static bool prefers_copies(const struct collective *c)
+{
+    struct arena_ref ref;
+    const size_t bytes = c->count * c->size;
+    const bool guess = bytes <= COPIED_MOST || !node_locate(c->mail->node, c->input, bytes, &ref);
+    return copy_trial_choose(&c->trial[c->input == c->output], guess);
+}
+
+static enum status start_schedule(struct collective *c, bool *moved)
+{
+    c->traffic.started_ns = clock_ns();
+    if (c->on_device)
+        TRY(device_start(c));
+    c->copies = c->chooses && prefers_copies(c);
+    TRY(c->relay.possible ? relay_start(c, c->copies) : send_hellos(c));
+    return executor_advance(c, moved);
+}
+
 enum status executor_start(struct collective *c)
 {
     bool moved = false;
-    if (c->on_device)
-        TRY(device_start(c));
-    TRY(c->exchanges ? start_exchange(c) : send_hellos(c));
-    TRY(executor_advance(c, &moved));
+    TRY(c->exchanges ? start_exchange(c) : start_schedule(c, &moved));
     return adopt_early(c, &moved);
 }
 

@@ -12,6 +12,9 @@
 enum status executor_start(struct collective *c) MUST_CHECK;
 /* Start all operations that are ready, and finish the collective if none remain. Sets *moved on progress. */
 enum status executor_advance(struct collective *c, bool *moved) MUST_CHECK;
+/* Try to finish a run of the two-worker fast path without the progress loop, which takes twice as many instructions.
+ * Waits only briefly, and leaves every unexpected message to that loop. */
+void executor_finish_exchange(struct collective *c);
 enum status executor_advance_all(struct calls *calls, bool *moved) MUST_CHECK;
 /* Resume the tasks whose device work is complete. Requires a device. */
 enum status executor_device_progress(struct calls *calls, bool *moved) MUST_CHECK;

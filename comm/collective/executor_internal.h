@@ -1,9 +1,16 @@
-/* executor_internal.h - shared by executor.c (messages, host vectors) and executor_device.c (device vectors) only. */
+/* executor_internal.h - shared by executor.c (messages, host vectors), executor_device.c and relay.c only. */
 #ifndef CHORALE_COMM_EXECUTOR_INTERNAL_H
 #define CHORALE_COMM_EXECUTOR_INTERNAL_H
 
 #include "comm/collective/executor.h"
+#include "comm/kernels/kernels.h"
 #include "comm/machine/device.h"
+
+/* An offer is a message that points the receiver to a segment in shared memory. */
+struct offer {
+    struct arena_ref ref;
+    uint64_t bytes;
+};
 
 /* A batch of reductions into one range that run in one pass: dst = first (+) term[0] (+) term[1] ... A reduction is
  * marked complete before the batch runs, so that dependent reductions can join the same batch. */
@@ -34,6 +41,13 @@ static inline size_t most_bytes(const struct collective *c, size_t count)
     return c->wire != NULL ? wire_format_bound(&c->wire->format, count) : count * c->size;
 }
 
+static inline double divisor_of(const struct collective *c, const struct op *op)
+{
+    if (c->op != REDUCE_AVG || !(op->flags & OP_FINAL))
+        return 1;
+    return collective_scales(c) ? mean_divisor(c->shape->workers) : c->shape->workers;
+}
+
 /* Mark the task's operation as complete and recycle the task. Always returns STATUS_OK. */
 static inline enum status task_finish(struct collective *c, struct task *task)
 {
@@ -51,6 +65,8 @@ bool is_eager(const struct collective *c, int peer, size_t bytes);
 /* Send the task's segment as soon as the receiver's grant (clear-to-send) has arrived. */
 enum status await_grant(struct collective *c, struct task *task) MUST_CHECK;
 enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref) MUST_CHECK;
+/* Call this after reading a neighbour's memory. It fails if the neighbour may have reused that memory. */
+enum status check_sender(const struct collective *c, int peer) MUST_CHECK;
 enum status acknowledge(struct collective *c, const struct task *task) MUST_CHECK;
 /* Record that the data for a RECV_REDUCE has arrived. The task stays in c->table until the reduction runs. */
 void operand_arrived(struct collective *c, struct task *task);

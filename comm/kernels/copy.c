@@ -14,7 +14,10 @@ enum {
     TIMED_LEAST = 8192, /* bytes; a smaller copy is too short to time */
     /* Every 31st copy uses the slower store instruction, to measure its speed again. A prime period spreads these slow
      * copies over all segments of a vector. */
-    PROBE_PERIOD = 31
+    PROBE_PERIOD = 31,
+    TRIAL_PERIOD = 256, /* runs */
+    TRIAL_BEGIN = 16,   /* the first runs are slow, because they touch new pages */
+    TRIAL_RUNS = 3      /* of each kind; the first finds the caches as the other kind left them */
 };
 
 static inline void copy_by_vectors(unsigned char *to, const unsigned char *from, size_t bytes, bool streaming)
@@ -45,6 +48,37 @@ void copy_bytes(void *to, const void *from, size_t bytes)
         memcpy(to, from, bytes);
 }
 
+static inline __attribute__((always_inline)) void
+copy_lines(unsigned char *out, unsigned char *slot, const unsigned char *in, size_t bytes, bool takes, bool puts)
+{
+    size_t at = 0;
+    for (; at + COPY_LINE <= bytes; at += COPY_LINE) {
+        prefetch_shared(slot + at);
+        if (takes) {
+            prefetch_private(out + at);
+            memcpy(out + at, slot + at, COPY_LINE);
+        }
+        if (puts) {
+            prefetch_private(in + at);
+            memcpy(slot + at, in + at, COPY_LINE);
+        }
+    }
+    if (takes)
+        memcpy(out + at, slot + at, bytes - at);
+    if (puts)
+        memcpy(slot + at, in + at, bytes - at);
+}
+
+void copy_through(void *out, void *slot, const void *in, size_t bytes)
+{
+    if (out != NULL && in != NULL)
+        copy_lines(out, slot, in, bytes, true, true);
+    else if (out != NULL)
+        copy_lines(out, slot, NULL, bytes, true, false);
+    else if (in != NULL)
+        copy_lines(NULL, slot, in, bytes, false, true);
+}
+
 bool copy_costs_choose_streaming(const struct copy_costs *costs)
 {
     /* Streaming stores bypass the cache, which slows the reader. So choose them only if they are twice as fast. */
@@ -73,4 +107,27 @@ void copy_for_neighbour(struct copy_costs *costs, void *to, const void *from, si
     else
         copy_bytes(to, from, bytes);
     copy_costs_record(costs, streaming, (clock_seconds() - begin) * 1e9 / (double)bytes);
+}
+
+/* The number of the next run within a trial. It is at least 2 * TRIAL_RUNS between trials. */
+static unsigned trial_step(const struct copy_trial *trial)
+{
+    return (trial->runs - TRIAL_BEGIN) % TRIAL_PERIOD;
+}
+
+bool copy_trial_choose(const struct copy_trial *trial, bool guess)
+{
+    const unsigned step = trial_step(trial);
+    if (step < 2 * TRIAL_RUNS)
+        return step < TRIAL_RUNS;
+    return (double)trial->least_ns[!guess] < 0.9 * (double)trial->least_ns[guess] ? !guess : guess;
+}
+
+void copy_trial_record(struct copy_trial *trial, uint64_t ns)
+{
+    const unsigned step = trial_step(trial);
+    uint64_t *least = &trial->least_ns[step < TRIAL_RUNS];
+    if (step < 2 * TRIAL_RUNS && (step % TRIAL_RUNS == 0 || ns < *least))
+        *least = ns;
+    trial->runs++;
 }

@@ -328,7 +328,7 @@ static enum status foreign_map(struct node *node, int peer, const struct arena_r
     if (kind == ARENA_DEVICE)
         return foreign_import(node, peer, ref);
     /* We only read a peer's staging buffer, but pinning memory for the GPU requires a writable mapping. */
-    const int access = kind == ARENA_STAGING ? PROT_READ | PROT_WRITE : PROT_READ;
+    const int access = kind == ARENA_STAGING || kind == ARENA_BUFFERS ? PROT_READ | PROT_WRITE : PROT_READ;
     const size_t bytes = atomic_load(&published->bytes);
     if (node_open_fd(n->pid, atomic_load(&published->fd), bytes, kind != ARENA_ADOPTED, &file) < 0)
         return fail_context(STATUS_PEER_LOST, "worker %d", peer);
@@ -339,6 +339,7 @@ static enum status foreign_map(struct node *node, int peer, const struct arena_r
         return fail(STATUS_NO_MEMORY, "node memory: cannot map %zu bytes shared by worker %d: %s", bytes, peer,
                     strerror(error));
     *arena = (struct foreign_arena){.memory = memory, .bytes = bytes, .serial = ref->serial, .mapped = true};
+    arena->writable = kind == ARENA_BUFFERS;
     if (kind == ARENA_STAGING && node->device != NULL)
         arena->registered = node->device->ops->host_register(node->device, memory, bytes) == STATUS_OK;
     return STATUS_OK;
@@ -359,6 +360,18 @@ enum status node_map(struct node *node, int peer, const struct arena_ref *ref, s
         return fail(STATUS_FORMAT,
                     "node memory: worker %d refers to %zu bytes at offset %llu in a shared buffer of only %zu bytes",
                     peer, bytes, (unsigned long long)ref->offset, arena->bytes);
+    *data = arena->memory + ref->offset;
+    return STATUS_OK;
+}
+
+enum status node_map_writable(struct node *node, int peer, const struct arena_ref *ref, size_t bytes, void **data)
+{
+    const void *readable = NULL;
+    TRY(node_map(node, peer, ref, bytes, &readable));
+    const struct foreign_arena *arena = &neighbour_of(node, peer)->arena[ref->arena - 1];
+    if (!arena->writable)
+        return fail(STATUS_FORMAT, "node memory: worker %d lends shared buffer %u, which is read-only", peer,
+                    (unsigned)ref->arena);
     *data = arena->memory + ref->offset;
     return STATUS_OK;
 }

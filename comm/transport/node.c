@@ -20,7 +20,7 @@
 /* With up to FEW workers on a node, a receiver polls every sender's ring. With more workers, it polls only the senders
  * that have set their doorbell bit. */
 #define FEW 16
-#define PAYLOAD_OF_FEW ((size_t)64 << 10) /* bytes per payload ring */
+#define PAYLOAD_OF_FEW ((size_t)64 << 10) /* bytes per payload ring, a power of two */
 #define PAYLOAD_OF_MANY ((size_t)32 << 10)
 
 #define LINES_AHEAD 4 /* cache lines of payload to prefetch while polling for a message */
@@ -170,6 +170,12 @@ void node_close(struct node *node)
 
 /* ---- sending ---- */
 
+/* A 64-bit division would take as long as the rest of a send. */
+static size_t ring_offset(uint64_t position, size_t ring_bytes)
+{
+    return (size_t)position & (ring_bytes - 1);
+}
+
 static bool cell_free(struct neighbour *n)
 {
     if (n->sent - n->room < NODE_CELLS)
@@ -181,7 +187,7 @@ static bool cell_free(struct neighbour *n)
 /* Find room for a payload. Payloads never wrap around: one that would cross the ring's end starts at offset 0. */
 static bool payload_free(struct neighbour *n, size_t ring_bytes, size_t bytes, uint64_t *begin)
 {
-    const size_t need = rounded(bytes, LINE), left = ring_bytes - n->sent_payload % ring_bytes;
+    const size_t need = rounded(bytes, LINE), left = ring_bytes - ring_offset(n->sent_payload, ring_bytes);
     *begin = n->sent_payload + (need > left ? left : 0);
     if (*begin + need - n->room_payload <= ring_bytes)
         return true;
@@ -202,7 +208,7 @@ enum status node_send(struct node *node, int peer, const unsigned char header[NO
     if (bytes > sizeof cell->inlined) {
         if (!payload_free(n, ring_bytes, bytes, &begin))
             return STATUS_AGAIN;
-        memcpy(n->out->payload + begin % ring_bytes, payload, bytes);
+        memcpy(n->out->payload + ring_offset(begin, ring_bytes), payload, bytes);
         n->sent_payload = begin + rounded(bytes, LINE);
         cell->far.begin = begin;
         cell->far.end = n->sent_payload;
@@ -254,12 +260,11 @@ static void read_cell(const struct node *node, int local, struct node_message *m
 {
     const struct neighbour *n = &node->neighbour[local];
     const struct cell *cell = &n->in->cell[n->polled % NODE_CELLS];
-    const bool far = cell->bytes > sizeof cell->inlined;
-    *message = (struct node_message){.source = n->rank,
-                                     .bytes = cell->bytes,
-                                     .header = cell->header,
-                                     .payload = far ? n->in->payload + cell->far.begin % node->block->payload_bytes
-                                                    : cell->inlined};
+    const unsigned char *payload = cell->inlined;
+    if (cell->bytes > sizeof cell->inlined)
+        payload = n->in->payload + ring_offset(cell->far.begin, node->block->payload_bytes);
+    *message =
+        (struct node_message){.source = n->rank, .bytes = cell->bytes, .header = cell->header, .payload = payload};
 }
 
 /* With many workers, poll only rings whose doorbell bit is set. The bit is cleared before the poll, and set again if
@@ -287,7 +292,7 @@ static void prefetch_payload(const struct node *node, const struct neighbour *n)
 {
     if (n->in == NULL)
         return;
-    const unsigned char *next = n->in->payload + (n->polled_payload & (node->block->payload_bytes - 1));
+    const unsigned char *next = n->in->payload + ring_offset(n->polled_payload, node->block->payload_bytes);
     for (int line = 0; line < LINES_AHEAD; line++)
         __builtin_prefetch(next + (size_t)line * LINE);
 }
@@ -358,6 +363,20 @@ static void pause_a_moment(void)
 #if defined(__x86_64__)
     __builtin_ia32_pause();
 #endif
+}
+
+bool node_await(struct node *node, int peer, struct node_message *message)
+{
+    const int local = node->local[peer];
+    const struct neighbour *n = &node->neighbour[local];
+    for (unsigned spin = 0; !has_message(n); spin++) {
+        if (spin >= node->spins)
+            return false;
+        pause_a_moment();
+        prefetch_payload(node, n);
+    }
+    read_cell(node, local, message);
+    return true;
 }
 
 void node_wait(struct node *node, uint64_t ns, unsigned idle)

@@ -62,6 +62,8 @@ void node_kick(struct node *node);
 /* node_peek() finds a message without consuming it; node_take() consumes it. Taken messages stay readable until
  * node_release() frees them all. */
 bool node_peek(struct node *node, struct node_message *message);
+/* Like node_peek(), for a message from `peer` only. Spins for a few microseconds, unless workers outnumber cores. */
+bool node_await(struct node *node, int peer, struct node_message *message);
 void node_take(struct node *node, const struct node_message *message);
 void node_release(struct node *node);
 
@@ -118,6 +120,9 @@ bool node_locate(const struct node *node, const void *data, size_t bytes, struct
  * STATUS_PEER_LOST if the arena is gone. STATUS_UNAVAILABLE means that device memory can't be imported. */
 enum status node_map(struct node *node, int peer, const struct arena_ref *ref, size_t bytes,
                      const void **data) MUST_CHECK;
+/* Like node_map(), for a slot that the neighbour lends us. Only ARENA_BUFFERS may be written, else STATUS_FORMAT. */
+enum status node_map_writable(struct node *node, int peer, const struct arena_ref *ref, size_t bytes,
+                              void **data) MUST_CHECK;
 /* A failed worker no longer waits for its readers. It calls node_revoke() before it changes or frees any arena.
  * Data from node_map() was valid only if node_is_revoked() is false after reading it. */
 void node_revoke(struct node *node); /* accepts NULL */

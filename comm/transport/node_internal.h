@@ -76,6 +76,7 @@ struct foreign_arena {
     size_t bytes;
     uint32_t serial;
     bool mapped, imported; /* `mapped` = opened with mmap(); `imported` = opened through a GPU IPC handle */
+    bool writable;         /* an ARENA_BUFFERS */
     bool registered;       /* pinned for our device */
 };
 

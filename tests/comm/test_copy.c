@@ -51,3 +51,42 @@ Test(copy, keeps_its_choice_when_one_copy_is_preempted)
     copy_costs_record(&costs, false, 1000);
     cr_expect_not(copy_costs_choose_streaming(&costs));
 }
+
+Test(copy, passes_exactly_the_range_through_a_slot)
+{
+    enum { SLOT = 1000, IN = 2000, BYTES = 3000 };
+    for (size_t bytes = 0; bytes < 200; bytes++)
+        for (int kind = 1; kind < 4; kind++) {
+            const bool takes = kind & 1, puts = kind & 2;
+            for (size_t i = 0; i < BYTES; i++)
+                source[i] = target[i] = expected[i] = (unsigned char)(i % 251);
+            memcpy(expected + 3, source + SLOT, takes ? bytes : 0);
+            memcpy(expected + SLOT, source + IN, puts ? bytes : 0);
+            copy_through(takes ? target + 3 : NULL, target + SLOT, puts ? target + IN : NULL, bytes);
+            cr_assert_arr_eq(target, expected, BYTES, "%zu bytes, kind %d", bytes, kind);
+        }
+}
+
+/* Returns how many of 256 runs copy. Every fourth run is preempted. */
+static int copied(struct copy_trial *trial, bool guess, uint64_t copy_ns, uint64_t direct_ns)
+{
+    int count = 0;
+    for (int i = 0; i < 256; i++) {
+        const bool copies = copy_trial_choose(trial, guess);
+        copy_trial_record(trial, (copies ? copy_ns : direct_ns) + (i % 4 == 0 ? 9000 : 0));
+        count += copies;
+    }
+    return count;
+}
+
+Test(copy, a_trial_overrules_the_guess_only_for_a_clear_gain)
+{
+    struct copy_trial trial = {0};
+    cr_expect_eq(copied(&trial, true, 100, 95), 253);
+    cr_expect_eq(copied(&trial, true, 100, 50), 19, "the old choice holds for 16 runs, and the trial copies 3 times");
+    cr_expect_eq(copied(&trial, true, 100, 50), 3);
+    cr_expect_eq(copied(&trial, true, 100, 300), 237);
+    cr_expect_eq(copied(&trial, false, 100, 300), 253);
+    trial = (struct copy_trial){0};
+    cr_expect_eq(copied(&trial, false, 95, 100), 3);
+}
