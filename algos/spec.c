@@ -198,6 +198,10 @@ static enum status nested_canonical(const struct spec *outer, const struct optio
         return fail_context(status, "%s", key);
     if (inner.kind == SPEC_GATHERING && outer->kind != SPEC_METHOD)
         status = misplaced_gathering(inner.gathering);
+    if (inner.kind == SPEC_EXTERNAL && outer->kind != SPEC_METHOD)
+        status = fail(STATUS_USAGE,
+                      "%s: %s is an external library: only an algorithm, such as ring, can be nested in an algorithm",
+                      key, spec_name(&inner));
     spec_canonical(&inner, canonical);
     spec_release(&inner);
     return status < 0 ? status : text_check(canonical);
@@ -295,9 +299,9 @@ static enum status find_name(const char *name, int depth, struct spec *spec)
         *spec = (struct spec){.kind = SPEC_EXTERNAL, .external = external_find(name)};
     if (spec->method == NULL && spec->external == NULL)
         return unknown_name(name, depth == 0);
-    if (depth > 0)
-        return fail(STATUS_USAGE, "%s is %s: only an algorithm, such as ring, can be nested in another spec", name,
-                    spec->kind == SPEC_METHOD ? "a method" : "an external library");
+    if (depth > 0 && spec->kind == SPEC_METHOD)
+        return fail(STATUS_USAGE, "%s is a method: only an algorithm, such as ring, can be nested in another spec",
+                    name);
     return STATUS_OK;
 }
 

@@ -5,6 +5,7 @@
 #include <math.h>
 
 #include "algos/plan/traffic.h"
+#include "sim/library.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
@@ -111,9 +112,28 @@ static double make_relative(struct network *network, const double *ready_s, bool
     return first_s;
 }
 
+/* A library's call begins when the last worker joins it, and holds all workers and ports until it ends. */
+static enum status call_library(struct network *network, const char *library, size_t count, const double *ready_s)
+{
+    double seconds = 0, start_s = 0;
+    size_t sent = 0;
+    TRY(library_exchange(network->request.platform, library, &network->plan->layout, network->request.wire, count,
+                         &seconds, &sent));
+    for (size_t i = 0; i < network->times; i++)
+        start_s = fmax(start_s, fmax(network->free_s[i], i < network->workers ? ready_s[i] : 0));
+    for (size_t i = 0; i < network->times; i++)
+        network->free_s[i] = start_s + seconds;
+    for (size_t r = 0; r < network->workers; r++)
+        network->sent[r] += sent;
+    network->totals.bytes += sent * network->workers;
+    return STATUS_OK;
+}
+
 enum status network_exchange(struct network *network, const struct act_task *task, size_t count, const double *ready_s)
 {
     const struct carrier *carrier = plan_carrier(network->plan, task->act.by);
+    if (carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL)
+        return call_library(network, carrier->allreduce.external->name, count, ready_s);
     const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to};
     const double first_s = make_relative(network, ready_s, network->aligns && carrier->averages);
     const double grain_s = TIME_GRAIN_S + TIME_ROUNDING * first_s;

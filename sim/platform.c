@@ -102,8 +102,12 @@ static enum status read_line(struct reading *reading)
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
+    const enum status status = measured_read(&reading->lines, &reading->platform->measured);
+    if (status != STATUS_AGAIN)
+        return status;
     return lines_fail(&reading->lines,
-                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead and sharing",
+                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead and "
+                      "sharing, and those that chorale calibrate writes",
                       word);
 }
 
@@ -123,7 +127,7 @@ static enum status check_whole(const struct reading *reading)
         if (required[i].line == 0)
             return fail(STATUS_FORMAT, "%s lacks a required line: add one such as \"%s\"", reading->lines.name,
                         required[i].example);
-    return STATUS_OK;
+    return measured_check(&reading->platform->measured, reading->lines.name);
 }
 
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform)
@@ -189,4 +193,5 @@ void platform_text(const struct platform *platform, struct text *text)
     }
     if (platform->fair)
         text_add(text, "sharing fair\n");
+    measured_text(&platform->measured, text);
 }

@@ -13,6 +13,7 @@
 #include "algos/schedule.h"
 #include "base/status.h"
 #include "base/text.h"
+#include "sim/measured.h"
 
 struct link {
     double latency_s, seconds_per_byte;
@@ -27,6 +28,7 @@ struct platform {
     /* The workers of a node take turns on its interface, one segment each, as TCP connections do. Otherwise segments
      * leave in the order of their sends. Rendezvous mode (sim.h) ignores this. */
     bool fair;
+    struct measured measured;
 };
 
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;

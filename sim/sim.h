@@ -93,6 +93,8 @@ struct sim_train_result {
     size_t bytes_sent_per_step; /* see algos/plan/traffic.h; includes the warm-up if request.steps is set */
     uint64_t counted_steps;     /* the means cover this many steps */
     struct cycle cycle;         /* of the method */
+    const char *library;        /* "nccl" or "mpi" if the method exchanges by one, else NULL */
+    size_t bucket_bytes;        /* of the largest bucket, as f32 */
     bool asynchronous;          /* the method has a gathering */
     struct sim_result totals;   /* for the whole run, until the last worker finishes */
 };

@@ -193,6 +193,12 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
         status = train_asynchronous(&training, result);
     else
         status = train_fixed(&training, deaths, result);
+    for (const struct carrier *by = training.plan->carrier; by < training.plan->carrier + training.plan->carriers; by++)
+        if (by->after_warmup && by->mixing == NULL && by->allreduce.kind == SPEC_EXTERNAL)
+            result->library = by->allreduce.external->name;
+    for (size_t b = 0; b < training.buckets; b++)
+        result->bucket_bytes =
+            (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
     result->asynchronous = training.plan->gathering != NULL;
     result->totals.wall_s = clock_seconds() - wall_s;
 done:

@@ -22,7 +22,7 @@
 #include "base/units.h"
 #include "experiments/program/common/spelling.h"
 #include "experiments/program/train/recipe.h"
-#include "sim/platform.h"
+#include "sim/library.h"
 
 #define COUNT(array) (sizeof(array) / sizeof(array)[0])
 enum { MOST_BYTES = 2048 };
@@ -119,6 +119,24 @@ static void try_lines(const char *text)
         profile_release(&profile);
 }
 
+/* A platform that was fitted to a log must read back. */
+static void try_log(const char *text)
+{
+    struct measurements list = {0};
+    struct platform platform = {.name = "fuzzed"};
+    struct text report = {0}, written = {0};
+    bool whole = taken(measurements_parse(text, "fuzzed", &list), text);
+    for (size_t i = 0; i < list.count; i++)
+        whole = whole && list.row[i].nodes > 0 && list.row[i].nodes <= list.row[i].workers;
+    if (whole && taken(library_fit(list.row, list.count, &platform, &report), text) && platform.measured.curves > 0) {
+        platform_text(&platform, &written);
+        require(platform_parse(text_string(&written), "fitted", &platform) >= 0, "a fit does not read back", text);
+    }
+    text_release(&report);
+    text_release(&written);
+    measurements_release(&list);
+}
+
 static void try_costs(const char *text)
 {
     struct costs costs;
@@ -180,6 +198,18 @@ static const struct seed {
     {try_lines, "platform p\nnode workers = 4\nlink intra latency=1,5 us, bandwidth=10 Gbit/s\n"
                 "link inter latency=5us bandwidth=inf GB/s\nreduce cost=0.5ns/B\n"},
     {try_lines, "model m parameters=25,557,032 batch=1k\ndevice a b\nstep fixed=1ms per_image=4 ms backward=50%\n"},
+    {try_lines, "library nccl nodes=2 workers=4\ntimes 1K=30us 1G=9ms\nnominal rate=8Gbit/s\nconditions a b\n"
+                "fit library nodes=2 workers=4 smallest=8B largest=1GiB median=0.1 p95=0.3\n"},
+    {try_log, "# Collective test starting: all_reduce_perf\n0: # Rank 0 Pid 1 on a device 0 [0x1] G\n# Rank 1 Pid 1 on "
+              "[1,0]<stdout>:b device 0\n"
+              "8 2 float sum -1 20.0 0.00 0.00 0 21.0 0.00 0.00 0\n1000000 250000 float sum -1a:1:2 [0] NCCL INFO x\n "
+              "100.0 10.00 10.00 0\n"},
+    {try_log,
+     "# OSU MPI Allreduce Latency Test\n8 2.5\n# Benchmarking Allreduce\n# #processes = 3\n8 10 1.0 2.0 1.5 0\n"},
+    {try_log,
+     "cluster,nodes,workers,bytes,time_us,in_place_us\na,1,2,8,5,4\na,2,4,8,9,\na,2,4,4096,20,19\na,3,6,4096,25,26\n"},
+    {try_log,
+     "[{\"allreduce\": \"mpi\", \"workers\": 3, \"bytes\": 8, \"time_us\": 2, \"placement\": {\"nodes\": \"2+1\"}}]"},
     {try_costs, "Title\n\nAllreduce;workers;bytes;time_us\nring;2;1.024;12,25\n;;;\n\"rhd\";2;8;1.234,5"},
     {try_costs, "allreduce,workers,bytes,time_us,refused\r\n# note\r\nring, 2, \"1,024\", 12.25,\r\n"},
     {try_matrix, "W\n[[0.333333, 0.666666],\n [2/3 1/3]] # note\n"},

@@ -3,7 +3,7 @@
 
 #include "base/memory.h"
 #include "base/names.h"
-#include "base/text.h"
+#include "base/units.h"
 
 static bool has_room(const struct bucket *bucket, size_t number, size_t bytes, size_t more)
 {
@@ -79,4 +79,12 @@ enum status bucket_parse(const char *text, bool overlap, size_t *bytes)
     else if (parse_size(text, bytes) < 0 || *bytes == BUCKET_TENSOR)
         return fail(STATUS_USAGE, "--bucket=%s: expected a size such as 25M, or the word 'tensor' or 'all'", text);
     return STATUS_OK;
+}
+
+void bucket_describe(size_t bytes, struct text *text)
+{
+    if (bytes == BUCKET_WHOLE || bytes == BUCKET_TENSOR)
+        text_add(text, bytes == BUCKET_WHOLE ? "all" : "tensor");
+    else
+        units_add_size(text, bytes);
 }

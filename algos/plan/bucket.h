@@ -11,6 +11,7 @@
 #include <stdint.h>
 
 #include "base/status.h"
+#include "base/text.h"
 
 #define BUCKET_WHOLE ((size_t)0)         /* one bucket for each fragment, normally the whole vector */
 #define BUCKET_TENSOR ((size_t)SIZE_MAX) /* one bucket for each tensor */
@@ -41,5 +42,6 @@ enum status buckets_cut_anywhere(size_t total, size_t bytes, uint32_t fragments,
                                  size_t *count) MUST_CHECK;
 /* Parse the value of --bucket. NULL selects the default, which depends on `overlap`. */
 enum status bucket_parse(const char *text, bool overlap, size_t *bytes) MUST_CHECK;
+void bucket_describe(size_t bytes, struct text *text); /* appends such a value */
 
 #endif

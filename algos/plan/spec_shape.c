@@ -72,7 +72,8 @@ enum status spec_shape_for(const struct spec *spec, const struct shape_request *
     if (spec->kind == SPEC_METHOD)
         return method_shape(spec, &own, shape);
     return fail(STATUS_REFUSED,
-                "%s is external: the library chooses its own algorithm, so chorale has no schedule for it",
+                "%s is external: the library chooses its own algorithm, so chorale has no schedule for it. Within a "
+                "method, only chorale sim train accepts it",
                 spec->external->name);
 }
 

@@ -1,4 +1,4 @@
-/* cmd_calibrate.c - chorale calibrate: fits the simulator's cluster parameters to times measured by chorale bench. */
+/* cmd_calibrate.c - chorale calibrate: fits a platform to benchmark logs, or one link to chorale bench's JSON. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,17 +6,38 @@
 
 #include "base/file.h"
 #include "base/memory.h"
+#include "base/names.h"
+#include "experiments/program/calibrate_logs.h"
 #include "experiments/program/common/program.h"
 #include "sim/calibrate.h"
 #include "sim/platform.h"
 #include "sim/work.h"
 
-static const char head[] =
-    "usage: chorale calibrate --bench=FILE [--out=FILE --name=NAME]\n"
-    "Fits latency, bandwidth and reduction cost to benchmark results and writes a platform file.\n";
+static const char head[] = "usage: chorale calibrate --from=FILE... [--node-rate=800Gbit/s] [--out=FILE]\n"
+                           "       chorale calibrate --bench=FILE [--out=FILE]\n"
+                           "Fits a platform file to measured allreduce times (see docs/planning.md).\n";
 
 static const struct option options_table[] = {
-    {.key = "bench", .type = OPTION_STRING, .help = "file with the output of chorale bench --json"},
+    {.key = "from",
+     .repeats = true,
+     .type = OPTION_STRING,
+     .help = "logs of nccl-tests, rccl-tests, OSU, IMB or chorale bench, or a CSV with bytes and time_us"},
+    {.key = "node-rate", .type = OPTION_STRING, .help = "nominal rate of all interfaces of a node, such as 800Gbit/s"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_STRING,
+     .help = "worker counts of the logs that do not state theirs, in order"},
+    {.key = "node-workers",
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 1 << 20,
+     .help = "workers per node, if the logs do not state it"},
+    {.key = "select", .type = OPTION_STRING, .help = "COLUMN=VALUE: read only such rows of a table"},
+    {.key = "keep-wrong", .type = OPTION_FLAG, .help = "use a log even if its check found wrong sums"},
+    {.key = "rows", .type = OPTION_FLAG, .help = "write the rows that were read as CSV, and fit nothing"},
+    {.key = "bench",
+     .type = OPTION_STRING,
+     .help = "instead of --from: fit one latency, bandwidth and reduction cost to chorale bench --json"},
     {.key = "out", .type = OPTION_STRING, .help = "platform file to write (default: stdout)"},
     {.key = "name", .type = OPTION_STRING, .default_text = "calibrated", .help = "name of the platform"},
     {.key = "smallest",
@@ -123,34 +144,41 @@ static double rounded(double value)
     return parse_real(text, &result) == STATUS_OK ? result : value;
 }
 
-static enum status write_platform(const struct option_values *options, const struct cost_model *model, double error,
-                                  const struct rows *rows)
+static enum status write_text(const struct option_values *options, struct text *text)
 {
-    struct platform platform = {.node_workers = 1,
-                                .intra = {rounded(model->latency_s), rounded(model->seconds_per_byte)},
-                                .inter = {rounded(model->latency_s), rounded(model->seconds_per_byte)},
-                                .reduce_s_per_byte = rounded(model->reduce_s_per_byte)};
+    const char *out = option_text(options, "out");
+    if (out == NULL)
+        return program_print(text);
+    enum status status = text_check(text);
+    if (status >= 0)
+        status = file_write_atomic(out, text_string(text), text->length);
+    text_release(text);
+    return status;
+}
+
+/* Write the comments in `text`, and then the platform. Releases the text. */
+static enum status write_platform(const struct option_values *options, struct platform *platform, struct text *text)
+{
+    (void)snprintf(platform->name, sizeof platform->name, "%s", option_text(options, "name"));
+    platform_text(platform, text);
+    return write_text(options, text);
+}
+
+static enum status write_link(const struct option_values *options, const struct cost_model *model, double error,
+                              const struct rows *rows)
+{
+    const struct link link = {.latency_s = rounded(model->latency_s),
+                              .seconds_per_byte = rounded(model->seconds_per_byte)};
+    struct platform platform = {
+        .node_workers = 1, .intra = link, .inter = link, .reduce_s_per_byte = rounded(model->reduce_s_per_byte)};
     struct text text = {0};
-    const char *out = option_text(options, "out"), *name = option_text(options, "name");
-    const size_t length = strcspn(name, " \t\r\n#");
-    if (length == 0 || name[length] != '\0' || length >= sizeof platform.name)
-        return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name,
-                    sizeof platform.name - 1);
-    snprintf(platform.name, sizeof platform.name, "%s", name);
     text_addf(&text, "# fitted to %zu rows of %s; median error of the closed forms ", rows->count,
               option_text(options, "bench"));
     text_add_fixed(&text, error * 100, 1);
     text_add(&text, " %\n");
     if (rows->inject != NULL)
         text_addf(&text, "# measured with --inject=%s: the network was artificially impaired\n", rows->inject);
-    platform_text(&platform, &text);
-    if (out == NULL)
-        return program_print(&text);
-    enum status status = text_check(&text);
-    if (status >= 0)
-        status = file_write_atomic(out, text_string(&text), text.length);
-    text_release(&text);
-    return status;
+    return write_platform(options, &platform, &text);
 }
 
 static enum status read_bench(const char *path, json_t **document)
@@ -166,7 +194,7 @@ static enum status read_bench(const char *path, json_t **document)
                                     where.line, where.text);
 }
 
-static enum status calibrate(const struct option_values *options)
+static enum status fit_bench(const struct option_values *options)
 {
     enum status status = STATUS_OK;
     struct rows rows = {0};
@@ -174,23 +202,87 @@ static enum status calibrate(const struct option_values *options)
     double error = 0;
     json_t *document = NULL;
     const char *path = option_text(options, "bench");
-    if (path == NULL)
-        return fail(STATUS_USAGE,
-                    "calibrate needs measurements: pass --bench=FILE with the output of chorale bench --json");
     TRY(read_bench(path, &document));
     status = collect_rows(document, option_size(options, "smallest"), option_size(options, "largest"), &rows);
     if (status >= 0)
         status = calibrate_fit(rows.row, rows.count, &model, &error);
     if (status < 0)
         TRY_TO(done, fail_context(status, "calibrate: %s", path));
-    status = write_platform(options, &model, error, &rows);
+    status = write_link(options, &model, error, &rows);
 done:
     free(rows.row);
     json_decref(document);
     return status;
 }
 
+/* Read the files in the order of the command line, where --from may repeat. `rest` holds its other words. */
+static enum status read_logs(const struct option_values *options, char **argv, char **rest, struct measurements *list)
+{
+    size_t used = 0;
+    for (char **word = argv + 1; *word != NULL; word++) {
+        const bool positional = *word == *rest, follows = strcmp(word[-1], "--from") == 0;
+        rest += positional;
+        if (positional || follows || name_begins(*word, "--from="))
+            TRY(calibrate_read(positional || follows ? *word : *word + strlen("--from="), options, &used, list));
+    }
+    return STATUS_OK;
+}
+
+static enum status fit_logs(const struct option_values *options, const struct measurements *list)
+{
+    struct platform platform;
+    struct text report = {0}, text = {0};
+    if (option_flag(options, "rows")) {
+        calibrate_rows(list, &text);
+        return write_text(options, &text);
+    }
+    enum status status = calibrate_platform(list, options, &platform, &report);
+    if (status >= 0) {
+        for (struct link *link = &platform.intra; link != NULL;
+             link = link == &platform.intra ? &platform.inter : NULL) {
+            link->latency_s = rounded(link->latency_s);
+            link->seconds_per_byte = 1 / rounded(1 / link->seconds_per_byte);
+        }
+        text_addf(&text, "# fitted to %zu rows by chorale calibrate\n", list->count);
+        for (const char *line = text_string(&report); *line != '\0'; line += strcspn(line, "\n") + 1)
+            text_addf(&text, "# %.*s\n", (int)strcspn(line, "\n"), line);
+        status = write_platform(options, &platform, &text);
+    }
+    if (status >= 0 && option_given(options, "out"))
+        status = program_print(&report);
+    text_release(&report);
+    return status;
+}
+
+static enum status calibrate(const struct option_values *options, char **argv, char **rest)
+{
+    const char *name = option_text(options, "name");
+    const size_t length = strcspn(name, " \t\r\n#"), most = sizeof((struct platform *)NULL)->name - 1;
+    const bool logs = option_given(options, "from") || rest[0] != NULL;
+    struct measurements list = {0};
+    if (logs == option_given(options, "bench"))
+        return fail(STATUS_USAGE, "calibrate needs measurements of one kind: pass --from=FILE with a benchmark's log, "
+                                  "or --bench=FILE with the output of chorale bench --json");
+    if (length == 0 || name[length] != '\0' || length > most)
+        return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
+    if (!logs)
+        return fit_bench(options);
+    enum status status = read_logs(options, argv, rest, &list);
+    if (status >= 0)
+        status = fit_logs(options, &list);
+    measurements_release(&list);
+    return status;
+}
+
 int cmd_calibrate(int argc, char **argv)
 {
-    return program_main(head, OPTION_TABLES(options_table), argc, argv, calibrate);
+    struct option_values options;
+    char **rest = NULL;
+    int exit_code = 0;
+    if (!program_options(head, OPTION_TABLES(options_table), argc, argv, &options, &rest, &exit_code))
+        return exit_code;
+    const enum status status = calibrate(&options, argv, rest);
+    free(rest);
+    option_values_release(&options);
+    return status < 0 ? program_error(status) : 0;
 }

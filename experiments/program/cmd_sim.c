@@ -12,11 +12,13 @@
 #include "base/names.h"
 #include "base/units.h"
 #include "experiments/program/common/counts.h"
+#include "experiments/program/common/predictions.h"
 #include "experiments/program/common/program.h"
 #include "experiments/program/common/progress.h"
 #include "experiments/program/common/tensors.h"
 #include "experiments/program/train/times.h"
-#include "sim/sim.h"
+#include "sim/advice/advice.h"
+#include "sim/library.h"
 #include "sim/work.h"
 
 static const char head[] =
@@ -123,6 +125,7 @@ static const struct option options_table[] = {
 };
 
 enum { TARGETS_MOST = 32 };
+#define MUCH_BETTER 0.9
 
 struct run {
     const struct option_values *options;
@@ -138,6 +141,10 @@ struct run {
     double target[TARGETS_MOST]; /* --efficiency, as fractions */
     int targets;
     json_t *rows;
+    struct text notes; /* the lines below the current platform's table */
+    double hinted_s;   /* the fastest exact step of the current platform on `hinted` workers, or 0 */
+    double compute_s;
+    int hinted;
     struct text costs; /* for --costs-out */
     size_t count;      /* f32 elements in the vector, or in the whole gradient */
     size_t simulated;
@@ -163,16 +170,33 @@ static struct sim_request network_of(const struct run *run, const struct layout 
                                 .progress = progress_of_simulator()};
 }
 
-static json_t *totals_json(const struct run *run, const char *name, int workers, const struct sim_result *result)
+/* ---- notes ---- */
+
+/* Each kind of trust is noted once. */
+static void note_trust(struct run *run, const char *library, const struct trust *trust)
 {
-    struct text wire = {0};
-    wire_format_canonical(&run->wire, &wire);
-    json_t *row = json_pack("{s:s, s:s, s:i, s:s, s:I, s:o, s:s, s:I, s:o, s:n}", "mode", "simulated", "allreduce",
-                            name, "workers", workers, "wire", text_string(&wire), "bytes", (json_int_t)run->count * 4,
-                            "time_us", json_number(result->time_s * 1e6), "engine", "event", "events",
-                            (json_int_t)result->events, "wall_s", json_number(result->wall_s), "refused");
-    text_release(&wire);
-    return row;
+    struct text line = {0};
+    text_addf(&line, "# %s: ", library != NULL ? library : "chorale's schedules");
+    trust_describe(trust, &line);
+    if (strstr(text_string(&run->notes), text_string(&line)) == NULL)
+        text_addf(&run->notes, "%s\n", text_string(&line));
+    text_release(&line);
+}
+
+/* Name a much faster way of exact training than the fastest row on the most workers. */
+static enum status note_better(struct run *run, const struct sim_train_request *request)
+{
+    struct advice advice;
+    const enum status status = advice_exact(request, true, &advice);
+    const struct candidate *best = advice.exact.row;
+    if (status >= 0 && best->result.step_s < MUCH_BETTER * run->hinted_s) {
+        text_addf(&run->notes, "# on %d workers, --allreduce=%s --bucket=", request->workers, best->spec);
+        bucket_describe(best->bucket, &run->notes);
+        text_addf(&run->notes, " is exact too and takes %.2f ms (efficiency %.2f): chorale plan ranks all choices\n",
+                  best->result.step_s * 1e3, best->result.efficiency);
+    }
+    advice_release(&advice);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
 }
 
 /* ---- rows ---- */
@@ -214,15 +238,24 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
 {
     struct sim_result result = {.time_s = 0};
     struct text decided = {0};
-    const enum status status = sim_period(run, spec, layout, &result, &decided);
+    const struct sim_request request = network_of(run, layout);
+    const char *library = spec->kind == SPEC_EXTERNAL ? spec->external->name : NULL;
+    size_t sent;
+    const enum status status = library != NULL ? library_exchange(&run->platform, library, layout, &run->wire,
+                                                                  run->count, &result.time_s, &sent)
+                                               : sim_period(run, spec, layout, &result, &decided);
+    const struct trust trust = trust_of(&run->platform, library, layout, run->count * 4);
+    if (status >= 0)
+        note_trust(run, library, &trust);
     const char *words = decided.length > 0 ? text_string(&decided) : NULL;
-    if (status >= 0 && !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
+    if (status >= 0 && spec->kind == SPEC_SCHEDULE &&
+        !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
         csv_add(&run->costs, name);
         text_addf(&run->costs, ",%d,%zu,%.17g\n", layout->workers, run->count * 4, fmax(result.time_s * 1e6, 1e-9));
     }
     if (status >= 0 && run->json) {
-        json_t *row = totals_json(run, name, layout->workers, &result);
-        json_object_set_new(row, "platform", json_string(run->platform.name));
+        json_t *row = prediction_json(&request, name, layout->workers, run->count, &result);
+        json_object_set_new(row, "trust", trust_json(&trust));
         json_object_set_new(row, "decided", json_name(words));
         json_array_append_new(run->rows, row);
     } else if (status >= 0) {
@@ -292,6 +325,11 @@ static void print_training(const struct run *run, const struct sim_train_result 
     printf("\n");
 }
 
+static bool is_synchronous(const struct spec *spec)
+{
+    return spec_is_exact(spec) && (spec->kind != SPEC_METHOD || spec->method == method_find("synchronous"));
+}
+
 static enum status sim_training(struct run *run, const struct spec *spec, const char *name, const struct layout *layout)
 {
     struct sim_train_result result = {.step_s = 0};
@@ -302,26 +340,20 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
     if (result.asynchronous && run->inject.checkpoint_steps > 0)
         program_note(NULL, TIMES_NO_RESTART);
     if (!run->json) {
+        const struct trust trust = trust_of(&run->platform, result.library, layout, result.bucket_bytes);
+        note_trust(run, result.library, &trust);
+        if (is_synchronous(spec) && layout->workers >= run->hinted) {
+            run->hinted_s = layout->workers > run->hinted ? result.step_s : fmin(run->hinted_s, result.step_s);
+            run->hinted = layout->workers;
+            run->compute_s = result.compute_s;
+        }
         printf("%-36s %6d", name, layout->workers);
         print_training(run, &result, gbit_per_s);
         return STATUS_OK;
     }
-    result.totals.time_s = result.step_s; /* The JSON field time_us covers one step, not the whole run. */
-    json_t *row = totals_json(run, name, layout->workers, &result.totals);
-    row = JSON_EXTEND(
-        row, {"step_ms", json_number(result.step_s * 1e3)}, {"compute_ms", json_number(result.compute_s * 1e3)},
-        {"exposed_ms", json_number(result.exposed_s * 1e3)}, {"images_per_s", json_number(result.images_per_s)},
-        {"efficiency", json_number(result.efficiency)},
-        {"slowest_steps_per_s", json_number(result.slowest_steps_per_s)},
-        {"others_steps_per_s", json_number(result.others_steps_per_s)},
-        {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : NULL)},
-        {"bytes_sent_per_step", json_count((uint64_t)result.bytes_sent_per_step)},
-        {"bandwidth", bandwidths_json(run, gbit_per_s)}, {"counted_steps", json_count(result.counted_steps)},
-        {"cycle_start", json_count(result.cycle.start)}, {"cycle_period", json_count(result.cycle.period)},
-        {"accumulate", json_integer(request.accumulate)}, {"whole_tensors", json_boolean(request.tensors > 0)},
-        {"seed", json_count(request.seed)}, {"batch", json_integer(request.batch)},
-        {"bucket_bytes", request.bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(request.bucket)},
-        {"overlap", json_string(request.overlap ? "bucket" : "none")}, {"platform", json_name(run->platform.name)});
+    json_t *row = JSON_EXTEND(training_json(&request, name, &result),
+                              {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : NULL)},
+                              {"bandwidth", bandwidths_json(run, gbit_per_s)});
     json_array_append_new(run->rows, row);
     return STATUS_OK;
 }
@@ -331,9 +363,9 @@ static void add_refusal(struct run *run, const char *name, int workers)
 {
     const struct sim_result none = {.time_s = NAN};
     if (run->json) {
-        json_t *row = totals_json(run, name, workers, &none);
+        const struct sim_request request = network_of(run, NULL);
+        json_t *row = prediction_json(&request, name, workers, run->count, &none);
         json_object_set_new(row, "refused", json_string(status_message()));
-        json_object_set_new(row, "platform", json_name(run->platform.name));
         json_array_append_new(run->rows, row);
     } else {
         printf("%-36s %6d refused: %s\n", name, workers, status_message());
@@ -360,7 +392,7 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
     progress_begin(run->train ? PROGRESS_REUSING : PROGRESS_STEADY, "sim: %s on %d workers", text_string(&name),
                    workers);
     enum status status = program_layout(run->options, &run->platform, workers, &layout);
-    if (status >= 0 && !run->train)
+    if (status >= 0 && !run->train && spec->kind != SPEC_EXTERNAL)
         status = check_wire(run, spec, &layout);
     if (status >= 0)
         status = (run->train ? sim_training : sim_collective)(run, spec, text_string(&name), &layout);
@@ -517,6 +549,22 @@ static enum status read_grid(const struct run *run, struct grid *grid)
     return STATUS_OK;
 }
 
+static enum status print_notes(struct run *run)
+{
+    struct layout layout = {0};
+    enum status status = STATUS_OK;
+    if (run->hinted > 1 && run->compute_s < MUCH_BETTER * run->hinted_s && run->injected.length == 0 &&
+        run->targets == 0 && !option_given(run->options, "wire")) {
+        TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
+        struct sim_train_request request = training_of(run, NULL, &layout);
+        request.network.progress = (struct sim_progress){0};
+        status = note_better(run, &request);
+        layout_release(&layout);
+    }
+    run->hinted = 0;
+    return status < 0 ? status : program_print(&run->notes);
+}
+
 static enum status sim_grid(struct run *run, const struct grid *grid)
 {
     if (!option_given(run->options, "wire")) /* the previous platform's last method may have chosen one */
@@ -529,7 +577,7 @@ static enum status sim_grid(struct run *run, const struct grid *grid)
             TRY(sim_one(run, &grid->specs[s], grid->counts[i / grid->size_count]));
         }
     }
-    return STATUS_OK;
+    return run->json ? STATUS_OK : print_notes(run);
 }
 
 static enum status simulate(struct run *run)
@@ -587,6 +635,7 @@ int cmd_sim(int argc, char **argv)
     const enum status status = simulate(&run);
     text_release(&run.refused);
     text_release(&run.costs);
+    text_release(&run.notes);
     text_release(&run.injected);
     json_decref(run.rows);
     option_values_release(&options);

@@ -17,6 +17,7 @@ static const struct {
     {"bench", cmd_bench, "time and check allreduce algorithms, like nccl-tests"},
     {"train", cmd_train, "train a neural network with any algorithm"},
     {"sim", cmd_sim, "predict allreduce and training times on a simulated cluster"},
+    {"plan", cmd_plan, "rank the ways to train a model on a simulated cluster"},
     {"sweep", cmd_sweep, "compare algorithms over worker counts, and rank them"},
     {"plot", cmd_plot, "draw a sweep, a benchmark or training runs"},
     {"verify", cmd_verify, "prove that an algorithm is correct and free of deadlocks"},
@@ -24,7 +25,7 @@ static const struct {
     {"export", cmd_export, "write an algorithm's schedule for MSCCL, SimGrid, GOAL or Chakra"},
     {"run", cmd_run, "start any command as several local workers"},
     {"data", cmd_data, "index, pack and inspect data sets"},
-    {"calibrate", cmd_calibrate, "fit the simulator's platform file to benchmark results"},
+    {"calibrate", cmd_calibrate, "fit a platform file to the logs of nccl-tests, OSU or chorale bench"},
     {"parse", cmd_parse, "print the plain form of a value such as 10Gbps, for scripts"},
     {"doctor", cmd_doctor, "check this host and this build, and suggest fixes"},
 };

@@ -1,0 +1,227 @@
+/* advice.c - simulates the promising candidates, and explains the winner. */
+#include "sim/advice/advice.h"
+
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/plan/bucket.h"
+#include "base/memory.h"
+
+#define SEGMENTS_MOST 4e6 /* the work of all simulations, counting one exchange of each */
+#define SEGMENTS_QUICK 5e5
+#define SMALL_WORK 2e4   /* up to this work, an algorithm is simulated with every bucket size */
+#define LEAST_TIE 0.01   /* of a step */
+#define MODEL_ERROR 0.07 /* between two schedules on the same links */
+#define SCALE_MOST 1024.0
+#define CLEAR_LEAD 0.95
+enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
+
+/* A stable sort, in which times that differ only by rounding are equal. */
+static void sort_by(struct candidates *list, bool simulated)
+{
+    for (size_t i = 1; i < list->count; i++) {
+        const struct candidate moved = list->row[i];
+        size_t k = i;
+        for (; k > 0; k--) {
+            const struct candidate *other = &list->row[k - 1];
+            if (simulated ? moved.result.step_s >= other->result.step_s
+                          : moved.estimate_s >= other->estimate_s * (1 - 1e-9))
+                break;
+            list->row[k] = *other;
+        }
+        list->row[k] = moved;
+    }
+}
+
+/* Simulate a candidate and append it, unless the simulator refuses it. */
+static enum status simulate(const struct sim_train_request *base, struct candidate candidate, struct candidates *list)
+{
+    struct sim_train_request request = *base;
+    struct wire_format wire = {0};
+    struct spec spec;
+    enum status status;
+    TRY(spec_parse(candidate.spec, &spec));
+    TRY_TO(done, wire_format_parse(candidate.wire, &wire));
+    request.spec = &spec;
+    request.bucket = candidate.bucket;
+    request.overlap = candidate.overlap;
+    request.network.wire = &wire;
+    TRY_TO(done, sim_train(&request, &candidate.result));
+    candidate.trust =
+        trust_of(base->network.platform, candidate.result.library, base->network.layout, candidate.result.bucket_bytes);
+    TRY_TO(done, GROW(list->row, list->capacity, list->count + 1));
+    list->row[list->count++] = candidate;
+done:
+    wire_format_release(&wire);
+    spec_release(&spec);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+/* ---- exact training ---- */
+
+static size_t rows_of(const struct candidates *list, const char *spec)
+{
+    size_t count = 0;
+    for (size_t i = 0; i < list->count; i++)
+        count += strcmp(list->row[i].spec, spec) == 0;
+    return count;
+}
+
+/* First give each chosen algorithm its best bucket, then spend the rest of the work on their other buckets. */
+static enum status simulate_promising(const struct sim_train_request *request, bool quick, struct candidates *all,
+                                      struct candidates *done)
+{
+    double left = quick ? SEGMENTS_QUICK : SEGMENTS_MOST;
+    int others = 0;
+    for (size_t i = 0; i < 2 * all->count && !(quick && done->count == 2); i++) {
+        struct candidate *next = &all->row[i % all->count];
+        const size_t rows = rows_of(done, next->spec);
+        const bool wanted = i < all->count ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
+                                           : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
+        if (!wanted || next->tie || (next->segments > left && (quick || done->count > 0)))
+            continue;
+        TRY(simulate(request, *next, done));
+        next->tie = true; /* In this list, the flag marks what has been simulated. */
+        others += rows == 0 && !next->baseline;
+        left = fmax(0, left - next->segments);
+    }
+    return STATUS_OK;
+}
+
+/* Find the factor on the closed form's costs with which it gives the simulated step. */
+static double scale_of(const struct sim_train_request *request, const struct candidate *candidate)
+{
+    double low = 1 / SCALE_MOST, high = SCALE_MOST;
+    while (high > low * 1.001) {
+        const double middle = sqrt(low * high);
+        *(candidate_estimate(request, candidate, middle, middle) < candidate->result.step_s ? &low : &high) = middle;
+    }
+    return low;
+}
+
+/* The simulated step with other latencies and times per byte. */
+static double step_with(const struct sim_train_request *request, const struct candidate *candidate, double latency,
+                        double per_byte)
+{
+    const double scale = candidate->scale;
+    return candidate->result.step_s + candidate_estimate(request, candidate, scale * latency, scale * per_byte) -
+           candidate_estimate(request, candidate, scale, scale);
+}
+
+/* Two candidates tie if errors could reverse their order. An error of the links affects all schedules alike. That of a
+ * library's times is independent of it. */
+static bool ties(const struct sim_train_request *request, const struct candidate *best, const struct candidate *other)
+{
+    const double error = 1 + fmax(best->trust.error, other->trust.error);
+    const double own = best->result.library == other->result.library ? 1 + MODEL_ERROR : error;
+    for (int k = 0; k < 4; k++) {
+        const double latency = k % 2 ? error : 1 / error, per_byte = k / 2 ? error : 1 / error;
+        if (step_with(request, other, latency, per_byte) <= step_with(request, best, latency * own, per_byte * own))
+            return true;
+    }
+    return other->result.step_s <= best->result.step_s * (1 + LEAST_TIE);
+}
+
+static const char *limit_of(const struct sim_train_request *request, const struct candidate *best)
+{
+    if (best->result.efficiency >= ADVICE_NEAR_IDEAL)
+        return "nothing";
+    return step_with(request, best, 0, 1) < step_with(request, best, 1, 0) ? "latency" : "bandwidth";
+}
+
+static void find_changes(const struct sim_train_request *request, const struct candidates *list, struct text *text)
+{
+    static const struct {
+        const char *words;
+        double latency, per_byte;
+    } changes[] = {{"4 times the bandwidth", 1, 0.25},
+                   {"a quarter of the bandwidth", 1, 4},
+                   {"4 times the latency", 4, 1},
+                   {"a quarter of the latency", 0.25, 1}};
+    for (size_t k = 0; k < sizeof changes / sizeof *changes; k++) {
+        const struct candidate *leader = &list->row[0];
+        double leader_s = CLEAR_LEAD * step_with(request, leader, changes[k].latency, changes[k].per_byte);
+        for (const struct candidate *other = list->row + 1; other < list->row + list->count; other++) {
+            const double step_s = step_with(request, other, changes[k].latency, changes[k].per_byte);
+            leader = step_s < leader_s ? other : leader;
+            leader_s = fmin(leader_s, step_s);
+        }
+        if (leader == &list->row[0])
+            continue;
+        text_addf(text, "with %s, %s --bucket=", changes[k].words, leader->spec);
+        bucket_describe(leader->bucket, text);
+        text_add(text, " would lead\n");
+    }
+}
+
+enum status advice_exact(const struct sim_train_request *request, bool quick, struct advice *advice)
+{
+    struct candidates all = {0};
+    *advice = (struct advice){0};
+    enum status status = candidates_list(request, &all);
+    sort_by(&all, false);
+    if (status >= 0)
+        status = simulate_promising(request, quick, &all, &advice->exact);
+    advice->estimated = all.count;
+    free(all.row);
+    TRY(status);
+    if (advice->exact.count == 0)
+        return fail(STATUS_REFUSED,
+                    "no algorithm can be simulated at this size: use fewer workers, or a larger --segment");
+    sort_by(&advice->exact, true);
+    for (struct candidate *row = advice->exact.row; row < advice->exact.row + advice->exact.count; row++) {
+        row->scale = scale_of(request, row);
+        row->tie = ties(request, advice->exact.row, row);
+    }
+    advice->limit = limit_of(request, &advice->exact.row[0]);
+    find_changes(request, &advice->exact, &advice->changes);
+    return text_check(&advice->changes);
+}
+
+/* ---- methods that change what is learnt ---- */
+
+enum status advice_inexact(const struct sim_train_request *request, struct advice *advice)
+{
+    static const struct {
+        const char *method; /* NULL for the winner itself */
+        bool inner;
+        const char *wire;
+    } ways[] = {{NULL, false, "bf16"},
+                {"double-buffered:", true, "f32"},
+                {"double-buffered:", true, "bf16"},
+                {"local:period=8,", true, "f32"},
+                {"diloco:period=50,", true, "f32"},
+                {"gossip", false, "f32"},
+                {"gossip", false, "bf16"}};
+    const struct candidate *best = &advice->exact.row[0];
+    for (size_t k = 0; request->workers > 1 && k < sizeof ways / sizeof *ways; k++) {
+        struct candidate made = *best;
+        made.wire = ways[k].wire;
+        if (ways[k].method != NULL && made.overlap && made.bucket < BUCKET_OVERLAP)
+            made.bucket = BUCKET_OVERLAP; /* These methods gain nothing from small buckets. */
+        if (ways[k].method != NULL)
+            (void)snprintf(made.spec, sizeof made.spec,
+                           !ways[k].inner                    ? "%.32s%.0s"
+                           : strchr(best->spec, ':') != NULL ? "%.32sinner=[%.100s]"
+                                                             : "%.32sinner=%.100s",
+                           ways[k].method, best->spec);
+        TRY(simulate(request, made, &advice->inexact));
+    }
+    const double reach_s = fmax(MODEL_ERROR * best->result.exposed_s, LEAST_TIE * best->result.step_s);
+    for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {
+        row->extra_steps = best->result.step_s / row->result.step_s - 1;
+        row->tie = fabs(best->result.step_s - row->result.step_s) <= reach_s;
+    }
+    sort_by(&advice->inexact, true);
+    return STATUS_OK;
+}
+
+void advice_release(struct advice *advice)
+{
+    free(advice->exact.row);
+    free(advice->inexact.row);
+    text_release(&advice->changes);
+    *advice = (struct advice){0};
+}

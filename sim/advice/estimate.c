@@ -1,0 +1,143 @@
+/* estimate.c - lists the exact candidates of advice.h, with their closed forms. */
+#include <math.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "algos/algorithms/costs_nodes.h"
+#include "algos/plan/bucket.h"
+#include "sim/advice/advice.h"
+#include "sim/library.h"
+#include "sim/work.h"
+
+enum { BUCKETS_TRIED = 1200, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
+static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
+                                      100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
+/* Among equal times the first wins, so these precede the rest of the catalogue. */
+static const char *const usual[] = {"ring", "recursive-halving-doubling", "hierarchical", "double-binary-tree"};
+static const char *const two_levels[] = {"hierarchical:inter=recursive-halving-doubling",
+                                         "hierarchical:inter=double-binary-tree",
+                                         "hierarchical:inter=recursive-doubling"};
+#define COUNT(array) (sizeof(array) / sizeof *(array))
+
+double candidate_estimate(const struct sim_train_request *request, const struct candidate *candidate, double latency,
+                          double per_byte)
+{
+    const size_t most = candidate->bucket / sizeof(float);
+    double forward_s, backward_s, end_s = 0;
+    profile_times(request->profile, request->batch, &forward_s, &backward_s, NULL);
+    for (size_t left = request->profile->parameters, b = 0; left > 0; b++) {
+        const size_t count = most > 0 && bucket_room(b, most) < left ? bucket_room(b, most) : left;
+        left -= count;
+        const double ready_s =
+            candidate->overlap ? profile_backward_until(request->profile, request->batch, left) : backward_s;
+        end_s = fmax(end_s, ready_s) + latency * candidate->latency_s +
+                per_byte * candidate->s_per_byte * (double)count * sizeof(float);
+    }
+    return fmax(1, request->accumulate) * (forward_s + backward_s) + fmax(0, end_s - backward_s);
+}
+
+/* The closed form with only the latencies, or with only the times per byte. */
+static enum status form_of(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
+{
+    const struct platform *platform = network->platform;
+    const struct link *own = network->layout->nodes == network->layout->workers ? &platform->inter : &platform->intra;
+    const double overhead_s = platform->send_overhead_s + platform->receive_overhead_s;
+    struct cost_model link = {.seconds_per_byte = own->seconds_per_byte,
+                              .reduce_s_per_byte = platform->reduce_s_per_byte};
+    struct cost_model interface = {.seconds_per_byte = platform->inter.seconds_per_byte};
+    if (latency) {
+        link = (struct cost_model){.latency_s = own->latency_s + overhead_s};
+        interface = (struct cost_model){.latency_s = platform->inter.latency_s + overhead_s};
+    }
+    TRY(costs_between_nodes(shape, network->layout, &link, &interface, PROBE * sizeof(float), seconds));
+    double own_s =
+        shape->algorithm->cost != NULL ? shape->algorithm->cost(shape, &link, PROBE * sizeof(float)) : (double)NAN;
+    for (int k = isnan(own_s) ? 0 : 2; k < 2; k++) { /* Without one, take the rounds and the bytes of two workers. */
+        size_t bytes = 0, messages = 0;
+        TRY(shape_traffic(shape, k * shape->workers / 2, PROBE, sizeof(float), &bytes, &messages));
+        own_s = fmax(own_s, shape->rounds * link.latency_s +
+                                (double)bytes * (link.seconds_per_byte + link.reduce_s_per_byte / 2));
+    }
+    *seconds += own_s;
+    return STATUS_OK;
+}
+
+/* `shape` is NULL for a library. */
+static enum status add_buckets(const struct sim_train_request *request, struct candidate made,
+                               const struct shape *shape, struct candidates *list)
+{
+    const struct sim_request *network = &request->network;
+    const size_t total = request->profile->parameters * sizeof(float);
+    for (size_t k = 0; k < COUNT(bucket_sizes); k++) {
+        const size_t bytes = bucket_sizes[k] == BUCKET_WHOLE ? total : bucket_sizes[k];
+        struct library_time time = {0};
+        struct sim_work work = {0};
+        if (bucket_sizes[k] >= total || total / bytes > BUCKETS_TRIED)
+            continue;
+        TRY(shape != NULL ? sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), network->segment, &work)
+                          : library_predict(network->platform, made.spec, network->layout->nodes, request->workers,
+                                            (double)bytes, &time));
+        if (shape == NULL) {
+            made.latency_s = time.overhead_s;
+            made.s_per_byte = time.transfer_s / (double)bytes;
+        }
+        made.bucket = bucket_sizes[k];
+        made.overlap = made.bucket != BUCKET_WHOLE;
+        made.segments = work.segments;
+        made.estimate_s = candidate_estimate(request, &made, 1, 1);
+        TRY(GROW(list->row, list->capacity, list->count + 1));
+        list->row[list->count++] = made;
+    }
+    return STATUS_OK;
+}
+
+/* An algorithm that refuses this layout, or whose workers could drift apart, adds nothing. */
+static enum status add_algorithm(const struct sim_train_request *request, const char *name, bool baseline,
+                                 struct candidates *list)
+{
+    struct candidate made = {.wire = "f32", .baseline = baseline};
+    struct shape *shape = NULL;
+    struct spec spec;
+    enum status status;
+    (void)snprintf(made.spec, sizeof made.spec, "%s", name);
+    for (size_t i = 0; i < list->count; i++)
+        if (strcmp(list->row[i].spec, name) == 0)
+            return STATUS_OK;
+    TRY(spec_parse(name, &spec));
+    TRY_TO(done, spec_shape(&spec, request->network.layout, 0, PROBE, &shape));
+    if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && request->workers > 1)
+        goto done;
+    TRY_TO(done, form_of(&request->network, shape, true, &made.latency_s));
+    TRY_TO(done, form_of(&request->network, shape, false, &made.s_per_byte));
+    made.s_per_byte /= PROBE * sizeof(float);
+    status = add_buckets(request, made, shape, list);
+done:
+    shape_destroy(shape);
+    spec_release(&spec);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+enum status candidates_list(const struct sim_train_request *request, struct candidates *list)
+{
+    const struct layout *layout = request->network.layout;
+    const bool levels = layout->nodes > 1 && layout->nodes < layout->workers;
+    size_t count;
+    const struct external *library = catalogue_externals(&count);
+    for (size_t i = 0; i < count; i++) {
+        struct candidate made = {.wire = "f32", .baseline = true};
+        (void)snprintf(made.spec, sizeof made.spec, "%s", library[i].name);
+        if (library_is_known(request->network.platform, made.spec))
+            TRY(add_buckets(request, made, NULL, list));
+    }
+    for (size_t i = 0; i < COUNT(usual); i++)
+        if (levels || strcmp(usual[i], "hierarchical") != 0)
+            TRY(add_algorithm(request, usual[i], true, list));
+    for (size_t i = 0; levels && i < COUNT(two_levels); i++)
+        TRY(add_algorithm(request, two_levels[i], false, list));
+    const struct algorithm *const *all = catalogue_algorithms(&count);
+    for (size_t i = 0; i < count; i++)
+        if (algorithm_in_all(all[i]) && (all[i]->traits & TRAIT_SIZE_DEPENDENT) == 0 &&
+            strcmp(all[i]->name, "hierarchical") != 0)
+            TRY(add_algorithm(request, all[i]->name, false, list));
+    return STATUS_OK;
+}

@@ -1,0 +1,158 @@
+/* library_fit.c - turns the rows of a library's benchmark into the curves of library.h, and tests them. */
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/memory.h"
+#include "sim/library.h"
+
+static bool is_library(const struct measurement *row)
+{
+    return row->workers > 1 && (strcmp(row->allreduce, "nccl") == 0 || strcmp(row->allreduce, "mpi") == 0);
+}
+
+static int compare_runs(const struct measurement *a, const struct measurement *b)
+{
+    const int names = strcmp(a->allreduce, b->allreduce);
+    return names != 0 ? names : a->nodes != b->nodes ? a->nodes - b->nodes : a->workers - b->workers;
+}
+
+static int by_run_and_size(const void *first, const void *second)
+{
+    const struct measurement *a = first, *b = second;
+    const int runs = compare_runs(a, b);
+    return runs != 0 ? runs : (a->bytes > b->bytes) - (a->bytes < b->bytes);
+}
+
+/* Make a curve of sorted rows, from the largest size down. No size may cost more than a larger one. Of sizes closer than
+ * `spacing`, which grows until all fit, only the largest stays. */
+static void make_curve(const struct measurement *row, size_t count, struct library_curve *curve)
+{
+    *curve = (struct library_curve){.nodes = row->nodes, .workers = row->workers};
+    (void)snprintf(curve->library, sizeof curve->library, "%.4s", row->allreduce);
+    const double range = (double)row[count - 1].bytes / (double)row[0].bytes;
+    const double spacing = count > CURVE_POINTS ? pow(range, 1.0 / (CURVE_POINTS - 1)) : 1;
+    double least_s = INFINITY;
+    int at = CURVE_POINTS;
+    for (size_t i = count; i-- > 0;) {
+        least_s = fmin(least_s, measurement_seconds(&row[i]));
+        if (at > 0 && (at == CURVE_POINTS || (double)row[i].bytes * spacing < curve->bytes[at]))
+            curve->bytes[--at] = (double)row[i].bytes;
+        if (curve->bytes[at] == (double)row[i].bytes)
+            curve->seconds[at] = least_s;
+    }
+    curve->points = CURVE_POINTS - at;
+    memmove(curve->bytes, curve->bytes + at, (size_t)curve->points * sizeof(double));
+    memmove(curve->seconds, curve->seconds + at, (size_t)curve->points * sizeof(double));
+}
+
+static enum status make_curves(const struct measurement *rows, size_t count, struct measured *measured)
+{
+    measured->curves = 0;
+    for (size_t first = 0, end = 0; first < count; first = end) {
+        while (end < count && compare_runs(&rows[first], &rows[end]) == 0)
+            end++;
+        if (measured->curves == CURVES_MOST)
+            return fail(STATUS_REFUSED, "the logs have more than %d worker counts: leave some out", CURVES_MOST);
+        make_curve(&rows[first], end - first, &measured->curve[measured->curves++]);
+    }
+    return STATUS_OK;
+}
+
+static double smallest_overhead(const struct library_curve *curve)
+{
+    return fmax(0, curve->seconds[0] - curve->bytes[0] / library_bandwidth(curve));
+}
+
+/* Our own schedules get the library's bus bandwidth, which includes its reductions. The latencies spread its smallest
+ * time over the hops of NCCL's tree: a chain within each node and a binary tree between nodes, up and down. */
+static void derive_links(struct platform *platform)
+{
+    const struct library_curve *first = &platform->measured.curve[0], *last = first, *one = NULL;
+    for (const struct library_curve *curve = first; curve < first + platform->measured.curves; curve++) {
+        last = curve->nodes >= last->nodes ? curve : last;
+        one = curve->nodes == 1 ? curve : one;
+    }
+    platform->node_workers = (last->workers + last->nodes - 1) / last->nodes;
+    const double within = 2.0 * (platform->node_workers - 1), between = 2 * log2(last->nodes),
+                 total_s = smallest_overhead(last);
+    platform->inter.latency_s = platform->intra.latency_s = total_s / (within + between);
+    platform->inter.seconds_per_byte = 1 / fmin(library_bandwidth(last), library_rate(&platform->measured));
+    platform->intra.seconds_per_byte = 1 / library_bandwidth(one != NULL ? one : last);
+    if (one == NULL || one == last)
+        return;
+    platform->intra.latency_s = fmin(platform->intra.latency_s, smallest_overhead(one) / (2.0 * (one->workers - 1)));
+    platform->inter.latency_s = (total_s - within * platform->intra.latency_s) / between;
+}
+
+/* Predict some rows from the others: those of the most nodes if smaller multi-node runs exist, else every other size. */
+static enum status test_fit(const struct measurement *rows, size_t count, struct platform *platform,
+                            struct text *report)
+{
+    struct fit_record *record = &platform->measured.library;
+    struct platform trial = *platform;
+    struct region memory = {0};
+    struct measurement *seen, *unseen;
+    size_t seens = 0, unseens = 0;
+    double *errors;
+    bool by_nodes = false;
+    enum status status;
+    TRY_TO(done, NEW_IN(&memory, seen, count));
+    TRY_TO(done, NEW_IN(&memory, unseen, count));
+    TRY_TO(done, NEW_IN(&memory, errors, count));
+    for (size_t i = 0; i < count; i++)
+        by_nodes |= rows[i].nodes > 1 && rows[i].nodes < record->nodes;
+    by_nodes &= strcmp(rows[0].allreduce, rows[count - 1].allreduce) == 0;
+    for (size_t i = 0, size = 0; i < count; i++) {
+        size = i == 0 || compare_runs(&rows[i - 1], &rows[i]) != 0 ? 0 : size + (rows[i].bytes != rows[i - 1].bytes);
+        *((by_nodes ? rows[i].nodes == record->nodes : size % 2 == 1) ? &unseen[unseens++] : &seen[seens++]) = rows[i];
+    }
+    if (unseens == 0)
+        TRY_TO(done, fail(STATUS_REFUSED,
+                          "all vectors have %zu B: measure more sizes, as with all_reduce_perf -b 8 -e 1G -f 2",
+                          rows[0].bytes));
+    TRY_TO(done, make_curves(seen, seens, &trial.measured));
+    for (size_t i = 0; i < unseens; i++) {
+        struct library_time time = {0};
+        TRY_TO(done, library_predict(&trial, unseen[i].allreduce, unseen[i].nodes, unseen[i].workers,
+                                     (double)unseen[i].bytes, &time));
+        errors[i] = fabs((time.overhead_s + time.transfer_s) / measurement_seconds(&unseen[i]) - 1);
+    }
+    fit_record_errors(record, errors, unseens);
+    text_addf(report, "%s: error on %zu rows left out (", rows[0].allreduce, unseens);
+    text_addf(report, by_nodes ? "those of %d nodes" : "every other size, up to %d nodes", record->nodes);
+    text_addf(report, "): median %ld %%, 95th percentile %ld %%\n", lround(100 * record->median),
+              lround(100 * record->p95));
+done:
+    region_release(&memory);
+    return status;
+}
+
+enum status library_fit(const struct measurement *all, size_t count, struct platform *platform, struct text *report)
+{
+    struct fit_record record = {.smallest = INFINITY};
+    struct measurement *rows;
+    size_t kept = 0;
+    enum status status = STATUS_OK;
+    TRY(NEW(rows, count));
+    for (const struct measurement *row = all; row < all + count; row++) {
+        if (!is_library(row))
+            continue;
+        rows[kept++] = *row;
+        record = (struct fit_record){.nodes = (int)fmax(record.nodes, row->nodes),
+                                     .workers = (int)fmax(record.workers, row->workers),
+                                     .smallest = fmin(record.smallest, (double)row->bytes),
+                                     .largest = fmax(record.largest, (double)row->bytes)};
+    }
+    if (kept == 0)
+        goto done;
+    qsort(rows, kept, sizeof *rows, by_run_and_size);
+    platform->measured.library = record;
+    TRY_TO(done, make_curves(rows, kept, &platform->measured));
+    derive_links(platform);
+    status = test_fit(rows, kept, platform, report);
+done:
+    free(rows);
+    return status;
+}

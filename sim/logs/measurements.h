@@ -1,0 +1,42 @@
+/* measurements.h - reads the allreduce times in a benchmark's output.
+ *
+ * The readers know nccl-tests, rccl-tests, the OSU and Intel MPI benchmarks, chorale bench, and tables with the columns
+ * bytes and time_us (docs/planning.md). They neither print nor keep state. */
+#ifndef CHORALE_SIM_LOGS_MEASUREMENTS_H
+#define CHORALE_SIM_LOGS_MEASUREMENTS_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/status.h"
+#include "base/text.h"
+
+enum { MEASURED_WORKERS_MOST = 1 << 20 };
+
+struct measurement {
+    char allreduce[128]; /* "nccl" (RCCL too), "mpi", or the name of an algorithm */
+    int workers, nodes;  /* 0 if the file does not tell */
+    size_t bytes;
+    double time_s, in_place_s; /* the second is NaN if the file has only one time */
+};
+
+/* Start with {0}, and call measurements_release() even after a failure. */
+struct measurements {
+    struct measurement *row;
+    size_t count, capacity;
+    const char *tool;        /* the kind of the latest file */
+    char conditions[96];     /* the device or transport, if a file names it */
+    double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */
+    bool failed;             /* a check of a benchmark failed */
+    const char *select;      /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
+    bool keep_wrong;         /* the caller accepts failed checks */
+};
+
+/* Append the rows of `text`. Returns STATUS_REFUSED if a check of the benchmark failed, and STATUS_FORMAT if the text
+ * has no allreduce times. Messages begin with `name`. */
+enum status measurements_parse(const char *text, const char *name, struct measurements *list) MUST_CHECK;
+void measurements_release(struct measurements *list);
+/* Return the smaller of a row's times. Either one can have spikes. */
+double measurement_seconds(const struct measurement *row);
+
+#endif

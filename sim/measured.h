@@ -1,0 +1,44 @@
+/* measured.h - the part of a platform that comes from measurements: the times of NCCL or MPI, and how well the
+ * fits held. The struct owns no memory. docs/planning.md describes its lines in a platform file. */
+#ifndef CHORALE_SIM_MEASURED_H
+#define CHORALE_SIM_MEASURED_H
+
+#include <stdbool.h>
+
+#include "base/lines.h"
+#include "base/text.h"
+
+enum { CURVE_POINTS = 48, CURVES_MOST = 16 };
+
+/* A library's allreduce on one number of nodes. Sizes rise, and times do not fall. */
+struct library_curve {
+    char library[8]; /* "nccl" or "mpi" */
+    int nodes, workers, points;
+    double bytes[CURVE_POINTS], seconds[CURVE_POINTS];
+};
+
+/* The range of the rows behind a fit, and its relative errors on rows that were left out. */
+struct fit_record {
+    int nodes, workers;       /* the most; 0 if there was no such fit */
+    double smallest, largest; /* bytes */
+    double median, p95;
+};
+
+struct measured {
+    struct library_curve curve[CURVES_MOST];
+    int curves;
+    double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 if unknown */
+    struct fit_record library, schedules;
+    char conditions[256];
+};
+
+/* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit or
+ * conditions. */
+enum status measured_read(const struct lines *lines, struct measured *measured) MUST_CHECK;
+/* Check the whole after the last line of the file `name`. */
+enum status measured_check(const struct measured *measured, const char *name) MUST_CHECK;
+void measured_text(const struct measured *measured, struct text *text);
+/* Sort `count` > 0 sizes of relative errors, and store their median and 95th percentile. */
+void fit_record_errors(struct fit_record *record, double *errors, size_t count);
+
+#endif
