@@ -21,14 +21,7 @@ struct cached {
     struct shape *shape;
     struct collective *collective;
     size_t scratch;
-    bool has_residual;
-};
-
-/* The state of error feedback outlives the cache's entries, because dropping it would change results. */
-struct residual {
-    SLIST_ENTRY(residual) link;
-    struct call call;
-    float *values;
+    float *residual; /* NULL without error feedback; outlives the entry, because dropping it would change results */
 };
 
 static const struct {
@@ -170,43 +163,21 @@ enum status runner_check(const struct runner *runner, const struct call *call)
 
 /* ---- the cache ---- */
 
-/* Compare all arguments except the buffers and the step. */
-static bool are_alike(const struct call *a, const struct call *b)
+bool calls_are_alike(const struct call *a, const struct call *b)
 {
     return a->bytes == b->bytes && a->kind == b->kind && a->dtype == b->dtype && a->op == b->op && a->root == b->root &&
            strcmp(a->spec, b->spec) == 0;
 }
 
-static enum status find_residual(struct runner *runner, const struct call *call, float **values)
-{
-    struct residual *residual = SLIST_FIRST(&runner->residuals);
-    while (residual != NULL && !(residual->call.input == call->input && are_alike(&residual->call, call)))
-        residual = SLIST_NEXT(residual, link);
-    if (residual == NULL) {
-        const size_t length = strlen(call->spec) + 1;
-        char *spec;
-        TRY(NEW_IN(&runner->memory, spec, length));
-        TRY(NEW_IN(&runner->memory, residual, 1));
-        TRY(NEW_IN(&runner->memory, residual->values, vector_elements(runner, call)));
-        residual->call = *call;
-        residual->call.spec = memcpy(spec, call->spec, length);
-        SLIST_INSERT_HEAD(&runner->residuals, residual, link);
-    }
-    *values = residual->values;
-    return STATUS_OK;
-}
-
 static enum status entry_fill(struct runner *runner, const struct call *call, struct cached *entry)
 {
     const struct wire_format *wire = wire_of(runner, call);
-    float *residual = NULL;
     TRY(memory_string(&entry->spec, call->spec));
     entry->call = *call;
     entry->call.spec = entry->spec;
     TRY(plan(runner, entry));
-    entry->has_residual = wire_format_changes(wire, call->dtype) && !wire_format_by_element(wire);
-    if (entry->has_residual)
-        TRY(find_residual(runner, call, &residual));
+    if (wire_format_changes(wire, call->dtype) && !wire_format_by_element(wire))
+        TRY(residuals_use(&runner->residuals, call, &entry->residual));
     const struct collective_request request = {.team = comm_world(runner->comm),
                                                .shape = entry->shape,
                                                .name = text_string(&entry->name),
@@ -214,7 +185,7 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
                                                .dtype = call->dtype,
                                                .op = call->op,
                                                .wire = wire,
-                                               .residual = residual};
+                                               .residual = entry->residual};
     TRY(collective_create(&request, &entry->collective));
     entry->scratch = collective_scratch(entry->shape, request.count, call_element_bytes(call));
     return STATUS_OK;
@@ -240,13 +211,25 @@ static void make_room(struct runner *runner)
     }
 }
 
+static void drop_surplus_residuals(struct runner *runner)
+{
+    for (const float *residual; (residual = residuals_surplus(&runner->residuals)) != NULL;) {
+        for (struct cached *entry = TAILQ_FIRST(&runner->cache), *next; entry != NULL; entry = next) {
+            next = TAILQ_NEXT(entry, link);
+            if (entry->residual == residual)
+                evict(runner, entry);
+        }
+        residuals_drop(&runner->residuals, residual);
+    }
+}
+
 static bool serves(const struct cached *entry, const struct call *call)
 {
     const struct call *own = &entry->call;
-    return (!entry->has_residual || own->input == call->input) &&
+    return (entry->residual == NULL || own->input == call->input) &&
            (own->step == call->step ||
             (entry->period > 0 && own->step % entry->period == call->step % entry->period)) &&
-           are_alike(own, call);
+           calls_are_alike(own, call);
 }
 
 static enum status find_collective(struct runner *runner, const struct call *call, struct collective **collective)
@@ -255,6 +238,8 @@ static enum status find_collective(struct runner *runner, const struct call *cal
     while (entry != NULL && !serves(entry, call))
         entry = TAILQ_NEXT(entry, link);
     if (entry != NULL) {
+        if (entry->residual != NULL)
+            TRY(residuals_use(&runner->residuals, call, &entry->residual));
         TAILQ_REMOVE(&runner->cache, entry, link);
     } else {
         make_room(runner);
@@ -270,12 +255,15 @@ static enum status find_collective(struct runner *runner, const struct call *cal
     }
     TAILQ_INSERT_HEAD(&runner->cache, entry, link);
     *collective = entry->collective;
+    if (entry->residual != NULL)
+        drop_surplus_residuals(runner);
     return STATUS_OK;
 }
 
 void runner_init(struct runner *runner)
 {
     TAILQ_INIT(&runner->cache);
+    residuals_init(&runner->residuals);
 }
 
 void runner_release(struct runner *runner)
@@ -284,7 +272,7 @@ void runner_release(struct runner *runner)
         next = TAILQ_NEXT(entry, link);
         evict(runner, entry);
     }
-    region_release(&runner->memory);
+    residuals_release(&runner->residuals);
     comm_free(runner->comm, runner->staging);
 }
 

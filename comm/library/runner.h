@@ -6,6 +6,7 @@
 
 #include "base/memory.h"
 #include "comm/collective/comm.h"
+#include "comm/library/residuals.h"
 
 /* The first five values equal those of chorale_collective. */
 enum call_kind {
@@ -39,8 +40,7 @@ struct runner {
     struct wire_format wire;
     TAILQ_HEAD(cache, cached) cache; /* most recently used first */
     size_t entries, scratch;         /* the cache's length, and its bytes of scratch memory */
-    SLIST_HEAD(, residual) residuals;
-    struct region memory; /* owns the residuals */
+    struct residuals residuals;
     uint32_t runs;
     void *staging; /* the vector of calls that cannot run in the caller's buffers */
     size_t staging_bytes;
@@ -48,7 +48,8 @@ struct runner {
 
 const char *call_name(enum call_kind kind);
 const char *call_default_spec(enum call_kind kind);
-size_t call_element_bytes(const struct call *call); /* 1 for broadcast and allgather */
+bool calls_are_alike(const struct call *a, const struct call *b); /* ignores the buffers and the step */
+size_t call_element_bytes(const struct call *call);               /* 1 for broadcast and allgather */
 
 enum status runner_read_file(void *context, const char *path, char **text, size_t *length); /* a spec_reader */
 

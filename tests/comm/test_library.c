@@ -308,6 +308,85 @@ static size_t heap_bytes(void)
 #endif
 }
 
+/* top-k sends the larger of two elements. The smaller one wins in the second call only if its residual was kept. */
+static bool sends_the_residual(chorale_group *group, const float vector[2])
+{
+    float sum[2];
+    OK(chorale_allreduce(group, "one-shot", vector, sum, 2, CHORALE_F32, CHORALE_SUM, NULL));
+    return sum[1] != 0;
+}
+
+static void use_many_addresses(struct player *p)
+{
+    enum { LASTING = 1100, FRESH = 1100 };
+    static float lasting[LASTING][2], sliding[FRESH + 2] = {3, 2}, recent[3] = {3, 2};
+    p->options.wire = "top-k:ratio=0.5";
+    chorale_group *group = player_open(p);
+    for (int v = 0; v < LASTING; v++) {
+        memcpy(lasting[v], sliding, sizeof lasting[v]);
+        MUST(!sends_the_residual(group, lasting[v]));
+    }
+    for (int v = 0; v < FRESH; v++) /* Each vector overlaps the one before. */
+        (void)sends_the_residual(group, sliding + v);
+    MUST(!sends_the_residual(group, sliding));
+    MUST(!sends_the_residual(group, recent));
+    (void)sends_the_residual(group, recent + 1);
+    MUST(sends_the_residual(group, recent));
+    for (int v = 0; v < LASTING; v += 99)
+        MUST(sends_the_residual(group, lasting[v]));
+    OK(chorale_close(group));
+}
+
+Test(library, keeps_the_residuals_of_lasting_vectors_and_the_recent_stale_ones)
+{
+    cr_expect(players_run(2, -1, use_many_addresses));
+}
+
+/* Every other page stays mapped, so that no other memory moves into the gaps. */
+static void unmap_vectors(struct player *p)
+{
+    enum { CALLS = 1100, FLAGS = MAP_PRIVATE | MAP_ANONYMOUS };
+    const size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    p->options.wire = "top-k:ratio=0.5";
+    chorale_group *group = player_open(p);
+    char *pool = mmap(NULL, 2 * page * CALLS, PROT_READ | PROT_WRITE, FLAGS, -1, 0);
+    MUST(pool != MAP_FAILED);
+    for (size_t call = 0; call <= CALLS; call++) { /* The last call returns to the first address. */
+        float *vector = mmap(pool + 2 * page * (call % CALLS), page, PROT_READ | PROT_WRITE, FLAGS | MAP_FIXED, -1, 0);
+        MUST(vector != MAP_FAILED);
+        vector[0] = 3;
+        vector[1] = 2;
+        MUST(!sends_the_residual(group, vector) && munmap(vector, page) == 0);
+    }
+    OK(chorale_close(group));
+}
+
+Test(library, drops_the_residuals_of_unmapped_vectors)
+{
+    cr_expect(players_run(2, -1, unmap_vectors));
+}
+
+/* Without a limit, the long vectors would leave 340 MiB of residuals. */
+static void use_fresh_vectors(struct player *p)
+{
+    enum { MIB = 1 << 20, CALLS = 340, COUNT = MIB / sizeof(float) };
+    static float sliding[COUNT + CALLS], sum[COUNT];
+    p->options.wire = "int8";
+    chorale_group *group = player_open(p);
+    const size_t before = heap_bytes();
+    for (size_t call = 0; call < CALLS; call++)
+        OK(chorale_allreduce(group, "one-shot", sliding + call, sum, COUNT, CHORALE_F32, CHORALE_SUM, NULL));
+    for (size_t bytes = 1; bytes <= 130; bytes++) /* These calls evict the collectives, which have buffers too. */
+        OK(chorale_broadcast(group, NULL, input, bytes, 0, NULL));
+    MUST(heap_bytes() < before + (size_t)280 * MIB);
+    OK(chorale_close(group));
+}
+
+Test(library, limits_the_memory_of_stale_residuals)
+{
+    cr_expect(players_run(1, -1, use_fresh_vectors));
+}
+
 static void reopen(struct player *p)
 {
     const size_t files = count_files("/proc/self/fd/*"), threads = count_files("/proc/self/task/*");
