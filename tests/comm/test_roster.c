@@ -1,0 +1,161 @@
+/* test_roster.c - the order and the duration of a regrouping. The tests pass the time in, so they need no clock. */
+#include "comm/bootstrap/roster.c" /* NOLINT(bugprone-suspicious-include): the rounds are private */
+
+#include <criterion/criterion.h>
+#include <pthread.h>
+#include <sys/syscall.h>
+
+#include "tests/base/expect.h"
+
+enum { DEADLINE = 30, MOST = 9 };
+
+TestSuite(roster, .timeout = 300);
+
+/* Each worker gets a port that queues notices. Worker 0's is the job's address. */
+static void open_rosters(struct roster **rosters, int size)
+{
+    for (int w = 0; w < size; w++) {
+        struct addrinfo *list = NULL;
+        EXPECT_OK(NEW(rosters[w], 1));
+        struct roster *roster = rosters[w];
+        *roster = (struct roster){
+            .env.size = size, .deadline = DEADLINE, .generation = -1, .self = {.life = (uint64_t)w + 1, .worker = w}};
+        EXPECT_OK(NEW(roster->seat, (size_t)size));
+        EXPECT_OK(address_resolve("127.0.0.1", 0, &list));
+        cr_assert_eq(address_listen(list, &roster->listener), 0);
+        freeaddrinfo(list);
+        address_of(roster->listener, false, roster->self.address);
+        memcpy(roster->address, rosters[0]->self.address, sizeof roster->address);
+    }
+}
+
+static void close_rosters(struct roster **rosters, int size)
+{
+    for (int w = 0; w < size; w++)
+        roster_close(rosters[w]);
+}
+
+/* Return the seconds until worker `hung` leads, if all lower workers are silent. */
+static int seconds_to_give_up(int hung)
+{
+    enum { ROUND = 3 };
+    struct roster *rosters[MOST];
+    int seconds = 0;
+    open_rosters(rosters, hung + 1);
+    struct roster *survivor = rosters[hung];
+    survivor->generation = 0;
+    for (int w = 0; w <= hung; w++)
+        survivor->seat[w] = (struct seat){.member = rosters[w]->self, .presence = w < hung ? AWAITED : PRESENT};
+    for (; !call_members(survivor, ROUND) && seconds < 100 * DEADLINE; seconds += ROUND)
+        for (int w = 0; w < hung; w++) /* Empty the queues. These workers are no members, and do not answer. */
+            for (int fd; (fd = accept4(rosters[w]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+                close(fd);
+    cr_expect_eq(count(survivor, SILENT), hung);
+    close_rosters(rosters, hung + 1);
+    return seconds;
+}
+
+Test(roster, eight_hung_workers_cost_no_more_time_than_two)
+{
+    const int two = seconds_to_give_up(2);
+    cr_expect_eq(seconds_to_give_up(1), DEADLINE);
+    cr_expect(two > 3 * DEADLINE && two < 4 * DEADLINE, "%d", two);
+    cr_expect_eq(seconds_to_give_up(8), two);
+}
+
+/* Read the notices, once the first has arrived in full. */
+static void deliver(struct roster *roster)
+{
+    struct notice notice;
+    cr_assert(address_wait(roster->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
+              roster->self.worker);
+    for (int fd; (fd = accept4(roster->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
+        cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) && receive(roster, fd, &notice));
+        handle(roster, &notice);
+    }
+}
+
+/* Workers 0 and 1 have restarted, and worker 2 leads the job towards a distant checkpoint. */
+Test(roster, an_applicant_keeps_waiting_while_worker_0_waits_too)
+{
+    struct roster *rosters[3];
+    open_rosters(rosters, 3);
+    rosters[2]->generation = 1;
+    for (int deadlines = 0; deadlines < 5; deadlines++) {
+        cr_assert_not(apply(rosters[1], DEADLINE));
+        deliver(rosters[0]);
+        rosters[2]->look_due = 1;
+        (void)roster_has_applicant(rosters[2]);
+        deliver(rosters[0]);
+        deliver(rosters[1]);
+        EXPECT_OK(check_wanted(rosters[1]));
+        for (int fd; (fd = accept4(rosters[2]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+            close(fd);
+    }
+    close_rosters(rosters, 3);
+}
+
+/* ---- the result of an all-gather ---- */
+
+enum { WORKERS = 3, MARK_BYTES = 16 };
+static const char marks[WORKERS][MARK_BYTES] = {"mark of rank 0", "mark of rank 1", "mark of rank 2"};
+static char rank_0_address[ADDRESS_BYTES], receivers[WORKERS][ADDRESS_BYTES];
+static int results;
+static pthread_mutex_t watch = PTHREAD_MUTEX_INITIALIZER;
+
+/* Replaces the C library's function, to record where the contribution of rank 0 comes from and where results go. */
+ssize_t send(int fd, const void *data, size_t bytes, int flags)
+{
+    const bool of_rank_0 = memmem(data, bytes, marks[0], MARK_BYTES) != NULL;
+    const bool is_result = memmem(data, bytes, marks, sizeof marks) != NULL;
+    pthread_mutex_lock(&watch);
+    if (is_result && results < WORKERS)
+        address_of(fd, true, receivers[results++]);
+    else if (of_rank_0)
+        address_of(fd, false, rank_0_address);
+    pthread_mutex_unlock(&watch);
+    return syscall(SYS_sendto, fd, data, bytes, flags, NULL, 0);
+}
+
+static void *gather_marks(void *context)
+{
+    const struct channel_request *request = context;
+    struct channel *channel = NULL;
+    char all[WORKERS][MARK_BYTES];
+    const bool ok = channel_open(request, &channel) == STATUS_OK &&
+                    channel_gather(channel, marks[request->rank], MARK_BYTES, all) == STATUS_OK &&
+                    channel_goodbye(channel) == STATUS_OK;
+    channel_close(channel);
+    return ok ? context : NULL;
+}
+
+/* Rank 0 hosts the server. If it got a result first, it could pass a snapshot and die before the others have one. */
+Test(roster, rank_0_is_the_last_to_get_a_result)
+{
+    const struct job_options options = {.deadline = 200};
+    struct roster *host;
+    struct server *server = NULL;
+    struct channel_request requests[WORKERS];
+    pthread_t threads[WORKERS];
+    open_rosters(&host, 1);
+    const struct server_request request = {.size = WORKERS, .deadline = options.deadline, .listener = host->listener};
+    host->listener = -1;
+    EXPECT_OK(server_open(&request, &server));
+    for (int rank = 0; rank < WORKERS; rank++) {
+        requests[rank] = (struct channel_request){.address = host->address,
+                                                  .hosted = true,
+                                                  .rank = rank,
+                                                  .size = WORKERS,
+                                                  .deadline = options.deadline,
+                                                  .options = &options};
+        cr_assert_eq(pthread_create(&threads[rank], NULL, gather_marks, &requests[rank]), 0);
+    }
+    for (int rank = 0; rank < WORKERS; rank++) {
+        void *result = NULL;
+        cr_expect(pthread_join(threads[rank], &result) == 0 && result != NULL);
+    }
+    server_close(server);
+    cr_assert_eq(results, WORKERS);
+    cr_expect_str_eq(receivers[WORKERS - 1], rank_0_address);
+    close_rosters(&host, 1);
+}
