@@ -445,7 +445,9 @@ static enum status keep_early(struct collective *c, const struct wire_header *he
         return fail(STATUS_FORMAT, "%s: oversized message of %u bytes from rank %d", c->name, (unsigned)header->bytes,
                     (int)header->source);
     TRY(task_take(c->mail, TASK_EARLY, &task));
-    if (header->bytes > 0) {
+    if (header->class == WIRE_GRANT) {
+        TRY(wire_decode_grant(payload, header->bytes, &task->tag));
+    } else if (header->bytes > 0) {
         TRY(small_take(c->mail, &task->buffer));
         memcpy(task->buffer, payload, header->bytes);
     }
@@ -608,8 +610,10 @@ static enum status dispatch(struct collective *c, const struct wire_header *head
     struct task *task = table_take(c, sending, header->source, header->lane, header->sequence);
     if (task == NULL)
         return keep_early(c, header, payload);
-    if (header->class == WIRE_GRANT)
+    if (header->class == WIRE_GRANT) {
+        TRY(wire_decode_grant(payload, header->bytes, &task->tag));
         return granted(c, task);
+    }
     return sending ? offer_acknowledged(c, task) : received(c, task, header->class, payload, header->bytes);
 }
 
@@ -644,7 +648,6 @@ enum status new_task(struct collective *c, enum task_kind kind, const struct act
     (*task)->owner = &c->owner;
     (*task)->action = *action;
     (*task)->peer = c->team->ranks[action->op.peer];
-    (*task)->tag = wire_payload_tag(c->team->id, c->owner.epoch, action->op.lane, action->sequence);
     return STATUS_OK;
 }
 
@@ -667,6 +670,7 @@ enum status await_grant(struct collective *c, struct task *task)
         table_add(c, task);
         return STATUS_OK;
     }
+    task->tag = early->tag;
     task_give(c->mail, early);
     return granted(c, task);
 }

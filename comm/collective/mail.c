@@ -12,6 +12,7 @@
 #define DEFAULT_RECEIVES 512
 #define DEFAULT_SENDS 512
 #define DEFAULT_AHEAD 4
+#define LAST_TAG ((UINT64_C(1) << TRANSPORT_TAG_BITS) - 1)
 
 /* Outgoing messages for one peer. Each peer has its own queues, so that a blocked peer can't delay the others. Small
  * messages have priority, and only a few large ones are posted at a time. Bulk data therefore does not hold up
@@ -105,11 +106,11 @@ static enum status transport_post(struct mail *mail, struct task *task)
     struct transport *transport = mail->transport;
     void *into = (void *)(uintptr_t)task->data; /* used only for receive buffers, which are writable */
     if (task->kind == TASK_POOL)
-        return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, WIRE_TAG_IGNORE, into, task->bytes,
-                                       &task->transfer);
-    if (task->kind == TASK_RECEIVE)
-        return transport->ops->receive(transport, task->peer, task->tag, 0, into, task->bytes, &task->transfer);
-    return transport->ops->send(transport, task->peer, task->tag, task->data, task->bytes, &task->transfer);
+        return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, 0, into, task->bytes, &task->transfer);
+    if (task->kind != TASK_RECEIVE)
+        return transport->ops->send(transport, task->peer, task->tag, task->data, task->bytes, &task->transfer);
+    task->tag = mail->tags = mail->tags % LAST_TAG + 1; /* never WIRE_TAG_SMALL */
+    return transport->ops->receive(transport, task->peer, task->tag, 0, into, task->bytes, &task->transfer);
 }
 
 /* Post a task that is queued in `list`. Returns STATUS_AGAIN if the transport is full. */
@@ -348,9 +349,11 @@ enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, str
 
 enum status mail_grant(struct mail *mail, const struct task *receive)
 {
+    unsigned char tag[WIRE_GRANT_BYTES];
     if (receive->owner == NULL)
         return STATUS_OK;
-    return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, NULL, 0);
+    wire_encode_grant(receive->kind == TASK_RECEIVE ? receive->tag : 0, tag); /* A neighbour's grant needs no tag. */
+    return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, tag, sizeof tag);
 }
 
 /* ---- open, close ---- */

@@ -37,8 +37,8 @@ struct task {
     enum task_kind kind;
     struct task_owner *owner; /* NULL if it belongs to no collective */
     struct action action;
-    int peer; /* rank in the comm */
-    uint64_t tag;
+    int peer;         /* rank in the comm */
+    uint64_t tag;     /* of a network transfer; the receiver picks it */
     const void *data; /* the memory to send from, receive into or reduce from */
     size_t bytes;
     void *buffer;   /* from small_take() or bounce_take(); released with the task */
@@ -72,6 +72,7 @@ struct mail {
     int sending, send_limit;         /* posted TASK_SEND tasks */
     int receiving, receive_limit;    /* number of posted TASK_RECEIVE tasks, and its limit (see next_receive()) */
     size_t outgoing;                 /* number of unsent small messages that belong to no collective */
+    uint64_t tags;                   /* the tag of the latest large receive */
     struct outbox *outbox;           /* one per peer */
     struct outbox *backlog, *open;   /* lists of outboxes with queued messages (backlog) or an unsent batch (open) */
     struct task_list pool, receives; /* TASK_POOL and TASK_RECEIVE tasks that are not yet posted */

@@ -48,9 +48,16 @@ enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_he
     return STATUS_OK;
 }
 
-uint64_t wire_payload_tag(uint8_t team, uint32_t epoch, uint16_t lane, uint64_t sequence)
+void wire_encode_grant(uint64_t tag, unsigned char bytes[WIRE_GRANT_BYTES])
 {
-    const uint64_t slice = sequence >> WIRE_SLICE_SHIFT & 0x3ff;
-    return (uint64_t)1 << 58 | (uint64_t)team << 50 | (uint64_t)(epoch % WIRE_EPOCHS) << 38 | slice << 28 |
-           (uint64_t)(lane & 0xff) << 20 | (sequence & 0xfffff);
+    store_le(bytes, tag, WIRE_GRANT_BYTES);
+}
+
+enum status wire_decode_grant(const void *payload, size_t bytes, uint64_t *tag)
+{
+    if (bytes != WIRE_GRANT_BYTES)
+        return fail(STATUS_FORMAT, "wire: a clear-to-send message has %zu bytes instead of %d", bytes,
+                    WIRE_GRANT_BYTES);
+    *tag = load_le(payload, WIRE_GRANT_BYTES);
+    return STATUS_OK;
 }

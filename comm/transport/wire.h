@@ -1,8 +1,8 @@
-/* wire.h - the header of small messages and the tags of large ones.
+/* wire.h - the format of small messages.
  *
  * A small message (eager payload or control) starts with a header. It arrives in a pre-posted buffer, possibly batched
  * with others, or through a shared-memory ring (node.h). Payload above the eager limit has a unique tag instead of a
- * header. The receiver posts a receive for that tag, then sends a clear-to-send (WIRE_GRANT). */
+ * header. The receiver picks that tag, posts a receive, and sends the tag in a clear-to-send (WIRE_GRANT). */
 #ifndef CHORALE_COMM_WIRE_H
 #define CHORALE_COMM_WIRE_H
 
@@ -39,12 +39,14 @@ void wire_encode(const struct wire_header *header, unsigned char bytes[WIRE_HEAD
 /* Decode the first message in `total` bytes. Returns STATUS_FORMAT if it is truncated or its class is unknown. */
 enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_header *header) MUST_CHECK;
 
-/* The fields of a 60-bit tag, with their widths in bits: class 2, team 8, epoch 12, slice 10, lane 8, sequence 20. */
-#define WIRE_EPOCHS 4096 /* a tag stores the collective's call number (epoch) modulo this value */
-#define WIRE_TAG_SMALL ((uint64_t)0)
-#define WIRE_TAG_IGNORE ((((uint64_t)1) << 58) - 1) /* ignore mask that matches every small message */
+#define WIRE_EPOCHS 4096             /* the most collectives of one team that run at once */
+#define WIRE_TAG_SMALL ((uint64_t)0) /* the tag of all small messages */
 /* Long vectors are processed in slices (slices.h). `sequence >> WIRE_SLICE_SHIFT` is the slice number. */
 #define WIRE_SLICE_SHIFT 40
-uint64_t wire_payload_tag(uint8_t team, uint32_t epoch, uint16_t lane, uint64_t sequence);
+
+/* The payload of a WIRE_GRANT is the tag. Decoding returns STATUS_FORMAT for another length. */
+#define WIRE_GRANT_BYTES 8
+void wire_encode_grant(uint64_t tag, unsigned char bytes[WIRE_GRANT_BYTES]);
+enum status wire_decode_grant(const void *payload, size_t bytes, uint64_t *tag) MUST_CHECK;
 
 #endif
