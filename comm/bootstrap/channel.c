@@ -481,6 +481,15 @@ enum status channel_gather(struct channel *channel, const void *mine, size_t byt
     return status;
 }
 
+void channel_host(const struct channel *channel, bool other_end, char *text, size_t bytes)
+{
+    char address[ADDRESS_BYTES], host[ADDRESS_HOST_BYTES];
+    int port = 0;
+    address_of(channel->fd, other_end, address);
+    if (address_split("control channel", address, host, &port) == STATUS_OK)
+        (void)snprintf(text, bytes, "%s", host);
+}
+
 enum status channel_goodbye(struct channel *channel)
 {
     TRY(channel_check(channel));

@@ -1,6 +1,7 @@
 /* job.c - this process's membership in a job. */
 #include "comm/bootstrap/job.h"
 
+#include <limits.h>
 #include <math.h>
 #include <signal.h>
 #include <stdio.h>
@@ -30,6 +31,7 @@ struct job {
     struct layout layout;
     double deadline;
     bool left;
+    bool in_store;              /* the workers met through the caller's store, so they may be part of a larger job */
     struct channel *channel;    /* NULL without a launcher, and after job_adopt() */
     struct server *server;      /* the control server, which rank 0 runs under an external launcher; else NULL */
     struct job_manager manager; /* set by job_adopt() */
@@ -297,6 +299,7 @@ static enum status join(struct job *job, const struct job_options *options)
     control_host_name(job->host);
     TRY(job_environment_deadline(&job->deadline));
     job->deadline = control_deadline(options->deadline > 0 ? options->deadline : job->deadline);
+    job->in_store = options->store != NULL;
     if (options->store == NULL)
         TRY(environment_read(&env));
     if (options->tolerate > 0)
@@ -393,6 +396,27 @@ const char *job_host(const struct job *job)
 double job_deadline(const struct job *job)
 {
     return job->deadline;
+}
+
+int job_universe(const struct job *job)
+{
+    static const char *const sizes[] = {"WORLD_SIZE", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE", "SLURM_STEP_NUM_TASKS"};
+    int universe = job->in_store ? 0 : job_full_size(job);
+    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+        int size = 0;
+        if (environment_number(sizes[i], NULL, 1, INT_MAX, &size) == STATUS_OK && size > universe)
+            universe = size;
+    }
+    return universe;
+}
+
+void job_control_addresses(const struct job *job, char *own, char *server, size_t bytes)
+{
+    own[0] = server[0] = '\0';
+    if (job->channel == NULL)
+        return;
+    channel_host(job->channel, false, own, bytes);
+    channel_host(job->channel, true, server, bytes);
 }
 
 enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all)

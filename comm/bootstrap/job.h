@@ -94,6 +94,10 @@ bool job_is_crowded(const struct job *job);
 const struct layout *job_layout(const struct job *job);
 const char *job_host(const struct job *job); /* host name, for messages and results */
 double job_deadline(const struct job *job);  /* seconds */
+/* The size of the largest job that this process can be expected to join, or 0 if that is unknown. */
+int job_universe(const struct job *job);
+/* The numeric IP addresses of this worker's end of the control connection and of the server's, or "" without one. */
+void job_control_addresses(const struct job *job, char *own, char *server, size_t bytes);
 
 /* Gather `bytes` (at most 64 KiB) from every worker, in rank order. Returns STATUS_MISMATCH if the sizes differ or a
  * worker has left, and STATUS_PEER_LOST if one has died. Returns STATUS_TIMEOUT and ends the job if a worker misses the

@@ -63,14 +63,29 @@ static enum status listen_everywhere(int port, int *fd)
     return status == STATUS_UNAVAILABLE ? listen_on("0.0.0.0", port, false, fd) : status;
 }
 
+/* Get the address of the first network interface in a list. The transport checks the other names, such as adapters. */
+static bool listed_address(const char *list, char host[HOST_ADDRESS_BYTES])
+{
+    while (list != NULL) {
+        char name[HOST_INTERFACE_BYTES];
+        const size_t length = strcspn(list, ",");
+        (void)snprintf(name, sizeof name, "%.*s", (int)length, list);
+        if (host_interface_address(name, host) == STATUS_OK)
+            return true;
+        list = list[length] == ',' ? list + length + 1 : NULL;
+    }
+    return false;
+}
+
 /* Listen on a free port of an interface that other hosts can reach. */
 static enum status listen_outward(const struct joining *joining, int *fd)
 {
     char host[HOST_ADDRESS_BYTES];
-    const char *interface = joining->options->interface;
-    if (interface == NULL && listen_on(joining->host_name, 0, false, fd) == STATUS_OK)
+    if (listed_address(joining->options->interface, host))
+        return listen_on(host, 0, false, fd);
+    if (listen_on(joining->host_name, 0, false, fd) == STATUS_OK)
         return STATUS_OK;
-    TRY(interface != NULL ? host_interface_address(interface, host) : host_outward_address(host));
+    TRY(host_outward_address(host));
     return listen_on(host, 0, false, fd);
 }
 

@@ -567,6 +567,12 @@ const char *comm_transport(const struct comm *comm)
     return comm->request.transport->name;
 }
 
+struct comm_network comm_network(const struct comm *comm)
+{
+    const struct transport *transport = comm->request.transport;
+    return (struct comm_network){transport->provider, transport->adapters, transport->passed_over};
+}
+
 void comm_describe(const struct comm *comm, struct text *text)
 {
     comm->request.transport->ops->describe(comm->request.transport, text);

@@ -70,6 +70,11 @@ int comm_size(const struct comm *comm);
 size_t comm_segment(const struct comm *comm);
 unsigned comm_window(const struct comm *comm);
 const char *comm_transport(const struct comm *comm); /* "shm", "tcp", "shm+tcp", ... */
+/* These texts are NULL if they do not apply (transport.h). The comm owns them. */
+struct comm_network {
+    const char *provider, *adapters, *passed_over;
+};
+struct comm_network comm_network(const struct comm *comm);
 /* Append a description of the transport and its settings to `text`, for use in result files. */
 void comm_describe(const struct comm *comm, struct text *text);
 

@@ -80,8 +80,10 @@ typedef struct {
     /* NULL selects the launcher: torchrun, mpirun, srun, `chorale run`, or RANK, WORLD_SIZE, MASTER_ADDR and
      * MASTER_PORT. A process can join its launcher only once. Without a launcher the group has one worker. */
     const chorale_store *store;
-    const char *transport; /* "shm", "tcp", "verbs" or "efa"; NULL = "auto": shm within hosts and tcp between them */
-    const char *interface; /* network interface, such as "eth0"; NULL = automatic */
+    /* "shm", "tcp", or a libfabric provider such as "verbs", "efa" or "cxi". "shm+verbs" and so on add shared memory
+     * within hosts. NULL = "auto": shm within hosts, and between them the best provider that works. */
+    const char *transport;
+    const char *interface; /* network interfaces or adapters, such as "eth0" or "mlx5_0,mlx5_1"; NULL = automatic */
     double deadline;       /* timeout in seconds without progress; 0 = CHORALE_DEADLINE, or else 30 */
     /* The compression of chorale_allreduce()'s f32 sums and means, such as "bf16" or "top-k:ratio=0.01"; NULL = none.
      * Formats with error feedback add their error to the next equal call that has the same input address. */

@@ -3,6 +3,7 @@
 
 #include <stddef.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/memory.h"
 
@@ -67,11 +68,53 @@ static void read_cores(struct topology *topology, const struct host_cpus *allowe
     hwloc_topology_destroy(machine);
 }
 
+static bool meets(hwloc_obj_t object, const struct host_cpus *cpus)
+{
+    for (int cpu = hwloc_bitmap_first(object->cpuset); cpu >= 0 && cpu < HOST_CPUS;
+         cpu = hwloc_bitmap_next(object->cpuset, cpu))
+        if (host_cpus_has(cpus, (unsigned)cpu))
+            return true;
+    return false;
+}
+
+static uint8_t distance_of(hwloc_topology_t machine, const struct host_cpus *cpus, const struct topology_pci *pci)
+{
+    hwloc_obj_t object =
+        pci->known ? hwloc_get_pcidev_by_busid(machine, pci->domain, pci->bus, pci->device, pci->function) : NULL;
+    if (object == NULL || meets(object = hwloc_get_non_io_ancestor_obj(machine, object), cpus))
+        return TOPOLOGY_NEAR;
+    object = hwloc_get_ancestor_obj_by_type(machine, HWLOC_OBJ_PACKAGE, object);
+    return object != NULL && meets(object, cpus) ? TOPOLOGY_SAME_SOCKET : TOPOLOGY_FAR;
+}
+
+/* Libraries call this too, so it cannot use load_machine(). hwloc's plugins stay idle unless OS devices are wanted. */
+void topology_distances(const struct host_cpus *cpus, const struct topology_pci *devices, int count, uint8_t *distance)
+{
+    hwloc_topology_t machine;
+    memset(distance, TOPOLOGY_NEAR, (size_t)count);
+    if (hwloc_topology_init(&machine) != 0)
+        return;
+#if HWLOC_API_VERSION >= 0x20000
+    (void)hwloc_topology_set_type_filter(machine, HWLOC_OBJ_PCI_DEVICE, HWLOC_TYPE_FILTER_KEEP_ALL);
+    (void)hwloc_topology_set_flags(machine, HWLOC_TOPOLOGY_FLAG_WHOLE_SYSTEM); /* also the CPUs outside our cgroup */
+#endif
+    if (hwloc_topology_load(machine) == 0)
+        for (int i = 0; i < count; i++)
+            distance[i] = distance_of(machine, cpus, &devices[i]);
+    hwloc_topology_destroy(machine);
+}
+
 #else
 
 const char *topology_library(void)
 {
     return NULL;
+}
+
+void topology_distances(const struct host_cpus *cpus, const struct topology_pci *devices, int count, uint8_t *distance)
+{
+    (void)cpus, (void)devices;
+    memset(distance, TOPOLOGY_NEAR, (size_t)count);
 }
 
 #endif

@@ -1,4 +1,4 @@
-/* topology.h - CPU topology and the binding of workers to cores.
+/* topology.h - CPU topology, distances to PCI devices, and the binding of workers to cores.
  *
  * In a build without hwloc, every CPU counts as one core and all cores as one socket.
  */
@@ -25,6 +25,17 @@ const char *topology_library(void);
  * so other threads must not call getenv() meanwhile. Release the result with topology_release(). */
 enum status topology_read(const struct host_cpus *allowed, struct topology *topology) MUST_CHECK;
 void topology_release(struct topology *topology);
+
+struct topology_pci {
+    bool known;
+    unsigned domain, bus, device, function;
+};
+
+enum { TOPOLOGY_NEAR, TOPOLOGY_SAME_SOCKET, TOPOLOGY_FAR };
+
+/* Set the distance from the nearest of `cpus` to each device. A device that hwloc cannot place counts as TOPOLOGY_NEAR.
+ * Thread-safe. */
+void topology_distances(const struct host_cpus *cpus, const struct topology_pci *devices, int count, uint8_t *distance);
 
 enum bind {
     BIND_AUTO,  /* BIND_CORE or BIND_NONE, as chosen by bind_plan() */

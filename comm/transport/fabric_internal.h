@@ -1,5 +1,12 @@
-/* fabric_internal.h - shared by fabric.c (messages), fabric_choose.c (choice of provider), fabric_open.c
- * (set-up) and fabric_load.c. */
+/* fabric_internal.h - shared by the files of the libfabric transport. Each row calls only the rows below it.
+ *
+ *   fabric_open.c                   tries the candidates in turn
+ *   fabric_choose.c                 lists the candidates for a request
+ *   fabric_endpoint.c               opens one candidate on all workers
+ *   fabric_adapter.c, _reach.c      choose each worker's RDMA adapter or IP address
+ *   fabric_probe.c, _node.c         the test exchange; shared memory beside the network
+ *   fabric.c, fabric_keeper.c       messages; progress while the worker is elsewhere
+ *   fabric_providers.c, _load.c     settings per provider; loading the library */
 #ifndef CHORALE_COMM_FABRIC_INTERNAL_H
 #define CHORALE_COMM_FABRIC_INTERNAL_H
 
@@ -7,12 +14,17 @@
 #include <rdma/fi_domain.h>
 #include <rdma/fi_endpoint.h>
 #include <rdma/fi_eq.h>
+#include <sys/queue.h>
 
 #include "comm/machine/host.h"
 #include "comm/transport/node.h"
 #include "comm/transport/transport.h"
 
 #define FABRIC_NAME_BYTES 64
+#define FABRIC_REASON_BYTES 400
+#define FABRIC_CANDIDATES 8
+#define FABRIC_ADAPTERS 32 /* the most adapters of one host that workers spread over */
+#define FABRIC_WITH_NODE "shm+"
 
 /* The exported functions that we need. All other fi_*() calls are inline functions of libfabric's headers. */
 struct libfabric {
@@ -33,42 +45,65 @@ struct fabric_module {
 
 enum fabric_family {
     FAMILY_SHARED_MEMORY, /* one host, /dev/shm */
-    FAMILY_IP,            /* sockets: an interface can be chosen */
-    FAMILY_DEVICE         /* RDMA adapters: the provider picks the interface */
+    FAMILY_IP,            /* sockets */
+    FAMILY_DEVICE         /* RDMA adapters, and providers that we do not know */
+};
+
+/* Facts that fi_getinfo() does not report. A provider that we do not know has none of them. */
+enum {
+    FABRIC_BLOCKS = 1,    /* fi_cq_sread() sleeps until a message arrives */
+    FABRIC_IN_KERNEL = 2, /* a completed transfer needs no further call of this process */
+    FABRIC_SPREADS = 4    /* each domain is an adapter that any worker may use */
 };
 
 struct fabric_choice {
     const char *name;     /* the value of --transport */
     const char *provider; /* libfabric's name */
     enum fabric_family family;
+    unsigned traits; /* FABRIC_BLOCKS, ... */
     size_t eager_limit, segment;
     unsigned window, ahead;
     bool with_node; /* use our own shared memory (node.h) inside each node */
 };
 
-/* A summary of all workers' hosts. */
-struct fabric_survey {
-    int without_shm;  /* a worker that lacks the `shm` provider, or -1 */
-    int limited;      /* a worker whose file size limit is too low for shm, or -1 */
-    int elsewhere;    /* a worker that shares no memory with worker 0, or -1 */
-    bool one_network; /* all workers reach each other on the loopback interface */
-    bool all_net;     /* all workers have the `net` provider; false if the request rules out TCP */
-    uint64_t shared_memory;
+/* The candidates for a request, best first, and what the workers know of each other. Equal on all workers. */
+struct fabric_plan {
+    struct libfabric fi;
+    struct fabric_choice choice[FABRIC_CANDIDATES];
+    size_t choices;
+    bool automatic;
+    bool one_network;  /* all workers reach each other on the loopback interface */
     char without[200]; /* why --transport=auto did not choose shm for a single-host job, or "" */
+};
+
+/* The outcome of a step, equal on all workers. Functions that fill a verdict return an error only if the job itself has
+ * failed. After a negative verdict the job is intact, so the next candidate can be tried. */
+struct fabric_verdict {
+    enum status status;
+    bool absent; /* no worker has the provider */
+    char reason[FABRIC_REASON_BYTES + 32];
+};
+
+/* One worker's end of the network. */
+struct fabric_end {
+    char adapter[FABRIC_NAME_BYTES];  /* libfabric's domain, or for sockets the interface; may be "" */
+    char address[HOST_ADDRESS_BYTES]; /* "" if the provider has no IP address */
 };
 
 struct fabric {
     struct transport transport; /* must be first */
     struct libfabric fi;
     enum fabric_family family;
+    unsigned traits;
     bool crowded;                                             /* this host has more workers than cores */
     bool sleeps;                                              /* the completion queue supports blocking reads */
     bool cma;                                                 /* shm can use cross-memory attach (a single copy) */
     char name[FABRIC_NAME_BYTES], network[FABRIC_NAME_BYTES]; /* storage for the names in `transport` */
-    char provider[FABRIC_NAME_BYTES], address[HOST_ADDRESS_BYTES];
-    char interface[HOST_INTERFACE_BYTES]; /* the interface of `address`, or "" if unknown */
-    char without[200];                    /* why --transport=auto did not choose shm, or "" */
-    char nodes[64];                       /* workers per node with shm+tcp, such as "2+1+1+2"; truncated if too long */
+    char provider[FABRIC_NAME_BYTES];
+    struct text adapters, passed_over;
+    char without[200];       /* why --transport=auto did not choose shm, or "" */
+    char nodes[64];          /* workers per node with shm+tcp, such as "2+1+1+2"; truncated if too long */
+    struct fabric_end *ends; /* by rank */
     struct fi_info *info;
     struct fid_fabric *fabric;
     struct fid_domain *domain;
@@ -78,20 +113,72 @@ struct fabric {
     fi_addr_t *peers;                  /* by rank */
     struct fi_cq_tagged_entry stashed; /* a completion that wait() read, kept for progress() */
     bool stash_full;
+    SLIST_HEAD(, send_copy) copies; /* buffers for data that the provider cannot register */
+    void *probe;                    /* the memory of a failed probe, which the endpoint may still use */
 };
 
 extern const struct transport_ops fabric_ops;
 
-/* Load libfabric for a job of this size, or return STATUS_UNAVAILABLE. */
-enum status fabric_load(int workers, struct libfabric *fi) MUST_CHECK;
+/* ---- fabric_load.c ---- */
 
-/* Call fi_getinfo() for a provider and an optional source address. Returns STATUS_UNAVAILABLE if nothing matches.
+/* Load libfabric, or return STATUS_UNAVAILABLE. `job` sizes the providers' queues, and may be NULL. */
+enum status fabric_load(const struct job *job, struct libfabric *fi) MUST_CHECK;
+/* Omni-Path's providers keep jobs apart by a key. All workers must set the same one before their first query. */
+#define FABRIC_KEY_BYTES 40
+bool fabric_propose_key(char key[FABRIC_KEY_BYTES]); /* true if this process has the key already */
+void fabric_set_key(const char *key);
+/* Adapters pin their buffers. Raise the soft limit on locked memory to the hard one. */
+void fabric_raise_memlock(void);
+/* If locked memory is limited, append that limit and its cure to status_message(). Returns `status`. */
+enum status fabric_name_memlock(enum status status);
+
+/* ---- fabric_providers.c ---- */
+
+/* Return the settings for a value of --transport, or NULL. */
+const struct fabric_choice *fabric_named(const char *name);
+/* Return the settings for libfabric's name of a provider. The result points to `provider`. */
+struct fabric_choice fabric_raw(const char *provider);
+/* Return the settings of libfabric's plain TCP provider, which is `net` before version 1.18. */
+struct fabric_choice fabric_plain_tcp(const struct libfabric *fi);
+void fabric_tune_for_links(struct fabric_choice *choice); /* for sockets between hosts */
+enum status fabric_unknown(const char *name);             /* returns STATUS_USAGE and suggests a name */
+/* Call fi_getinfo() for a provider and an optional source address. If nothing matches, this succeeds with an empty list.
  * Release the list with fi_freeinfo(). */
 enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source,
                          struct fi_info **list) MUST_CHECK;
+enum status fabric_not_offered(const char *provider); /* the error for an empty list */
+/* Return the first entry that we can use, or NULL. An entry named exactly `provider` wins: "tcp" over "tcp;ofi_rxm". */
+const struct fi_info *fabric_first(const struct fi_info *list, const char *provider);
+bool fabric_is_usable(const struct fi_info *info);
+void fabric_address_text(const void *address, size_t length, uint32_t format, char text[HOST_ADDRESS_BYTES]);
 
-/* Load libfabric and choose the provider. This is collective, and all workers get the same result. */
-enum status fabric_choose(const struct fabric_request *request, struct libfabric *fi, struct fabric_choice *choice,
-                          struct fabric_survey *survey) MUST_CHECK;
+/* ---- Steps that all workers must call together. ---- */
+
+/* Gather each worker's `status` and status_message(). The verdict is the failure of the lowest rank. */
+enum status fabric_agree(struct job *job, enum status status, struct fabric_verdict *verdict) MUST_CHECK;
+/* Load libfabric and list the candidates. */
+enum status fabric_choose(const struct fabric_request *request, struct fabric_plan *plan) MUST_CHECK;
+/* Open an endpoint and connect it to all workers. Without `spread`, every worker takes its first adapter. *spreads
+ * becomes true if any worker took another one. The caller closes *fabric, which may be NULL, after any failure. */
+enum status fabric_connect(const struct fabric_request *request, const struct fabric_plan *plan,
+                           const struct fabric_choice *choice, bool spread, bool *spreads, struct fabric **fabric,
+                           struct fabric_verdict *verdict) MUST_CHECK;
+/* Set fabric->info to this worker's adapter. If `strict` is false, an interface without an adapter is ignored. */
+enum status fabric_take_adapter(struct fabric *fabric, const struct fabric_request *request, bool strict, bool spread,
+                                bool *spreads, struct fabric_verdict *verdict) MUST_CHECK;
+/* Find this worker's IP address that the other hosts can reach. An empty result leaves the choice to libfabric. */
+enum status fabric_reach(const struct fabric *fabric, struct job *job, char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
+/* Exchange and compare a few messages, waiting at most `seconds`. */
+enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds,
+                         struct fabric_verdict *verdict) MUST_CHECK;
+/* Add shared memory within each node, and update the transport's name, as in "shm+tcp". */
+enum status fabric_add_node(struct fabric *fabric, struct job *job) MUST_CHECK;
+/* Open a transport without libfabric for a job on one node. If that is impossible, all workers get STATUS_AGAIN. */
+enum status fabric_open_node(const struct fabric_request *request, struct transport **transport) MUST_CHECK;
+
+/* ---- fabric_keeper.c ---- */
+
+/* Wrap `inner` with a thread that polls it while the caller does not. The result owns `inner`, even on failure. */
+enum status fabric_keep(struct transport *inner, struct transport **transport) MUST_CHECK;
 
 #endif

@@ -1,18 +1,24 @@
-/* fabric_load.c - loads libfabric on demand, and sets its environment variables first. */
-#define _GNU_SOURCE /* environ, MAP_ANONYMOUS */
+/* fabric_load.c - loads libfabric on demand, and prepares the process: environment variables and limits. */
+#define _GNU_SOURCE /* dlvsym, environ, MAP_ANONYMOUS */
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/module.h"
+#include "comm/bootstrap/job.h"
+#include "comm/control/auth.h"
 #include "comm/transport/fabric_internal.h"
 
 #define LIBRARY "libfabric.so.1"
 #define OLDEST FI_VERSION(1, 11)
-#define DEFAULT_UNIVERSE 256 /* libfabric's default for FI_UNIVERSE_SIZE */
+#define DEFAULT_UNIVERSE 256 /* libfabric's default for FI_UNIVERSE_SIZE is at least this */
+#define SMALLEST_UNIVERSE 16
+
+static const char *const key_variables[] = {"FI_OPX_UUID", "FI_PSM2_UUID", "FI_PSM3_UUID"};
 
 /* Like setenv(name, value, 0), but safe while other threads call getenv(). setenv() may free the list that they are
  * reading. This function publishes a longer copy instead, which lasts as long as the process. */
@@ -45,11 +51,72 @@ void fabric_set_environment(void)
      * next libfabric call, so the peer would stall while we compute. */
     set_default("FI_NET_STAGING_SBUF_SIZE", "0");
     set_default("FI_TCP_STAGING_SBUF_SIZE", "0");
+    /* Before Linux 5.13 and rdma-core 35, efa otherwise aborts a process that forks, as a data loader does. */
+    set_default("FI_EFA_FORK_SAFE", "1");
 }
 
-static bool find(void *handle, const char *name, void *function)
+bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
 {
-    void *address = dlsym(handle, name);
+    unsigned char bytes[16] = {0};
+    for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++) {
+        const char *value = getenv(key_variables[i]);
+        if (value != NULL && value[0] != '\0')
+            return snprintf(key, FABRIC_KEY_BYTES, "%s", value) > 0;
+    }
+    (void)!auth_random(bytes, sizeof bytes); /* A constant key works too, except beside another job. */
+    for (size_t i = 0; i < sizeof bytes; i++)
+        key += snprintf(key, 4, "%s%02x", i == 4 || i == 6 || i == 8 || i == 10 ? "-" : "", bytes[i]);
+    return false;
+}
+
+void fabric_set_key(const char *key)
+{
+    for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++)
+        set_default(key_variables[i], key);
+}
+
+void fabric_raise_memlock(void)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_MEMLOCK, &limit) != 0)
+        return;
+    limit.rlim_cur = limit.rlim_max;
+    (void)setrlimit(RLIMIT_MEMLOCK, &limit);
+}
+
+enum status fabric_name_memlock(enum status status)
+{
+    struct rlimit limit;
+    char message[FABRIC_REASON_BYTES];
+    if (getrlimit(RLIMIT_MEMLOCK, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY)
+        return status;
+    (void)snprintf(message, sizeof message, "%s", status_message());
+    return fail(status, "%s; locked memory is limited to %llu KiB: set `ulimit -l unlimited` on every host", message,
+                (unsigned long long)limit.rlim_cur >> 10);
+}
+
+/* ofi_rxm multiplies its completion queue by FI_UNIVERSE_SIZE, and the default exceeds what some adapters have.
+ * libfabric reads the variable only once, so it must cover the largest job that this process may join. */
+static void set_universe(const struct job *job)
+{
+    char text[16];
+    const int known = job_universe(job), workers = known > job_size(job) ? known : job_size(job);
+    (void)snprintf(text, sizeof text, "%d", workers > SMALLEST_UNIVERSE ? workers : SMALLEST_UNIVERSE);
+    if (known > 0 || workers > DEFAULT_UNIVERSE)
+        set_default("FI_UNIVERSE_SIZE", text);
+}
+
+/* Bind the symbol version that libfabric 1.11 has, so that no later library can change the structs that we read. */
+static bool find(void *handle, const char *name, const char *version, void *function)
+{
+    void *address = NULL;
+#ifdef __GLIBC__
+    address = dlvsym(handle, name, version);
+#else
+    (void)version;
+#endif
+    if (address == NULL)
+        address = dlsym(handle, name);
     memcpy(function, &address, sizeof address);
     return address != NULL;
 }
@@ -70,17 +137,19 @@ static bool load_bundled(struct libfabric *fi)
 
 /* The host's library comes first, because it has the site's providers.
  * The library is never unloaded, because its providers keep threads and handlers. */
-enum status fabric_load(int workers, struct libfabric *fi)
+enum status fabric_load(const struct job *job, struct libfabric *fi)
 {
-    char universe[16], why[151];
-    (void)snprintf(universe, sizeof universe, "%d", workers);
-    if (workers > DEFAULT_UNIVERSE)
-        set_default("FI_UNIVERSE_SIZE", universe);
+    char why[151];
+    if (job != NULL)
+        set_universe(job);
     fabric_set_environment();
     void *handle = dlopen(LIBRARY, RTLD_NOW | RTLD_LOCAL);
-    if (handle == NULL || !find(handle, "fi_getinfo", &fi->getinfo) || !find(handle, "fi_dupinfo", &fi->dupinfo) ||
-        !find(handle, "fi_freeinfo", &fi->freeinfo) || !find(handle, "fi_fabric", &fi->fabric) ||
-        !find(handle, "fi_strerror", &fi->strerror) || !find(handle, "fi_version", &fi->version))
+    if (handle == NULL || !find(handle, "fi_getinfo", "FABRIC_1.3", &fi->getinfo) ||
+        !find(handle, "fi_dupinfo", "FABRIC_1.3", &fi->dupinfo) ||
+        !find(handle, "fi_freeinfo", "FABRIC_1.3", &fi->freeinfo) ||
+        !find(handle, "fi_fabric", "FABRIC_1.1", &fi->fabric) ||
+        !find(handle, "fi_strerror", "FABRIC_1.0", &fi->strerror) ||
+        !find(handle, "fi_version", "FABRIC_1.0", &fi->version))
         (void)snprintf(why, sizeof why, "%s", dlerror());
     else if (fi->version() < OLDEST)
         (void)snprintf(why, sizeof why, "version %u.%u is older than %u.%u", FI_MAJOR(fi->version()),
@@ -96,7 +165,7 @@ enum status fabric_load(int workers, struct libfabric *fi)
 enum status fabric_version(struct text *text)
 {
     struct libfabric fi;
-    TRY(fabric_load(1, &fi));
+    TRY(fabric_load(NULL, &fi));
     text_addf(text, "%u.%u", FI_MAJOR(fi.version()), FI_MINOR(fi.version()));
     return text_check(text);
 }

@@ -17,7 +17,7 @@
 #include "base/text.h"
 
 #define TRANSPORT_ANY (-1)    /* receive from any peer */
-#define TRANSPORT_TAG_BITS 60 /* tags are below 2^60 */
+#define TRANSPORT_TAG_BITS 48 /* the width of tags and masks; Slingshot's provider has no more */
 /* The space in /dev/shm that the shm provider needs per worker, with a margin. */
 #define TRANSPORT_SHM_BYTES ((uint64_t)18 << 20)
 
@@ -59,6 +59,11 @@ struct transport {
     const char *network; /* the name to report if shared memory is not used; may be NULL */
     struct node *node;   /* shared memory for peers on this node, owned by the transport; may be NULL */
     bool mixed;          /* the job uses both shared memory and the network; equal on all workers */
+    /* The next four texts are NULL if they do not apply. All but `adapter` are equal on all workers. */
+    const char *provider;    /* libfabric's name, such as "verbs;ofi_rxm" */
+    const char *adapter;     /* this worker's RDMA adapter, or its network interface */
+    const char *adapters;    /* those of all workers, such as "mlx5_0+mlx5_1" */
+    const char *passed_over; /* better providers that were found but not taken, with the reasons */
     int rank, size;
     size_t eager_limit;     /* largest message to send without a rendezvous, in bytes including our header */
     size_t segment;         /* preferred size in bytes of the pieces of a long message; 0 = no preference */
@@ -70,20 +75,34 @@ struct job;
 
 struct fabric_request {
     struct job *job;
-    /* "auto", "shm", "tcp", "net", "verbs" or "efa". "auto" picks "shm" if all workers have it and share one /dev/shm.
-     * Otherwise it picks "tcp", with shared memory inside each host. "tcp" uses libfabric's `net` provider if all
-     * workers have it, else `tcp;ofi_rxm`. */
+    /* "auto", "shm", "tcp", "net", "verbs", "efa", or libfabric's name of any provider. The prefix "shm+" adds shared
+     * memory within each node. "auto" is "shm" on one node, and otherwise "shm+" with the first fabric_candidate()
+     * that works. "tcp" uses libfabric's `net` provider if all workers have it, else `tcp;ofi_rxm`. */
     const char *name;
-    const char *provider;  /* a libfabric provider string that overrides `name`; may be NULL */
-    const char *interface; /* network interface for tcp; NULL = lo on one host, else libfabric's choice */
-    bool bypasses_node;    /* The caller needs send() and receive() even within a node, as inject_open() does. */
+    const char *provider; /* a libfabric provider string that overrides `name`; may have the prefix, or be NULL */
+    /* Network interfaces or adapters, separated by commas. Local ranks spread over them. NULL selects the fastest
+     * adapters. For sockets it selects lo on one host, and else the interface of the job's control connection. */
+    const char *interface;
+    bool bypasses_node; /* The caller needs send() and receive() even within a node, as inject_open() does. */
+    bool skips_probe;   /* The caller tests the connections itself. */
 };
 
-/* Open a transport. All workers must call this. "shm" and "auto" first try chorale's own shared memory (node.h),
- * unless `request->provider` is set. If that reaches all workers, libfabric is not loaded. Loading changes no signal
- * handler. Only libfabric's shm provider adds handlers, which remove its files and then call the previous ones.
- * Returns STATUS_USAGE for an unknown name, and STATUS_UNAVAILABLE if libfabric, a provider or resource is missing. */
+/* Open a transport. All workers must call this. "auto", "shm" and "shm+..." first try chorale's own shared memory
+ * (node.h), unless `request->provider` is set. If that reaches all workers, libfabric is not loaded. Loading changes no
+ * signal handler. Only libfabric's shm provider adds handlers, which remove its files and then call the previous ones.
+ *
+ * Adapters, and sockets between hosts, must pass a short exchange (the probe). For adapters, the soft limit on locked
+ * memory is raised. Providers other than shm and TCP get a thread that polls while the caller does not.
+ *
+ * Returns STATUS_USAGE for an unknown name, and STATUS_UNAVAILABLE if libfabric, a provider or a resource is missing, or
+ * the probe fails. All workers then get the same error, and the job can try another transport. */
 enum status fabric_open(const struct fabric_request *request, struct transport **transport) MUST_CHECK;
+
+/* The transports that "auto" tries between nodes, best first. Returns NULL after the last. */
+const char *fabric_candidate(size_t index);
+/* Append this host's adapters for a transport such as "verbs", one per line. Finding none is no error. Pass the job if
+ * this process opens a transport later, else NULL. */
+enum status fabric_adapters(const struct job *job, const char *name, struct text *names) MUST_CHECK;
 
 /* Set defaults for libfabric's environment variables. fabric_open() does this automatically. Call this function earlier
  * if another library might initialise libfabric first. Other threads may call getenv() meanwhile, but not setenv(). */

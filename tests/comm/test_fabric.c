@@ -220,7 +220,8 @@ Test(fabric, rejects_invalid_arguments)
     EXPECT_FAIL(STATUS_USAGE, "peer 1", transport->ops->send(transport, 1, 1, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "peer -2", transport->ops->receive(transport, -2, 1, 0, &byte, 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "one peer", transport->ops->send(transport, TRANSPORT_ANY, 1, "x", 1, &transfer));
-    EXPECT_FAIL(STATUS_USAGE, "60 bits", transport->ops->send(transport, 0, UINT64_C(1) << 60, "x", 1, &transfer));
+    EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->send(transport, 0, UINT64_C(1) << 48, "x", 1, &transfer));
+    EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->receive(transport, 0, 1, UINT64_MAX, &byte, 1, &transfer));
     transport->ops->close(NULL);
     transport->ops->close(transport);
     job_destroy(job);

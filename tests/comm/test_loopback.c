@@ -380,7 +380,7 @@ Test(loopback, rejects_invalid_arguments)
     EXPECT_FAIL(STATUS_USAGE, "peer 2", transport->ops->send(transport, 2, 1, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "peer -2", transport->ops->receive(transport, -2, 1, 0, &byte, 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "one peer", transport->ops->send(transport, TRANSPORT_ANY, 1, "x", 1, &transfer));
-    EXPECT_FAIL(STATUS_USAGE, "60 bits", transport->ops->send(transport, 1, UINT64_C(1) << 60, "x", 1, &transfer));
+    EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->send(transport, 1, UINT64_C(1) << 48, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "0 workers", loopback_open(0, LOOPBACK_IN_ORDER, 0, none));
     transport->ops->close(NULL);
     net_close(&net);

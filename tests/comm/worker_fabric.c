@@ -212,12 +212,12 @@ static enum status check_wildcards(struct worker *worker)
     bool seen[16] = {false};
     REQUIRE(size <= 16);
     for (int i = 0; i < size; i++)
-        TRY(receive_from(worker, TRANSPORT_ANY, (uint64_t)0xAB << 52, ((uint64_t)1 << 52) - 1, many_in[i],
+        TRY(receive_from(worker, TRANSPORT_ANY, (uint64_t)0xAB << 40, ((uint64_t)1 << 40) - 1, many_in[i],
                          sizeof many_in[i], &many[i]));
     TRY(job_barrier(worker->job));
     for (int i = 0; i < size; i++) {
         memset(many_out[i], rank, sizeof many_out[i]);
-        TRY(send_to(worker, i, (uint64_t)0xAB << 52 | (uint64_t)(rank * 1000 + i), many_out[i], 4500, &many[MANY + i]));
+        TRY(send_to(worker, i, (uint64_t)0xAB << 40 | (uint64_t)(rank * 1000 + i), many_out[i], 4500, &many[MANY + i]));
     }
     TRY(wait_for(worker, many, (size_t)size));
     TRY(wait_for(worker, many + MANY, (size_t)size));
@@ -331,12 +331,28 @@ static enum status open_and_run(struct worker *worker, const char *transport, co
     return status;
 }
 
+static enum status gather(void *job, const void *mine, size_t bytes, void *all)
+{
+    return job_allgather(job, mine, bytes, all);
+}
+
+/* Run in a job like one that MPI has started, which has no control connection. */
+static enum status adopt_and_run(struct job *job, const char *transport, const char *check)
+{
+    const struct job_manager manager = {job_rank(job), job_size(job), gather, job};
+    struct worker worker = {.job = NULL};
+    TRY(job_adopt(&manager, NULL, &worker.job));
+    const enum status status = open_and_run(&worker, transport, check);
+    job_destroy(worker.job);
+    return status;
+}
+
 int main(int argc, char **argv)
 {
     struct worker worker = {.job = NULL};
-    enum status status = argc == 3 ? job_join(NULL, &worker.job) : fail(STATUS_USAGE, "TRANSPORT CHECK");
+    enum status status = argc >= 3 ? job_join(NULL, &worker.job) : fail(STATUS_USAGE, "TRANSPORT CHECK [adopted]");
     if (status == STATUS_OK)
-        status = open_and_run(&worker, argv[1], argv[2]);
+        status = argc > 3 ? adopt_and_run(worker.job, argv[1], argv[2]) : open_and_run(&worker, argv[1], argv[2]);
     if (status == STATUS_OK)
         status = job_leave(worker.job);
     if (status != STATUS_OK)

@@ -352,8 +352,9 @@ def open(store: Any = None, rank: Optional[int] = None, size: Optional[int] = No
     """Wait for all workers and return their group. Without a launcher or a store, the group has one worker.
 
     store      replaces the launcher; has set(key, text) and get(key, seconds), which waits for the key
-    transport  "shm", "tcp", "verbs" or "efa"; default: shm within hosts and tcp between them
-    interface  network interface, such as "eth0"
+    transport  "shm", "tcp", or a libfabric provider such as "verbs"; "shm+verbs" adds shared memory within hosts;
+               default: shm within hosts, and between them the best provider that works
+    interface  network interfaces or adapters, such as "eth0" or "mlx5_0,mlx5_1"
     deadline   timeout in seconds without progress; default: CHORALE_DEADLINE, or else 30
     wire       compression of float32 sums and means, such as "bf16"
 
