@@ -19,7 +19,8 @@ COLUMNS = (
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
     "host,started,kind,wire,bucket_bytes,overlap,threads,nodes,warmup_steps,repeats,step_ms_ci95,segment,window,"
     "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
-    "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version"
+    "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
+    "adapter"
 ).split(",")
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")

@@ -368,6 +368,8 @@ def result_fields(settings, cell, result):
 
     first = runs[0].summary
     provider = re.search(r"(\S+), libfabric [0-9.]+", first["versions"]["transport"])
+    remarks = re.findall(r"\((passed over .*)\)", first["versions"]["transport"])
+    remarks += [f"{shared} workers share a GPU"] if (shared := first["workers_per_card"] or 1) > 1 else []
     return {
         "model": first["model"],
         "image_size": first["image_size"],
@@ -386,13 +388,14 @@ def result_fields(settings, cell, result):
         "doubt": result.doubts(cell.spec == BASELINE_SPEC and settings.options["scaling"] == "weak", crowd(settings, cell)),
         "limited_by": "processors" if crowd(settings, cell) else "",
         "provider": provider.group(1) if provider else "",
+        "adapter": first.get("adapter") or "",
         # The load of other programs is known only on this host.
         **({"hosts": " ".join(first["hosts"]), "cores_others": "", "cores_stolen": ""} if settings.on_cluster(cell) else {}),
         # Loss and consensus are meaningless where workers only sleep.
         **({"loss": first["loss_last"], "consensus": first["consensus"]} if cell.mode == "measured" else {}),
         "top1": first["top1"],
         **{name: first[name] for name in ("transport", "nodes", "segment", "window", "bucket_bytes", "overlap", "wire")},
-        **({"reason": f"{shared} workers share a GPU"} if (shared := first["workers_per_card"] or 1) > 1 else {}),
+        **({"reason": "; ".join(remarks)} if remarks else {}),
     }
 
 

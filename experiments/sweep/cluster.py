@@ -208,8 +208,8 @@ class Cluster:
         notes = [f"{self.name}: {plural(len(self.found), 'node')} of {self.kind}, --gpus-per-node={self.launcher.per_node}"]
         if " + " in self.kind:
             notes.append("the nodes differ, so the slowest sets the pace: choose nodes of one kind")
-        if transport is None and len(self.found) > 1 and all(node.adapter for node in self.found):
-            notes.append(f"the nodes have RDMA ({self.found[0].adapter}), but the default is tcp: add --transport=verbs or efa")
+        if transport in ("tcp", "net", "shm+tcp") and len(self.found) > 1 and all(node.adapter for node in self.found):
+            notes.append(f"the nodes have RDMA ({self.found[0].adapter}), but {transport} leaves it idle: use --transport=auto")
         return notes
 
     def key_parts(self) -> list[str]:

@@ -87,7 +87,8 @@ class Namespaces(Hosts):
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         nodes = self.nodes(workers)
         options = [f"--rate={self.bits_per_s:.0f}bit", "--workers=" + ",".join(map(str, nodes))]
-        return ["bash", HOSTS_SCRIPT, "once", str(len(nodes)), *options, "--", program, *words]
+        link = ["--interface=eth0"]  # `auto` would otherwise take an RDMA adapter, which has no rate limit.
+        return ["bash", HOSTS_SCRIPT, "once", str(len(nodes)), *options, "--", program, *words, *link]
 
 
 class Loopback(Hosts):

@@ -327,6 +327,8 @@ static struct bench_row row_for(const struct subject *s)
     struct bench_row row = {.name = text_string(&s->name),
                             .workers = job_size(s->worker->job),
                             .transport = comm_transport(s->worker->comm),
+                            .provider = comm_network(s->worker->comm).provider,
+                            .adapter = comm_network(s->worker->comm).adapters,
                             .bytes = bytes_of(s),
                             .count = s->count,
                             .settings = s->settings,

@@ -52,7 +52,7 @@ struct bench_half {
 struct bench_row {
     const char *name; /* canonical spec */
     int workers;
-    const char *transport;
+    const char *transport, *provider, *adapter; /* the last two are NULL without libfabric */
     size_t bytes, count;
     const struct bench_settings *settings;
     struct bench_half half[2];                /* [0] out of place, [1] in place                  */

@@ -54,15 +54,16 @@ static bool is_table(const struct bench_settings *settings)
     return settings->format == BENCH_NCCL || settings->format == BENCH_OSU;
 }
 
-/* The CSV columns are keys of the JSON rows. The last CSV_EXTENDED columns are printed only with --extended. */
-enum { CSV_EXTENDED = 8 };
+/* The CSV columns are keys of the JSON rows. The columns from CSV_EXTENDED_FIRST up to CSV_EXTENDED_END are printed
+ * only with --extended. */
+enum { CSV_EXTENDED_FIRST = 25, CSV_EXTENDED_END = 33 };
 static const char *const csv_columns[] = {
     "allreduce",    "workers",      "transport",     "bytes",    "count",          "dtype",
     "op",           "in_place",     "time_us",       "p50_us",   "p99_us",         "algbw",
     "busbw",        "wrong",        "wire_bytes",    "messages", "schedule_bytes", "schedule_messages",
     "predicted_us", "wire",         "repeats",       "least_us", "most_us",        "ci95_us",
     "refused",      "equal_bits",   "deterministic", "decided",  "files_hash",     "wire_infinite",
-    "wire_nan",     "wire_flushed", "wire_error"};
+    "wire_nan",     "wire_flushed", "wire_error",    "provider", "adapter"};
 
 enum { CSV_COLUMNS = sizeof csv_columns / sizeof *csv_columns };
 
@@ -124,8 +125,9 @@ static void print_csv(const struct bench_settings *settings, const json_t *objec
     struct text line = {0};
     for (const char *list = settings->columns; list != NULL;)
         add_field(&line, object, next_column(&list));
-    for (int i = 0; settings->columns == NULL && i < CSV_COLUMNS - (settings->extended ? 0 : CSV_EXTENDED); i++)
-        add_field(&line, object, csv_columns[i]);
+    for (int i = 0; settings->columns == NULL && i < CSV_COLUMNS; i++)
+        if (settings->extended || i < CSV_EXTENDED_FIRST || i >= CSV_EXTENDED_END)
+            add_field(&line, object, csv_columns[i]);
     csv_end(&line);
     fputs(text_string(&line), stdout);
     text_release(&line);
@@ -264,6 +266,8 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"allreduce", json_name(row->name)},
         {"workers", json_integer(row->workers)},
         {"transport", json_name(row->transport)},
+        {"provider", json_name(row->provider)},
+        {"adapter", json_name(row->adapter)},
         {"bytes", json_count(row->bytes)},
         {"count", json_count(row->count)},
         {"dtype", json_name(dtype_name(settings->dtype))},
