@@ -122,6 +122,17 @@ add_library(hold MODULE experiments/hold.c)
 set_target_properties(hold PROPERTIES PREFIX "")
 add_dependencies(experiments_test_patience hold)
 
+# providers.py loads this library in place of libfabric.
+list(GET FABRIC_LINK_LIBRARIES 0 real_libfabric)
+add_library(limited_fabric MODULE comm/limited_fabric.c)
+target_link_libraries(limited_fabric PRIVATE chorale_flags ${CMAKE_DL_LIBS} Threads::Threads)
+target_include_directories(limited_fabric SYSTEM PRIVATE ${FABRIC_INCLUDE_DIRS})
+target_compile_definitions(limited_fabric PRIVATE REAL_LIBFABRIC="${real_libfabric}")
+set_target_properties(limited_fabric PROPERTIES OUTPUT_NAME fabric SUFFIX .so.1 LIBRARY_OUTPUT_DIRECTORY limited)
+foreach(script providers networks)
+    chorale_test(experiments.${script} ${CMAKE_CURRENT_SOURCE_DIR}/experiments/${script}.py ${CMAKE_BINARY_DIR})
+endforeach()
+
 # test_external.c starts this program under each MPI.
 foreach(mpi OPENMPI MPICH)
     if(${mpi}_FOUND)
