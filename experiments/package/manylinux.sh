@@ -34,6 +34,11 @@ for name in libstdc++.so.6 libatomic.so.1; do
     patchelf --set-soname "$private" "$libraries/$private"
 done
 
+# The sweep runs a copy of the program and links the libraries' folder beside it. Other hosts then need no LD_LIBRARY_PATH.
+for file in "$scratch"/tree/*/chorale/lib/chorale/*; do
+    patchelf --force-rpath --set-rpath "\$ORIGIN/../../../chorale.libs:\$ORIGIN/chorale.libs" "$file"
+done
+
 # auditwheel counts the versions of libstdc++ even when it is inside, so the tag follows from glibc's alone.
 glibc=$(find "$scratch/tree" -type f \( -name '*.so*' -o -name chorale \) -exec objdump -p {} + |
     sed -n 's/.* GLIBC_2\.\([0-9]*\).*/\1/p' | sort -n | tail -n 1)

@@ -205,7 +205,7 @@ class Batch:
     def submit(self, job: Job, program: str, table: rows.Rows) -> None:
         """Submit a job with a copy of the folder that holds `program`, so that a rebuild cannot affect it."""
         copy = job.path("submitted")
-        shutil.copytree(os.path.dirname(program), copy)
+        shutil.copytree(os.path.dirname(program), copy, symlinks=True)
         with contextlib.closing(rows.Rows(job.folder)) as seeded:
             for row in filter(job.owns, table.by_key.values()):
                 seeded.put(row)

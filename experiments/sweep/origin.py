@@ -13,6 +13,7 @@ from options import PROGRAM, ROOT
 
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h
+BUNDLED = "chorale.libs"  # The manylinux wheel's program finds its libraries here: three folders up, or beside itself.
 GENERATED = "synthetic"
 MOST_READ = 1 << 28  # Data sets up to this many bytes are hashed; larger ones are compared by size and mtime.
 SOURCES = ("*.c", "*.h", "*.def", "*.cu", "*.cuh", "*.txt", "CMakePresets.json")
@@ -54,6 +55,11 @@ class Program:
         os.makedirs(folder)
         for file in (BUILT, *modules):
             shutil.copy(file, folder)
+        for place in "../../..", ".":
+            bundled = os.path.realpath(os.path.join(os.path.dirname(BUILT), place, BUNDLED))
+            if os.path.isdir(bundled):
+                os.symlink(bundled, os.path.join(folder, BUNDLED))
+                break
         os.environ["CHORALE_MODULES"] = folder
         commits = COMMIT.findall(read(self.path))
         self.commit = commit_of(commits[0].decode() if commits else "unknown")

@@ -10,9 +10,6 @@ def main() -> None:
     program = package / "lib/chorale/chorale"
     if sys.argv[1:2] in (["sweep"], ["plot"]):
         os.environ.setdefault("PYTHON", sys.executable)  # This interpreter has the wheel's dependencies.
-        bundled = package.with_name("chorale.libs")
-        if bundled.is_dir():  # The sweep runs a copy of the program, whose relative run path leads nowhere.
-            os.environ["LD_LIBRARY_PATH"] = ":".join(filter(None, [os.environ.get("LD_LIBRARY_PATH"), str(bundled)]))
     for number in signal.SIGPIPE, signal.SIGXFSZ:  # Python ignores these, and exec would pass that on.
         signal.signal(number, signal.SIG_DFL)
     try:
