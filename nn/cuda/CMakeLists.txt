@@ -15,8 +15,15 @@ if(CHORALE_CUDA)
         list(APPEND missing "nvcc (on PATH or in CUDACXX)")
     else()
         find_package(CUDAToolkit 12.4 QUIET)
-        # NVIDIA's wheels are searched last.
-        execute_process(COMMAND python3 -c "import nvidia; print(*nvidia.__path__, sep=';', end='')" OUTPUT_VARIABLE wheels ERROR_QUIET)
+        # NVIDIA's wheels are searched last. While pip builds, only -E shows the packages of the environment.
+        set(pythons ${Python_EXECUTABLE} $ENV{PYTHON} python3)
+        list(GET pythons 0 python)
+        set(wheels "")
+        foreach(option -B -E)
+            execute_process(COMMAND ${python} ${option} -c "import nvidia; print(*nvidia.__path__, sep=';', end='')"
+                            OUTPUT_VARIABLE folders ERROR_QUIET)
+            list(APPEND wheels ${folders})
+        endforeach()
         list(TRANSFORM wheels APPEND /cudnn OUTPUT_VARIABLE cudnn_wheels)
         list(TRANSFORM wheels APPEND /nccl OUTPUT_VARIABLE nccl_wheels)
         find_path(CUDNN_INCLUDE_DIR cudnn.h HINTS ${CUDNN_ROOT} ${CUDAToolkit_INCLUDE_DIRS} PATHS ${cudnn_wheels}
