@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Test accuracy against simulated time, with one panel per platform and one curve per run.
 
 usage: accuracy.py FOLDER... accuracy.pdf     (or .svg, .png)

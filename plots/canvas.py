@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import atexit
 import functools
+import importlib.util
 import io
 import logging
 import os
 import re
 import shutil
+import subprocess
 import sys
 import tempfile
 import warnings
@@ -36,8 +38,20 @@ DASHES = ("-", (0, (4, 1.6)), (0, (1, 1.2)), (0, (5, 1.4, 1, 1.4)))
 Tile = Callable[[float, float, float], float]
 
 
+def restart_with_matplotlib() -> None:
+    """Run this script again if another Python on PATH has matplotlib: pyenv or conda can hide the system's."""
+    parent = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
+    for finder in filter(os.path.isfile, (f"{parent}/python.sh", f"{parent}/experiments/python.sh")):
+        found = subprocess.run([finder, "matplotlib"], capture_output=True, text=True, check=False)
+        python = found.stdout.rstrip("\n")
+        if found.returncode == 0 and python != sys.executable and os.path.isfile(sys.argv[0]):
+            os.execv(python, [python, *sys.argv])
+
+
 def import_pyplot() -> Any:
     """Import matplotlib so that it needs neither a display nor a home folder."""
+    if importlib.util.find_spec("matplotlib") is None:
+        restart_with_matplotlib()
     if "MPLCONFIGDIR" not in os.environ:
         os.environ["MPLCONFIGDIR"] = tempfile.mkdtemp(prefix="chorale-mpl-")
         atexit.register(shutil.rmtree, os.environ["MPLCONFIGDIR"], ignore_errors=True)

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Compares the algorithms of a sweep, with one panel for each mode and link.
 
 usage: efficiency.py RUNS.csv efficiency.pdf     (or .svg, .png)

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """`chorale plot`: recognises its inputs by their contents, and draws the figure of their kind."""
 
 from __future__ import annotations

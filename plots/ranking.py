@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Prints the ranking of a sweep's algorithms for each network and worker count.
 
 usage: ranking.py RUNS.csv

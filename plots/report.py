@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Writes a self-contained HTML report of a sweep, with ranking, plot, table and provenance.
 
 usage: report.py RUNS.csv report.html      (embeds efficiency.png from the folder of RUNS.csv)

@@ -11,7 +11,7 @@ diff <(echo "$listed") <(grep -oP '^(?!typedef)[a-z][a-z_ *]+\Kchorale_\w+(?=\()
 diff <(echo "$listed") <(nm -D --defined-only "$build/libchorale.so" | awk '$2 != "A" { print $3 }' |
     sed 's/@@CHORALE_0$//; t; s/$/ has no version/' | sort)
 [[ $(readelf -d "$build/libchorale.so") == *'soname: [libchorale.so.0]'* ]]
-cc -std=c99 -pedantic-errors -fsyntax-only -x c "$source/chorale.h"
+${CC:-cc} -std=c99 -pedantic-errors -fsyntax-only -x c "$source/chorale.h"
 
 # expect EXIT_CODE LINES PATTERN COMMAND...
 expect() {

@@ -66,8 +66,8 @@ cmake --build by-cmake >/dev/null
 mkdir by-pkg-config
 read -ra flags < <(PKG_CONFIG_PATH=$scratch/moved/lib/pkgconfig pkg-config --cflags --libs 'chorale >= 0.1')
 flags+=(-Wall -Wextra -pedantic -Werror "-Wl,-rpath,$scratch/moved/lib")
-cc -std=c99 $example/sum.c "${flags[@]}" -o by-pkg-config/sum
-c++ -std=c++11 $example/gossip.cpp "${flags[@]}" -o by-pkg-config/gossip
+${CC:-cc} -std=c99 $example/sum.c "${flags[@]}" -o by-pkg-config/sum
+${CXX:-c++} -std=c++11 $example/gossip.cpp "${flags[@]}" -o by-pkg-config/gossip
 for way in by-cmake by-pkg-config; do
     shows "libchorale.so.0 => $scratch/moved" ldd $way/sum
     shows 'rank 2 has 3 3 5$' chorale run -n 3 -- $way/sum

@@ -37,7 +37,7 @@ void program_start_script(struct program *program, const char *script);
 /* Shell code that sets PORT so that PORT and PORT + 1 are free. torchrun's agent uses the first. Both lie below the
  * kernel's ephemeral range. */
 #define FREE_PORT                                                                                                      \
-    "PORT=$(/usr/bin/python3 -c 'import random, socket\n"                                                              \
+    "PORT=$(${PYTHON:-python3} -c 'import random, socket\n"                                                            \
     "while True:\n"                                                                                                    \
     "    port = random.randrange(10000, 32000)\n"                                                                      \
     "    try:\n"                                                                                                       \

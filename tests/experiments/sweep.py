@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Tests experiments/sweep on synthetic runs and tables. Nothing is measured."""
 
 import contextlib

@@ -9,6 +9,8 @@
 #include "base/rng.h"
 #include "tests/experiments/support_program.h"
 
+#define TORCH_PYTHON "\"$('" CHORALE_SOURCE_DIR "/experiments/python.sh' torch)\""
+
 TestSuite(bootstrap, .init = program_setup, .fini = program_teardown, .timeout = 600);
 
 #define LIMIT 50.0 /* seconds for all workers to exit after a death; below the deadline */
@@ -34,10 +36,9 @@ static const struct launcher {
      "while [ $rank -lt $n ]; do RANK=$rank \"$CHORALE\" \"$@\" & pids=\"$pids $!\"; rank=$((rank + 1)); done; code=0; "
      "for pid in $pids; do wait $pid || code=$?; done; return $code; }",
      false},
-    {"torchrun", "command -v torchrun && /usr/bin/python3 -c 'import torch'",
-     "start() { n=$1; shift; /usr/bin/python3 /usr/bin/torchrun --nproc_per_node=$n --master_port=$PORT -r 1 -t 1 "
-     "--log_dir=logs "
-     "--no_python \"$CHORALE\" \"$@\"; }",
+    {"torchrun", TORCH_PYTHON " -c 'import torch'",
+     "start() { n=$1; shift; " TORCH_PYTHON " -m torch.distributed.run --nproc_per_node=$n "
+     "--master_port=$PORT -r 1 -t 1 --log_dir=logs --no_python \"$CHORALE\" \"$@\"; }",
      false},
 };
 enum { LAUNCHERS = sizeof launchers / sizeof *launchers };
@@ -540,10 +541,10 @@ Test(bootstrap, run_replaces_torchrun_for_a_gloo_script)
                               "dist.all_reduce(x)\n"
                               "os.write(1, b'%d' % int(x))\n"
                               "dist.barrier()\n");
-    script_run("test -x /usr/bin/torchrun || exit 77; unset OMP_NUM_THREADS; " FREE_PORT
-               "; env -i /usr/bin/torchrun --master_port=$PORT --nproc_per_node=2 --monitor_interval=0.1 -r 1 -t 1 "
-               "--log_dir=logs --no_python /bin/sh -c 'env | grep -v ^LC_ >names' && grep -q ROLE_RANK names && "
-               "exec \"$CHORALE\" run -n 2 --deadline=0.1 -- /usr/bin/python3 plain.py",
+    script_run("python=" TORCH_PYTHON " || exit 77; unset OMP_NUM_THREADS; " FREE_PORT
+               "; env -i \"$python\" -m torch.distributed.run --master_port=$PORT --nproc_per_node=2 "
+               "--monitor_interval=0.1 -r 1 -t 1 --log_dir=logs --no_python /bin/sh -c 'env | grep -v ^LC_ >names' && "
+               "grep -q ROLE_RANK names && exec \"$CHORALE\" run -n 2 --deadline=0.1 -- \"$python\" plain.py",
                &outcome);
     const bool missing = outcome.exit_code == 77;
     cr_expect(missing || (outcome.exit_code == 0 && strcmp(outcome.out, "33") == 0), "%s%s", outcome.out, outcome.err);

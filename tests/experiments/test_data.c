@@ -59,7 +59,7 @@ static void make_picture(void)
 {
     struct outcome outcome;
     script_run(
-        "/usr/bin/python3 -c 'import sys\n"
+        "${PYTHON:-python3} -c 'import sys\n"
         "for line in open(sys.argv[1]):\n"
         "    words = line.split()\n"
         "    if words[:2] == [\"file\", \"grey\"]: open(\"grey.jpg\", \"wb\").write(bytes.fromhex(words[2]))' '" IMAGES
@@ -178,7 +178,7 @@ static long resident(const char *words)
     struct outcome outcome;
     char script[500];
     (void)snprintf(script, sizeof script,
-                   "/usr/bin/python3 -c 'import resource, subprocess, sys; "
+                   "${PYTHON:-python3} -c 'import resource, subprocess, sys; "
                    "subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL); "
                    "print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)' \"$CHORALE\" train -n 2 --model=cnn "
                    "--image-size=16 --batch=4 --threads=1 --loaders=2 --checkpoint=50 --data=set %s",

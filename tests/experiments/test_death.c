@@ -414,14 +414,14 @@ Test(death, the_first_process_of_a_container_ends_by_signals)
 Test(death, ctrl_c_before_main_ends_by_the_signal)
 {
     struct outcome outcome;
-    if (!can("command -v cc"))
+    if (!can("command -v ${CC:-cc}"))
         cr_skip_test("no C compiler");
     script_run("cat >early.c <<'END'\n"
                "#include <signal.h>\n"
                "#include <unistd.h>\n"
                "__attribute__((constructor)) static void early(void) { kill(getpid(), SIGINT); }\n"
                "END\n"
-               "cc -shared -fPIC -o early.so early.c && export ASAN_OPTIONS=verify_asan_link_order=0 && "
+               "${CC:-cc} -shared -fPIC -o early.so early.c && export ASAN_OPTIONS=verify_asan_link_order=0 && "
                "unset IPATH_NO_BACKTRACE && LD_PRELOAD=$PWD/early.so exec \"$CHORALE\" list",
                &outcome);
     cr_expect_eq(outcome.exit_code, 130, "%d: %s", outcome.exit_code, outcome.err);
@@ -433,7 +433,7 @@ Test(death, ctrl_c_before_main_ends_by_the_signal)
 Test(death, a_profiler_keeps_its_signal)
 {
     struct outcome outcome;
-    if (!can("command -v cc"))
+    if (!can("command -v ${CC:-cc}"))
         cr_skip_test("no C compiler");
     script_run("cat >profiler.c <<'END'\n"
                "#include <signal.h>\n"
@@ -444,7 +444,7 @@ Test(death, a_profiler_keeps_its_signal)
                "    fputs(signal(SIGPROF, tick) == tick ? \"kept\" : \"lost\", stderr);\n"
                "}\n"
                "END\n"
-               "cc -shared -fPIC -o profiler.so profiler.c && export ASAN_OPTIONS=verify_asan_link_order=0 && "
+               "${CC:-cc} -shared -fPIC -o profiler.so profiler.c && export ASAN_OPTIONS=verify_asan_link_order=0 && "
                "LD_PRELOAD=$PWD/profiler.so exec \"$CHORALE\" list",
                &outcome);
     cr_expect_eq(outcome.exit_code, 0, "%d: %s", outcome.exit_code, outcome.err);

@@ -107,7 +107,7 @@ static void await_state(const struct process *processes, int count, bool stopped
 
 /* Start in a new process group, as a shell does: the kernel ignores SIGTSTP in orphaned groups. */
 #define IN_GROUP                                                                                                       \
-    "exec /usr/bin/python3 -c 'import os, sys\n"                                                                       \
+    "exec ${PYTHON:-python3} -c 'import os, sys\n"                                                                     \
     "os.setpgid(0, 0)\n"                                                                                               \
     "os.execv(sys.argv[1], sys.argv[1:])' \"$CHORALE\" "
 

@@ -1,17 +1,17 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Reference results from torchvision for test_torchvision.c.
 
-    /usr/bin/python3 tests/nn/export_torchvision.py [FILE]
+    python3 tests/nn/export_torchvision.py [FILE]
 
 writes tests/nn/golden/torchvision.txt (or FILE): parameter counts, logits in evaluation mode and training losses.
 Weights, running statistics and images come from golden.py's formula, so only results are stored.
 
-    /usr/bin/python3 tests/nn/export_torchvision.py --weights=NAME FILE
+    python3 tests/nn/export_torchvision.py --weights=NAME FILE
 
 writes torchvision's initial weights of network NAME, its running statistics and the resulting logits.
 The file has one line "tensor NAME COUNT" per tensor, an empty line, and then all values as f32.
 
-    /usr/bin/python3 tests/nn/export_torchvision.py --recipe [FILE]
+    python3 tests/nn/export_torchvision.py --recipe [FILE]
 
 writes tests/nn/golden/recipe.txt (or FILE): losses of steps by experiments/bench/torch_train.py, in double precision, with all
 its features enabled. The last number is the loss of the first batch in evaluation mode.

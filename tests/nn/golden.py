@@ -1,7 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Golden values for tests/nn, from PyTorch in double precision.
 
-    /usr/bin/python3 tests/nn/golden.py
+    python3 tests/nn/golden.py
 
 writes tests/nn/golden/layers.txt (each kind of layer: outputs and gradients) and tests/nn/golden/steps.txt (training
 steps of a small ResNet). Inputs come from a counter-based formula that support_golden.c also computes.

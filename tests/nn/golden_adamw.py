@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Print the weights that test_optimizer.c expects after 30 steps of torch.optim.AdamW with clipping."""
 import torch
 

@@ -1,7 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Golden values for tests/nn/test_images.c, from Pillow.
 
-    /usr/bin/python3 tests/nn/golden_images.py
+    python3 tests/nn/golden_images.py
 
 writes tests/nn/golden/images.txt: small JPEG files of a pattern, and Pillow's decoded views of them. Lines:
     file NAME HEX                                         a JPEG file

@@ -179,7 +179,7 @@ static void write_header(const char *header, const char *first)
                   "(len(body), zlib.crc32(body)) + body)\n",
                   header, first);
     cr_assert_eq(fclose(stream), 0);
-    cr_assert_eq(system("/usr/bin/python3 sum.py"), 0);
+    cr_assert_eq(system("${PYTHON:-python3} sum.py"), 0);
 }
 
 static void expect_rejected(const char *fragment)

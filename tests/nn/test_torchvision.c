@@ -20,7 +20,8 @@ enum { CLASSES = 10, SEED_MEAN = 10000, SEED_VARIANCE = 20000, NUMBERS_MOST = 64
 
 #define RECIPE_TOLERANCE 1e-4
 
-#define SCRIPT "/usr/bin/python3 '" CHORALE_SOURCE_DIR "/tests/nn/export_torchvision.py'"
+#define PYTHON "\"$('" CHORALE_SOURCE_DIR "/experiments/python.sh' torchvision)\""
+#define SCRIPT PYTHON " '" CHORALE_SOURCE_DIR "/tests/nn/export_torchvision.py'"
 
 static float *floats(size_t count)
 {
@@ -327,7 +328,7 @@ Test(torchvision, counts_logits_and_losses_match_the_recorded_ones)
 
 static void skip_without_torchvision(void)
 {
-    if (system("/usr/bin/python3 -c 'import torchvision' 2>/dev/null") != 0)
+    if (system(PYTHON " -c 'import torchvision' 2>/dev/null") != 0)
         cr_skip_test("no torchvision (Debian: python3-torch, python3-torchvision)");
 }
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Runs the tests of plots/.
 
 usage: run.py [PROGRAM [PATTERN]]     (default: build/release/chorale, test_*.py)

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Tests comm/python with the interpreter that runs this file. Exits with 77 if that interpreter has no torch."""
 import argparse
 import importlib.util
