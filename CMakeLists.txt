@@ -20,6 +20,10 @@ add_library(chorale_flags INTERFACE)
 target_compile_options(chorale_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes -Wmissing-prototypes
                        -Wvla -Wformat=2 -Wundef -Wpointer-arith -Wwrite-strings -fno-common -ffp-contract=off
                        $<$<BOOL:${CHORALE_WERROR}>:-Werror>)
+if(CMAKE_C_COMPILER_ID MATCHES Clang) # Unlike gcc, it objects to {NULL}, and to enumerators that are used as numbers.
+    target_compile_options(chorale_flags INTERFACE -Wno-missing-field-initializers -Wno-sign-conversion
+                           -Wno-enum-float-conversion -Wno-implicit-int-float-conversion)
+endif()
 target_compile_definitions(chorale_flags INTERFACE _POSIX_C_SOURCE=200809L)
 target_include_directories(chorale_flags INTERFACE ${CMAKE_SOURCE_DIR})
 if(CHORALE_SANITIZE)

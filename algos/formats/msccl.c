@@ -290,7 +290,11 @@ static void stop_on_error(struct reader *reader, enum status status)
 
 static int current_line(const struct reader *reader)
 {
+#if XML_MAJOR_VERSION > 2 || XML_MINOR_VERSION >= 9
+    return (int)XML_GetCurrentLineNumber64(reader->parser);
+#else
     return (int)XML_GetCurrentLineNumber(reader->parser);
+#endif
 }
 
 static void on_start(void *context, const char *name, const char **attributes)
