@@ -70,11 +70,11 @@ class Study:
     def note(self, line):
         print(f"{self.name}: {line}", file=sys.stderr, flush=True)
 
-    def call(self, options):
-        """Run chorale train and return its JSON text, or None if training diverged. Other failures end the study."""
-        run = subprocess.run([self.program, "train", *options, "--json"], capture_output=True, text=True, check=False)
-        if run.returncode != 0 and "lower --lr" not in run.stderr:
-            sys.exit(f"{self.name}: chorale train {' '.join(options)} failed: {run.stderr.strip()}")
+    def call(self, options, failure=None):
+        """Run chorale and return its JSON text, or None if the file `failure` reports divergence. Errors end the study."""
+        run = subprocess.run([self.program, *options, "--json"], capture_output=True, text=True, check=False)
+        if run.returncode != 0 and not (failure and failure.exists() and json.loads(failure.read_text())["diverged"]):
+            sys.exit(f"{self.name}: chorale {' '.join(options)} failed: {run.stderr.strip()}")
         return run.stdout if run.returncode == 0 else None
 
     def train(self, options):
@@ -83,7 +83,8 @@ class Study:
         result = folder / "result.json"
         if not result.exists():
             shutil.rmtree(folder, ignore_errors=True)
-            output = self.call([*options, f"--data={self.data}", f"--out={folder}", "--checkpoint=never"])
+            output = self.call(["train", *options, f"--data={self.data}", f"--out={folder}", "--checkpoint=never"],
+                               folder / "failure.json")
             result.with_suffix(".new").write_text(output or "null")
             result.with_suffix(".new").rename(result)
         summary = json.loads(result.read_text())

@@ -41,7 +41,7 @@ def measure(study, method, trial, seed):
     else:
         summary = study.run(method, trial, seed, BATCH, options(study, ",".join(NETWORKS)))
         if summary and len(accuracy.load(summary["folder"]).curves) < len(CASES):
-            study.call([f"--add-times={summary['folder']}", f"--platform={','.join(NETWORKS)}", f"--inject={STRAGGLER}"])
+            study.call(["train", f"--add-times={summary['folder']}", f"--platform={','.join(NETWORKS)}", f"--inject={STRAGGLER}"])
         summaries = dict.fromkeys(CASES, summary)
     return {case: summary and accuracy.load(summary["folder"]) for case, summary in summaries.items()}
 

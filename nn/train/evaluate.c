@@ -225,6 +225,7 @@ enum status evaluate_record(const struct trainer *trainer, uint64_t step, const 
     /* Fail if the test loss overflowed. If top-1 is NaN, no test image could be decoded, which is not an error. */
     if (isfinite(shown->loss) || isnan(shown->top1))
         return STATUS_OK;
+    steps_record_divergence(trainer, step);
     return fail(STATUS_FORMAT, "after step %llu: the test loss is %s: lower --lr", (unsigned long long)step,
                 isnan(shown->loss) ? "nan" : "inf");
 }

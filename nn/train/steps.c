@@ -9,6 +9,7 @@
  *       exchanges_wait()                     exchange.c; the remaining buckets are processed as they arrive
  *     measure_step(), record()               metrics.c
  * On a GPU, backend->step() only enqueues work, and collect() comes later and returns the previous batch's result. */
+#include <limits.h>
 #include <math.h>
 
 #include "base/clock.h"
@@ -91,8 +92,19 @@ bool steps_diverged(const struct trainer *trainer)
     return !isfinite(trainer->stepper->bad_loss);
 }
 
-enum status steps_not_finite(uint64_t step, double loss)
+void steps_record_divergence(const struct trainer *trainer, uint64_t step)
 {
+    char path[PATH_MAX];
+    json_t *failure = json_pack("{sb sI}", "diverged", true, "step", (json_int_t)step);
+    (void)snprintf(path, sizeof path, "%s/failure.json", text_string(&trainer->folder));
+    if (failure != NULL && json_write(path, failure) < 0)
+        status_clear(); /* the caller reports the divergence, which matters more */
+    json_decref(failure);
+}
+
+enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss)
+{
+    steps_record_divergence(trainer, step);
     if (isfinite(loss))
         return fail(STATUS_FORMAT, "step %llu: the gradient is not finite: lower --lr", (unsigned long long)step);
     return fail(STATUS_FORMAT, "step %llu: the loss is %s: lower --lr, or raise --warmup-steps",
@@ -110,7 +122,8 @@ static enum status not_finite(struct trainer *trainer, uint64_t step)
         if (culprit >= 0 && culprit != job_rank(trainer->job))
             TRY(job_barrier(trainer->job));
     }
-    return steps_not_finite(steps_diverged(trainer) ? trainer->stepper->bad_step : step, trainer->stepper->bad_loss);
+    return steps_not_finite(trainer, steps_diverged(trainer) ? trainer->stepper->bad_step : step,
+                            trainer->stepper->bad_loss);
 }
 
 /* Write a NaN into the gradient, so that every worker notices the divergence after the allreduce. */

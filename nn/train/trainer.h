@@ -100,7 +100,9 @@ enum status steps_run(struct trainer *trainer, uint64_t step, bool drain) MUST_C
 /* Run the acts that follow the last step, such as applying the last gradient of double buffering. */
 enum status steps_finish(struct trainer *trainer) MUST_CHECK;
 /* Fail because the loss is not finite, or else because the gradient is not. */
-enum status steps_not_finite(uint64_t step, double loss) MUST_CHECK;
+enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss) MUST_CHECK;
+/* Write failure.json to the run's folder, so that scripts can tell divergence from other errors. Any worker may call. */
+void steps_record_divergence(const struct trainer *trainer, uint64_t step);
 /* Exclude the time since the last step from the next step's timing. */
 void steps_restart_clock(struct trainer *trainer);
 bool steps_diverged(const struct trainer *trainer);       /* true once this worker has seen a non-finite loss */

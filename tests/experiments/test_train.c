@@ -916,6 +916,9 @@ Test(train, a_run_that_diverges_fails_everywhere_naming_the_step)
     EXPECT_OK(file_read("a/metrics.jsonl", (size_t)1 << 20, &rows, &length));
     cr_expect_not_null(strstr(rows, "{\"step\":0,"), "earlier steps must be logged: %s", rows);
     free(rows);
+    EXPECT_OK(file_read("a/failure.json", (size_t)1 << 20, &rows, &length));
+    cr_expect_not_null(strstr(rows, "\"diverged\": true"), "%s", rows);
+    free(rows);
     expect_refused("-n 2 --allreduce=double-buffered --steps=50 --eval=never --lr=1e6 --out=b" CNN, 1, "step ");
     expect_refused("-n 2 --allreduce=gossip --steps=50 --eval=never --lr=1e6 --out=c" CNN, 1, "rank ");
 }

@@ -227,7 +227,7 @@ static enum status run_batch(const struct replicas *replicas, struct backend *ba
     TRY(ops->collect(backend, &result));
     loader_done(loader);
     *loss += result.loss;
-    return isfinite(result.loss) ? STATUS_OK : steps_not_finite(turn->step, result.loss);
+    return isfinite(result.loss) ? STATUS_OK : steps_not_finite(&replicas->trainer, turn->step, result.loss);
 }
 
 /* Accumulated gradients must round as in acts.c. */
