@@ -6,6 +6,8 @@
  *                          x <- keep x + (1 - keep) phi
  *
  * Streaming DiLoCo cuts the model into fragments, whose rounds are spread evenly over the period.
+ * A fragment is one run of layers. With stripes=S the model is cut into fragments * S runs, which the fragments take in
+ * turn. This is the paper's strided pattern if each run is one of its layers. Each stripe keeps its own residuals.
  * When training ends, rounds in flight are applied. A plain mean then includes any remaining local steps.
  * With inner=quorum, d is the members' mean, and a member that missed a round first gets the latest phi and m.
  * With inner=newest, each worker makes an outer step alone, with d = (phi - x) / workers. This is the baseline of
@@ -51,6 +53,12 @@ static const struct option diloco_options[] = {
      .default_text = "immediate",
      .choices = "immediate|delayed",
      .help = "with inner=newest: make an outer step at each arrival, or one for as many arrivals as there are workers"},
+    {.key = "stripes",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 1,
+     .max = MAX_FRAGMENTS / 2,
+     .help = "evenly spaced runs of layers in each fragment; more than 1 selects strided fragments"},
     {.key = NULL},
 };
 
@@ -60,10 +68,15 @@ static uint64_t rounds_after(const struct moment *now, uint64_t steps, uint64_t 
     return steps < age ? 0 : (steps - age) * count_of(now->options, "fragments") / count_of(now->options, "period");
 }
 
-static void select_fragment(const struct moment *now, struct script *script, uint64_t round)
+/* Restrict the following acts to one stripe of the round's fragment. Returns false after the last stripe. */
+static bool select_stripe(const struct moment *now, struct script *script, uint64_t round, uint64_t stripe)
 {
-    script->fragments = (uint32_t)count_of(now->options, "fragments");
-    script->fragment = (uint32_t)(round % script->fragments);
+    const uint64_t fragments = count_of(now->options, "fragments"), stripes = count_of(now->options, "stripes");
+    if (stripe == stripes)
+        return false;
+    script->fragments = (uint32_t)(fragments * stripes);
+    script->fragment = (uint32_t)(stripe * fragments + round % fragments);
+    return true;
 }
 
 static void move_shared(const struct moment *now, struct script *script)
@@ -90,24 +103,26 @@ static void move_shared_delayed(const struct moment *now, struct script *script)
 static void outer_step(const struct moment *now, struct script *script, uint64_t round)
 {
     const double keep = option_real(now->options, "keep");
-    select_fragment(now, script, round);
-    if (is_chosen(now->options, "update", "delayed"))
-        move_shared_delayed(now, script);
-    else
-        move_shared(now, script);
-    if (keep > 0)
-        emit_combine(script, PARAMETERS, {keep, PARAMETERS}, {1 - keep, SHARED});
-    else
-        emit_copy(script, PARAMETERS, SHARED);
+    for (uint64_t stripe = 0; select_stripe(now, script, round, stripe); stripe++) {
+        if (is_chosen(now->options, "update", "delayed"))
+            move_shared_delayed(now, script);
+        else
+            move_shared(now, script);
+        if (keep > 0)
+            emit_combine(script, PARAMETERS, {keep, PARAMETERS}, {1 - keep, SHARED});
+        else
+            emit_copy(script, PARAMETERS, SHARED);
+    }
 }
 
 static void start_round(const struct moment *now, struct script *script, uint64_t round)
 {
-    select_fragment(now, script, round);
-    if (now->gathering == GATHERS_NEWEST)
-        emit_combine(script, DELTA, {1.0 / now->workers, SHARED}, {-1.0 / now->workers, PARAMETERS});
-    else
-        emit_outer_gradient(script, DELTA, SHARED, round);
+    for (uint64_t stripe = 0; select_stripe(now, script, round, stripe); stripe++) {
+        if (now->gathering == GATHERS_NEWEST)
+            emit_combine(script, DELTA, {1.0 / now->workers, SHARED}, {-1.0 / now->workers, PARAMETERS});
+        else
+            emit_outer_gradient(script, DELTA, SHARED, round);
+    }
     emit_latest(script, SHARED, "inner", round);
     emit_latest(script, VELOCITY, "inner", round);
     if (is_chosen(now->options, "update", "delayed"))
@@ -150,6 +165,12 @@ static enum status diloco_setup(const struct option_values *options, struct cycl
     if (count_of(options, "fragments") > count_of(options, "period"))
         return fail(STATUS_USAGE, "fragments=%s: each fragment needs a step of its own: use at most period (%s)",
                     option_text(options, "fragments"), option_text(options, "period"));
+    if (count_of(options, "stripes") > 1 && count_of(options, "fragments") == 1)
+        return fail(STATUS_USAGE, "stripes=%s: a single fragment is the whole model: add fragments=2 or more",
+                    option_text(options, "stripes"));
+    if (count_of(options, "stripes") * count_of(options, "fragments") > MAX_FRAGMENTS)
+        return fail(STATUS_USAGE, "stripes=%s: %s fragments would have more than %d stripes in all: use fewer",
+                    option_text(options, "stripes"), option_text(options, "fragments"), MAX_FRAGMENTS);
     if (count_of(options, "late") >= count_of(options, "period"))
         return fail(STATUS_USAGE, "late=%s: a fragment must arrive before it is sent again: use less than period (%s)",
                     option_text(options, "late"), option_text(options, "period"));

@@ -395,11 +395,12 @@ static struct all slowmo(struct paper *p, struct all x)
     return mean(p, x);
 }
 
-/* The fragment count must divide the toy's six tensors. */
+/* The count of all stripes must divide the toy's six tensors. */
 static struct all diloco(struct paper *p, struct all x)
 {
     const int period = whole(p, "period"), fragments = whole(p, "fragments");
-    const int fragment = (TOY_ELEMENTS - 1 - (int)p->element) / (TOY_ELEMENTS / fragments);
+    const int stripe_elements = TOY_ELEMENTS / fragments / whole(p, "stripes");
+    const int fragment = (TOY_ELEMENTS - 1 - (int)p->element) / stripe_elements % fragments;
     const int offset = (int)ceil((double)(period * (fragment + 1)) / fragments) - 1;
     const double mu = real(p, "momentum");
     struct all phi = x, m = {0}, delta = {0};
@@ -518,6 +519,8 @@ Test(equations, hold_for_1_to_8_workers)
         {"diloco:period=5,late=2", diloco},
         {"diloco:period=5,fragments=3,late=4", diloco},
         {"streaming-diloco:period=6,fragments=6", diloco},
+        {"streaming-diloco:period=5,fragments=3,stripes=2,late=4", diloco},
+        {"diloco:period=4,fragments=2,stripes=3", diloco},
         {"noloco", noloco},
         {"noloco:period=3,gamma=0.4", noloco},
         {"sparta", sparta},
@@ -709,6 +712,8 @@ Test(options, that_break_the_equations_are_refused)
         {"local:period=4,late=5", "use at most period (4)"},
         {"diloco:period=4,late=4", "use less than period (4)"},
         {"diloco:period=4,fragments=5", "use at most period (4)"},
+        {"diloco:stripes=2", "add fragments=2"},
+        {"diloco:fragments=13,stripes=5", "more than 64 stripes"},
         {"relay-sum:graph=ring", "omit the option"},
         {"relay-sum-trees:missing=skip", "add missing=initial"},
         {"gossip:weights=metropolis,graph=star", "omit weights="},

@@ -69,6 +69,7 @@ Test(verify_method, variants_pass)
                                         "local:period=1",
                                         "local:period=3,late=3,warmup=2,momentum=mean",
                                         "diloco:period=7,fragments=3,late=4,keep=0.5",
+                                        "diloco:period=3,fragments=2,stripes=2,late=2,keep=0.5",
                                         "diloco:period=1",
                                         "double-buffered:inner=none"};
     for (size_t i = 0; i < sizeof specs / sizeof *specs; i++)

@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 table=$(experiments/studies/bandwidth.sh --models=1B --program=build/release/chorale)
 "${PYTHON:-python3}" - "$table" <<'PYTHON'
-import math, re, sys
+import json, math, re, subprocess, sys
 
 lines = [line for line in sys.argv[1].splitlines() if line.startswith("|")]
 rows = [line.strip("| ").split(" | ") for line in lines if line.startswith("| 1B")]
@@ -20,6 +20,15 @@ for name, workers, period, models in (("data-parallel", 2, 1, 1), ("DiLoCo", 2, 
         wanted = 16 * models / min(allowed_s + 0.1 * 2 / 3 * 23 / 24, 24 * allowed_s)
         assert math.isclose(found, wanted, rel_tol=0.01), f"{name}, {workers} workers, {percent} %: {found}, not {wanted}"
         checks += 1
+# Strided fragments: fragment p has the layers p, p + 8 and p + 16. Its k-th lowest layer is sent k-th from the end.
+folder = "results/bandwidth"
+words = (f"build/release/chorale sim train --allreduce=diloco:period=100,fragments=8,stripes=3 -n 2 --batch=1 --segment=0 "
+         f"--platform={folder}/link-1000.txt --profile={folder}/1B.txt --efficiency=50,90,95,99 --json")
+for point in json.loads(subprocess.check_output(words.split()))["bandwidth"]:
+    send_s = 32 / 24 / point["gbit_per_s"]
+    waits_s = sum(max(0, *((k + 1) * send_s - 0.1 * 2 / 3 / 24 * (p + 8 * k) for k in range(3))) for p in range(8))
+    assert math.isclose(waits_s, 10 * (1 / point["efficiency"] - 1), rel_tol=0.01), f"strided: {point} waits {waits_s} s"
+    checks += 1
 error = float(re.search(r"within ([0-9.]+)% of the closed form", sys.argv[1])[1])
 assert error < 0.5, f"the simulator is {error} % from the study's closed form"
 with open("docs/results.md", encoding="utf-8") as file:

@@ -120,6 +120,7 @@ Test(replicas, have_the_bits_of_processes_whose_models_differ)
     compare("-n 7 --allreduce=gossip --shard=label --bucket=8K");
     compare("-n 3 --allreduce=sgp:order=overlapped --bn=averaged --eval-images=5");
     compare("-n 4 --allreduce=diloco:period=4,fragments=2,late=1 --optimizer=adamw");
+    compare("-n 3 --allreduce=diloco:period=4,fragments=2,stripes=2,late=1,inner=all-pairs --wire=int8");
 }
 
 /* Compare a spec in three wire formats, unless real processes refuse it too. Return the number of comparisons. */
