@@ -2,48 +2,49 @@
 
 from statistics import median
 
-from study import ALONE, TUNING_SEED, Study, averaged, by_outer_momentum, by_rate, canvas, markdown, spread
+from search import Trial
+from study import ALONE, TUNING_SEED, Study, averaged, canvas, markdown, spread
 
 BATCH = 16
 SHARDS = {"equal data": "global", "Dirichlet 0.1": "dirichlet:0.1"}
-RATES = (0.02, 0.06, 0.18)
-OUTER = ((0.9, 0.02), (0.6, 0.02), (0.6, 0.06))  # outer momentum, and rate
+RATE = 0.06
 
-# The three tuning trials of each method, as (--allreduce, --lr). Where the authors' code differs from a default, the
-# trial selects their form. CHOCO needs a bucket per tensor for that.
+# The trial at which each method's tuning starts. Where the authors' code differs from a default, the trial selects
+# their form. CHOCO needs a bucket per tensor for that.
 METHODS = {
-    "synchronous": by_rate("ring", RATES),
-    ALONE: by_outer_momentum("diloco:period=10", OUTER),
-    "gossip-ring": by_rate("gossip:graph=ring", RATES),
-    "tracking-ring": by_rate("gradient-tracking:graph=ring", RATES),
-    "quasi-global-ring": by_rate("quasi-global:graph=ring", RATES),
-    "d2-ring": by_rate("d2:gamma=1", RATES),
-    "relay-sum": by_rate("relay-sum-trees", RATES),
-    "push-sum-exponential": by_rate("sgp", RATES),
-    "choco-ring": by_rate("choco:order=overlapped --bucket=tensor", RATES),
-    "local": by_rate("local:period=10", RATES),
-    "diloco": by_outer_momentum("diloco:period=10", OUTER),
-    "noloco": by_rate("noloco:period=10", RATES),
+    "synchronous": Trial("ring", RATE),
+    ALONE: Trial("diloco:period=10,momentum={momentum}", RATE, 0.6),
+    "gossip-ring": Trial("gossip:graph=ring", RATE),
+    "tracking-ring": Trial("gradient-tracking:graph=ring", RATE),
+    "quasi-global-ring": Trial("quasi-global:graph=ring", RATE),
+    "d2-ring": Trial("d2:gamma=1", RATE),
+    "relay-sum": Trial("relay-sum-trees", RATE),
+    "push-sum-exponential": Trial("sgp", RATE),
+    "choco-ring": Trial("choco:order=overlapped --bucket=tensor", RATE),
+    "local": Trial("local:period=10", RATE),
+    "diloco": Trial("diloco:period=10,momentum={momentum}", RATE, 0.6),
+    "noloco": Trial("noloco:period=10,momentum={momentum}", RATE, 0.5),
 }
 
 
-def options(method, data):
-    return f"--shard={'global' if method == ALONE else SHARDS[data]} --eval=end"
+def options(study, method, data):
+    return f"{study.team(method, BATCH)} --shard={'global' if method == ALONE else SHARDS[data]} --eval=end"
 
 
 def run(study, method, data, trial, seed):
-    summary = study.run(method, trial, seed, BATCH, options(method, data)) or {"top1": 0, "bytes_sent": 0}
-    return {"method": method, "data": data, "allreduce": trial[0], "lr": trial[1], "seed": seed,
+    summary = study.run(trial, seed, options(study, method, data)) or {"top1": 0, "bytes_sent": 0}
+    return {"method": method, "data": data, "allreduce": trial.allreduce(), "lr": trial.rate, "seed": seed,
             "averaged": averaged(summary), "mean": 100 * summary["top1"],
-            "worst": 100 * min(summary.get("top1_of_workers") or [summary["top1"]]), "megabytes": summary["bytes_sent"] / 1e6}
+            "worst": 100 * min(summary.get("top1_of_workers") or [summary["top1"]]), "megabytes": summary["bytes_sent"] / 1e6,
+            "momentum": trial.momentum}
 
 
 def measure(study):
     """Return the reported runs by (method, data). runs.csv also gets the tuning runs."""
     results, rows = {}, []
-    for method, trials in study.methods.items():
+    for method, first in study.methods.items():
         for data in SHARDS:
-            best = study.tune(method, BATCH, options(method, data))
+            best, trials = study.tune(first, options(study, method, data))
             runs = results[method, data] = [run(study, method, data, best, seed + 1) for seed in range(study.seeds)]
             rows += [*(run(study, method, data, trial, TUNING_SEED) for trial in trials), *runs]
             study.note(f"{len(results)} of {len(study.methods) * len(SHARDS)}: {method}, {data}: "
@@ -63,13 +64,13 @@ def megabytes(results, method):
 def table(study, results):
     head, rows = ["method", "--allreduce", "MB sent"], []
     for data in SHARDS:
-        head += [f"{data}: averaged model", "mean / worst worker", "rate"]
+        head += [f"{data}: averaged model", "mean / worst worker", "rate, momentum"]
     for method in study.methods:
         specs = dict.fromkeys(f"`{results[method, data][0]['allreduce']}`" for data in SHARDS)
         rows.append([method, ", ".join(specs), f"{megabytes(results, method):.1f}"])
         for runs in (results[method, data] for data in SHARDS):
             workers = f"{median(column(runs, 'mean')):.1f} / {median(column(runs, 'worst')):.1f}"
-            rows[-1] += [spread(column(runs, "averaged")), workers, str(runs[0]["lr"])]
+            rows[-1] += [spread(column(runs, "averaged")), workers, f"{runs[0]['lr']:g}, {runs[0]['momentum']:g}"]
     return (f"{setting(study)}.\nTest accuracy in %, median (range) of {study.seeds} seeds; a diverged run counts as 0.\n"
             f"Bytes are the mean over the workers.\n\n{markdown(head, rows)}")
 

@@ -4,8 +4,8 @@
 #   experiments/studies/methods.sh [--workers=8] [--steps=600] [--seeds=3] [--only=NAME,...] [--out=FOLDER]
 #                                  [--program=PATH] [--record]
 #
-# Real workers train the tiny lenet on Fashion-MNIST. Every method gets three tuning trials on a seed of its own.
-# methods.py lists the methods and their trials. The study takes about 10 minutes on 2 cores, and resumes if restarted.
+# Real workers train the tiny lenet on Fashion-MNIST. Each method's rate and momentum are tuned on a seed of their own.
+# methods.py lists the methods. The study resumes if restarted; docs/results.md has its cost.
 # It writes table.md, runs.csv and methods.png to results/methods/.
 # --record copies the table into docs/results.md and the figure into plots/.
 set -euo pipefail

@@ -10,6 +10,8 @@ import statistics
 import subprocess
 import sys
 
+from search import climb
+
 # plots/ is beside studies/ in an installation, and one level higher in a checkout.
 sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[up] / "plots") for up in (1, 2)]
 import canvas  # noqa: E402
@@ -17,14 +19,6 @@ import canvas  # noqa: E402
 FASHION_MNIST = "/usr/share/datasets/fashion-mnist"
 TUNING_SEED = 1000  # Tuning uses a seed that no reported run uses.
 ALONE = "diloco-1-worker"  # It computes the whole batch, and shows what the outer optimizer gains by itself.
-
-
-def by_rate(spec, rates):
-    return [(spec, rate) for rate in rates]
-
-
-def by_outer_momentum(spec, pairs):
-    return [(f"{spec},momentum={momentum}", rate) for momentum, rate in pairs]
 
 
 def averaged(summary):
@@ -77,30 +71,45 @@ class Study:
             sys.exit(f"{self.name}: chorale {' '.join(options)} failed: {run.stderr.strip()}")
         return run.stdout if run.returncode == 0 else None
 
-    def train(self, options):
-        """Return the summary of a run, or None if it diverged. Runs of the same program and options are reused."""
+    def cached(self, options, compute):
+        """Return the JSON text of compute(folder), parsed, and the folder. Results of the same program and options are reused."""
         folder = self.out / "runs" / hashlib.sha256(" ".join([self.build, *options]).encode()).hexdigest()[:16]
         result = folder / "result.json"
         if not result.exists():
             shutil.rmtree(folder, ignore_errors=True)
-            output = self.call(["train", *options, f"--data={self.data}", f"--out={folder}", "--checkpoint=never"],
-                               folder / "failure.json")
-            result.with_suffix(".new").write_text(output or "null")
+            folder.mkdir()
+            result.with_suffix(".new").write_text(compute(folder) or "null")
             result.with_suffix(".new").rename(result)
-        summary = json.loads(result.read_text())
+        return json.loads(result.read_text()), folder
+
+    def query(self, command):
+        """Return the JSON of a command that trains nothing."""
+        return self.cached(command.split(), lambda folder: self.call(command.split()))[0]
+
+    def train(self, options):
+        """Return the summary of a run, or None if it diverged."""
+        summary, folder = self.cached(options, lambda folder: self.call(
+            ["train", *options, f"--data={self.data}", f"--out={folder}", "--checkpoint=never"], folder / "failure.json"))
         return summary and {**summary, "folder": folder}
 
-    def run(self, method, trial, seed, batch, options):
-        """Train a trial, which is (--allreduce, --lr), with `batch` images per worker."""
-        workers = 1 if method == ALONE else self.workers
-        return self.train(
-            f"-n {workers} --allreduce={trial[0]} --lr={trial[1]} --seed={seed} --steps={self.steps} --model=lenet "
-            f"--image-size=16 --batch={batch * self.workers // workers} --lr-batch=0 --lr-schedule=cosine "
-            f"--warmup-steps={self.steps // 20} {options}".split())
+    def team(self, method, batch):
+        """Return the options for the method's workers. All methods have the same global batch."""
+        return f"-n 1 --batch={batch * self.workers}" if method == ALONE else f"-n {self.workers} --batch={batch}"
 
-    def tune(self, method, batch, options):
-        """Return the method's trial with the best final accuracy."""
-        return max(self.methods[method], key=lambda trial: averaged(self.run(method, trial, TUNING_SEED, batch, options)))
+    def run(self, trial, seed, options):
+        return self.train(
+            f"{trial.options()} --seed={seed} --steps={self.steps} --model=lenet --image-size=16 --lr-batch=0 "
+            f"--lr-schedule=cosine --warmup-steps={self.steps // 20} {options}".split())
+
+    def tune(self, first, options):
+        """Return the trial with the best final accuracy, and all trials. The search starts at the trial `first`."""
+
+        def score(point):
+            trial = first.at(point)
+            return trial and (averaged(self.run(trial, TUNING_SEED, options)) or -trial.rate)  # Divergence lowers the rate.
+
+        best, scores = climb(score, 2)
+        return first.at(best), [first.at(point) for point in scores]
 
     def write_csv(self, name, rows):
         with open(self.out / name, "w", newline="") as file:

@@ -3,113 +3,147 @@
 import math
 from statistics import median
 
-from study import ALONE, Study, by_outer_momentum, by_rate, canvas, markdown, spread
+import schedules
+from search import Trial
+from study import ALONE, Study, canvas, markdown, spread
 
 import accuracy  # study.py has added plots/ to the path
 
-BATCH, EVALUATIONS, TEST_IMAGES, TARGET = 8, 30, 2000, 0.78
+BATCH, EVALUATIONS, TEST_IMAGES = 8, 30, 2000
+TARGET, CLOSE = 0.78, 0.01  # The second target is this far below the final accuracy of synchronous training.
 NETWORKS = {"ethernet-1g": "1 Gbit/s", "ethernet-10g": "10 Gbit/s", "ethernet-100g": "100 Gbit/s"}
+USUAL = "ethernet-10g"  # for tuning, bytes and final accuracies
 STRAGGLER = "straggler=0:4"
 # The keys of simulated_s, and their titles.
 CASES = {**NETWORKS, **{f"{key}+{STRAGGLER}": f"{name}, one 4x slower" for key, name in NETWORKS.items()}}
+BASELINE = "synchronous"
 ASYNCHRONOUS = ("ad-psgd", "quorum-diloco")
-OUTER = ((0.8, 0.02), (0.8, 0.05), (0.6, 0.05))  # outer momentum, and rate
+SHORT = (BASELINE, "double-buffered", "gossip", "ad-psgd", "diloco")  # the curves of the short figure
 
-# The three tuning trials of each method, as (--allreduce, --lr).
+# The trial at which each method's tuning starts. A quorum always averages by a ring.
 METHODS = {
-    "synchronous": by_rate("ring", (0.04, 0.1, 0.25)),
-    "double-buffered": by_rate("double-buffered", (0.006, 0.015, 0.04)),
-    "gossip": by_rate("gossip", (0.04, 0.1, 0.25)),
-    "ad-psgd": by_rate("ad-psgd", (0.02, 0.04, 0.1)),
-    "diloco": by_outer_momentum("diloco:period=10", OUTER),
-    "quorum-diloco": by_outer_momentum("diloco:period=10,inner=[quorum:count={quorum},grace=100ms]", OUTER),
-    "noloco": by_rate("noloco:period=10", (0.01, 0.02, 0.05)),
-    ALONE: by_outer_momentum("diloco:period=10", OUTER),
+    BASELINE: Trial("{schedule}", 0.1),
+    "double-buffered": Trial("double-buffered:inner={schedule}", 0.06, 0.6),
+    "gossip": Trial("gossip", 0.1),
+    "ad-psgd": Trial("ad-psgd", 0.1),
+    "diloco": Trial("diloco:period=10,momentum={momentum},inner={schedule}", 0.05, 0.8),
+    "quorum-diloco": Trial("diloco:period=10,momentum={momentum},inner=[quorum:count={quorum},grace=100ms]", 0.05, 0.8),
+    "noloco": Trial("noloco:period=10,momentum={momentum}", 0.05, 0.5),
+    ALONE: Trial("diloco:period=10,momentum={momentum}", 0.05, 0.8),
 }
 
 
-def options(study, case, evaluations=EVALUATIONS):
-    platforms, _, inject = case.partition("+")
-    return (f"--eval={max(1, study.steps // evaluations)} --eval-images={TEST_IMAGES} --profile=p100-fp32 "
-            f"--platform={platforms} {inject and '--inject=' + inject}")
+class Method:
+    """A method with its choice for each network, its best trial, and for each seed its runs by case."""
+
+    def __init__(self, study, name):
+        self.study, self.name = study, name
+        self.options = f"{study.team(name, BATCH)} --profile=p100-fp32 --wire=f32"
+        first = METHODS[name]._replace(spec=METHODS[name].spec.replace("{quorum}", str(math.ceil(0.75 * study.workers))))
+        # The fastest network chooses first, because the schedule matters most there.
+        self.choices = schedules.choose(study, first.allreduce(), self.options, list(NETWORKS)[::-1])
+        best, self.trials = study.tune(first._replace(spec=self.choices[USUAL].applied(first.spec)),
+                                       f"{self.options} --platform={USUAL} --eval=end --eval-workers=0")
+        self.trial = best._replace(spec=first.spec)
+        self.seeds = [{case: self.measure(seed + 1, case) for case in CASES} for seed in range(study.seeds)]
+        study.note(f"{name}: rate {best.rate:g} and momentum {best.momentum:g}, of {len(self.trials)} trials")
+
+    def choice(self, case):
+        return self.choices[case.partition("+")[0]]
+
+    def measure(self, seed, case):
+        """Return the run, or None if it diverged. With fixed partners, all cases with the same choice share one run."""
+        study, (network, _, inject) = self.study, case.partition("+")
+        if self.name in ASYNCHRONOUS:
+            where = f"--platform={network} {inject and '--inject=' + inject}"
+        else:
+            where = f"--platform={','.join(key for key in NETWORKS if self.choices[key] == self.choice(case))}"
+        summary = study.run(self.trial._replace(spec=self.choice(case).applied(self.trial.spec)), seed,
+                            f"{self.options} --eval={max(1, study.steps // EVALUATIONS)} --eval-images={TEST_IMAGES} {where}")
+        if summary and case not in accuracy.load(summary["folder"]).curves:
+            study.call(["train", f"--add-times={summary['folder']}", where, f"--inject={inject}"])
+        return summary and accuracy.load(summary["folder"])
 
 
-def measure(study, method, trial, seed):
-    """Return the run for each case, or None where it diverged. With fixed partners, one run serves all cases."""
-    if method in ASYNCHRONOUS:
-        summaries = {case: study.run(method, trial, seed, BATCH, options(study, case)) for case in CASES}
-    else:
-        summary = study.run(method, trial, seed, BATCH, options(study, ",".join(NETWORKS)))
-        if summary and len(accuracy.load(summary["folder"]).curves) < len(CASES):
-            study.call(["train", f"--add-times={summary['folder']}", f"--platform={','.join(NETWORKS)}", f"--inject={STRAGGLER}"])
-        summaries = dict.fromkeys(CASES, summary)
-    return {case: summary and accuracy.load(summary["folder"]) for case, summary in summaries.items()}
+def reached(points, target):
+    """Return the first evaluation that reaches the target."""
+    return next((point for point in points if point.top1 >= target), accuracy.Point(0, math.inf, math.inf, 0))
 
 
-def outcome(run, case):
-    """Summarise a run. Time and bytes are those of the first evaluation that reaches the target."""
-    if run is None:
-        return {"seconds": math.inf, "gigabytes": math.inf, "averaged": 0, "mean": 0, "worst": 0}
-    points, summary = run.curves[case], run.summary
-    reached = next((point for point in points if point.top1 >= TARGET), accuracy.Point(0, math.inf, math.inf, 0))
-    return {"seconds": reached.seconds, "gigabytes": reached.bytes / 1e9, "averaged": 100 * points[-1].top1,
-            "mean": 100 * summary["top1"], "worst": 100 * (summary.get("top1_worst") or summary["top1"])}
+def final(run, case):
+    return run.curves[case][-1].top1 if run else 0
 
 
-def table(study, rows, summaries):
-    def column(method, key, case="ethernet-10g"):
-        return [row[key] for row in rows if (row["method"], row["case"]) == (method, case)]
+def row(method, seed, case, close):
+    run, trial = method.seeds[seed][case], method.trial
+    points, summary = (run.curves[case], run.summary) if run else ([], {"allreduce": None, "top1": 0})
+    return {"method": method.name, "allreduce": summary["allreduce"], "lr": trial.rate, "seed": seed + 1, "case": case,
+            "seconds": reached(points, TARGET).seconds, "gigabytes": reached(points, TARGET).bytes / 1e9,
+            "averaged": 100 * final(run, case), "mean": 100 * summary["top1"],
+            "worst": 100 * (summary.get("top1_worst") or summary["top1"]), "momentum": trial.momentum,
+            "bucket": method.choice(case).bucket, "close_target": 100 * close, "close_seconds": reached(points, close).seconds}
 
-    lines = [[method, *(spread(column(method, "seconds", case), ".0f") for case in CASES),
-              f"{median(column(method, 'gigabytes')):.1f}",
-              " / ".join(f"{median(column(method, key)):.1f}" for key in ("averaged", "mean", "worst")),
-              str(column(method, "lr")[0])] for method in study.methods]
-    body = markdown(["method", *CASES.values(), "GB sent", "final top-1: averaged / mean / worst", "rate"], lines)
-    return (f"{accuracy.models(summaries)}.\n{setting(study)}.\n"
-            f"Simulated seconds until the averaged model reaches {100 * TARGET:.0f} % on {TEST_IMAGES} test images, as "
-            "median (range).\nGB per worker until then, and the final accuracies, are for 10 Gbit/s without a straggler.\n\n"
-            + body.replace("inf (inf..inf)", "never").replace("inf", "never"))
+
+def table(study, methods, rows, summaries, close):
+    def column(method, key, case=USUAL):
+        return [row[key] for row in rows if (row["method"], row["case"]) == (method.name, case)]
+
+    def times(method, key):
+        return [method.name, *(spread(column(method, key, case), ".1f") for case in CASES)]
+
+    first = markdown([f"to {100 * TARGET:.0f} %", *CASES.values(), "GB sent"],
+                     [[*times(method, "seconds"), f"{median(column(method, 'gigabytes')):.1f}"] for method in methods])
+    second = markdown([f"to {100 * close:.1f} %", *CASES.values(), "final top-1: averaged / mean / worst"],
+                      [[*times(method, "close_seconds"),
+                        " / ".join(f"{median(column(method, key)):.1f}" for key in ("averaged", "mean", "worst"))]
+                       for method in methods])
+    settings = markdown(["schedule and bucket", *NETWORKS.values(), "rate", "momentum", "trials"],
+                        [[method.name, *(" ".join(method.choices[network]).strip() for network in NETWORKS),
+                          f"{method.trial.rate:g}", f"{method.trial.momentum:g}", str(len(method.trials))] for method in methods])
+    return (f"{accuracy.models(summaries)}.\n{setting(study)}. All methods send f32.\n"
+            f"Simulated seconds until the averaged model reaches a target on {TEST_IMAGES} test images, as median (range).\n"
+            f"The second target is {100 * CLOSE:g} point below the final accuracy of synchronous training.\n"
+            "GB per worker until the target, and the final accuracies, are for 10 Gbit/s without a straggler.\n\n"
+            + f"{first}\n{second}\n".replace("inf (inf..inf)", "never").replace("inf", "never") + settings)
 
 
 def setting(study):
     return f"{study.workers} workers, {study.steps} steps of {BATCH} images, median of {study.seeds} seeds"
 
 
-def draw(study, results, summaries):
-    panels = {title: {} for title in CASES.values()}
-    for method, seeds in results.items():
-        for case, title in CASES.items():
-            curves = [runs[case].curves[case] for runs in seeds if runs[case]]
-            panels[title][method] = [accuracy.Point(*map(median, zip(*points))) for points in zip(*curves)]
+def draw(study, methods, cases, summaries, close, name):
+    panels = {title: {} for title in cases.values()}
+    for method in methods:
+        for case, title in cases.items():
+            curves = [runs[case].curves[case] for runs in method.seeds if runs[case]]
+            panels[title][method.name] = [accuracy.Point(*map(median, zip(*points))) for points in zip(*curves)]
     figure = accuracy.figure(study.pyplot, panels, summaries)
     for axes, curves in zip(figure.axes, panels.values()):
         ends = [points[-1].seconds for method, points in curves.items() if points and method != ALONE]
-        axes.set(xlim=(0, 1.03 * max(ends) if ends else None), ylim=(68, 85))
+        axes.set(xlim=(0, 1.03 * max(ends) if ends else None), ylim=(100 * min(TARGET, close) - 10, 100 * max(TARGET, close) + 3))
         if curves.get(ALONE):  # One worker is too slow for most panels, so also mark its final accuracy.
             axes.plot(1, 100 * curves[ALONE][-1].top1, transform=axes.get_yaxis_transform(), clip_on=False,
                       **{**canvas.curve_style(list(curves).index(ALONE)), "markersize": 6})
-        axes.axhline(100 * TARGET, color=canvas.QUIET, linewidth=0.5)
+        for target in TARGET, close:
+            axes.axhline(100 * target, color=canvas.QUIET, linewidth=0.5)
+    edge = "\nAt the right edge: one\nworker's final accuracy." * any(method.name == ALONE for method in methods)
     figure.text(0.98, 0.983, setting(study), ha="right", va="top")
-    figure.text(0.98, 0.01, "Line: the target.\nAt the right edge: one\nworker's final accuracy.", ha="right",
-                color=canvas.QUIET)
-    figure.savefig(study.out / "time.png", dpi=150)
+    figure.text(0.98, 0.01, f"Lines: the targets.{edge}", ha="right", color=canvas.QUIET)
+    figure.savefig(study.out / name, dpi=150)
 
 
 def main():
     study = Study("time.sh", METHODS)
-    results, rows = {}, []
-    for method in study.methods:
-        study.methods[method] = [(spec.format(quorum=math.ceil(0.75 * study.workers)), rate) for spec, rate in METHODS[method]]
-        trial = study.tune(method, BATCH, options(study, "ethernet-10g", evaluations=1))
-        results[method] = [measure(study, method, trial, seed + 1) for seed in range(study.seeds)]
-        rows += [{"method": method, "allreduce": run and run.summary["allreduce"], "lr": trial[1], "seed": seed + 1,
-                  "case": case, **outcome(run, case)}
-                 for seed, runs in enumerate(results[method]) for case, run in runs.items()]
-        study.note(f"{len(results)} of {len(study.methods)}: {method}, rate {trial[1]}")
-    summaries = [run.summary for seeds in results.values() for runs in seeds for run in runs.values() if run]
+    measured = {name: Method(study, name) for name in dict.fromkeys([BASELINE, *study.methods])}
+    methods = [measured[name] for name in study.methods]
+    close = round(median(final(runs[USUAL], USUAL) for runs in measured[BASELINE].seeds) - CLOSE, 3)
+    rows = [row(method, seed, case, close) for method in methods for seed in range(study.seeds) for case in CASES]
+    summaries = [run.summary for method in measured.values() for runs in method.seeds for run in runs.values() if run]
     study.write_csv("runs.csv", rows)
-    (study.out / "table.md").write_text(table(study, rows, summaries))
-    draw(study, results, summaries)
+    (study.out / "table.md").write_text(table(study, methods, rows, summaries, close))
+    draw(study, methods, CASES, summaries, close, "time.png")
+    short = [method for method in methods if method.name in SHORT] or methods
+    draw(study, short, NETWORKS, summaries, close, "time-short.png")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,115 @@
+"""Checks the studies' tuning against scores with known optima, and the output of tests/experiments/studies.sh."""
+
+import csv
+import json
+import math
+import pathlib
+import subprocess
+import sys
+import types
+import unittest
+from unittest import mock
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "experiments/studies"))
+from search import Trial  # noqa: E402
+from study import TUNING_SEED, Study  # noqa: E402
+
+FOLDER, PROGRAM = pathlib.Path(sys.argv.pop(1)), ROOT / "build/release/chorale"
+
+
+def rows_of(name):
+    with open(FOLDER / name, newline="") as file:
+        return list(csv.DictReader(file))
+
+
+def tune(first, top1):
+    """top1(rate, momentum) returns an accuracy, or None for a divergence."""
+
+    def run(trial, seed, options):
+        value = top1(trial.rate, trial.momentum)
+        return value and {"top1": value}
+
+    return Study.tune(types.SimpleNamespace(run=run), first, "")
+
+
+def peak(rate, momentum):
+    return lambda r, m: 0.9 - 0.01 * abs(math.log(r / (1 - m) * (1 - momentum) / rate)) - 0.1 * abs(m - momentum)
+
+
+class Tuning(unittest.TestCase):
+    def test_a_good_start_needs_five_trials(self):
+        best, trials = tune(Trial("ring", 0.1), peak(0.1, 0.9))
+        self.assertEqual(best, ("ring", 0.1, 0.9))
+        self.assertCountEqual([trial[1:] for trial in trials], [(0.1, 0.9), (0.05, 0.9), (0.2, 0.9), (0.05, 0.95), (0.2, 0.8)])
+
+    def test_an_optimum_beyond_the_edge_widens_the_grid(self):
+        for optimum in (1.6, 0.9), (0.0125, 0.9), (0.1, 0.6), (0.1, 0.975):
+            best, trials = tune(Trial("ring", 0.1), peak(*optimum))
+            self.assertEqual(best[1:], optimum)
+            for axis in 1, 2:
+                self.assertLess(min(trial[axis] for trial in trials), best[axis])
+                self.assertGreater(max(trial[axis] for trial in trials), best[axis])
+
+    def test_momentum_ends_at_0(self):
+        best, trials = tune(Trial("ring", 0.1), peak(1, 0))
+        self.assertEqual(best[1:], (1, 0))
+        self.assertEqual(len(set(trials)), len(trials))
+
+    def test_divergence_lowers_the_rate(self):
+        best, _ = tune(Trial("ring", 0.1), lambda rate, momentum: 0.5 + rate if rate < 0.01 else None)
+        self.assertLess(best.rate, 0.01)
+
+    def test_an_outer_momentum_leaves_the_optimizer_alone(self):
+        self.assertEqual(Trial("diloco:momentum={momentum}", 0.1, 0.6).options(), "--allreduce=diloco:momentum=0.6 --lr=0.1")
+        self.assertEqual(Trial("gossip", 0.1, 0.6).options(), "--allreduce=gossip --lr=0.1 --momentum=0.6")
+
+
+class Runs(unittest.TestCase):
+    def test_divergence_differs_from_other_errors(self):
+        words = ["", f"--program={PROGRAM}", f"--out={FOLDER}", "--workers=3", "--steps=30", "--seeds=1"]
+        with mock.patch.object(sys, "argv", words):
+            study = Study("test", {})
+        for where in "", "--platform=ideal --profile=p100-fp32":
+            self.assertIsNone(study.run(Trial("gossip", 1e6), 1, f"-n 3 --weight-decay=1 --eval=never {where}"))
+        with self.assertRaisesRegex(SystemExit, "nosuch"):
+            study.run(Trial("nosuch", 0.1), 1, "-n 3")
+
+    def test_methods_repeats_the_best_trial(self):
+        table = (FOLDER / "table.md").read_text()
+        for data in "equal data", "Dirichlet 0.1":
+            *trials, run = [row for row in rows_of("runs.csv") if row["data"] == data]
+            best = max(trials, key=lambda row: float(row["averaged"]))
+            self.assertGreaterEqual(len(trials), 5)
+            self.assertEqual((run["lr"], run["momentum"]), (best["lr"], best["momentum"]))
+            self.assertEqual(({row["seed"] for row in trials}, run["seed"]), ({str(TUNING_SEED)}, "1"))
+            self.assertEqual(float(run["megabytes"]), 4 * 19866 * 4 / 1e6, "a worker sends one model in each of four rounds")
+            self.assertIn(f"| {float(run['averaged']):.1f} (", table)
+
+    def test_time_has_two_targets(self):
+        rows = rows_of("time/runs.csv")
+        self.assertEqual(len({(row["method"], row["case"]) for row in rows}), 3 * 6, "three networks, and a straggler")
+        self.assertIn("| gossip |" + " never |" * 7, (FOLDER / "time/table.md").read_text(), "two steps cannot reach 78 %")
+        (baseline,) = (row for row in rows if (row["method"], row["case"]) == ("synchronous", "ethernet-10g"))
+        self.assertAlmostEqual(float(baseline["close_target"]), float(baseline["averaged"]) - 1, delta=0.051)
+        self.assertLess(float(baseline["close_seconds"]), math.inf)
+
+    def test_no_usual_baseline_beats_the_chosen_one(self):
+        def step_ms(spec, bucket, network):
+            words = f"sim train --allreduce={spec} --bucket={bucket} --platform={network} -n 2 --batch=8 --profile=p100-fp32"
+            return json.loads(subprocess.check_output([PROGRAM, *words.split(), "--json"]))["step_ms"]
+
+        for row in rows_of("time/runs.csv"):
+            if row["method"] == "synchronous" and "+" not in row["case"]:
+                usual = [step_ms(spec, bucket, row["case"]) for spec in ("ring", "rhd") for bucket in ("1M", "4M", "25M", "all")]
+                self.assertLess(step_ms(row["allreduce"], row["bucket"], row["case"]), 1.02 * min(usual))
+
+    def test_figures_exist(self):
+        for name in "methods.png", "time/time.png", "time/time-short.png":
+            self.assertTrue((FOLDER / name).read_bytes().startswith(b"\x89PNG"))
+
+
+if __name__ == "__main__":
+    result = unittest.main(exit=False).result
+    print(result.testsRun, "checks")
+    sys.exit(not result.wasSuccessful())
