@@ -81,7 +81,8 @@ def row(method, seed, case, close):
             "seconds": reached(points, TARGET).seconds, "gigabytes": reached(points, TARGET).bytes / 1e9,
             "averaged": 100 * final(run, case), "mean": 100 * summary["top1"],
             "worst": 100 * (summary.get("top1_worst") or summary["top1"]), "momentum": trial.momentum,
-            "bucket": method.choice(case).bucket, "close_target": 100 * close, "close_seconds": reached(points, close).seconds}
+            "bucket": method.choice(case).bucket, "close_target": round(100 * close, 1),
+            "close_seconds": reached(points, close).seconds}
 
 
 def table(study, methods, rows, summaries, close):
