@@ -57,7 +57,7 @@ static const struct option diloco_options[] = {
      .type = OPTION_INT,
      .default_text = "1",
      .min = 1,
-     .max = MAX_FRAGMENTS / 2,
+     .max = MAX_FRAGMENTS / 2.0,
      .help = "evenly spaced runs of layers in each fragment; more than 1 selects strided fragments"},
     {.key = NULL},
 };
