@@ -154,8 +154,12 @@ enum status fabric_load(const struct job *job, struct libfabric *fi)
     else if (fi->version() < OLDEST)
         (void)snprintf(why, sizeof why, "version %u.%u is older than %u.%u", FI_MAJOR(fi->version()),
                        FI_MINOR(fi->version()), (unsigned)FI_MAJOR(OLDEST), (unsigned)FI_MINOR(OLDEST));
-    else
+    else {
+        /* Otherwise the EFA provider of 1.11.0 aborts every fork() after fi_getinfo(), even without an adapter. */
+        if (fi->version() == FI_VERSION(1, 11))
+            set_default("RDMAV_FORK_SAFE", "1");
         return STATUS_OK;
+    }
     if (load_bundled(fi))
         return STATUS_OK;
     (void)fail(STATUS_UNAVAILABLE, "cannot load libfabric: %s: install it (Debian: libfabric1)", why);

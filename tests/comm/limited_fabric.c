@@ -14,7 +14,7 @@
  *   LIMITED_PINNED    bytes of locked memory that sending needs
  *   LIMITED_ERROR     the errno value with which every send completes
  *   LIMITED_TAG_BITS  the width of tags
- *   LIMITED_VERSION   the version that the library claims, such as 1.15
+ *   LIMITED_VERSION   the version that the library claims, such as 1.15; 1.11 aborts any fork() without RDMAV_FORK_SAFE
  *   LIMITED_LOG       a file that gets one line per closed endpoint: rank, adapter, bytes sent, API version, job key */
 #define _GNU_SOURCE /* process_vm_writev */
 #include <dlfcn.h>
@@ -127,7 +127,8 @@ static void find(void *library, const char *name, void *function)
 
 static void check_fork(void)
 {
-    if (is("efa") && number("FI_EFA_FORK_SAFE") == 0)
+    if (fi_version() == FI_VERSION(1, 11) ? number("RDMAV_FORK_SAFE") == 0
+                                          : is("efa") && number("FI_EFA_FORK_SAFE") == 0)
         abort();
 }
 
