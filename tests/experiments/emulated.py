@@ -50,6 +50,7 @@ class Sweeps(unittest.TestCase):
             facts = [row[name] for name in ("status", "transport", "nodes", "link", "launcher")]
             self.assertEqual(facts, ["ok", "shm+tcp", "2+2+1", "400Mbit/s", launcher])
             self.assertRegex(row["provider"], "^(net|tcp)")
+            self.assertEqual(row["adapter"], "lo" if launcher == "loopback" else "eth0")
             self.assertGreater(float(row["step_ms"]), 0.8 * wire_ms, spec)  # Steps overlap a little, and links have bursts.
             self.assertTrue(1 <= round(float(row["predicted_step_ms"]) / wire_ms, 4) <= 1.1, row)  # The table has 6 digits.
         self.assertIn("400Mbit/s", done.stdout.replace(" ", ""))

@@ -151,6 +151,15 @@ class Auto(Case):
             row = self.row("aab", f"--transport={transport}", adapters="verbs0")
             self.assertEqual([row["transport"], row["adapter"], self.endpoints], [transport, "lo", []])
 
+    def test_devices_of_a_node_stay_off_the_adapter(self):
+        """The toy device shares pinned memory. The fake CUDA library, if it is built, has IPC."""
+        for module, described in (("toy", "pinned memory read by neighbours"), ("fake", "read in place by neighbours")):
+            if module == "toy" or (BUILD / module / "chorale-device-cuda.so").exists():
+                before = f'export CHORALE_MODULES="{BUILD / module}"'
+                row = self.row("aab", "--device=cuda", "--transport=shm+verbs", "--sizes=400K", before=before, adapters="verbs0")
+                self.assertEqual([row["transport"], row["bytes"]], ["shm+verbs", 400 << 10])
+                self.assertIn(described, row["network"])
+
     def test_results_record_provider_and_adapter(self):
         (row,) = csv.DictReader(io.StringIO(self.job("ab", [*SMALL, "--format=csv"], adapters="efa1")))
         self.assertEqual(list(row.items())[-2:], [("provider", "efa"), ("adapter", "efa1")])
@@ -158,6 +167,25 @@ class Auto(Case):
         self.job("aab", [PROGRAM, *train.split(), "--threads=1", "--out=run"], adapters="efa0 efa1")
         summary = json.loads((self.folder / "run/summary.json").read_text())
         self.assertEqual([summary["transport"], summary["provider"], summary["adapter"]], ["shm+efa", "efa", "efa0+efa1"])
+
+    def test_a_sweep_on_a_cluster_uses_it(self):
+        launcher = self.folder / "launcher"
+        launcher.write_text(f"""#!/bin/sh
+            workers=$1; shift
+            export LD_LIBRARY_PATH="{BUILD}/tests/limited:$LD_LIBRARY_PATH" LIMITED_ADAPTERS="efa0 verbs0" LIMITED_GARBLES=efa0
+            exec "{PROGRAM}" run -n $workers -- sh -c 'CHORALE_NODE=$((RANK / 2)) exec "$@"' sh "$@"
+            """)
+        launcher.chmod(0o755)
+        tiny = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0 --batch=2"
+        sweep = [PROGRAM, "sweep", *tiny.split(), f"--launcher={launcher} {{workers}}", "--allreduce=ring", "--gpus=3"]
+        done = subprocess.run(sweep, cwd=self.folder, capture_output=True, text=True, check=False)
+        if done.returncode != 0 and "matplotlib" in done.stderr:
+            self.skipTest(done.stderr)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        rows = csv.DictReader(io.StringIO((self.folder / "results/default/runs.csv").read_text("utf-8")))
+        (row,) = (row for row in rows if row["workers"] == "3" and row["mode"] == "measured")
+        self.assertEqual([row["transport"], row["provider"], row["adapter"]], ["shm+verbs", "verbs;ofi_rxm", "verbs0"])
+        self.assertRegex(row["reason"], "^passed over efa: .* damaged$")
 
 
 class Adapters(Case):
@@ -250,9 +278,9 @@ class Library(Case):
         if re.search(b"__[at]san_init", library.read_bytes()):
             self.skipTest("Python cannot load a sanitized library")
         before = f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/comm/python" PYTHONDONTWRITEBYTECODE=1'
-        for transport, described in (("shm+verbs;ofi_rxm", "between hosts verbs;ofi_rxm"), ("efa", "adapters efa0")):
+        for transport, version, described in (("shm+verbs;ofi_rxm", "1.11", "hosts verbs;ofi_rxm"), ("efa", "2.6", "adapters efa0")):
             command = [sys.executable, "-c", IN_THE_LIBRARY, transport, tempfile.mkdtemp(dir=self.folder)]
-            self.assertIn(described, self.job("aab", command, before, adapters="verbs0 efa0", late=1))
+            self.assertIn(described, self.job("aab", command, before, adapters="verbs0 efa0", late=1, version=version))
 
 
 if __name__ == "__main__":

@@ -661,12 +661,12 @@ Test(bench, csv_is_one_table_with_named_columns)
             cr_assert_geq(count, sizeof columns / sizeof columns[0]);
             for (size_t i = 0; i < sizeof columns / sizeof columns[0]; i++)
                 cr_expect_str_eq(fields[i], columns[i]);
-            cr_expect_str_eq(fields[count - 1], "refused");
+            cr_expect_str_eq(fields[count - 3], "refused");
             continue;
         }
         rows++;
         cr_assert_eq(count, width, "row %zu", rows);
-        if (fields[count - 1][0] != '\0') {
+        if (fields[count - 3][0] != '\0') {
             refused++;
             cr_expect_str_eq(fields[0], "hierarchical:intra=recursive-doubling");
             cr_expect_str_empty(fields[8]);
