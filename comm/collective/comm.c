@@ -470,7 +470,9 @@ static enum status world_create(struct comm *comm)
 static struct comm_request with_defaults(struct comm_request request)
 {
     if (request.segment == 0)
-        request.segment = request.transport->segment > 0 ? request.transport->segment : DEFAULT_SEGMENT;
+        request.segment = request.transport->segment;
+    if (request.segment == 0)
+        request.segment = request.device != NULL ? DEVICE_SEGMENT : DEFAULT_SEGMENT;
     if (request.window == 0)
         request.window = request.transport->window > 0 ? request.transport->window : DEFAULT_WINDOW;
     request.scratch = request.scratch > 0 ? request.scratch : SLICES_SCRATCH;

@@ -42,8 +42,8 @@ struct comm_request {
     /* The GPU, or NULL if all vectors are in host memory. The device must outlive the comm. If one worker passes a
      * device, all must. If both `device` and `job` are set, all workers must call comm_open() together. */
     struct device *device;
-    /* Messages are split into segments of this many bytes. 0 selects the transport's default (256 KiB if it has
-     * none). */
+    /* Messages are split into segments of this many bytes. 0 selects the transport's default (if it has none,
+     * 256 KiB, or 2 MiB with a device). */
     size_t segment;
     /* The number of pre-posted receive operations per peer and lane (a lane is like an NCCL channel). 0 selects the
      * transport's default (4 if it has none). */

@@ -202,6 +202,8 @@ void device_link_describe(const struct device_link *link, struct text *text)
     text_add(text, " (");
     link->device->ops->describe(link->device, text);
     text_add(text, ")");
+    if (link->no_ipc[0] != '\0')
+        text_addf(text, ", no CUDA IPC%s (%s)", link->shares ? " on another node" : "", link->no_ipc);
 }
 
 static void drain(struct device_link *link)
@@ -217,7 +219,7 @@ static void drain(struct device_link *link)
 
 void device_link_release(struct device_link *link, bool wait)
 {
-    if (link == NULL)
+    if (link == NULL || link->stuck)
         return;
     drain(link);
     for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
@@ -234,7 +236,7 @@ void device_link_close(struct device_link *link)
     for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
         if (slab->shelf != SHELF_SLOT && !slab->of_node) /* only these came from host_alloc() */
             ops->host_free(link->device, slab->memory);
-    for (int side = 0; side < SIDES; side++) {
+    for (int side = 0; side < SIDES && !link->stuck; side++) {
         ops->queue_destroy(link->side[side].queue);
         ops->free(link->device, link->half_buffer[side]);
     }

@@ -48,6 +48,8 @@ struct device_shelf {
     size_t bytes, slab;                /* size of one buffer; number of buffers to allocate when the list is empty */
 };
 
+enum { DEVICE_REASON_BYTES = 256 };
+
 struct device_link {
     const struct comm_request *request;
     struct mail *mail;
@@ -59,17 +61,19 @@ struct device_link {
     struct device_mark *marks;            /* all marks, for destroying their events */
     struct device_shelf shelf[SHELVES];
     struct device_slab *slabs;
-    void *half_buffer[SIDES];      /* per queue: device buffer for converting a segment to or from f16/bf16 */
-    bool shares;                   /* workers on one node can map each other's device memory (CUDA IPC) */
-    bool *staged;                  /* staged[r]: rank r can't map our device memory, so we send via host memory */
-    bool *refuses;                 /* refuses[r]: we can't map rank r's device memory and have warned about it */
-    int waiting;                   /* number of tasks that wait for marks */
-    int gated;                     /* number of collectives whose input is still being computed */
-    struct device_memory *vectors; /* allocations of device_memory_alloc() */
+    void *half_buffer[SIDES];         /* per queue: device buffer for converting a segment to or from f16/bf16 */
+    bool shares;                      /* the workers of this node can read each other's device memory (CUDA IPC) */
+    bool stuck;                       /* the test of IPC has timed out; closing must not wait for the device */
+    bool *staged;                     /* staged[r]: rank r can't map our device memory, so we send via host memory */
+    bool *refuses;                    /* refuses[r]: we can't map rank r's device memory and have warned about it */
+    int waiting;                      /* number of tasks that wait for marks */
+    int gated;                        /* number of collectives whose input is still being computed */
+    struct device_memory *vectors;    /* allocations of device_memory_alloc() */
+    char no_ipc[DEVICE_REASON_BYTES]; /* why this node, or else another one, has no CUDA IPC; empty if all have it */
 };
 
 /* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in
- * use, all workers must call this together. They then test whether they can map each other's device memory. */
+ * use, all workers must call this together. They then test whether they can read each other's device memory. */
 enum status device_link_open(const struct comm_request *request, struct mail *mail,
                              struct device_link **link) MUST_CHECK;
 /* Drain the queues and release imported memory. Accepts NULL. Call before closing the transport. If `wait` is set,
@@ -104,7 +108,10 @@ enum status device_memory_alloc(struct device_link *link, size_t bytes, bool buf
 void device_memory_free(struct device_link *link, void *memory);
 bool device_memory_owns(const struct device_link *link, const void *memory); /* accepts interior pointers */
 void device_memory_close(struct device_link *link);                          /* frees all vectors */
-enum status device_share(struct device_link *link) MUST_CHECK;               /* tests CUDA IPC and sets link->shares */
 void device_unshare(struct device_link *link, bool wait);
+
+/* --- device_probe.c --- */
+
+enum status device_share(struct device_link *link) MUST_CHECK; /* tests CUDA IPC; sets link->shares and link->no_ipc */
 
 #endif

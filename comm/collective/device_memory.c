@@ -6,13 +6,10 @@
  * Data for other nodes passes through pinned host memory. Debian's libfabric 1.17 is built without CUDA, so no
  * provider offers FI_HMEM. */
 #include <stdlib.h>
-#include <unistd.h>
 
 #include "base/clock.h"
-#include "comm/bootstrap/job.h"
 #include "comm/collective/device_link.h"
 
-#define PROBE_BYTES 4096
 /* Round exported allocations up to this size, so that each has its own CUDA memory block. CUDA exports whole blocks,
  * and importing one block twice can fail (CUDA C++ Programming Guide, Interprocess Communication). */
 #define EXPORT_UNIT ((size_t)2 << 20)
@@ -125,69 +122,6 @@ void device_memory_close(struct device_link *link)
         link->vectors = memory->next;
         memory_drop(link, memory);
     }
-}
-
-struct probe {
-    int64_t pid;
-    uint64_t exported;
-    struct device_export handle;
-};
-
-static bool can_import(const struct device_link *link, const struct probe *probe)
-{
-    void *memory = NULL;
-    if (probe->exported == 0)
-        return false;
-    if (probe->pid == getpid())
-        return true; /* the same process needs no import */
-    if (link->device->ops->import_memory(link->device, &probe->handle, &memory) < 0)
-        return false;
-    link->device->ops->import_release(link->device, memory);
-    return true;
-}
-
-/* Each worker tries to import a test allocation of each neighbour. Sharing is enabled only if all succeed. */
-static enum status probe_neighbours(struct device_link *link, const struct probe *mine)
-{
-    enum status status = STATUS_OK;
-    struct probe *probes = NULL;
-    struct job *job = link->request->job;
-    const size_t workers = (size_t)job_size(job);
-    unsigned char reads = 1, *answers = NULL;
-    TRY_TO(done, NEW(probes, workers));
-    TRY_TO(done, NEW(answers, workers));
-    TRY_TO(done, job_allgather(job, mine, sizeof *mine, probes));
-    for (size_t r = 0; r < workers; r++)
-        reads = reads && (!is_near(link->mail, (int)r) || can_import(link, &probes[r]));
-    TRY_TO(done, job_allgather(job, &reads, sizeof reads, answers));
-    link->shares = link->mail->node != NULL;
-    for (size_t r = 0; r < workers; r++)
-        link->shares = link->shares && answers[r] != 0;
-done:
-    free(probes);
-    free(answers);
-    return status;
-}
-
-enum status device_share(struct device_link *link)
-{
-    const struct mail *mail = link->mail;
-    const struct device_ops *ops = link->device->ops;
-    struct probe probe = {.pid = getpid()};
-    void *memory = NULL;
-    if (mail->node == NULL && !mail->mixed)
-        return STATUS_OK;
-    if (mail->node != NULL)
-        node_use_device(mail->node, link->device);
-    TRY(ops->alloc(link->device, PROBE_BYTES, &memory));
-    probe.exported = ops->export_memory(link->device, memory, &probe.handle) == STATUS_OK;
-    enum status status = STATUS_OK;
-    if (link->request->job != NULL)
-        status = probe_neighbours(link, &probe);
-    else
-        link->shares = mail->node != NULL && probe.exported != 0; /* without a job, all workers are in this process */
-    ops->free(link->device, memory);
-    return status;
 }
 
 /* Stop sharing device memory. If `wait` is set, wait up to IMPORTS_NS for other workers to unmap the memory. */

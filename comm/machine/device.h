@@ -34,6 +34,11 @@ struct device_term {
 /* The maximum number of terms in one call. */
 #define DEVICE_TERMS 16
 
+/* The default segment of a comm with a device, in bytes. Each segment costs a kernel launch and an event. Devices use
+ * only wire formats that encode single elements, so the segment changes no bit of a result. */
+#define DEVICE_SEGMENT 2097152
+#define DEVICE_SEGMENT_TEXT "2M"
+
 struct device_ops {
     const char *name; /* "cuda" */
 
@@ -98,9 +103,10 @@ struct device {
     const struct device_ops *ops;
     int number;                 /* GPU index in this process; depends on CUDA_VISIBLE_DEVICES */
     unsigned char identity[16]; /* the GPU's UUID; if it is all zero, compare GPUs by host and `number` */
+    bool lacks_bf16;            /* the GPU has no bf16 and tf32 products: compute capability below 8.0 */
 };
 
-#define DEVICE_MODULE_VERSION 4u
+#define DEVICE_MODULE_VERSION 5u
 #define DEVICE_MODULE_SYMBOL "chorale_device"
 
 struct device_request {

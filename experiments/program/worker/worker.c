@@ -56,7 +56,7 @@ const struct option worker_options[] = {
      .min = 64,
      .max = 1 << 30,
      .help = "size of the segments into which messages are split (default " DEFAULT_SEGMENT_TEXT
-             "; with --transport=tcp or net, "
+             ", with a GPU " DEVICE_SEGMENT_TEXT "; with --transport=tcp or net, "
              "1M on one host and 128K between hosts)"},
     {.key = "window",
      .group = "network",

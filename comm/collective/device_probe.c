@@ -1,0 +1,197 @@
+/* device_probe.c - tests whether the workers of a node can read each other's device memory (device_link.h).
+ *
+ * With an IOMMU or a faulty driver, an import can succeed and then deliver wrong data (pytorch/pytorch#84803). So each
+ * worker exports a pattern, and its neighbours read it by a copy and by a kernel. If one read fails, that node uses
+ * pinned host memory. CHORALE_CUDA_IPC=0 has the same effect, and makes no import. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/rng.h"
+#include "comm/bootstrap/environment.h"
+#include "comm/bootstrap/job.h"
+#include "comm/collective/device_link.h"
+
+enum { WORDS = 1024, BYTES = WORDS * sizeof(uint32_t), POLL_NS = 20000 };
+
+struct offer {
+    int64_t pid;
+    uint64_t exported; /* 0: `handle` is invalid */
+    struct device_export handle;
+};
+
+struct verdict {
+    char reason[DEVICE_REASON_BYTES]; /* why this worker cannot use IPC; empty if it can */
+};
+
+struct probe {
+    struct device_link *link;
+    struct region memory;
+    struct device_queue *queue;
+    struct device_event *event;
+    void *pattern, *result; /* device memory */
+    void *host;             /* pinned memory */
+    struct verdict mine;
+};
+
+static uint32_t pattern_word(int rank, size_t i)
+{
+    return (uint32_t)rng_u64((uint64_t)rank, i) >> 2; /* the sum of two words fits into an int32_t */
+}
+
+static enum status copy_and_wait(const struct probe *probe, void *to, const void *from)
+{
+    const struct device_ops *ops = probe->link->device->ops;
+    const double deadline = probe->link->request->deadline, began = clock_seconds();
+    enum status status;
+    TRY(ops->copy(probe->queue, to, from, BYTES));
+    TRY(ops->record(probe->queue, probe->event));
+    while ((status = ops->query(probe->event)) == STATUS_AGAIN) {
+        if (clock_seconds() - began > deadline)
+            return fail(STATUS_TIMEOUT, "the GPU has not finished a copy within %g s", deadline);
+        clock_sleep_ns(POLL_NS);
+    }
+    return status;
+}
+
+/* Check `result`: it must hold the peer's pattern, plus this worker's if `summed` is set. */
+static enum status compare(struct probe *probe, int peer, bool summed)
+{
+    const int rank = probe->link->mail->transport->rank;
+    const uint32_t *word = probe->host;
+    bool equal = true;
+    TRY(copy_and_wait(probe, probe->host, probe->result));
+    for (size_t i = 0; i < WORDS; i++)
+        equal = equal && word[i] == pattern_word(peer, i) + (summed ? pattern_word(rank, i) : 0);
+    if (!equal && probe->mine.reason[0] == '\0')
+        snprintf(probe->mine.reason, sizeof probe->mine.reason,
+                 "a %s on rank %d read wrong data from rank %d's GPU; check the IOMMU and the driver",
+                 summed ? "kernel" : "copy", rank, peer);
+    return STATUS_OK;
+}
+
+static enum status read_pattern(struct probe *probe, int peer, const void *theirs)
+{
+    const struct device_ops *ops = probe->link->device->ops;
+    const struct device_term term = {.data = theirs, .divisor = 1};
+    TRY(ops->copy(probe->queue, probe->result, theirs, BYTES));
+    TRY(compare(probe, peer, false));
+    TRY(ops->reduce(probe->queue, DTYPE_I32, REDUCE_SUM, probe->result, probe->pattern, &term, 1, WORDS));
+    return compare(probe, peer, true);
+}
+
+static enum status try_neighbour(struct probe *probe, int peer, const struct offer *offer)
+{
+    struct device *device = probe->link->device;
+    void *theirs = NULL;
+    if (offer->exported == 0 || offer->pid == getpid()) /* The owner reports the first. The second needs no import. */
+        return STATUS_OK;
+    if (device->ops->import_memory(device, &offer->handle, &theirs) < 0) {
+        snprintf(probe->mine.reason, sizeof probe->mine.reason,
+                 "rank %d cannot open rank %d's GPU memory: %.140s; with Slurm, use --gpus-per-node",
+                 probe->link->mail->transport->rank, peer, status_message());
+        return STATUS_OK;
+    }
+    const enum status status = read_pattern(probe, peer, theirs);
+    if (status < 0) /* Releasing the import could wait for a stuck GPU. */
+        return fail_context(status, "reading rank %d's GPU memory failed, so try CHORALE_CUDA_IPC=0", peer);
+    device->ops->import_release(device, theirs);
+    return STATUS_OK;
+}
+
+static void warn(const struct device_link *link, const char *reason)
+{
+    char line[DEVICE_REASON_BYTES + 80];
+    snprintf(line, sizeof line, "no CUDA IPC on this node, so GPU data passes through pinned memory: %s", reason);
+    if (link->request->note != NULL)
+        link->request->note(link->request->context, line);
+}
+
+/* Keep the first reason of this node, or else the first of the job. The lowest failing rank of a node warns, unless
+ * it has `offered` nothing: IPC is then turned off, or the device has none. */
+static void decide(struct device_link *link, const struct verdict *all, bool offered)
+{
+    const struct transport *transport = link->mail->transport;
+    int first = -1, near = -1;
+    for (int r = transport->size - 1; r >= 0; r--) {
+        if (all[r].reason[0] != '\0') {
+            first = r;
+            near = is_near(link->mail, r) ? r : near;
+        }
+    }
+    link->shares = link->mail->node != NULL && near < 0;
+    if (first >= 0)
+        snprintf(link->no_ipc, sizeof link->no_ipc, "%.*s", DEVICE_REASON_BYTES - 1,
+                 all[near >= 0 ? near : first].reason);
+    if (near == transport->rank && offered)
+        warn(link, link->no_ipc);
+}
+
+static enum status try_neighbours(struct probe *probe, const struct offer *mine)
+{
+    const struct device_ops *ops = probe->link->device->ops;
+    struct device_link *link = probe->link;
+    struct job *job = link->request->job;
+    struct offer *offers;
+    struct verdict *verdicts;
+    TRY(NEW_IN(&probe->memory, offers, (size_t)job_size(job)));
+    TRY(NEW_IN(&probe->memory, verdicts, (size_t)job_size(job)));
+    TRY(ops->alloc(link->device, BYTES, &probe->result));
+    TRY(ops->host_alloc(link->device, BYTES, &probe->host));
+    TRY(ops->event_create(link->device, &probe->event));
+    for (size_t i = 0; i < WORDS; i++)
+        ((uint32_t *)probe->host)[i] = pattern_word(job_rank(job), i);
+    TRY(copy_and_wait(probe, probe->pattern, probe->host));
+    TRY(job_allgather(job, mine, sizeof *mine, offers));
+    for (int r = 0; r < job_size(job) && probe->mine.reason[0] == '\0'; r++)
+        if (is_near(link->mail, r))
+            TRY(try_neighbour(probe, r, &offers[r]));
+    TRY(job_allgather(job, &probe->mine, sizeof probe->mine,
+                      verdicts)); /* also: no neighbour reads `pattern` any more */
+    decide(link, verdicts, mine->exported != 0);
+    return STATUS_OK;
+}
+
+static enum status make_offer(struct probe *probe, struct offer *offer)
+{
+    struct device *device = probe->link->device;
+    const char *setting = environment_variable("CHORALE_CUDA_IPC");
+    const int rank = probe->link->mail->transport->rank;
+    if (setting != NULL && strcmp(setting, "0") != 0 && strcmp(setting, "1") != 0)
+        return fail(STATUS_USAGE, "CHORALE_CUDA_IPC=%.40s: use 0 or 1", setting);
+    TRY(device->ops->alloc(device, BYTES, &probe->pattern));
+    if (setting != NULL && strcmp(setting, "0") == 0)
+        snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d has CHORALE_CUDA_IPC=0", rank);
+    else if (device->ops->export_memory(device, probe->pattern, &offer->handle) != STATUS_OK)
+        snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d: %.200s", rank, status_message());
+    offer->exported = probe->mine.reason[0] == '\0';
+    return STATUS_OK;
+}
+
+enum status device_share(struct device_link *link)
+{
+    const struct mail *mail = link->mail;
+    const struct device_ops *ops = link->device->ops;
+    struct probe probe = {.link = link, .queue = link->side[SIDE_WORK].queue};
+    struct offer offer = {.pid = getpid()};
+    if (mail->node == NULL && !mail->mixed)
+        return STATUS_OK;
+    if (mail->node != NULL)
+        node_use_device(mail->node, link->device);
+    enum status status = make_offer(&probe, &offer);
+    if (status >= 0 && link->request->job != NULL)
+        status = try_neighbours(&probe, &offer);
+    else /* Without a job, all workers are in this process. */
+        link->shares = mail->node != NULL && offer.exported != 0;
+    region_release(&probe.memory);
+    link->stuck = status == STATUS_TIMEOUT;
+    if (link->stuck)
+        return status;
+    ops->event_destroy(probe.event);
+    ops->host_free(link->device, probe.host);
+    ops->free(link->device, probe.result);
+    ops->free(link->device, probe.pattern);
+    return status;
+}
