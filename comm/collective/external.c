@@ -1,8 +1,11 @@
 /* external.c - loading and calling the MPI and NCCL modules. */
 #include "comm/collective/external.h"
 
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "base/memory.h"
@@ -11,6 +14,7 @@
 
 #define SPIN_NS 2000000U /* external_wait() polls this long before it starts to sleep */
 #define PAUSE_NS 20000U
+#define WATCH_NS 50000000U /* the watchdog checks the deadline at this interval */
 
 struct external_library {
     const struct external_module *module;
@@ -18,6 +22,13 @@ struct external_library {
     struct job_manager manager; /* set by external_open() */
     struct device *device;      /* set by external_join() */
     struct job *job;            /* set by external_join() */
+
+    /* NCCL's calls have no timeout, so a joined library has a watchdog thread. */
+    external_stuck_fn *stuck;
+    pthread_t watchdog;
+    _Atomic uint64_t began_ns;  /* start of the watched call; 0 outside of one */
+    _Atomic(const char *) call; /* its name */
+    atomic_bool closing, reported;
 };
 
 const char *external_manager(void)
@@ -50,7 +61,8 @@ static enum status create(const char *stem, bool joins, struct external_library 
     }
     loaded.module->share(status_buffer());
     TRY(NEW(*library, 1));
-    **library = loaded;
+    (*library)->module = loaded.module;
+    memcpy((*library)->name, loaded.name, sizeof loaded.name);
     return STATUS_OK;
 }
 
@@ -77,21 +89,87 @@ enum status external_job(struct external_library *library, const struct job_opti
     return job_adopt(&library->manager, options, job);
 }
 
-static enum status allgather(void *job, const void *mine, size_t bytes, void *all)
+/* Hand the first failure of a joined library to its callback, which does not return. */
+static enum status give_up(struct external_library *library, enum status status)
 {
-    return job_allgather(job, mine, bytes, all);
+    if (status >= 0 || library->stuck == NULL)
+        return status;
+    if (!atomic_exchange(&library->reported, true))
+        library->stuck(library->job, status);
+    for (;;) /* The other thread is ending the process. */
+        clock_sleep_ns(WATCH_NS);
 }
 
-enum status external_join(const char *stem, struct job *job, struct device *device, struct external_library **out)
+static void *watch(void *argument)
 {
-    const struct job_manager manager = {
-        .rank = job_rank(job), .size = job_size(job), .allgather = allgather, .context = job};
+    struct external_library *library = argument;
+    const double deadline = job_deadline(library->job);
+    uint64_t watched = 0;
+    double waited = 0;
+    while (!atomic_load(&library->closing)) {
+        clock_sleep_ns(WATCH_NS);
+        const uint64_t began_ns = atomic_load(&library->began_ns);
+        /* Count sleeps instead of reading the clock, so that the time of a suspended job does not count. */
+        waited = began_ns != 0 && began_ns == watched ? waited + WATCH_NS * 1e-9 : 0;
+        watched = began_ns;
+        if (waited > deadline)
+            (void)give_up(library, fail(STATUS_TIMEOUT,
+                                        "%s: %s not done within %g s: a worker is stuck, or the GPUs cannot reach each "
+                                        "other: try NCCL_P2P_DISABLE=1, NCCL_DEBUG=INFO or a longer --deadline",
+                                        library->name, atomic_load(&library->call), deadline));
+    }
+    return NULL;
+}
+
+static void watch_begin(struct external_library *library, const char *call)
+{
+    atomic_store(&library->call, call);
+    atomic_store(&library->began_ns, clock_ns());
+}
+
+static enum status watch_end(struct external_library *library, enum status status)
+{
+    atomic_store(&library->began_ns, 0);
+    return status;
+}
+
+void external_abandon(struct external_library *library)
+{
+    if (library != NULL && library->stuck != NULL) {
+        atomic_store(&library->closing, true);
+        (void)pthread_join(library->watchdog, NULL);
+    }
+    free(library);
+}
+
+/* The job has its own deadline, and names a missing worker. */
+static enum status allgather(void *context, const void *mine, size_t bytes, void *all)
+{
+    struct external_library *library = context;
+    (void)watch_end(library, STATUS_OK);
+    TRY(job_allgather(library->job, mine, bytes, all));
+    watch_begin(library, "initialisation");
+    return STATUS_OK;
+}
+
+enum status external_join(const char *stem, struct job *job, struct device *device, external_stuck_fn *stuck,
+                          struct external_library **out)
+{
     struct external_library *library = NULL;
     TRY(create(stem, true, &library));
+    const struct job_manager manager = {
+        .rank = job_rank(job), .size = job_size(job), .allgather = allgather, .context = library};
     library->job = job;
     library->device = device;
-    if (library->module->join(&manager, device->number) < 0) {
+    library->stuck = stuck;
+    const int error = pthread_create(&library->watchdog, NULL, watch, library);
+    if (error != 0) {
         free(library);
+        return fail(STATUS_INTERNAL, "external %s: can't start the watchdog thread: %s", stem, strerror(error));
+    }
+    watch_begin(library, "initialisation");
+    if (watch_end(library, library->module->join(&manager, device->number)) < 0) {
+        external_abandon(library);
         return fail_context(STATUS_REFUSED, "external %s", stem);
     }
     *out = library;
@@ -102,31 +180,34 @@ enum status external_allreduce(struct external_library *library, const void *inp
                                enum dtype dtype, enum reduce_op op)
 {
     struct device *device = library->device;
-    void *queue = device != NULL ? device->ops->native(device->ops->compute(device)) : NULL;
-    return named(library, library->module->allreduce(input, output, count, dtype, op, queue));
+    if (device == NULL)
+        return named(library, library->module->allreduce(input, output, count, dtype, op, NULL));
+    void *queue = device->ops->native(device->ops->compute(device));
+    watch_begin(library, "allreduce");
+    const enum status status = watch_end(library, library->module->allreduce(input, output, count, dtype, op, queue));
+    return give_up(library, named(library, status));
 }
 
-enum status external_wait(struct external_library *library, struct device_event *event)
+static enum status poll_event(struct external_library *library, struct device_event *event)
 {
     const struct device_ops *ops = library->device->ops;
     const uint64_t began_ns = clock_ns();
-    const double deadline = job_deadline(library->job);
-    for (;;) {
-        const enum status status = ops->query(event);
-        if (status != STATUS_AGAIN)
-            return status;
-        const uint64_t waited_ns = clock_ns() - began_ns;
-        if (waited_ns < SPIN_NS)
+    enum status status;
+    while ((status = ops->query(event)) == STATUS_AGAIN) {
+        if (clock_ns() - began_ns < SPIN_NS)
             continue;
         TRY(job_check(library->job));
         if (library->module->check != NULL)
             TRY(named(library, library->module->check()));
-        if ((double)waited_ns * 1e-9 > deadline)
-            return fail(STATUS_TIMEOUT,
-                        "%s: not done within %g s: another worker is stuck or called a different collective",
-                        library->name, deadline);
         clock_sleep_ns(PAUSE_NS);
     }
+    return status;
+}
+
+enum status external_wait(struct external_library *library, struct device_event *event)
+{
+    watch_begin(library, "allreduce");
+    return give_up(library, watch_end(library, poll_event(library, event)));
 }
 
 void external_describe(const struct external_library *library, struct text *text)
@@ -146,6 +227,7 @@ void external_close(struct external_library *library)
 {
     if (library == NULL)
         return;
+    watch_begin(library, "finalisation");
     library->module->close();
-    free(library);
+    external_abandon(library);
 }

@@ -51,20 +51,24 @@ enum status external_open(const char *stem, struct external_library **library) M
 /* Create a job on top of an MPI library. Call job_destroy() before closing the library. */
 enum status external_job(struct external_library *library, const struct job_options *options,
                          struct job **job) MUST_CHECK;
+/* Called with status_message() set, from any thread, if NCCL fails or misses the job's deadline. NCCL then holds the
+ * calling thread or the compute queue, and even freeing memory would block. The callback must report and _exit(). */
+typedef void external_stuck_fn(struct job *job, enum status status);
 /* Load a module that reduces on a device (NCCL); collective. `job` and `device` must outlive the library. Returns
  * STATUS_UNAVAILABLE if loading fails and STATUS_REFUSED if initialisation fails. Close with external_close(). */
-enum status external_join(const char *stem, struct job *job, struct device *device,
+enum status external_join(const char *stem, struct job *job, struct device *device, external_stuck_fn *stuck,
                           struct external_library **library) MUST_CHECK;
 /* With MPI this is a blocking call on host buffers. With NCCL it takes device buffers and is enqueued on the compute
  * queue. `input` may equal `output`. Returns STATUS_IO for library errors and unsupported types. */
 enum status external_allreduce(struct external_library *library, const void *input, void *output, size_t count,
                                enum dtype dtype, enum reduce_op op) MUST_CHECK;
-/* Wait for an event recorded after asynchronous calls, without hanging on a dead peer. Returns STATUS_PEER_LOST,
- * STATUS_IO for library errors, or STATUS_TIMEOUT after the job's deadline. */
+/* Wait for an event recorded after asynchronous calls. A dead peer, an error or the deadline calls `stuck`. */
 enum status external_wait(struct external_library *library, struct device_event *event) MUST_CHECK;
 void external_describe(const struct external_library *library, struct text *text);
 /* Call MPI_Abort(). Does nothing for NCCL. */
 void external_abort(struct external_library *library, int exit_code);
 void external_close(struct external_library *library); /* accepts NULL; collective */
+/* Release a joined library after a failure, without calling it. Accepts NULL. */
+void external_abandon(struct external_library *library);
 
 #endif

@@ -1,7 +1,9 @@
 /* library.c - finds the MPI or NCCL library behind --allreduce=mpi or nccl. */
 #include "experiments/program/worker/library.h"
 
+#include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 bool library_is_mpi(const struct external *external)
 {
@@ -28,6 +30,17 @@ enum status library_possible(const struct external *external, const char *device
     return STATUS_OK;
 }
 
+/* The end of the process also ends NCCL's kernel. */
+static void report_and_exit(struct job *job, enum status status)
+{
+    fail_context(status, "rank %d on %s", job_rank(job), job_host(job));
+    (void)fflush(stdout);
+    if (!job_abort(job, status, status_message()))
+        fprintf(stderr, "chorale: %s\n", status_message());
+    job_remove_leftovers((long)getpid());
+    _exit(status_exit_code(status));
+}
+
 enum status library_find(const struct external *external, const struct worker *worker, struct library *library)
 {
     if (worker->inject != NULL)
@@ -38,7 +51,7 @@ enum status library_find(const struct external *external, const struct worker *w
     if (library->external != NULL)
         return STATUS_OK;
     if (!library_is_mpi(external)) {
-        TRY(external_join(external->stem, worker->job, worker->device, &library->external));
+        TRY(external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external));
         library->joined = true;
         return STATUS_OK;
     }
@@ -50,5 +63,7 @@ void library_release(struct library *library, bool succeeded)
 {
     if (library->joined && succeeded)
         external_close(library->external);
+    else if (library->joined)
+        external_abandon(library->external);
     *library = (struct library){.external = NULL};
 }
