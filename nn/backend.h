@@ -157,6 +157,12 @@ struct backend_ops {
     /* Wait for both kinds of work. *finite is false if any gradient, or the result of a checked sum, was not finite. */
     enum status (*updates_finite)(struct backend *backend, bool *finite);
 
+    /* For dynamic loss scaling; NULL for host backends. is_finite() waits for the device, and changes no value. Its
+     * result does not count for updates_finite(). set_loss_scale() affects the steps that are enqueued later. */
+    enum status (*is_finite)(struct backend *backend, float *gradients, bool *finite);
+    enum status (*zero)(struct backend *backend, float *gradients);
+    void (*set_loss_scale)(struct backend *backend, float scale);
+
     /* Evaluate a full or partial batch and wait for the result. Call collect() for all pending steps first. */
     enum status (*evaluate)(struct backend *backend, const float *parameters, const float *state,
                             const struct batch *batch, struct evaluation *sum);

@@ -1,9 +1,9 @@
 # The CUDA kernels and the optional module chorale-device-cuda.so.
 # -DCUDNN_ROOT=FOLDER locates cuDNN; -DCMAKE_CUDA_ARCHITECTURES=90 builds for one GPU architecture.
 
-# Build machine code for A100 and H100. Newer GPUs compile the compute_90 PTX when the module is loaded.
+# Build machine code for T4, A100 and H100. Newer GPUs compile the compute_90 PTX when the module is loaded.
 if(NOT DEFINED CMAKE_CUDA_ARCHITECTURES)
-    set(CMAKE_CUDA_ARCHITECTURES 80-real 90 CACHE STRING "CUDA architectures")
+    set(CMAKE_CUDA_ARCHITECTURES 75-real 80-real 90 CACHE STRING "CUDA architectures")
 endif()
 
 # Collect the missing dependencies in `missing`.

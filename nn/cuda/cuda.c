@@ -26,10 +26,9 @@
 
 extern const struct backend_ops backend_cuda;
 
-enum { FORWARD, BACKWARD };                                /* values of cuda_graph_key.number */
-enum { PARTS = 12 };                                       /* maximum number of graphs per backward pass */
-enum { PROFILE_STEPS = LAYER_TIMES_WARM_UP + 20 };         /* a profile uses the median times of 20 steps */
-static const size_t default_workspace = (size_t)256 << 20; /* workspace limit per convolution, in bytes */
+enum { FORWARD, BACKWARD };                        /* values of cuda_graph_key.number */
+enum { PARTS = 12 };                               /* maximum number of graphs per backward pass */
+enum { PROFILE_STEPS = LAYER_TIMES_WARM_UP + 20 }; /* a profile uses the median times of 20 steps */
 
 /* A step's result, in pinned memory. */
 struct report {
@@ -48,7 +47,7 @@ struct backend {
     cudaStream_t stream;
     int batch;
     enum precision precision;
-    float loss_scale;
+    float loss_scale; /* the first one; `net` has the current one */
     bool deterministic;
     bool synchronous; /* CHORALE_CUDA_SYNC=1: wait after each layer */
     struct cuda_region region;
@@ -61,6 +60,7 @@ struct backend {
     uint64_t enqueued, collected; /* step counters */
     struct cuda_pass latest;      /* buffers of the latest step, for profile() */
     uint32_t *not_finite;         /* device flag, set when an update or sum finds an infinite or NaN value */
+    uint32_t *overflow;           /* device flag of is_finite() */
     struct report *read_back;     /* pinned buffer for evaluate() and updates_finite() */
 
     float *rates; /* LARS rate of each tensor in device memory; allocated at first use */
@@ -87,6 +87,9 @@ static enum status check_request(const struct backend_request *request)
     if (request->sums != NULL)
         return fail(STATUS_REFUSED, "the cuda backend can't exchange batch norm statistics during a step: "
                                     "use --bn=averaged or local");
+    if (request->device->lacks_bf16 && (request->precision == PRECISION_BF16 || request->precision == PRECISION_TF32))
+        return fail(STATUS_REFUSED, "--precision=%s needs compute capability 8.0, but this GPU has 7.5: use f16 or f32",
+                    request->precision == PRECISION_BF16 ? "bf16" : "tf32");
     if (request->batch < 1)
         return fail(STATUS_USAGE, "batch %d: must be at least 1", request->batch);
     if (request->loss_scale != 0 && request->loss_scale != 1 && request->precision != PRECISION_F16)
@@ -114,7 +117,7 @@ static enum status open_net(struct backend *backend, const struct backend_reques
         .label_smoothing = (float)request->label_smoothing,
         .deterministic = request->deterministic,
         .patience = request->patience,
-        .workspace = request->workspace > 0 ? request->workspace : default_workspace,
+        .workspace = request->workspace,
     };
     return cuda_net_create(&net, &backend->net);
 }
@@ -123,7 +126,8 @@ static enum status open_rest(struct backend *backend, const struct backend_reque
 {
     struct cuda_region *region = &backend->region;
     TRY(open_net(backend, request));
-    TRY(cuda_graphs_create(backend->stream, !backend->synchronous, "CHORALE_CUDA_SYNC", &backend->graphs));
+    TRY(cuda_graphs_create(backend->stream, backend->dnn, !backend->synchronous, "CHORALE_CUDA_SYNC",
+                           &backend->graphs));
     TRY(cuda_input_create(request->model, request->batch, region, &backend->input));
     for (int k = 0; k < CUDA_SLOTS; k++) {
         struct slot *slot = &backend->slot[k];
@@ -133,6 +137,7 @@ static enum status open_rest(struct backend *backend, const struct backend_reque
         TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->end));
     }
     TRY(DEVICE_ALLOC(region, backend->not_finite, sizeof *backend->not_finite));
+    TRY(DEVICE_ALLOC(region, backend->overflow, sizeof *backend->overflow));
     return PINNED_ALLOC(region, backend->read_back, sizeof *backend->read_back);
 }
 
@@ -402,6 +407,37 @@ static enum status cuda_updates_finite(struct backend *backend, bool *finite)
     return STATUS_OK;
 }
 
+/* ---- dynamic loss scaling ---- */
+
+static enum status clear(const struct backend *backend, void *memory, size_t bytes)
+{
+    TRY(cuda_device_use(backend->device));
+    return cuda_check(cudaMemsetAsync(memory, 0, bytes, backend->stream), "zeroing device memory");
+}
+
+static enum status cuda_zero(struct backend *backend, float *gradients)
+{
+    return clear(backend, gradients, backend->model->parameters * sizeof *gradients);
+}
+
+/* Copying the gradients onto themselves checks them. */
+static enum status cuda_is_finite(struct backend *backend, float *gradients, bool *finite)
+{
+    const struct combination copy = {
+        .count = backend->model->parameters, .to = gradients, .terms = 1, .factor = {1}, .from = {gradients}};
+    TRY(clear(backend, backend->overflow, sizeof *backend->overflow));
+    TRY(check_launch(backend, cuda_combine(backend->stream, &copy, backend->overflow), "checking a gradient"));
+    TRY(copy_and_wait(backend, &backend->read_back->not_finite, backend->overflow, sizeof *backend->overflow));
+    *finite = backend->read_back->not_finite == 0;
+    return STATUS_OK;
+}
+
+static void cuda_set_loss_scale(struct backend *backend, float scale)
+{
+    cuda_net_set_loss_scale(backend->net, scale);
+    cuda_graphs_forget(backend->graphs); /* The scale is an argument of their kernels. */
+}
+
 /* ---- evaluation ---- */
 
 /* A partial batch leaves old images in the rest of the input buffer. They cannot affect the result, because evaluation
@@ -540,6 +576,9 @@ const struct backend_ops backend_cuda = {
     .update = cuda_update_parameters,
     .combine = cuda_combine_vectors,
     .updates_finite = cuda_updates_finite,
+    .is_finite = cuda_is_finite,
+    .zero = cuda_zero,
+    .set_loss_scale = cuda_set_loss_scale,
     .evaluate = cuda_evaluate,
     .profile = cuda_profile,
     .describe = cuda_describe,

@@ -12,7 +12,7 @@
 #include "nn/cuda/kernels.h"
 #include "nn/cuda/runtime.h"
 
-enum { LEAST_CAPABILITY = 80 }; /* compute capability 8.0: the first with bf16 tensor cores */
+enum { LEAST_CAPABILITY = 75, BF16_CAPABILITY = 80 }; /* CUDA 13 supports no GPU below compute capability 7.5 */
 
 struct device_queue {
     struct cuda_device *device;
@@ -99,6 +99,7 @@ static enum status check_gpu(struct cuda_device *device)
     TRY(cuda_check(cudaGetDeviceProperties(&gpu, device->base.number), "reading the GPU's properties"));
     snprintf(device->gpu, sizeof device->gpu, "%s", gpu.name);
     memcpy(device->base.identity, gpu.uuid.bytes, sizeof device->base.identity);
+    device->base.lacks_bf16 = 10 * gpu.major + gpu.minor < BF16_CAPABILITY;
     if (10 * gpu.major + gpu.minor < LEAST_CAPABILITY)
         return fail(STATUS_UNAVAILABLE, "device cuda:%d: %s has compute capability %d.%d: %d.%d or newer is needed",
                     device->base.number, gpu.name, gpu.major, gpu.minor, LEAST_CAPABILITY / 10, LEAST_CAPABILITY % 10);

@@ -90,6 +90,12 @@ enum status dnn_convolution_create(struct dnn *dnn, const struct dnn_convolution
                                    struct dnn_convolution **convolution) MUST_CHECK;
 void dnn_convolution_destroy(struct dnn_convolution *convolution); /* accepts NULL */
 
+/* Return a workspace_cap for a GPU with `room` bytes to spare: a quarter of them, from 256 MiB to 4 GiB. With less than
+ * 4 GiB, some tf32 convolutions of ResNet-50 at batch 256 have no tensor-core engine on an A100 (cuDNN 9.19). */
+size_t dnn_workspace_cap(size_t room);
+/* Warn once if the workspace_cap leaves some of the existing convolutions without tensor cores. */
+void dnn_warn_of_workspace(const struct dnn *dnn);
+
 /* Return the largest workspace that any candidate engine needs, in bytes. After dnn_convolution_choose(), only the
  * chosen engines count. All convolutions on a stream can share one workspace. It must be 256-byte aligned. */
 size_t dnn_convolution_workspace(const struct dnn_convolution *convolution);

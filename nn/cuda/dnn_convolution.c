@@ -6,6 +6,7 @@
 #include "nn/cuda/dnn_internal.h"
 
 #define CANDIDATES_DEFAULT 8
+#define MIB ((size_t)1 << 20)
 
 const char *dnn_direction_name(enum dnn_direction direction)
 {
@@ -141,6 +142,39 @@ void dnn_convolution_destroy(struct dnn_convolution *convolution)
         shape_release(convolution->dnn, convolution->shape);
     }
     free(convolution);
+}
+
+size_t dnn_workspace_cap(size_t room)
+{
+    const size_t least = 256 * MIB, most = 4096 * MIB, cap = room / 4;
+    return cap < least ? least : cap > most ? most : cap;
+}
+
+/* Return the workspace that would give this pass a tensor-core engine, or 0 if it has one or none exists. */
+static size_t missing_workspace(const struct direction *direction)
+{
+    for (size_t k = 0; k < direction->plans; k++) {
+        if (direction->plan[k].choice.tensor_core)
+            return 0;
+    }
+    return direction->tensor_workspace;
+}
+
+void dnn_warn_of_workspace(const struct dnn *dnn)
+{
+    size_t passes = 0, needed = 0;
+    for (const struct shape *shape = dnn->shapes; shape != NULL; shape = shape->next) {
+        for (size_t k = 0; k < DNN_DIRECTIONS; k++) {
+            const size_t bytes = missing_workspace(&shape->direction[k]);
+            passes += bytes > 0 ? shape->users : 0;
+            needed = bytes > needed ? bytes : needed;
+        }
+    }
+    if (passes > 0)
+        dnn_warn(dnn,
+                 "the workspace limit of %zu MiB leaves %zu convolution pass%s without tensor cores: use "
+                 "--workspace=%zuM, or a smaller --batch",
+                 dnn->shapes->request.workspace_cap / MIB, passes, passes > 1 ? "es" : "", (needed + MIB - 1) / MIB);
 }
 
 size_t dnn_convolution_workspace(const struct dnn_convolution *convolution)

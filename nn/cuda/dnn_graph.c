@@ -255,10 +255,10 @@ static enum status complete_plan(struct dnn *dnn, const struct dnn_convolution_r
     if (reason != NULL)
         return fail(STATUS_REFUSED, "engine %s: %s", plan->choice.engine, reason);
     TRY(finalise_plan(dnn, plan));
+    plan->choice.tensor_core = engine.note[CUDNN_NUMERICAL_NOTE_TENSOR_CORE];
     if (plan->choice.workspace > request->workspace_cap)
         return fail(STATUS_REFUSED, "engine %s needs %zu bytes of workspace, but the limit is %zu", plan->choice.engine,
                     plan->choice.workspace, request->workspace_cap);
-    plan->choice.tensor_core = engine.note[CUDNN_NUMERICAL_NOTE_TENSOR_CORE];
     plan->choice.deterministic = !engine.note[CUDNN_NUMERICAL_NOTE_NONDETERMINISTIC];
     return STATUS_OK;
 }
@@ -294,10 +294,14 @@ static enum status add_candidates(struct dnn *dnn, struct shape *shape, struct d
     for (size_t k = first; k < *got && direction->plans < wanted; k++) {
         struct plan plan = {.config = configs[k]};
         configs[k] = NULL;
-        if (complete_plan(dnn, &shape->request, k, &plan) >= 0)
+        if (complete_plan(dnn, &shape->request, k, &plan) >= 0) {
             direction->plan[direction->plans++] = plan;
-        else
-            dnn_plan_release(&plan);
+            continue;
+        }
+        if (plan.choice.tensor_core &&
+            (direction->tensor_workspace == 0 || plan.choice.workspace < direction->tensor_workspace))
+            direction->tensor_workspace = plan.choice.workspace;
+        dnn_plan_release(&plan);
     }
 out:
     for (size_t k = 0; k < asked; k++)

@@ -46,6 +46,7 @@ struct operation {
 struct direction {
     struct plan plan[PLANS_MAX]; /* candidate engines, in the order in which cuDNN recommends them */
     size_t plans;                /* number of candidates; 0 before planning */
+    size_t tensor_workspace;     /* least workspace of the tensor-core engines above the cap; 0 if there is none */
     bool settled;                /* an engine has been chosen and is in plan[0] */
 };
 

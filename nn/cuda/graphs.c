@@ -20,29 +20,38 @@ struct entry {
 
 struct cuda_graphs {
     cudaStream_t stream;
+    const struct dnn *dnn;
     bool capture;
     char reason[192];
     struct entry entry[ENTRIES_MOST];
     int entries;
 };
 
-enum status cuda_graphs_create(cudaStream_t stream, bool capture, const char *reason, struct cuda_graphs **graphs)
+enum status cuda_graphs_create(cudaStream_t stream, const struct dnn *dnn, bool capture, const char *reason,
+                               struct cuda_graphs **graphs)
 {
     TRY(NEW(*graphs, 1));
     (*graphs)->stream = stream;
+    (*graphs)->dnn = dnn;
     (*graphs)->capture = capture;
     snprintf((*graphs)->reason, sizeof(*graphs)->reason, "%s", capture ? "" : reason);
     return STATUS_OK;
 }
 
-void cuda_graphs_destroy(struct cuda_graphs *graphs)
+/* CUDA frees a graph that is still running only after its end. */
+void cuda_graphs_forget(struct cuda_graphs *graphs)
 {
-    if (graphs == NULL)
-        return;
     for (int k = 0; k < graphs->entries; k++) {
         if (graphs->entry[k].graph != NULL)
             (void)cudaGraphExecDestroy(graphs->entry[k].graph);
+        graphs->entry[k].graph = NULL;
     }
+}
+
+void cuda_graphs_destroy(struct cuda_graphs *graphs)
+{
+    if (graphs != NULL)
+        cuda_graphs_forget(graphs);
     free(graphs);
 }
 
@@ -95,6 +104,8 @@ enum status cuda_graphs_launch(struct cuda_graphs *graphs, const struct cuda_gra
     if (entry->graph == NULL && entry->runs++ >= WARM_UP && capture(graphs, entry, enqueue, argument) < 0) {
         graphs->capture = false;
         snprintf(graphs->reason, sizeof graphs->reason, "%s", status_message());
+        dnn_warn(graphs->dnn, "no CUDA graphs, so kernels are launched one by one, which is slower: %s",
+                 graphs->reason);
     }
     if (entry->graph == NULL)
         return enqueue(argument);

@@ -1,8 +1,8 @@
 /* graphs.h - a cache of CUDA graphs. Launching a graph costs the host one call instead of hundreds.
  *
  * A kernel sequence first runs twice without a graph, so that cuDNN and cuBLAS can load their kernels. The third run is
- * captured as a graph. If a capture fails, all later work is launched directly, and cuda_graphs_describe() reports the
- * reason.
+ * captured as a graph. If a capture fails, all later work is launched directly. A warning and cuda_graphs_describe()
+ * report the reason.
  */
 #ifndef CHORALE_NN_CUDA_GRAPHS_H
 #define CHORALE_NN_CUDA_GRAPHS_H
@@ -12,6 +12,7 @@
 
 #include "base/status.h"
 #include "base/text.h"
+#include "nn/cuda/dnn.h"
 
 struct cuda_graphs;
 
@@ -21,10 +22,12 @@ struct cuda_graph_key {
     const void *address[3];
 };
 
-/* If `capture` is false, graphs are disabled and cuda_graphs_describe() reports `reason`. */
-enum status cuda_graphs_create(cudaStream_t stream, bool capture, const char *reason,
+/* If `capture` is false, graphs are disabled and cuda_graphs_describe() reports `reason`. `dnn` prints warnings. */
+enum status cuda_graphs_create(cudaStream_t stream, const struct dnn *dnn, bool capture, const char *reason,
                                struct cuda_graphs **graphs) MUST_CHECK;
 void cuda_graphs_destroy(struct cuda_graphs *graphs); /* accepts NULL; launched work must be complete */
+/* Capture each graph again at its next launch. Call this when a kernel's argument has changed. */
+void cuda_graphs_forget(struct cuda_graphs *graphs);
 
 /* Launch the graph cached for `key`, or call `enqueue` if there is none. For a given key, `enqueue` must always enqueue
  * the same work. */

@@ -127,6 +127,18 @@ static void measure_workspace(struct cuda_net *net)
     }
 }
 
+/* A deterministic run must get the same engines at each start, so its limit ignores what other processes use. */
+static enum status limit_workspace(struct cuda_net *net)
+{
+    size_t left = 0, total = 0;
+    if (net->request.workspace > 0)
+        return STATUS_OK;
+    TRY(cuda_check(cudaMemGetInfo(&left, &total), "reading the free memory"));
+    const size_t room = net->request.deterministic ? total : left;
+    net->request.workspace = dnn_workspace_cap(room > net->plan->bytes ? room - net->plan->bytes : 0);
+    return STATUS_OK;
+}
+
 static enum status make_work(struct cuda_net *net, size_t *channels)
 {
     TRY(NEW_IN(&net->region->host, net->work, (size_t)net->plan->nodes));
@@ -261,7 +273,9 @@ enum status cuda_net_create(const struct cuda_net_request *request, struct cuda_
     TRY(cuda_plan_create(&plan, &region->host, &made->plan));
     TRY(cuda_weights_create(region, request->model, request->storage, plan.image_channels, &made->weights));
     TRY(cuda_linear_open(region, request->storage, request->tf32, &made->linear));
+    TRY(limit_workspace(made));
     TRY(make_work(made, &channels));
+    dnn_warn_of_workspace(request->dnn);
     TRY(allocate(made, channels));
     return choose_convolutions(made, until);
 }
@@ -286,6 +300,11 @@ struct cuda_net_input cuda_net_input(const struct cuda_net *net)
 struct cuda_weights *cuda_net_weights(const struct cuda_net *net)
 {
     return net->weights;
+}
+
+void cuda_net_set_loss_scale(struct cuda_net *net, float scale)
+{
+    net->request.loss_scale = scale;
 }
 
 const struct cuda_loss *cuda_net_loss(const struct cuda_net *net)

@@ -31,7 +31,7 @@ struct cuda_net_request {
     float label_smoothing;
     bool deterministic; /* use only deterministic cuDNN engines, and choose them without benchmarking */
     double patience;    /* seconds allowed for benchmarking cuDNN engines; 0: no limit */
-    size_t workspace;   /* workspace limit per convolution, in bytes */
+    size_t workspace;   /* workspace limit per convolution, in bytes; 0: dnn_workspace_cap() */
 };
 
 /* Even if creation fails, the caller must call cuda_net_destroy() before releasing request->region. */
@@ -48,6 +48,7 @@ struct cuda_net_input {
 struct cuda_net_input cuda_net_input(const struct cuda_net *net);
 
 struct cuda_weights *cuda_net_weights(const struct cuda_net *net);
+void cuda_net_set_loss_scale(struct cuda_net *net, float scale); /* for the passes that are enqueued later */
 
 /* The buffers of a forward or backward pass. `event` is NULL unless the pass is profiled. A profiled pass records one
  * event at its start and one after each node (a layer or fused layers). */
