@@ -109,20 +109,23 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
 }
 
 /* Fill in the settings that depend on the job. */
-static void complete_settings(struct train_settings *settings, const struct worker *worker)
+static enum status complete_settings(struct train_settings *settings, const struct worker *worker)
 {
     settings->layout = &worker->layout;
     settings->inject = worker->inject;
     settings->threads = worker->placement.threads;
-    if (worker->device != NULL && !option_given(settings->options, "loaders")) {
-        const int cores = host_cores() / job_share_size(worker->job);
-        settings->loaders = cores > 1 ? cores : 1;
-    }
+    if (worker->device == NULL)
+        return STATUS_OK;
+    if (!option_given(settings->options, "loaders"))
+        settings->loaders =
+            settings_loaders(worker->placement.cpus, job_layout(worker->job), job_rank(worker->job), host_cpu_quota());
+    return settings_use_device(settings, worker->device);
 }
 
 static enum status train(struct train_settings *settings, const struct worker *worker, const struct library *library,
                          struct tolerance *tolerance)
 {
+    TRY(complete_settings(settings, worker));
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
     const struct train_request request = {.settings = settings,
                                           .job = worker->job,
@@ -137,7 +140,6 @@ static enum status train(struct train_settings *settings, const struct worker *w
                                           .context = &printer};
     json_t *summary;
     struct text folder;
-    complete_settings(settings, worker);
     if (job_rank(worker->job) == 0)
         program_warn(settings->options);
     enum status status = train_run(&request, &summary, &folder);

@@ -524,6 +524,9 @@ enum status resume_restore(struct trainer *trainer, struct resumed *resumed, str
     TRY(restore_agenda(trainer, resumed));
     TRY(restore_feedback(trainer, resumed));
     TRY(restore_counters(trainer, resumed));
+    if (trainer->settings->dynamic_scale &&
+        !loss_scale_parse(json_object_get(resumed->header, "loss_scale"), &trainer->loss_scale))
+        return bad_header(resumed, "loss_scale");
     warn_of_changes(trainer, resumed);
     metrics->saved = &resumed->metrics;
     metrics->saved_times = resumed->times;

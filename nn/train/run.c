@@ -82,12 +82,13 @@ static enum status open_optimizer(struct trainer *trainer)
 
 static enum status open_vectors(struct trainer *trainer)
 {
-    const struct acts_request acts = steps_acts_request(trainer);
+    struct acts_request acts = steps_acts_request(trainer);
     const bool ema = trainer->settings->ema > 0;
     const int snapshot = trainer->settings->tolerate > 0 && trainer->plan->facts.mixes ? 2 + acts.squares + ema : 0;
     const int initial = trainer->settings->profile == NULL; /* initialise() needs one more vector for a moment */
     const int workers = job_local_size(trainer->job);
     TRY(trainer_check_memory(trainer, workers, workers, workers * (acts_arenas(&acts) + ema + snapshot + initial)));
+    acts.screen = steps_screen(trainer);
     TRY(acts_create(&acts, &trainer->acts));
     trainer->state_count = (ema ? 2 : 1) * trainer->model->state;
     TRY(arena_create(&trainer->space, trainer->state_count, &trainer->state));

@@ -160,7 +160,7 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
         {"versions", summary_versions(trainer)}, {"sums", counters_json(&saving->counters)}, {"worker_files", files},
         {"parameters", json_count(trainer->model->parameters)}, {"state", json_count(trainer->model->state)},
         {"first_version", json_integer(first_version > 0 ? first_version : CHECKPOINT_VERSION)},
-        {"metrics", metrics_mark_json(&saving->metrics)});
+        {"metrics", metrics_mark_json(&saving->metrics)}, {"loss_scale", loss_scale_json(&trainer->loss_scale)});
     text_release(&milestones);
     return header;
 }

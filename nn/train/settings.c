@@ -11,6 +11,7 @@
 #include "base/file.h"
 #include "base/hash.h"
 #include "comm/bootstrap/together.h"
+#include "comm/machine/device.h"
 #include "nn/data/data.h"
 
 /* ---- canonical text of values that are not plain fields ---- */
@@ -229,13 +230,18 @@ static const struct setting table[] = {
     ROW("threads", FIELD(threads), SUMMARY, "device", INT(NULL, 1, 4096),
         "compute threads per worker (default OMP_NUM_THREADS, otherwise the cores per worker)"),
     ROW("precision", FIELD(precision), RESULT, "device", CHOICE(NULL, "f32|tf32|bf16|f16"),
-        "precision of activations; weights and sums are always f32 (default bf16 on cuda, otherwise f32)"),
+        "precision of activations; weights and sums are always f32 (default bf16 on cuda, f16 on a GPU without bf16, "
+        "f32 on the cpu)"),
     ROW("loss-scale", FIELD(loss_scale), RESULT, "device", REAL(NULL, 1, 16777216),
         "loss scale for --precision=f16, a power of two (default 1024)"),
+    ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(NULL, "fixed|dynamic"),
+        "fixed = an overflow of f16 ends the run; dynamic = all workers skip that step and halve the loss scale "
+        "(default dynamic, but fixed with --loss-scale or --meetings)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
     ROW("winograd", FIELD(narrow_winograd), SUMMARY, "device", CHOICE("auto", "auto|avx2"),
         "code for 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds differently"),
-    ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL), "workspace limit of CUDA convolutions"),
+    ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL),
+        "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
     {.option = {.key = "engines", .type = OPTION_STRING, .group = "device", .help = "accepted, but has no effect"}},
     {.option = {.key = "convolutions",
                 .type = OPTION_CHOICE,
@@ -381,23 +387,54 @@ static enum status resolve_exchange(const struct option_values *options, struct 
     return wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &settings->wire);
 }
 
-static enum status resolve_precision(const struct option_values *options, struct train_settings *settings)
+static enum status resolve_loss_scale(const struct option_values *options, struct train_settings *settings)
 {
+    const bool f16 = settings->precision == PRECISION_F16, given = option_given(options, "loss-scale");
     int exponent;
-    if (settings->on_device && !option_given(options, "precision"))
-        settings->precision = PRECISION_BF16;
-    const char *name = precision_name(settings->precision);
-    if (!settings->on_device && settings->precision != PRECISION_F32)
-        return fail(STATUS_REFUSED, "--precision=%s: --device=%s %s; remove the option, or use --device=cuda", name,
-                    settings->backend->name, settings->profile != NULL ? "computes nothing" : "computes in f32");
-    if (!option_given(options, "loss-scale"))
-        settings->loss_scale = settings->precision == PRECISION_F16 ? 1024 : 1;
-    else if (settings->precision != PRECISION_F16)
-        return fail(STATUS_USAGE, "--loss-scale: %s needs no loss scaling; remove the option, or use --precision=f16",
-                    name);
+    if (!option_given(options, "loss-scaling"))
+        settings->dynamic_scale = f16 && !given && settings->meetings == NULL;
+    if (!f16 && (given || settings->dynamic_scale))
+        return fail(STATUS_USAGE, "--%s: %s needs no loss scaling; remove the option, or use --precision=f16",
+                    given ? "loss-scale" : "loss-scaling", precision_name(settings->precision));
+    if (settings->dynamic_scale && settings->meetings != NULL)
+        return fail(STATUS_REFUSED, "--loss-scaling=dynamic: asynchronous workers share no steps to skip: use fixed");
+    if (!given)
+        settings->loss_scale = f16 ? 1024 : 1;
     if (frexp(settings->loss_scale, &exponent) != 0.5)
         return fail(STATUS_USAGE, "--loss-scale=%g: not a power of two; try 512 or 1024", settings->loss_scale);
     return STATUS_OK;
+}
+
+static enum status resolve_precision(const struct option_values *options, struct train_settings *settings)
+{
+    if (settings->on_device && !option_given(options, "precision"))
+        return STATUS_OK; /* see settings_use_device() */
+    if (!settings->on_device && settings->precision != PRECISION_F32)
+        return fail(STATUS_REFUSED, "--precision=%s: --device=%s %s; remove the option, or use --device=cuda",
+                    precision_name(settings->precision), settings->backend->name,
+                    settings->profile != NULL ? "computes nothing" : "computes in f32");
+    return resolve_loss_scale(options, settings);
+}
+
+enum status settings_use_device(struct train_settings *settings, const struct device *device)
+{
+    if (!option_given(settings->options, "precision"))
+        settings->precision = device->lacks_bf16 ? PRECISION_F16 : PRECISION_BF16;
+    return resolve_loss_scale(settings->options, settings);
+}
+
+int settings_loaders(const struct host_cpus *cpus, const struct layout *hosts, int rank, double quota)
+{
+    int neighbours = 1, sharers = 1;
+    for (int r = 0; r < hosts->workers; r++) {
+        const bool near = r != rank && hosts->node_of[r] == hosts->node_of[rank];
+        neighbours += near;
+        sharers += near && host_cpus_equal(&cpus[r], &cpus[rank]);
+    }
+    const int mine = host_cpus_count(&cpus[rank]); /* 0 on a machine with more than HOST_CPUS */
+    const int share = (mine > 0 ? mine : host_cores()) / sharers;
+    const int loaders = quota > 0 && quota / neighbours < share ? (int)(quota / neighbours) : share;
+    return loaders > 1 ? loaders : 1;
 }
 
 /* Reject options that the device would ignore. Accept --augment anyway, because a --recipe preset can set it. */

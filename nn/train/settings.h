@@ -14,6 +14,7 @@
 #include "base/formats/json.h"
 #include "base/option.h"
 #include "comm/collective/comm.h"
+#include "comm/machine/host.h"
 #include "comm/transport/inject.h"
 #include "nn/backend.h"
 #include "nn/data/order.h"
@@ -36,7 +37,7 @@ struct train_settings {
     const char *decay_epochs;
     double ema; /* 0 = off */
     double label_smoothing, loss_scale;
-    bool zero_gamma, overlap, deterministic, change_workers, json;
+    bool dynamic_scale, zero_gamma, overlap, deterministic, change_workers, json;
     enum { BN_LOCAL, BN_SYNC, BN_AVERAGED } bn;
     int eval_images, eval_workers;
     const char *platform; /* if set, the workers are replicas (replicas.h) */
@@ -72,6 +73,11 @@ struct train_settings {
 const struct option *settings_options(void);
 /* Fill the fields, resolve dependent defaults and reject conflicting options. `options` must outlive the settings. */
 enum status settings_parse(const struct option_values *options, struct train_settings *settings) MUST_CHECK;
+/* With `on_device`, call this once the GPU is open. It resolves the precision and the loss scale. */
+enum status settings_use_device(struct train_settings *settings, const struct device *device) MUST_CHECK;
+/* Return the default of --loaders with a GPU: this worker's CPUs, divided among the workers of its host that have the
+ * same ones. `cpus` is indexed by rank, and `quota` is host_cpu_quota(). */
+int settings_loaders(const struct host_cpus *cpus, const struct layout *hosts, int rank, double quota);
 void settings_release(struct train_settings *settings); /* also needed after a failed parse */
 
 /* Return the key of an option that the user set but that the chosen --lr-schedule ignores, or NULL. */

@@ -29,8 +29,9 @@ struct stepper {
     uint64_t bad_step;
     bool gpu_failed; /* the GPU applied a non-finite gradient, in step `failed_step` */
     uint64_t failed_step;
-    bool poisons; /* the loss was not finite; a NaN in the next gradient will notify the other workers */
-    float *nan;   /* pinned source for copying a NaN to the GPU */
+    bool poisons;    /* the loss was not finite; a NaN in the next gradient will notify the other workers */
+    float *nan;      /* pinned source for copying a NaN to the GPU */
+    uint8_t *states; /* each worker's enum gradient_state; NULL with a fixed loss scale */
 };
 
 struct loader_request steps_loader_request(const struct trainer *trainer)
@@ -59,7 +60,8 @@ struct acts_request steps_acts_request(const struct trainer *trainer)
                                  .squares = optimizer_needs_squares(&trainer->settings->optimizer),
                                  .accumulate = trainer->settings->accumulate,
                                  .overlap = trainer->settings->overlap,
-                                 .timeline = trainer->timeline};
+                                 .timeline = trainer->timeline,
+                                 .first = trainer->first};
 }
 
 enum status steps_open(struct trainer *trainer)
@@ -74,6 +76,10 @@ enum status steps_open(struct trainer *trainer)
         TRY(device->ops->host_alloc(device, sizeof(float), &pinned));
         stepper->nan = pinned;
         *stepper->nan = NAN;
+    }
+    if (trainer->settings->dynamic_scale) { /* A checkpoint or snapshot may have changed the scale. */
+        TRY(NEW_IN(&trainer->memory, stepper->states, (size_t)job_size(trainer->job)));
+        trainer->settings->backend->set_loss_scale(trainer->backend, (float)trainer->loss_scale.scale);
     }
     return trainer->data != NULL ? loader_open(&loading, &stepper->loader) : STATUS_OK;
 }
@@ -122,8 +128,16 @@ static enum status not_finite(struct trainer *trainer, uint64_t step)
         if (culprit >= 0 && culprit != job_rank(trainer->job))
             TRY(job_barrier(trainer->job));
     }
-    return steps_not_finite(trainer, steps_diverged(trainer) ? trainer->stepper->bad_step : step,
-                            trainer->stepper->bad_loss);
+    const struct train_settings *settings = trainer->settings;
+    /* An overflow of f16 also spoils the loss of the next step, which a GPU has computed by now. */
+    if (steps_diverged(trainer) && (settings->precision != PRECISION_F16 || step >= trainer->stepper->bad_step))
+        return steps_not_finite(trainer, trainer->stepper->bad_step, trainer->stepper->bad_loss);
+    if (settings->dynamic_scale || settings->loss_scale <= 1)
+        return steps_not_finite(trainer, step, 0);
+    return fail(
+        STATUS_FORMAT,
+        "step %llu: the gradient is not finite: use --loss-scaling=dynamic, lower --loss-scale=%.0f, or lower --lr",
+        (unsigned long long)step, settings->loss_scale);
 }
 
 /* Write a NaN into the gradient, so that every worker notices the divergence after the allreduce. */
@@ -214,6 +228,51 @@ static enum status collect(struct trainer *trainer, int left)
             close_row(trainer);
     }
     return STATUS_OK;
+}
+
+enum gradient_state { GRADIENT_FINITE, GRADIENT_OVERFLOWED, LOSS_NOT_FINITE };
+
+/* Collective. Find the worst state of all workers. No loss scale cures a loss that is not finite. */
+static enum status worst_state(struct trainer *trainer, bool finite, uint8_t *worst)
+{
+    uint8_t *states = trainer->stepper->states;
+    TRY(collect(trainer, 0));
+    *worst = steps_diverged(trainer) ? LOSS_NOT_FINITE : finite ? GRADIENT_FINITE : GRADIENT_OVERFLOWED;
+    TRY(job_allgather(trainer->job, worst, sizeof *worst, states));
+    for (int r = 0; r < job_size(trainer->job); r++)
+        *worst = states[r] > *worst ? states[r] : *worst;
+    return STATUS_OK;
+}
+
+/* If any worker's gradient has overflowed, all workers skip the step. A gradient that stays in use ends the run. */
+static enum status inspect_gradient(void *context, uint64_t step, float *gradient, bool shared)
+{
+    struct trainer *trainer = context;
+    const struct backend_ops *ops = trainer->settings->backend;
+    const double before = trainer->loss_scale.scale;
+    uint8_t worst = GRADIENT_FINITE;
+    bool finite;
+    TRY(ops->is_finite(trainer->backend, gradient, &finite));
+    exchanges_note_gpu_work(trainer->exchanges);
+    if (!shared || !finite)
+        TRY(worst_state(trainer, finite, &worst));
+    loss_scale_step(&trainer->loss_scale, step, worst == GRADIENT_OVERFLOWED);
+    if (trainer->loss_scale.scale != before)
+        ops->set_loss_scale(trainer->backend, (float)trainer->loss_scale.scale);
+    return loss_scale_skipped(&trainer->loss_scale, step) ? ops->zero(trainer->backend, gradient) : STATUS_OK;
+}
+
+static bool is_skipped(void *context, uint64_t step)
+{
+    const struct trainer *trainer = context;
+    return loss_scale_skipped(&trainer->loss_scale, step);
+}
+
+struct acts_screen steps_screen(struct trainer *trainer)
+{
+    if (!trainer->settings->dynamic_scale)
+        return (struct acts_screen){.inspect = NULL};
+    return (struct acts_screen){.inspect = inspect_gradient, .discarded = is_skipped, .context = trainer};
 }
 
 void steps_restart_clock(struct trainer *trainer)

@@ -89,17 +89,18 @@ static json_t *add_run(json_t *object, const struct trainer *trainer)
     const struct model *model = trainer->model;
     const char *mode = settings->platform != NULL ? "simulated" : settings->profile != NULL ? "replayed" : "measured";
     const char *bn = settings->bn == BN_LOCAL && trainer->exact ? "averaged" : option_text(settings->options, "bn");
-    return JSON_EXTEND(object, {"workers", json_integer(trainer->order.workers)}, {"mode", json_string(mode)},
-                       {"model", json_string(model->name)}, {"parameters", json_count(model->parameters)},
-                       {"image_size", json_integer(model->image_size)},
-                       {"flop_per_step", json_number(model_flop(model, trainer->order.batch))},
-                       {"steps", json_count(trainer->steps)},
-                       {"epochs", json_number(data_order_epochs(&trainer->order, trainer->steps))},
-                       {"resumed_at", count_or_null(trainer->first)},
-                       {"workers_changed_at", count_or_null(trainer->order.origin.step)},
-                       {"global_batch", json_count(trainer->rate.global_batch)},
-                       {"warmup_steps", json_count(trainer->rate.warmup)}, {"learning_rate", rate_json(trainer)},
-                       {"batch_norm_statistics", json_string(bn)}, {"started", json_string(trainer->started)});
+    return JSON_EXTEND(
+        object, {"workers", json_integer(trainer->order.workers)}, {"mode", json_string(mode)},
+        {"model", json_string(model->name)}, {"parameters", json_count(model->parameters)},
+        {"image_size", json_integer(model->image_size)},
+        {"flop_per_step", json_number(model_flop(model, trainer->order.batch))}, {"steps", json_count(trainer->steps)},
+        {"epochs", json_number(data_order_epochs(&trainer->order, trainer->steps))},
+        {"resumed_at", count_or_null(trainer->first)},
+        {"workers_changed_at", count_or_null(trainer->order.origin.step)},
+        {"global_batch", json_count(trainer->rate.global_batch)}, {"warmup_steps", json_count(trainer->rate.warmup)},
+        {"learning_rate", rate_json(trainer)}, {"loss_scale_last", json_number(trainer->loss_scale.scale)},
+        {"skipped_steps", json_count(trainer->loss_scale.skipped)}, {"batch_norm_statistics", json_string(bn)},
+        {"started", json_string(trainer->started)});
 }
 
 static json_t *add_exchange(json_t *object, const struct trainer *trainer, const struct codec_statistics *wire)

@@ -46,6 +46,7 @@ struct history {
     struct data_origin snapshot; /* step 0 means no snapshot */
     uint64_t updates;
     struct run_counters counters;
+    struct loss_scale loss_scale;
     struct metrics_mark metrics;
 };
 
@@ -225,6 +226,7 @@ static enum status take_snapshot(struct trainer *trainer, uint64_t steps)
     history->snapshot = (struct data_origin){.step = steps, .epoch = at.epoch, .position = at.position};
     history->updates = acts_state(trainer->acts)->updates;
     history->counters = (struct run_counters){.skipped = counters.skipped, .wire = counters.wire};
+    history->loss_scale = trainer->loss_scale;
     history->metrics = mark;
     history->version++;
     return STATUS_OK;
@@ -266,6 +268,7 @@ static enum status load_snapshot(struct trainer *trainer, const struct parts *pa
                            trainer->model->parameters));
     acts_state(trainer->acts)->updates = tolerance->history.updates;
     trainer->counters = tolerance->history.counters;
+    trainer->loss_scale = tolerance->history.loss_scale;
     return STATUS_OK;
 }
 

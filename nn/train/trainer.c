@@ -320,6 +320,7 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     *trainer = (struct trainer){.request = request,
                                 .settings = settings,
                                 .job = job,
+                                .loss_scale = {.scale = settings->loss_scale},
                                 .space = {.comm = request->comm, .device = request->device}};
     clock_wall_text(trainer->started, sizeof trainer->started);
     const char *ignored = settings_ignored(settings->options);

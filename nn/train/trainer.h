@@ -9,6 +9,7 @@
 #include "nn/train/evaluate.h"
 #include "nn/train/files/metrics.h"
 #include "nn/train/step/acts.h"
+#include "nn/train/step/loss_scale.h"
 #include "nn/train/train.h"
 
 /* Counters that continue across a resume. */
@@ -43,7 +44,8 @@ struct trainer {
     size_t state_count;          /* elements of `state` */
     float *ema;                  /* moving average of the parameters; NULL without --ema */
     struct learning_rate rate;
-    struct text device_name; /* empty without a GPU */
+    struct loss_scale loss_scale; /* changes only with --loss-scaling=dynamic */
+    struct text device_name;      /* empty without a GPU */
     int workers_per_gpu;
 
     struct method_plan *plan;
@@ -108,7 +110,8 @@ void steps_restart_clock(struct trainer *trainer);
 bool steps_diverged(const struct trainer *trainer);       /* true once this worker has seen a non-finite loss */
 double steps_images_per_s(const struct trainer *trainer); /* 0 until a step has been timed */
 struct loader_request steps_loader_request(const struct trainer *trainer);
-struct acts_request steps_acts_request(const struct trainer *trainer);
+struct acts_request steps_acts_request(const struct trainer *trainer); /* without `screen` */
+struct acts_screen steps_screen(struct trainer *trainer);
 /* Call the progress callback on rank 0. The other workers do not time out, even if the callback blocks. */
 void steps_report(const struct trainer *trainer, const struct train_progress *progress);
 

@@ -19,7 +19,7 @@ static void print_device(const struct train_settings *settings, const struct tra
         printf(", a GPU that %d workers share", start->workers_per_gpu);
     printf("; %s", precision_name(settings->precision));
     if (settings->precision == PRECISION_F16)
-        printf(", loss scale %g", settings->loss_scale);
+        printf(", %sloss scale %.0f", settings->dynamic_scale ? "dynamic " : "", settings->loss_scale);
     printf("%s\n", settings->deterministic ? ", deterministic" : "");
 }
 
@@ -251,6 +251,9 @@ static void print_warnings(const json_t *summary)
     const json_t *data = json_object_get(summary, "data");
     const double infinite = number(summary, "wire_infinite"), nans = number(summary, "wire_nan");
     const double waiting = processor_wait(json_object_get(summary, "processor"));
+    if (number(summary, "skipped_steps") > 0)
+        printf("steps skipped because f16 overflowed: %.0f; the last loss scale is %.0f\n",
+               number(summary, "skipped_steps"), number(summary, "loss_scale_last"));
     if (infinite > 0 || nans > 0)
         printf("on the wire %.0f values became infinite and %.0f were NaN\n", infinite, nans);
     if (number(data, "skipped_images") > 0)

@@ -45,6 +45,8 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
     const bool gossip = strncmp(option_of(options, "allreduce"), "gossip", strlen("gossip")) == 0;
     if (strcmp(key, "data-rules") == 0)
         return version == 2 ? "1" : version == 3 ? "2" : NULL;
+    if (strcmp(key, "loss-scaling") == 0)
+        return is(options, "precision", "f16") ? "fixed" : NULL;
     if (version != 2)
         return NULL;
     if (strcmp(key, "winograd") == 0)
@@ -75,9 +77,9 @@ static enum status upgrade_spec(const struct checkpoint *checkpoint, json_t *opt
 static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *options)
 {
     /* The options that one of the releases lacks, with the values that have no effect. */
-    static const char *const added[][2] = {{"accumulate", "1"}, {"beta2", "0"},    {"ema", "0"},
-                                           {"last", "drop"},    {"lr-cap", "yes"}, {"residuals", "shared"},
-                                           {"data-rules", "3"}};
+    static const char *const added[][2] = {{"accumulate", "1"}, {"beta2", "0"},           {"ema", "0"},
+                                           {"last", "drop"},    {"lr-cap", "yes"},        {"residuals", "shared"},
+                                           {"data-rules", "3"}, {"loss-scaling", "fixed"}};
     if (!json_is_object(options))
         return invalid(checkpoint, "options");
     TRY(upgrade_spec(checkpoint, options));

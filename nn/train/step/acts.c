@@ -14,6 +14,7 @@ struct acts {
     float *arena[MAX_ARENAS];
     uint64_t written_in[MAX_ARENAS]; /* the step that last wrote each arena */
     bool whole_updates;
+    bool screens_mean, screens_own; /* at most one is set; see struct acts_screen */
 
     acts_pass *compute;
     void *context;
@@ -40,7 +41,15 @@ static enum status run_update(struct acts *acts, const struct act_task *task)
                                   .parameters = acts->arena[task->to],
                                   .momentum = acts->arena[task->momentum],
                                   .squares = acts->arena[task->squares]};
-    acts->report.late_gradient = acts->written_in[task->from[0]] < task->when.step;
+    const struct acts_screen *screen = &acts->request.screen;
+    const uint64_t origin = acts->written_in[task->from[0]];
+    acts->report.late_gradient = origin < task->when.step;
+    if (acts->screens_mean)
+        TRY(screen->inspect(screen->context, origin, acts->arena[task->from[0]], true));
+    if (screen->inspect != NULL && screen->discarded(screen->context, origin)) {
+        acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
+        return STATUS_OK;
+    }
     return optimizer_update(acts->request.optimizer, &update, &acts->report.finite);
 }
 
@@ -161,7 +170,7 @@ static enum status compute_batches(struct acts *acts, const struct gradient_watc
         if (k > 0)
             TRY(add_gradients(acts, acts->earlier, 1, (struct bucket){.count = acts->count}));
     }
-    acts->releases = acts->request.overlap;
+    acts->releases = acts->request.overlap && !acts->screens_own;
     return acts->compute(acts->context, acts->pass.when.step, parameters, gradient, watch);
 }
 
@@ -181,7 +190,9 @@ static enum status run_pass(struct acts *acts, const struct act_task *task)
     exchanges_note_pass(request->exchanges, false);
     while (acts->computed < acts->buckets)
         TRY(release_bucket(acts));
-    return STATUS_OK;
+    if (!acts->screens_own)
+        return STATUS_OK;
+    return request->screen.inspect(request->screen.context, task->when.step, acts->arena[task->to], false);
 }
 
 static enum status run_task(struct acts *acts, const struct act_task *task)
@@ -315,7 +326,14 @@ static enum status set_up(struct acts *acts)
     /* On a GPU one large kernel is the fastest update, unless an exchange waits for the first buckets. */
     const bool one_kernel =
         request->space.device != NULL && (request->plan->facts.replicated || request->plan->layout.workers == 1);
-    acts->whole_updates = request->optimizer != NULL && (one_kernel || !optimizer_takes_parts(request->optimizer));
+    const bool screens = request->screen.inspect != NULL;
+    acts->whole_updates =
+        request->optimizer != NULL && (one_kernel || screens || !optimizer_takes_parts(request->optimizer));
+    /* An overflow may enter the allreduce, and so keep the overlap, only if the method has no vector to store it in. */
+    acts->screens_mean = screens && request->plan->facts.replicated && request->plan->vectors == OWN;
+    acts->screens_own = screens && !acts->screens_mean;
+    for (int arena = 0; arena < MAX_ARENAS; arena++)
+        acts->written_in[arena] = request->first - (request->first > 0);
     TRY(NEW(acts->cut, acts->buckets));
     for (size_t b = 0; b < acts->buckets; b++)
         acts->cut[b] = acts->bucket[b].offset;

@@ -9,6 +9,16 @@
 #include "nn/arena.h"
 #include "nn/train/step/optimizer.h"
 
+/* Dynamic loss scaling lets the caller discard a step's gradient. */
+struct acts_screen {
+    /* Inspect the whole gradient of `step`; it may be overwritten. NULL turns the screening off. If `shared` is set,
+     * this is the mean that an update is about to apply, and it is equal on all workers. Otherwise it is this worker's
+     * own gradient, and no act has read it yet. */
+    enum status (*inspect)(void *context, uint64_t step, float *gradient, bool shared);
+    bool (*discarded)(void *context, uint64_t step); /* true: updates with the gradient of `step` are left out */
+    void *context;
+};
+
 /* Everything in the request must stay valid until the last step. */
 struct acts_request {
     const struct method_plan *plan;
@@ -19,6 +29,8 @@ struct acts_request {
     int accumulate;              /* if above 1, a pass computes this many gradients and averages them */
     bool overlap;                /* acts may use a bucket's gradient before the backward pass ends */
     struct timeline *timeline;   /* may be NULL */
+    uint64_t first;              /* the first step to run */
+    struct acts_screen screen;
 };
 
 /* Compute the gradient, and hand `watch` to the backend. No act uses the gradient's first element before this callback
