@@ -186,3 +186,151 @@ Test(cuda, uses_pinned_memory_when_ipc_fails)
         text_release(&words);
     }
 }
+
+/* ---- CUDA IPC that delivers wrong data ---- */
+
+#define GOSSIP                                                                                                         \
+    "train --allreduce=gossip -n 2 --json --model=cnn --image-size=8 --batch=2 --steps=2 --eval=never" ON_CUDA
+#define TINY_BENCH "bench --device=cuda --allreduce=ring --sizes=128K --iters=1 -w 0 --check"
+
+Test(cuda, broken_peer_access_gives_the_bits_of_a_healthy_run)
+{
+    struct outcome outcome;
+    use_modules("/fake");
+    json_t *healthy = program_json(GOSSIP);
+    cr_assert_eq(setenv("CHORALE_FAKE", "zeros=3", 1), 0);
+    program_run(GOSSIP, &outcome);
+    json_t *broken = json_loads(outcome.out, 0, NULL);
+    expect_one_line(&outcome, "a warning");
+    cr_expect(contains(outcome.err, "on rank 0 read wrong data from rank 1's GPU"), "%s", outcome.err);
+    for (size_t worker = 0; worker < 2; worker++)
+        cr_expect_str_eq(hash_of(broken, worker), hash_of(healthy, worker));
+    cr_expect(contains(string_of(json_object_get(broken, "versions"), "transport"), "read wrong data"));
+    outcome_release(&outcome);
+    json_decref(healthy);
+    json_decref(broken);
+}
+
+/* Run the benchmark on `workers`, each with the variables in `environment`. Expect right sums. */
+static void bench_with(int workers, const char *environment, struct outcome *outcome)
+{
+    struct text script = {0};
+    text_addf(&script, "\"$CHORALE\" run -n %d -- sh -c '%s exec \"$CHORALE\" " TINY_BENCH "'", workers, environment);
+    script_run(text_string(&script), outcome);
+    cr_expect_eq(outcome->exit_code, 0, "%s: %s%s", environment, outcome->out, outcome->err);
+    text_release(&script);
+}
+
+Test(cuda, tests_peer_access_by_kernel_and_by_copy)
+{
+    static const char *const cases[][2] = {{"CHORALE_FAKE=zeros=$RANK", "a kernel on rank 1 read wrong data"},
+                                           {"CHORALE_FAKE=zeros=2", "a copy on rank 0 read wrong data"}};
+    use_modules("/fake");
+    for (size_t k = 0; k < 2; k++) {
+        struct outcome outcome;
+        bench_with(2, cases[k][0], &outcome);
+        cr_expect(contains(outcome.err, cases[k][1]), "%s", outcome.err);
+        outcome_release(&outcome);
+    }
+}
+
+Test(cuda, ipc_can_be_turned_off)
+{
+    struct outcome outcome;
+    use_modules("/fake");
+    bench_with(2, "CHORALE_FAKE=zeros=3 CHORALE_CUDA_IPC=$((1 - RANK))", &outcome);
+    cr_expect(contains(outcome.out, "through pinned memory read by neighbours"), "%s", outcome.out);
+    outcome_release(&outcome);
+    bench_with(2, "CHORALE_CUDA_IPC=0", &outcome);
+    cr_expect(contains(outcome.out, "no CUDA IPC (rank 0 has CHORALE_CUDA_IPC=0)"), "%s", outcome.out);
+    cr_expect_str_empty(outcome.err);
+    outcome_release(&outcome);
+    cr_assert_eq(setenv("CHORALE_CUDA_IPC", "off", 1), 0);
+    REFUSED(TINY_BENCH " -n 2", 2, "CHORALE_CUDA_IPC=off: use 0 or 1");
+}
+
+/* Only rank 3's imports fail. Ranks 0 and 1 are on the other node. */
+Test(cuda, ipc_is_decided_per_node)
+{
+    struct outcome outcome;
+    use_modules("/fake");
+    bench_with(4, "CHORALE_NODE=n$((RANK / 2)) CHORALE_FAKE=import=$((RANK == 3))", &outcome);
+    cr_expect(contains(outcome.out, "read in place by neighbours"), "%s", outcome.out);
+    cr_expect(contains(outcome.out, "no CUDA IPC on another node (rank 3 cannot open rank 2's"), "%s", outcome.out);
+    cr_expect_eq(lines_with(outcome.err, "no CUDA IPC on this node"), 1, "%s", outcome.err);
+    cr_expect(contains(outcome.err, "invalid resource handle") && contains(outcome.err, "--gpus-per-node"), "%s",
+              outcome.err);
+    outcome_release(&outcome);
+}
+
+/* ---- NCCL that never ends ---- */
+
+Test(cuda, the_deadline_ends_a_stuck_nccl_call)
+{
+    static const char bench[] = "bench --sizes=64 --iters=1 -w 0";
+    static const struct {
+        int stuck;
+        const char *command, *message;
+    } cases[] = {{1, bench, "*nccl: initialisation not done within*"},
+                 {2, bench, "*nccl: allreduce not done within*"},
+                 {3, "train --model=cnn --image-size=8 --batch=2 --steps=2 --deterministic",
+                  "*nccl: allreduce not done within*"},
+                 {4, bench, "*nccl: finalisation not done within*"}};
+    use_modules("/fake");
+    skip_without_nccl();
+    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+        struct text script = {0};
+        struct outcome outcome;
+        text_addf(&script,
+                  "CHORALE_FAKE='gpus=2 nccl-stuck=%d' \"$CHORALE\" %s --device=cuda --allreduce=nccl -n 2 "
+                  "--deadline=$DEADLINE",
+                  cases[k].stuck, cases[k].command);
+        script_run_until(text_string(&script), cases[k].message, &outcome);
+        cr_expect_eq(outcome.exit_code, 1, "%s", outcome.err);
+        expect_one_line(&outcome, cases[k].message);
+        outcome_release(&outcome);
+        text_release(&script);
+    }
+}
+
+/* ---- segments ---- */
+
+/* Each worker adds 2 MiB in a call. Segments of 256 KiB need 8 launches for that. */
+Test(cuda, a_large_allreduce_takes_few_launches)
+{
+    struct outcome outcome;
+    use_modules("/fake");
+    cr_assert_eq(setenv("CHORALE_FAKE", "launches=7", 1), 0);
+    program_run("bench --device=cuda -n 2 --allreduce=ring --sizes=4M --iters=1 -w 0", &outcome);
+    cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
+    outcome_release(&outcome);
+}
+
+/* ---- compute capability 7.5 ---- */
+
+#define ON_T4 "train --device=cuda --model=cnn --image-size=8 --batch=2 --eval=never --deterministic"
+
+Test(cuda, a_t4_trains_in_f16_and_refuses_bf16_and_tf32)
+{
+    use_modules("/fake");
+    cr_assert_eq(setenv("CHORALE_FAKE", "capability=75", 1), 0);
+    json_t *summary = program_json(ON_T4 " --steps=1 --loss-scale=8 --json");
+    cr_expect_str_eq(string_of(summary, "precision"), "f16");
+    cr_expect_str_eq(string_of(summary, "loss_scaling"), "fixed");
+    json_decref(summary);
+    REFUSED(ON_T4 " --precision=bf16", 2, "--precision=bf16 needs compute capability 8.0", "f16");
+    REFUSED(ON_T4 " --precision=tf32", 2, "--precision=tf32 needs compute capability 8.0", "f16");
+}
+
+/* The kernels overflow by themselves here. The graphs that are captured in step 2 hold a scale that still overflows. */
+Test(cuda, recovers_from_the_largest_loss_scale)
+{
+    use_modules("/fake");
+    cr_assert_eq(setenv("CHORALE_FAKE", "capability=75", 1), 0);
+    json_t *summary = program_json(ON_T4 " --steps=14 --loss-scale=16777216 --loss-scaling=dynamic --json");
+    const json_int_t skipped = integer_of(summary, "skipped_steps");
+    cr_assert(skipped > 3 && skipped < 14, "%d steps were skipped", (int)skipped);
+    cr_expect_eq(number_of(summary, "loss_scale_last"), 16777216 >> skipped);
+    json_decref(summary);
+    REFUSED(ON_T4 " --steps=3 --loss-scale=16777216", 1, "step 0: the gradient is not finite", "--loss-scale=16777216");
+}

@@ -242,6 +242,74 @@ Test(device, the_cuda_backend_resumes_from_a_checkpoint)
     check_resume("--allreduce=double-buffered -n 2 --deterministic", "whole", TOY);
 }
 
+/* ---- loss scaling ---- */
+
+#define HALF " --device=cuda --precision=f16 --lr-schedule=constant --bucket=tensor --eval=never"
+
+static bool same_field(const json_t *a, const json_t *b, const char *key)
+{
+    return json_equal(json_object_get(a, key), json_object_get(b, key));
+}
+
+/* Only rank 1 overflows, at 1024 and 512. Two skipped steps leave the model of a run with a learning rate of 0. */
+Test(device, all_workers_skip_a_step_that_overflows_on_one)
+{
+    static const char *const methods[] = {"--allreduce=ring -n 3 --steps=2", "--allreduce=gossip -n 3 --steps=2",
+                                          "--allreduce=double-buffered -n 3 --steps=2"};
+    toy("limit=256");
+    for (size_t k = 0; k < sizeof methods / sizeof methods[0]; k++) {
+        json_t *still = summary_of(methods[k], " --lr=0 --bucket=tensor --eval=never");
+        json_t *skipping = summary_of(methods[k], HALF " --weight-decay=0.1");
+        cr_expect(same_field(still, skipping, "parameter_hash"), "%s", methods[k]);
+        cr_expect_eq(integer_of(skipping, "skipped_steps"), 2, "%s", methods[k]);
+        cr_expect_eq(number_of(skipping, "loss_scale_last"), 256, "%s", methods[k]);
+        json_decref(still);
+        json_decref(skipping);
+    }
+}
+
+Test(device, a_dynamic_loss_scale_changes_no_bit_without_an_overflow)
+{
+    static const char words[] = "--allreduce=gradient-tracking -n 3 --steps=3 --accumulate=2 --lr=0.1";
+    json_t *host = summary_of(words, " --lr-schedule=constant --bucket=tensor --eval=never");
+    json_t *half = summary_of(words, HALF);
+    expect_same(host, half, words);
+    cr_expect_str_eq(string_of(half, "loss_scaling"), "dynamic");
+    json_decref(host);
+    json_decref(half);
+}
+
+/* Steps 0 to 2 are skipped. At the checkpoint, the gradient of step 1 still waits for its update. */
+Test(device, the_loss_scale_survives_a_checkpoint)
+{
+    static const char words[] = "--allreduce=double-buffered -n 2 --optimizer=adamw --lr=0.01" HALF;
+    struct outcome outcome;
+    toy("limit=128");
+    json_t *whole = summary_of(words, " --steps=6");
+    json_decref(summary_of(words, " --steps=2 --out=o"));
+    json_t *resumed = summary_of(words, " --steps=6 --out=o --resume");
+    expect_same(whole, resumed, words);
+    cr_expect_eq(integer_of(resumed, "skipped_steps"), 3);
+    cr_expect_eq(number_of(resumed, "loss_scale_last"), 128);
+    script_run("grep -a -o '\"updates\": *[0-9]*' o/checkpoint-*6 | tr -dc 0-9", &outcome);
+    cr_expect_str_eq(outcome.out, "2", "only the gradients of steps 3 and 4 were applied");
+    outcome_release(&outcome);
+    json_decref(whole);
+    json_decref(resumed);
+}
+
+Test(device, no_loss_scale_hides_a_divergence)
+{
+    toy("limit=256");
+    REFUSED(SMALL "-n 2 --steps=4 --loss-scale=512" HALF, 1, "step 0: the gradient is not finite", "--loss-scale=512");
+    toy("limit=0");
+    REFUSED(SMALL "-n 2 --steps=6 --loss-scale=4 --loss-scaling=dynamic" HALF, 1, "step 2: the gradient is not finite");
+    toy("nan=1");
+    REFUSED(SMALL "-n 2 --steps=9" HALF, 1, "rank 0", "step 1: the loss is nan");
+    REFUSED(SMALL "-n 2 --steps=9 --allreduce=gossip" HALF, 1, "rank 0", "step 1: the loss is nan");
+    REFUSED(SMALL "--device=cuda --loss-scaling=dynamic", 2, "bf16 needs no loss scaling");
+}
+
 /* ---- reports ---- */
 
 Test(device, reports_the_device_in_the_summary)

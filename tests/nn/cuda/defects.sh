@@ -51,6 +51,7 @@ beta-not-zero@linear.c@s/const float zero = 0;/const float zero = 1;/@host@twent
 convolution-beta@dnn_graph.c@s/const float one = 1, zero = 0;/const float one = 1, zero = 1;/@host@twenty
 failing-engine-kept@dnn_convolution.c@s/keep_only(direction, best);/keep_only(direction, measure ? best : direction->plan);/@engines@uses_the_first
 loss-scale-stays@net.c@s/cuda_weights_unpack(net->weights, pass->gradients, filter, 1 \/ net->request.loss_scale)/cuda_weights_unpack(net->weights, pass->gradients, filter, 1)/@host@f16_gradients
+graphs-keep-the-scale@cuda.c@s/cuda_graphs_forget(backend->graphs);//@host@a_new_loss_scale
 second-gradient-lost@net.c@s/\.more = address(net, node->more),//@host@gradients_match
 input-overwritten@plan.c@s/keep_until(plan, plan->value\[node->input\].span, again ? backward : k);/keep_until(plan, plan->value[node->input].span, k);/@host@gradients_match
 gradient-overwritten@plan.c@s/    keep_until(plan, node->gradient, moment);//@host@gradients_match

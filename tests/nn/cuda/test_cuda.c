@@ -8,6 +8,7 @@
 #include <math.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,6 +26,15 @@ static const struct optimizer_settings usual = {.momentum = 0.9, .weight_decay =
 static struct backend_request request_of(int batch, enum precision precision)
 {
     return (struct backend_request){.batch = batch, .precision = precision, .deterministic = true};
+}
+
+static bool has_bf16(void)
+{
+    struct device *device = NULL;
+    OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
+    const bool has = !device->lacks_bf16;
+    device->ops->close(device);
+    return has;
 }
 
 /* ---- against the cpu ---- */
@@ -114,8 +124,9 @@ Test(cuda, twenty_f32_steps_match_the_cpu)
 
 Test(cuda, f16_and_bf16_train_like_the_cpu)
 {
-    train_both(PRECISION_BF16, 32, 8, 4e-2);  /* measured: 1.7e-2 */
-    train_both(PRECISION_F16, 32, 8, 1.5e-2); /* measured: 5e-3 */
+    if (has_bf16())
+        train_both(PRECISION_BF16, 32, 8, 4e-2); /* measured: 1.7e-2 */
+    train_both(PRECISION_F16, 32, 8, 1.5e-2);    /* measured: 5e-3 */
 }
 
 /* f16 has 3 more mantissa bits than bf16, so its gradients must be closer to f32. */
@@ -129,8 +140,8 @@ Test(cuda, f16_gradients_are_more_accurate_than_bf16)
     rig_step(&cpu);
     float *theirs = rig_canonical(&cpu, cpu.gradients);
     const struct tensor *last = &model->tensor[model->tensors - 2]; /* the linear layer's weights */
-    double off[2];
-    for (size_t k = 0; k < 2; k++) {
+    double off[2] = {3e-2 - 1e-9, 0};                               /* Without bf16, f16 is compared with its limit. */
+    for (size_t k = has_bf16() ? 0 : 1; k < 2; k++) {
         struct backend_request with = request_of(8, precisions[k]);
         with.loss_scale = precisions[k] == PRECISION_F16 ? 256 : 1;
         struct rig cuda = rig_open(model, &with, true);
@@ -172,11 +183,12 @@ static uint64_t train(struct rig *rig)
     return hash;
 }
 
-/* Run train() on a fresh backend, with the given fake device settings. */
+/* Run train() on a fresh backend, with the given fake device settings. A GPU accepts only "". */
 static uint64_t trained(const char *words, const struct backend_request *request, struct text *description)
 {
     struct model *model = small_resnet(16);
-    fake_control()->configure(words);
+    if (!on_gpu() || words[0] != '\0')
+        fake_control()->configure(words);
     struct rig rig = rig_open(model, request, true);
     const uint64_t hash = train(&rig);
     if (description != NULL)
@@ -207,11 +219,14 @@ Test(cuda, bits_do_not_depend_on_stream_order_or_graphs)
     text_release(&text);
 }
 
+/* On a GPU too, this compares graphs with direct launches. */
 Test(cuda, waits_after_each_node_change_nothing)
 {
-    const struct backend_request request = request_of(3, PRECISION_BF16);
+    const struct backend_request request = request_of(3, has_bf16() ? PRECISION_BF16 : PRECISION_F16);
     struct text text = {0};
-    const uint64_t bits = trained("", &request, NULL);
+    const uint64_t bits = trained("", &request, &text);
+    cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
+    text_clear(&text);
     cr_assert_eq(setenv("CHORALE_CUDA_SYNC", "1", 1), 0);
     cr_expect_eq(trained("", &request, &text), bits);
     cr_expect_not_null(strstr(text_string(&text), "no graphs (CHORALE_CUDA_SYNC)"), "%s", text_string(&text));
@@ -222,6 +237,7 @@ Test(cuda, waits_after_each_node_change_nothing)
 Test(cuda, timed_convolutions_compute_the_same)
 {
     struct backend_request request = request_of(3, PRECISION_F16);
+    (void)fake_control(); /* skips on a GPU */
     const uint64_t bits = trained("", &request, NULL);
     request.deterministic = false;
     request.workspace = 1 << 20;
@@ -250,6 +266,49 @@ Test(cuda, an_engine_that_fails_is_replaced_by_the_next)
     cr_expect_not_null(strstr(text_string(&notes), "stem.conv, forward: engine "), "%s", text_string(&notes));
     cr_expect_not_null(strstr(text_string(&notes), "trying the next one"));
     text_release(&notes);
+}
+
+Test(cuda, warns_once_when_capture_is_refused)
+{
+    struct text notes = {0};
+    struct backend_request request = request_of(1, PRECISION_F32);
+    request.note = collect_warning;
+    request.note_context = &notes;
+    (void)trained("refuse-capture", &request, NULL);
+    const char *first = strstr(text_string(&notes), "no CUDA graphs");
+    cr_expect(first != NULL && strstr(first + 1, "no CUDA graphs") == NULL, "%s", text_string(&notes));
+    text_release(&notes);
+}
+
+/* The third step is captured with the first scale. Later steps must use the second. */
+Test(cuda, a_new_loss_scale_reaches_the_graphs)
+{
+    struct model *model = small_resnet(16);
+    struct backend_request request = request_of(2, PRECISION_F16);
+    request.loss_scale = 0x1p24F;
+    struct rig rig = rig_open(model, &request, true);
+    bool finite = true;
+    rig_fill(&rig, 3);
+    for (int k = 0; k < 3; k++)
+        (void)rig_step(&rig);
+    OK(rig.ops->is_finite(rig.backend, rig.gradients, &finite));
+    cr_expect_not(finite);
+    OK(rig.ops->zero(rig.backend, rig.gradients));
+    OK(rig.ops->is_finite(rig.backend, rig.gradients, &finite));
+    cr_expect(finite);
+    rig.ops->set_loss_scale(rig.backend, 8);
+    cr_expect(rig_step(&rig).updates_finite, "a check is no update");
+    request.loss_scale = 8;
+    struct rig fresh = rig_open(model, &request, true);
+    rig_fill(&fresh, 3);
+    (void)rig_step(&fresh);
+    float *ours = rig_canonical(&rig, rig.gradients), *theirs = rig_canonical(&fresh, fresh.gradients);
+    cr_expect_arr_eq(ours, theirs, model->parameters * sizeof *ours);
+    free(ours);
+    free(theirs);
+    rig_close(&fresh);
+    rig_close(&rig);
+    model_destroy(model);
 }
 
 /* Dropping any wait for an input copy must change the result for some stream order. */
@@ -468,8 +527,9 @@ Test(cuda, evaluation_matches_the_cpu_for_any_count)
     rig_fill(&cpu, 9);
     rig_fill(&cuda, 9);
     const double of_cpu = rig_step(&cpu).loss, of_cuda = rig_step(&cuda).loss; /* updates the running statistics */
-    cr_expect_float_eq(of_cuda, of_cpu, 1e-6 * of_cpu, "with smoothed labels: %.9g, cpu %.9g", of_cuda, of_cpu);
-    expect_near(&cuda, &cpu, 2e-5);
+    cr_expect_float_eq(of_cuda, of_cpu, tolerated(1e-6) * of_cpu, "with smoothed labels: %.9g, cpu %.9g", of_cuda,
+                       of_cpu);
+    expect_near(&cuda, &cpu, tolerated(2e-5));
     float *before = rig_state(&cuda);
     for (int count = 1; count <= 5; count++) {
         struct evaluation ours, theirs;
@@ -477,8 +537,8 @@ Test(cuda, evaluation_matches_the_cpu_for_any_count)
         OK(cpu.ops->evaluate(cpu.backend, cpu.parameters, cpu.state, &batch, &theirs));
         batch = rig_batch(&cuda, count);
         OK(cuda.ops->evaluate(cuda.backend, cuda.parameters, cuda.state, &batch, &ours));
-        cr_expect_float_eq(ours.loss_sum, theirs.loss_sum, 1e-5 * theirs.loss_sum, "%d images: %.9g, cpu %.9g", count,
-                           ours.loss_sum, theirs.loss_sum);
+        cr_expect_float_eq(ours.loss_sum, theirs.loss_sum, tolerated(1e-5) * theirs.loss_sum,
+                           "%d images: %.9g, cpu %.9g", count, ours.loss_sum, theirs.loss_sum);
         cr_expect_eq(ours.top1, theirs.top1);
         cr_expect_eq(ours.top5, theirs.top5);
     }
@@ -542,8 +602,8 @@ Test(cuda, stored_images_are_resized_on_the_device)
     batch.canonical = NULL;
     batch.stored = &stored;
     OK(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &ours));
-    cr_expect_float_eq(ours.loss_sum, theirs.loss_sum, 1e-5 * theirs.loss_sum, "%.9g, resized here %.9g", ours.loss_sum,
-                       theirs.loss_sum);
+    cr_expect_float_eq(ours.loss_sum, theirs.loss_sum, tolerated(1e-5) * theirs.loss_sum, "%.9g, resized here %.9g",
+                       ours.loss_sum, theirs.loss_sum);
     batch.stored = NULL;
     cr_expect_eq(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &ours), STATUS_INTERNAL);
     rig.device->ops->host_free(rig.device, bytes);
@@ -556,7 +616,7 @@ Test(cuda, stored_images_are_resized_on_the_device)
 Test(cuda, reordering_parameters_keeps_every_bit)
 {
     struct model *model = small_resnet(16);
-    const struct backend_request request = request_of(1, PRECISION_BF16);
+    const struct backend_request request = request_of(1, PRECISION_F16);
     struct rig rig = rig_open(model, &request, true);
     uint32_t *canonical = malloc(model->parameters * sizeof *canonical);
     cr_assert_not_null(canonical);
@@ -583,7 +643,7 @@ static float *random_floats(size_t count, uint64_t key)
 static void expect_bits_of_the_optimizer(const struct optimizer_settings *settings)
 {
     struct model *model = small_resnet(16);
-    const struct backend_request request = request_of(1, PRECISION_BF16);
+    const struct backend_request request = request_of(1, PRECISION_F16);
     struct rig rig = rig_open(model, &request, true);
     struct optimizer *optimizer = NULL;
     float *momentum = calloc(model->parameters, sizeof(float)), *squares = calloc(model->parameters, sizeof(float));
@@ -735,7 +795,7 @@ Test(cuda, open_reports_a_missing_driver_or_gpu)
     expect_refusal("driver=0", 0, STATUS_UNAVAILABLE, "no NVIDIA driver on this machine");
     expect_refusal("driver=12040", 0, STATUS_UNAVAILABLE, "is for CUDA 12.4, this build is for 13.0");
     expect_refusal("gpus=0", 0, STATUS_UNAVAILABLE, "finds no GPU");
-    expect_refusal("capability=75", 0, STATUS_UNAVAILABLE, "compute capability 7.5: 8.0 or newer");
+    expect_refusal("capability=70", 0, STATUS_UNAVAILABLE, "compute capability 7.0: 7.5 or newer");
     expect_refusal("gpus=2", 2, STATUS_USAGE, "no such GPU: use 0 to 1");
     struct device *device = NULL;
     fake_control()->configure("gpus=2");
@@ -867,6 +927,40 @@ Test(cuda, allocates_while_another_thread_captures)
     rig.ops->describe(rig.backend, &text);
     cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
     cr_expect_eq(fake_control()->graphs(), 4, "two graphs in each of two steps");
+    text_release(&text);
+    rig_close(&rig);
+    model_destroy(model);
+}
+
+static atomic_bool training_ended;
+
+static void *keep_allocating(void *context)
+{
+    struct allocator *allocator = context;
+    while (!atomic_load(&training_ended) && allocator->status == STATUS_OK)
+        (void)allocate_and_free(allocator);
+    return NULL;
+}
+
+/* A GPU has no hook in its capture, so the other thread allocates all the time. */
+Test(cuda, captures_on_a_gpu_while_another_thread_allocates)
+{
+    if (!on_gpu())
+        cr_skip_test("allocates_while_another_thread_captures tests this on the fake device");
+    struct model *model = small_resnet(16);
+    const struct backend_request request = request_of(3, PRECISION_F32);
+    struct rig rig = rig_open(model, &request, true);
+    struct allocator allocator = {.device = rig.device};
+    struct text text = {0};
+    pthread_t thread;
+    cr_assert_eq(pthread_create(&thread, NULL, keep_allocating, &allocator), 0);
+    const uint64_t bits = train(&rig);
+    atomic_store(&training_ended, true);
+    cr_assert_eq(pthread_join(thread, NULL), 0);
+    cr_expect_eq(allocator.status, STATUS_OK);
+    rig.ops->describe(rig.backend, &text);
+    cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
+    cr_expect_eq(bits, trained("", &request, NULL));
     text_release(&text);
     rig_close(&rig);
     model_destroy(model);
@@ -1031,13 +1125,16 @@ Test(cuda, memory_is_zeroed_and_checked)
     OK(ops->host_alloc(device, sizeof host, &pinned));
     memset(pinned, 1, sizeof host);
     OK(ops->copy(ops->compute(device), pinned, memory, sizeof host));
-    cr_expect_eq(*(unsigned char *)pinned, 1, "the copy must be deferred");
+    if (!on_gpu())
+        cr_expect_eq(*(unsigned char *)pinned, 1, "the copy must be deferred");
     device_wait(device, ops->compute(device));
     for (size_t i = 0; i < sizeof host; i++)
         cr_expect_eq(((unsigned char *)pinned)[i], 0);
-    cr_expect_eq(ops->copy(ops->compute(device), host, memory, sizeof host + 1), STATUS_INTERNAL);
-    cr_expect_not_null(strstr(status_message(), "device cuda: copying memory: invalid argument"), "%s",
-                       status_message());
+    if (!on_gpu()) { /* CUDA does not promise to check bounds. */
+        cr_expect_eq(ops->copy(ops->compute(device), host, memory, sizeof host + 1), STATUS_INTERNAL);
+        cr_expect_not_null(strstr(status_message(), "device cuda: copying memory: invalid argument"), "%s",
+                           status_message());
+    }
     cr_expect_eq(ops->alloc(device, (size_t)1 << 40, &memory), STATUS_NO_MEMORY);
     cr_expect_null(memory);
     cr_expect_eq(ops->host_register(device, pinned, sizeof host), STATUS_UNAVAILABLE);

@@ -185,3 +185,68 @@ Test(dnn_golden, every_convolution_of_the_resnets_has_plans_on_a_described_h200)
     shapes_destroy(&shapes);
     dnn_close(dnn);
 }
+
+/* ---- other GPUs ---- */
+
+static void keep_warning(void *context, const char *line)
+{
+    text_add(context, line);
+}
+
+/* Plan ResNet-50 for the GPU in `file`. Return the number of passes without tensor cores, and collect the warning. */
+static int without_tensor_cores(const char *file, int batch, enum dtype type, size_t cap, struct text *warning)
+{
+    struct dnn_convolution *convolution[SHAPES_MAX];
+    struct model *model = NULL;
+    struct dnn *dnn = NULL;
+    char *description = NULL;
+    size_t length = 0, count = 0;
+    int passes = 0;
+    OK(file_read(file, 1 << 16, &description, &length));
+    OK(dnn_open(
+        &(struct dnn_request){.planning = true, .description = description, .note = keep_warning, .context = warning},
+        &dnn));
+    OK(model_create("resnet50", 1000, 224, &model));
+    for (int k = 0; k < model->layers; k++) {
+        if (model->layer[k].kind != LAYER_CONV)
+            continue;
+        struct dnn_convolution_request request = request_of_layer(&model->layer[k], batch, type, type == DTYPE_F32);
+        request.workspace_cap = cap;
+        request.candidates = 0;
+        convolution[count] = create(dnn, &request);
+        for (size_t d = 0; d < DNN_DIRECTIONS; d++)
+            passes += convolution[count]->planned[d] && !has_tensor_cores(convolution[count], d);
+        count++;
+    }
+    dnn_warn_of_workspace(dnn);
+    while (count > 0)
+        dnn_convolution_destroy(convolution[--count]);
+    model_destroy(model);
+    dnn_close(dnn);
+    free(description);
+    return passes;
+}
+
+/* The activations take half of the 40 GiB. */
+Test(dnn_golden, tf32_keeps_its_tensor_cores_on_an_a100_or_warns)
+{
+    static const char a100[] = CHORALE_SOURCE_DIR "/tests/nn/cuda/a100.json";
+    struct text warning = {NULL}, expected = {NULL};
+    cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, dnn_workspace_cap(20 * 1024 * MIB), &warning), 0);
+    cr_expect_str_empty(text_string(&warning));
+    const int passes = without_tensor_cores(a100, 256, DTYPE_F32, dnn_workspace_cap(0), &warning);
+    text_addf(&expected, "256 MiB leaves %d convolution passes without tensor cores: use --workspace=", passes);
+    cr_assert_not_null(strstr(text_string(&warning), text_string(&expected)), "%d: %s", passes, text_string(&warning));
+    const size_t advised = strtoul(strchr(text_string(&warning), '=') + 1, NULL, 10) * MIB;
+    cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, advised, &warning), 0, "the advice must help");
+    text_release(&warning);
+    text_release(&expected);
+}
+
+Test(dnn_golden, f16_has_tensor_cores_on_a_t4)
+{
+    struct text warning = {NULL};
+    const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
+    cr_expect_eq(without_tensor_cores(CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json", 64, DTYPE_F16, cap, &warning), 0);
+    text_release(&warning);
+}

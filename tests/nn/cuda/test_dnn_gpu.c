@@ -341,6 +341,14 @@ static void check_shapes(enum dtype type, bool tf32)
     }
 }
 
+static void skip_below_capability_8(void)
+{
+    struct cudaDeviceProp properties;
+    CUDA_OK(cudaGetDeviceProperties(&properties, 0));
+    if (properties.major < 8)
+        cr_skip_test("this GPU has neither bf16 nor tf32");
+}
+
 TestSuite(dnn_gpu, .init = open_gpu, .fini = close_gpu);
 
 Test(dnn_gpu, matches_plain_loops_in_f32)
@@ -350,11 +358,13 @@ Test(dnn_gpu, matches_plain_loops_in_f32)
 
 Test(dnn_gpu, matches_plain_loops_in_tf32)
 {
+    skip_below_capability_8();
     check_shapes(DTYPE_F32, true);
 }
 
 Test(dnn_gpu, matches_plain_loops_in_bf16)
 {
+    skip_below_capability_8();
     check_shapes(DTYPE_BF16, false);
 }
 
@@ -378,6 +388,7 @@ static void check_model(enum dtype type)
 
 Test(dnn_gpu, engines_agree_in_bf16)
 {
+    skip_below_capability_8();
     check_model(DTYPE_BF16);
 }
 

@@ -17,6 +17,7 @@ struct backend {
     struct step_result result[SLOTS];
     float *own;  /* holds a watched step's gradients until they are copied to the arena piece by piece */
     bool finite; /* all gradients of updates and all checked sums were finite */
+    float loss_scale;
 };
 
 static float *floats(const void *memory, size_t count)
@@ -37,6 +38,7 @@ static enum status open_backend(const struct backend_request *request, struct ba
     made->model = request->model;
     made->device = request->device;
     made->finite = true;
+    made->loss_scale = request->loss_scale;
     enum status status = NEW(made->own, request->model->parameters);
     if (status >= 0)
         status = backend_cpu.open(&cpu, &made->cpu);
@@ -79,6 +81,7 @@ struct step {
     const float *parameters;
     float *state, *gradients; /* gradients NULL: write to backend->own */
     struct batch batch;
+    float loss_scale;
 };
 
 static void must(enum status status)
@@ -103,6 +106,9 @@ static void run_step(struct toy_work *work)
     result->updates_finite = backend->finite;
     if ((long long)backend->done == toy_settings()->nan && toy_local_rank(backend->device) == 0)
         result->loss = NAN; /* The gradient stays finite, so other workers can't detect this. */
+    if (toy_settings()->limit >= 0 && step->loss_scale > (float)toy_settings()->limit &&
+        toy_local_rank(backend->device) % 2 == 1)
+        gradients[model->parameters - 1] = INFINITY; /* in the first bucket that backward finishes */
     backend->done++;
 }
 
@@ -151,7 +157,8 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
                           .parameters = parameters,
                           .state = state,
                           .gradients = watch == NULL ? gradients : NULL,
-                          .batch = *batch};
+                          .batch = *batch,
+                          .loss_scale = backend->loss_scale};
     toy_enqueue(backend->device, &step->work);
     backend->enqueued++;
     return watch != NULL ? enqueue_pieces(backend, gradients, watch) : STATUS_OK;
@@ -263,6 +270,30 @@ static enum status updates_finite(struct backend *backend, bool *finite)
     return STATUS_OK;
 }
 
+/* ---- dynamic loss scaling ---- */
+
+static enum status is_finite(struct backend *backend, float *gradients, bool *finite)
+{
+    toy_finish(backend->device);
+    const float *values = floats(gradients, backend->model->parameters);
+    *finite = true;
+    for (size_t i = 0; i < backend->model->parameters; i++)
+        *finite = *finite && isfinite(values[i]);
+    return STATUS_OK;
+}
+
+static enum status zero(struct backend *backend, float *gradients)
+{
+    toy_finish(backend->device);
+    memset(floats(gradients, backend->model->parameters), 0, backend->model->parameters * sizeof *gradients);
+    return STATUS_OK;
+}
+
+static void set_loss_scale(struct backend *backend, float scale)
+{
+    backend->loss_scale = scale;
+}
+
 /* ---- the rest ---- */
 
 static enum status evaluate(struct backend *backend, const float *parameters, const float *state,
@@ -304,6 +335,9 @@ static const struct backend_ops backend_toy = {
     .update = enqueue_update,
     .combine = enqueue_combine,
     .updates_finite = updates_finite,
+    .is_finite = is_finite,
+    .zero = zero,
+    .set_loss_scale = set_loss_scale,
     .evaluate = evaluate,
     .profile = profile,
     .describe = describe,

@@ -38,7 +38,7 @@ static pthread_once_t configured = PTHREAD_ONCE_INIT;
 static void configure(void)
 {
     const char *words = getenv("CHORALE_TOY"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
-    settings = (struct toy_settings){.seed = 1, .gpus = 1, .end = -1, .nan = -1};
+    settings = (struct toy_settings){.seed = 1, .gpus = 1, .end = -1, .nan = -1, .limit = -1};
     for (const char *at = words != NULL ? words : ""; *at != '\0'; at += strcspn(at, " "), at += strspn(at, " ")) {
         const char *equals = strchr(at, '=');
         const long long value = equals != NULL ? (long long)strtoull(equals + 1, NULL, 10) : 0;
@@ -50,6 +50,8 @@ static void configure(void)
             settings.end = value;
         else if (strncmp(at, "nan=", 4) == 0)
             settings.nan = value;
+        else if (strncmp(at, "limit=", 6) == 0)
+            settings.limit = value;
         else
             toy_fault("CHORALE_TOY: no such setting");
     }

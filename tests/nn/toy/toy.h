@@ -9,6 +9,7 @@
  *     gpus=N   number of GPUs (default 1)
  *     end=N    lose the device in step N
  *     nan=N    make rank 0's loss NaN in step N
+ *     limit=N  a loss scale above N makes an element of the gradient infinite, on the odd local ranks only
  */
 #ifndef CHORALE_TESTS_NN_TOY_TOY_H
 #define CHORALE_TESTS_NN_TOY_TOY_H
@@ -22,7 +23,7 @@
 struct toy_settings {
     uint64_t seed;
     int gpus;
-    long long end, nan; /* -1: never */
+    long long end, nan, limit; /* -1: never */
 };
 const struct toy_settings *toy_settings(void);
 

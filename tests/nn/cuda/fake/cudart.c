@@ -35,7 +35,7 @@ static cudaError_t set_error(cudaError_t code)
 /* ---- settings ---- */
 
 static struct fake_settings settings;
-static uint64_t state, waits, graphs, stalls, executions, imports;
+static uint64_t state, waits, graphs, stalls, executions, imports, launches;
 static pthread_once_t configured = PTHREAD_ONCE_INIT;
 
 static void set_word(const char *word)
@@ -67,7 +67,11 @@ static void set_word(const char *word)
         settings.import = value;
     else if (IS("refuse-capture"))
         settings.refuse_capture = true;
-    else {
+    else if (IS("zeros="))
+        settings.zeros = value;
+    else if (IS("launches="))
+        settings.launches = value;
+    else if (!IS("nccl-stuck=")) { /* nccl.c reads that one */
         (void)fprintf(stderr, "fake device: CHORALE_FAKE: %s is not a known setting\n", word);
         abort();
     }
@@ -79,7 +83,7 @@ static void configure(const char *words)
     char copy[256], *rest = NULL;
     settings = (struct fake_settings){
         .seed = 1, .gpus = 1, .driver = RUNTIME_VERSION, .capability = 90, .megabytes = 16384, .clobber = true};
-    waits = graphs = stalls = executions = imports = 0;
+    waits = graphs = stalls = executions = imports = launches = 0;
     snprintf(copy, sizeof copy, "%s", words);
     for (char *word = strtok_r(copy, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest))
         set_word(word);
@@ -116,8 +120,9 @@ struct block {
     size_t bytes;
     unsigned char *map; /* mapping with guard pages at both ends; NULL for registered memory */
     size_t map_bytes;
-    int file;     /* memfd, -1: none */
-    int exporter; /* process id of an imported block's owner */
+    int file;              /* memfd, -1: none */
+    int exporter;          /* process id of an imported block's owner */
+    unsigned char *copied; /* with the setting `zeros`: the pages that copies read; otherwise NULL */
     struct block *next;
 };
 
@@ -226,6 +231,8 @@ static void remove_block(struct block *block)
     *at = block->next;
     if (block->map != NULL)
         (void)munmap(block->map, block->map_bytes);
+    if (block->copied != NULL)
+        (void)munmap(block->copied, round_up(block->bytes, PAGE));
     if (block->file >= 0)
         (void)close(block->file);
     free(block);
@@ -512,6 +519,10 @@ static void release_kernel(void *kernel)
 
 static void launch(void *stream, void *kernel)
 {
+    if (fake_settings()->launches > 0 && __atomic_add_fetch(&launches, 1, __ATOMIC_RELAXED) > settings.launches) {
+        (void)fprintf(stderr, "fake device: too many kernel launches\n");
+        abort();
+    }
     (void)fake_enqueue(stream, &(struct fake_work){run_kernel, release_kernel, kernel});
 }
 
@@ -811,6 +822,18 @@ static bool shares_a_block(const struct ipc *ipc)
     return ipc->bytes % BLOCK != 0 && block != NULL;
 }
 
+/* Replace the view of kernels, of copies, or both by zeros. */
+static void spoil(struct block *block)
+{
+    const size_t bytes = round_up(block->bytes, PAGE);
+    const int anonymous = MAP_PRIVATE | MAP_ANONYMOUS;
+    block->copied = (settings.zeros & 2) != 0 ? mmap(NULL, bytes, PROT_READ, anonymous, -1, 0)
+                                              : mmap(NULL, bytes, PROT_READ, MAP_SHARED, block->file, 0);
+    if (block->copied == MAP_FAILED || ((settings.zeros & 1) != 0 && mmap(block->map + PAGE, bytes, PROT_NONE,
+                                                                          anonymous | MAP_FIXED, -1, 0) == MAP_FAILED))
+        abort();
+}
+
 cudaError_t cudaIpcOpenMemHandle(void **memory, cudaIpcMemHandle_t handle, unsigned flags)
 {
     struct ipc ipc;
@@ -830,6 +853,8 @@ cudaError_t cudaIpcOpenMemHandle(void **memory, cudaIpcMemHandle_t handle, unsig
     if (block != NULL) {
         block->exporter = ipc.process;
         *memory = block->base;
+        if (settings.zeros != 0)
+            spoil(block);
     }
     (void)pthread_mutex_unlock(&lock);
     if (mapped)
@@ -901,6 +926,9 @@ cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, enum cudaM
         if (copy->staged != NULL)
             memcpy(copy->staged, from, bytes);
     }
+    const struct block *source = find_block(from);
+    if (source != NULL && source->copied != NULL)
+        copy->from = source->copied + ((const unsigned char *)from - (source->map + PAGE));
     (void)pthread_mutex_unlock(&lock);
     if (!good) {
         release_copy(copy);

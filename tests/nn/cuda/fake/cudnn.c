@@ -36,7 +36,7 @@ typedef cudnnStatus_t destroy_fn(cudnnBackendDescriptor_t);
 static set_attribute_fn *real_set;
 static get_attribute_fn *real_get;
 static destroy_fn *real_destroy;
-static cudnnBackendDescriptor_t gpu; /* device properties from h200.json */
+static cudnnBackendDescriptor_t gpu; /* device properties from h200.json or t4.json */
 
 static void *real(const char *name)
 {
@@ -51,7 +51,9 @@ static void *real(const char *name)
 
 static void read_description(char *text, size_t size)
 {
-    FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.json", "r");
+    FILE *file = fopen(fake_settings()->capability < 80 ? CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json"
+                                                        : CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.json",
+                       "r");
     const size_t length = file != NULL ? fread(text, 1, size - 1, file) : 0;
     text[length] = '\0';
     if (file != NULL)
@@ -69,7 +71,7 @@ static void find_library(void)
         real_set(gpu, CUDNN_ATTR_DEVICEPROP_JSON_REPRESENTATION, CUDNN_TYPE_CHAR, (int64_t)strlen(text) + 1, text) !=
             CUDNN_STATUS_SUCCESS ||
         cudnnBackendFinalize(gpu) != CUDNN_STATUS_SUCCESS) {
-        (void)fprintf(stderr, "fake device: cuDNN rejects tests/nn/cuda/h200.json\n");
+        (void)fprintf(stderr, "fake device: cuDNN rejects the description of the GPU\n");
         abort();
     }
 }

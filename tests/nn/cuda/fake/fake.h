@@ -15,11 +15,14 @@
  *     gpus=N          number of GPUs
  *     first=N         physical index of GPU 0
  *     driver=VERSION  0 means no driver
- *     capability=NN   compute capability
+ *     capability=NN   compute capability; below 80, cuDNN plans for t4.json
  *     megabytes=N     size of device memory
  *     drop=N          ignore the Nth cudaStreamWaitEvent()
  *     fail=N          fail the Nth cuDNN execution
  *     import=N        fail the Nth IPC import and all later ones
+ *     zeros=N         imports succeed, but deliver zeros to kernels (1), copies (2) or both (3)
+ *     launches=N      abort at more than N kernel launches
+ *     nccl-stuck=N    NCCL never ends its initialisation (1), its allreduce call (2), its kernel (3) or its closing (4)
  *     clobber=0       do not overwrite workspaces
  *     refuse-capture  fail all graph captures
  */
@@ -32,7 +35,7 @@
 #include <stdint.h>
 
 struct fake_settings {
-    uint64_t seed, drop, megabytes, fail, import;
+    uint64_t seed, drop, megabytes, fail, import, zeros, launches;
     int gpus, driver, capability, first;
     bool refuse_capture, clobber;
 };

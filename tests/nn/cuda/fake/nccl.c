@@ -65,6 +65,17 @@ static const struct fake_control *find_control(void)
     return module != NULL ? dlsym(module, FAKE_CONTROL_SYMBOL) : NULL;
 }
 
+/* Never return if CHORALE_FAKE has this setting. */
+static void stick_with(const char *setting)
+{
+    const char *words = getenv("CHORALE_FAKE"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
+    const bool stuck = words != NULL && strstr(words, setting) != NULL;
+    if (!stuck)
+        return;
+    for (;;)
+        (void)pause();
+}
+
 /* ---- barrier and initialisation ---- */
 
 /* Wait for all ranks. Return false on timeout. */
@@ -143,6 +154,7 @@ static bool gpus_differ(const struct ncclComm *comm)
 
 ncclResult_t ncclCommInitRankConfig(ncclComm_t *out, int size, ncclUniqueId id, int rank, ncclConfig_t *config)
 {
+    stick_with("nccl-stuck=1");
     struct ncclComm *comm = calloc(1, sizeof *comm);
     if (comm == NULL || config->blocking != 1 || size > RANKS_MOST) {
         free(comm);
@@ -221,6 +233,7 @@ static void run(void *argument)
     const struct call *call = argument;
     struct ncclComm *comm = call->comm;
     const size_t size = size_of(call->type), step = SLOT / size;
+    stick_with("nccl-stuck=3");
     for (size_t begin = 0; begin < call->count; begin += step) {
         const size_t n = call->count - begin < step ? call->count - begin : step;
         unsigned char *to = (unsigned char *)call->output + begin * size;
@@ -248,6 +261,7 @@ static void run(void *argument)
 ncclResult_t ncclAllReduce(const void *input, void *output, size_t count, ncclDataType_t type, ncclRedOp_t op,
                            ncclComm_t comm, cudaStream_t stream)
 {
+    stick_with("nccl-stuck=2");
     const struct fake_control *control = find_control();
     if (control == NULL || !control->is_device(input) || !control->is_device(output))
         return ncclInvalidArgument;
@@ -270,6 +284,7 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t *error)
 
 ncclResult_t ncclCommFinalize(ncclComm_t comm)
 {
+    stick_with("nccl-stuck=4");
     return meet(comm) ? ncclSuccess : ncclSystemError;
 }
 
