@@ -11,10 +11,10 @@ endif()
 
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
 # The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
-foreach(target chorale chorale_device_cuda chorale_external_mpich chorale_external_nccl
-        chorale_external_openmpi chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric)
+set(program_targets chorale chorale_device_cuda chorale_external_mpich chorale_external_nccl chorale_external_openmpi
+    chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric)
+foreach(target ${program_targets})
     if(TARGET ${target})
-        set_target_properties(${target} PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale)
     endif()
 endforeach()
@@ -26,7 +26,7 @@ install(PROGRAMS hosts.sh python.sh DESTINATION ${data})
 install(FILES common.sh DESTINATION ${data})
 
 # CMake would pad the run paths of the built files with empty entries, which mean the working folder.
-foreach(target chorale_library chorale_bootstrap_pmix)
+foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
     if(TARGET ${target})
         set_target_properties(${target} PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON BUILD_WITH_INSTALL_RPATH ON)
     endif()

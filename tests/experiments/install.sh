@@ -3,6 +3,9 @@
 # shellcheck source=tests/experiments/scratch.sh
 source "$(dirname "$0")/scratch.sh"
 
+# An empty entry in a run path would load libraries from the working folder.
+test -z "$(readelf -d "$build/chorale" "$build"/*.so | sed -En '/R(UN)?PATH.*(\[:|::|:\])/p')"
+
 cmake --install "$build" --prefix "$scratch/first" >/dev/null
 mv first moved
 PATH=$scratch/moved/bin:$PATH
