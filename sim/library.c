@@ -87,10 +87,11 @@ enum status library_predict(const struct platform *platform, const char *library
         (below == NULL || (below->nodes == 1 && nodes > 1))) /* One node says nothing of the network. */
         below = above;
     if (below == NULL)
-        return fail(STATUS_REFUSED,
-                    "%s: platform %s has no times of this library: fit its benchmark with chorale calibrate "
-                    "--from=LOG, or simulate an algorithm such as ring",
-                    library, platform->name);
+        return fail(
+            STATUS_REFUSED,
+            "%s is external, and platform %s has no times of this library: fit its benchmark with chorale calibrate "
+            "--from=LOG, or simulate an algorithm such as ring",
+            library, platform->name);
     *time = workers > 1 ? from_curve(platform, below, nodes, workers, bytes) : (struct library_time){0};
     if (above != NULL && below->nodes < nodes) {
         const struct library_time other = from_curve(platform, above, nodes, workers, bytes);

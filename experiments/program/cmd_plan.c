@@ -15,7 +15,7 @@
 static const char head[] =
     "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"
     "       chorale plan --platform=FILE --parameters=7B --step=1.2s -n WORKERS [options]\n"
-    "Ranks algorithm, bucket and overlap by simulated step time (see docs/planning.md). Nothing is measured.\n";
+    "Ranks algorithm, bucket and overlap by simulated step time (see docs/planning.md).\n";
 
 static const struct option options_table[] = {
     {.key = "platform",

@@ -102,7 +102,7 @@ Test(spec, only_schedules_can_be_nested)
     expect_usage("db:inner=gossip", "method");
     expect_usage("hierarchical:intra=[double-buffered:inner=ring]", "method");
     expect_usage("hierarchical:intra=nccl", "external");
-    expect_usage("db:inner=pure_nccl", "external");
+    expect_usage("db:inner=[hierarchical:inter=pure_nccl]", "external");
 }
 
 Test(spec, nesting_has_a_limit)

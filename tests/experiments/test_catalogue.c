@@ -247,6 +247,8 @@ Test(catalogue, externals_are_refused_with_the_reason_and_not_in_all)
                                            "sim allreduce --allreduce=nccl --platform=" PLATFORM,
                                            "bench --allreduce=nccl -n 2 -e 8",
                                            "train --allreduce=pure_nccl -n 2",
+                                           "verify --allreduce=db:inner=nccl -n 3",
+                                           "bench --allreduce=db:inner=mpi -n 2 -e 8",
                                            "sim train --allreduce=mpi --platform=" PLATFORM " --profile=" PROFILE};
     for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
         struct outcome outcome;
