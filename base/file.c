@@ -326,8 +326,9 @@ enum status file_write_atomic(const char *path, const void *data, size_t length)
     if (is_stream(path))
         return write_stream(path, data, length);
     (void)snprintf(suffix, sizeof suffix, ".tmp.%ld", (long)getpid());
-    /* If `path` is a symbolic link, replace the link's target and keep the link. */
-    TRY(writer_open(realpath(path, target) != NULL ? target : path, suffix, &writer));
+    /* If `path` is a symbolic link, replace the link's target and keep the link. Other paths must stay as they are. */
+    const bool is_link = readlink(path, target, sizeof target) > 0;
+    TRY(writer_open(is_link && realpath(path, target) != NULL ? target : path, suffix, &writer));
     const enum status status = file_append(&writer, data, length);
     if (status == STATUS_OK)
         return finish_temporary(writer.fd, writer.path, writer.temporary, writer.named);

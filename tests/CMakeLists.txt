@@ -103,7 +103,7 @@ foreach(script install packages pytorch wheel)
 endforeach()
 
 foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_plain_library
-        comm_worker_library)
+        comm_worker_library comm_worker_verbs)
     target_link_libraries(${program} PRIVATE chorale_library)
 endforeach()
 chorale_test(comm.library ${CMAKE_CURRENT_SOURCE_DIR}/comm/library.sh ${CMAKE_BINARY_DIR} ${PROJECT_VERSION})
@@ -117,10 +117,11 @@ if(TARGET chorale_device_fake)
     add_dependencies(experiments_test_device_train chorale_device_fake)
 endif()
 
-# test_patience.c preloads this library.
+# test_patience.c and test_tolerate.c preload this library.
 add_library(hold MODULE experiments/hold.c)
 set_target_properties(hold PROPERTIES PREFIX "")
 add_dependencies(experiments_test_patience hold)
+add_dependencies(experiments_test_tolerate hold)
 
 # providers.py loads this library in place of libfabric.
 list(GET FABRIC_LINK_LIBRARIES 0 real_libfabric)

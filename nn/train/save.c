@@ -7,6 +7,7 @@
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/resume.h"
+#include "nn/train/tolerance.h"
 
 enum { CHECKPOINTS_KEPT = 2, MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };
 
@@ -89,9 +90,9 @@ static enum status write_file(const struct trainer *trainer, struct saving *savi
     struct checkpoint_writer *writer = NULL;
     struct text path = {0};
     if (rank == MODEL_FILE)
-        text_addf(&path, "%s/" FINAL_MODEL, text_string(&trainer->folder));
+        text_addf(&path, "%s/" FINAL_MODEL, tolerance_folder(trainer));
     else
-        checkpoint_path(text_string(&trainer->folder), saving->step, rank, &path);
+        checkpoint_path(tolerance_folder(trainer), saving->step, rank, &path);
     enum status status = text_check(&path);
     if (status >= 0)
         status = checkpoint_create(path.data, json_incref(header), contents->section, contents->count, &writer);
@@ -187,7 +188,7 @@ static enum status write_main_file(const struct trainer *trainer, struct saving 
                     (size_t)trainer->plan->vectors * (size_t)job_size(trainer->job) * sizeof(double));
     add_section(&contents, "step times", count > 0 ? times : &(double){0}, count * sizeof *times);
     TRY(write_file(trainer, saving, MAIN_FILE, main_header(trainer, saving), &contents));
-    return saving->finite ? remove_outdated(text_string(&trainer->folder), saving->step) : STATUS_OK;
+    return saving->finite ? remove_outdated(tolerance_folder(trainer), saving->step) : STATUS_OK;
 }
 
 /* Copy the batch-norm statistics to the host. Replicated workers gather them for the main file. */

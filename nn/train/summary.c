@@ -241,7 +241,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
                            {"summary_version", json_integer(SUMMARY_VERSION)});
     if (*summary == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");
-    text_addf(&path, "%s/summary.json", text_string(&trainer->folder));
+    text_addf(&path, "%s/summary.json", tolerance_folder(trainer));
     enum status status = text_check(&path);
     if (status >= 0 && job_rank(trainer->job) == 0)
         status = json_write(text_string(&path), *summary);

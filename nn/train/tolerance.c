@@ -5,8 +5,10 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/clock.h"
+#include "base/file.h"
 
 enum {
     SNAPSHOT_STEPS = 16,
@@ -62,7 +64,9 @@ struct tolerance {
     struct train_settings settings;
     double began; /* this host's clock when the throughput measurement began */
     bool has_applicant;
-    char cause[512]; /* the error that ended the previous generation */
+    char cause[512];                                    /* the error that ended the previous generation */
+    char own_folder[PATH_MAX + 32], way[PATH_MAX + 48]; /* this generation's subfolder, and the path through it */
+    bool claimed, removes_own_folder;
 };
 
 enum status tolerance_create(const struct job *job, struct tolerance **tolerance)
@@ -76,9 +80,42 @@ enum status tolerance_create(const struct job *job, struct tolerance **tolerance
 
 void tolerance_destroy(struct tolerance *tolerance)
 {
-    if (tolerance != NULL)
-        free(tolerance->vectors);
+    if (tolerance == NULL)
+        return;
+    if (tolerance->removes_own_folder)
+        (void)rmdir(tolerance->own_folder);
+    free(tolerance->vectors);
     free(tolerance);
+}
+
+/* ---- the run's folder ---- */
+
+/* The barrier stops a dropped worker that has created its subfolder anew. */
+enum status tolerance_claim_folder(const struct trainer *trainer)
+{
+    struct tolerance *tolerance = trainer->request->tolerance;
+    if (tolerance == NULL || tolerance->claimed)
+        return STATUS_OK;
+    job_enter(trainer->job, JOB_FILES);
+    for (int generation = 0; generation <= job_generation(trainer->job); generation++) {
+        (void)snprintf(tolerance->own_folder, sizeof tolerance->own_folder, "%s/.generation-%d",
+                       text_string(&trainer->folder), generation);
+        if (generation < job_generation(trainer->job) && job_rank(trainer->job) == 0)
+            (void)rmdir(tolerance->own_folder);
+    }
+    (void)snprintf(tolerance->way, sizeof tolerance->way, "%s/..", tolerance->own_folder);
+    tolerance->removes_own_folder = job_rank(trainer->job) == 0;
+    const enum status status = job_rank(trainer->job) == 0 ? folder_create(tolerance->own_folder) : STATUS_OK;
+    job_enter(trainer->job, JOB_COMPUTES);
+    TRY(status);
+    tolerance->claimed = true;
+    return job_barrier(trainer->job);
+}
+
+const char *tolerance_folder(const struct trainer *trainer)
+{
+    const struct tolerance *tolerance = trainer->request->tolerance;
+    return tolerance != NULL && tolerance->claimed ? tolerance->way : text_string(&trainer->folder);
 }
 
 /* ---- beginning a generation ---- */
@@ -153,7 +190,7 @@ enum status tolerance_begin(struct trainer *trainer)
         TRY(choose_recovery(trainer, history));
     if (history->attempts++ > trainer->settings->tolerate + SPARE_ATTEMPTS)
         return fail(STATUS_MISMATCH, "--tolerate: regrouping does not help: %s", tolerance->cause);
-    tolerance->has_applicant = false;
+    tolerance->has_applicant = tolerance->claimed = false;
     tolerance->settings = *trainer->settings;
     tolerance->settings.change_workers |= job_generation(trainer->job) > 0;
     if (history->snapshot.step > 0)
@@ -163,7 +200,8 @@ enum status tolerance_begin(struct trainer *trainer)
     trainer->settings = &tolerance->settings;
     memcpy(trainer->started, history->started, sizeof trainer->started);
     text_add(&trainer->folder, history->folder);
-    return text_check(&trainer->folder);
+    TRY(text_check(&trainer->folder));
+    return trainer->folder.length > 0 ? tolerance_claim_folder(trainer) : STATUS_OK;
 }
 
 void tolerance_position(struct trainer *trainer)

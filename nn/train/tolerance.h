@@ -4,7 +4,11 @@
  * snapshot in each worker's memory. All workers take it after the same step, while no exchange is in flight.
  * The other methods continue from the last checkpoint.
  *
- * run.c calls these functions in the order below. Without --tolerate they do nothing. */
+ * A dropped worker can wake up in the middle of writing or deleting a file. Each generation therefore reaches the run's
+ * folder as FOLDER/.generation-N/.., and the next generation removes that subfolder. All later file operations of the
+ * dropped worker then fail, without a gap between a check and the operation.
+ *
+ * The trainer calls these functions in the order below. Without --tolerate they do nothing. */
 #ifndef CHORALE_NN_TRAIN_TOLERANCE_H
 #define CHORALE_NN_TRAIN_TOLERANCE_H
 
@@ -13,6 +17,10 @@
 /* Collective. Agree on the run's history, and adapt trainer->settings. Sets trainer->folder if the run has one.
  * In generation 0, refuse a run that could not continue with fewer workers. */
 enum status tolerance_begin(struct trainer *trainer) MUST_CHECK;
+/* Collective. Call it once trainer->folder exists. Afterwards no earlier generation can change that folder. */
+enum status tolerance_claim_folder(const struct trainer *trainer) MUST_CHECK;
+/* Return the path through which to change files in trainer->folder. */
+const char *tolerance_folder(const struct trainer *trainer);
 /* Set the first step and the data position if there is a snapshot. */
 void tolerance_position(struct trainer *trainer);
 /* Collective. Load the snapshot, if there is one. A worker without it gets a neighbour's. */

@@ -254,8 +254,6 @@ static bool same_folder(const char *a, const char *b)
 static enum status create_folder(const struct train_settings *settings, struct text *folder, FILE **log)
 {
     struct text from = {0};
-    if (folder->length > 0) /* an earlier generation of the job has created it */
-        return run_folder_take_over(text_string(folder), log);
     if (settings->out != NULL)
         TRY(checkpoint_check_versions(settings->out));
     if (settings->resume == NULL || settings->resume[0] == '\0') {
@@ -279,7 +277,10 @@ static enum status open_folder(struct trainer *trainer, FILE **log)
     char path[PATH_MAX] = "";
     if (job_rank(trainer->job) == 0) {
         job_enter(trainer->job, JOB_FILES);
-        TRY(create_folder(trainer->settings, &trainer->folder, log));
+        if (trainer->folder.length > 0) /* an earlier generation of the job has created it */
+            TRY(run_folder_take_over(tolerance_folder(trainer), log));
+        else
+            TRY(create_folder(trainer->settings, &trainer->folder, log));
         if (snprintf(path, sizeof path, "%s", text_string(&trainer->folder)) >= PATH_MAX)
             return fail(STATUS_REFUSED, "--out: the path is too long");
         if (strcmp(trainer->settings->checkpoint, "never") != 0)
@@ -289,7 +290,8 @@ static enum status open_folder(struct trainer *trainer, FILE **log)
     TRY(together_broadcast(trainer->job, 0, path, sizeof path));
     text_clear(&trainer->folder);
     text_add(&trainer->folder, path);
-    return text_check(&trainer->folder);
+    TRY(text_check(&trainer->folder));
+    return tolerance_claim_folder(trainer);
 }
 
 void trainer_report_start(const struct trainer *trainer)

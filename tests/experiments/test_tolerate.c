@@ -215,6 +215,53 @@ Test(tolerate, the_next_leader_waits_for_a_worker_that_notices_the_hang_late)
     expect_worker_0_dropped("kill -STOP $p2; sleep $((DEADLINE + 4)); kill -CONT $p2");
 }
 
+/* Worker 0 of 3 stops before the `call` of hold.c, and wakes up after the others have finished. It must then fail and
+ * leave their files as they are. The summary must list it as the only change. */
+static void expect_no_trace_of_worker_0(const char *call, const char *options)
+{
+    char script[4096];
+    struct outcome outcome;
+    (void)snprintf(script, sizeof script,
+                   "OPTIONS='%s'\n%sexport LD_PRELOAD=" CHORALE_WORKERS "/hold.so HOLD_RANK=0 HOLD_STOP=%s\n"
+                   "start 0; unset LD_PRELOAD; start 1; start 2; wait $p1; a=$?; wait $p2; b=$?\n"
+                   "grep -qs '^State:.T' /proc/$p0/status || echo 'never stopped' >>log; cksum a/* >before\n"
+                   "while grep -qs '^State:.[RSDT]' /proc/$p0/status; do kill -CONT $p0; sleep 0.02; done\n"
+                   "wait $p0; echo \"exits $? $a $b\" >>log; cksum a/* | diff before - >>log && echo unchanged >>log",
+                   options, BY_HAND("3", "--steps=20 --tolerate=1 --deadline=$DEADLINE $OPTIONS"), call);
+    script_run_until(script, "*worker 0 left: 2 of 3*exits 1 0 0*", &outcome);
+    cr_expect(contains(outcome.err, "unchanged") && !contains(outcome.err, "never stopped"), "%s", outcome.err);
+    outcome_release(&outcome);
+    json_t *summary = json_load_file("a/summary.json", 0, NULL);
+    cr_expect_eq(integer_of(summary, "workers"), 2);
+    cr_expect_eq(json_array_size(json_object_get(json_object_get(summary, "tolerance"), "changes")), 1);
+    json_decref(summary);
+}
+
+Test(tolerate, a_dropped_worker_0_does_not_replace_the_summary)
+{
+    expect_no_trace_of_worker_0("fsync:1", "");
+    run("", "! ls -A a | grep generation");
+}
+
+/* Its first fsync() is for the log. After its checkpoint, it would delete the later ones. */
+Test(tolerate, a_dropped_worker_0_does_not_delete_checkpoints)
+{
+    expect_no_trace_of_worker_0("fsync:2", "--allreduce=ring --checkpoint=5");
+}
+
+/* The others must not take its lock on the folder for that of another run. */
+Test(tolerate, worker_0_may_hang_while_it_opens_the_data)
+{
+    run("", "mkdir set && head -c 122960 /dev/zero >set/train.bin && head -c 30740 /dev/zero >set/test.bin");
+    expect_no_trace_of_worker_0("pread:1", "--data=set");
+}
+
+/* It first lists /dev/shm, inside job_join(). The others then begin in generation 1, but have not been restarted. */
+Test(tolerate, worker_0_may_hang_while_it_joins)
+{
+    expect_no_trace_of_worker_0("opendir:1", "");
+}
+
 /* Worker 1 has given up worker 0 by the time that both others wake up. */
 Test(tolerate, a_leader_that_wakes_up_in_time_keeps_all_workers)
 {

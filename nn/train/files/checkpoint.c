@@ -613,8 +613,10 @@ static void remove_rest(const char *folder, uint64_t oldest, uint64_t latest)
             continue;
         const size_t length = strlen(rest);
         const bool unfinished = length >= 4 && strcmp(rest + length - 4, ".tmp") == 0;
+        char path[PATH_MAX + NAME_MAX + 2]; /* unlinkat() would bypass the protection of tolerance.h */
+        (void)snprintf(path, sizeof path, "%s/%s", folder, entry->d_name);
         if (unfinished || (strncmp(rest, ".worker-", 8) == 0 && (step < oldest || step > latest)))
-            (void)unlinkat(dirfd(entries), entry->d_name, 0);
+            (void)unlink(path);
     }
     (void)closedir(entries);
 }

@@ -123,7 +123,6 @@ enum status run_folder_take_over(const char *folder, FILE **log)
     struct text path = {0};
     char *lines = NULL;
     size_t bytes = 0;
-    TRY(folder_create(folder));
     enum status status = open_log(folder, true, log);
     if (status != STATUS_REFUSED)
         return status;
