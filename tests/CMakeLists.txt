@@ -122,6 +122,7 @@ add_library(hold MODULE experiments/hold.c)
 set_target_properties(hold PROPERTIES PREFIX "")
 add_dependencies(experiments_test_patience hold)
 add_dependencies(experiments_test_tolerate hold)
+add_dependencies(experiments_test_doctor limited_fabric)
 
 # providers.py loads this library in place of libfabric.
 list(GET FABRIC_LINK_LIBRARIES 0 real_libfabric)

@@ -80,7 +80,7 @@ Test(doctor, reports_every_check)
     check_document(document);
     for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++)
         (void)finding_of(document, lines[i][0], lines[i][1]);
-    expect_finding(document, "transport", "tcp", "ok", "two workers exchanged vectors");
+    expect_finding(document, "transport", "tcp", "ok", "two workers exchanged vectors of 1 MiB");
     json_decref(document);
     struct outcome outcome;
     program_run("doctor", &outcome);
@@ -106,7 +106,7 @@ Test(doctor, fails_with_too_few_open_files)
 
 Test(doctor, reports_limits_and_access_to_other_workers)
 {
-    json_t *document = doctor("unset FI_TCP_IFACE FI_NET_IFACE FI_SOCKETS_IFACE FI_PROVIDER FI_SHM_DISABLE_CMA; "
+    json_t *document = doctor("unset $(env | grep -o '^FI_[A-Z0-9_]*'); "
                               "ulimit -S -l 8; exec \"$CHORALE\" doctor --json",
                               0);
     expect_finding(document, "limit", "locked memory", "ok", "8 KiB");
@@ -279,10 +279,122 @@ Test(doctor, fails_with_incomplete_launcher_variables)
 
 Test(doctor, notes_invalid_libfabric_variables)
 {
-    json_t *document =
-        doctor("export FI_TCP_IFACE=nosuch0 PMIX_NAMESPACE=job PMIX_RANK=0; exec \"$CHORALE\" doctor --json", 0);
+    json_t *document = doctor(
+        "export FI_TCP_IFACE=nosuch0 PMIX_NAMESPACE=job PMIX_RANK=0 FI_VERBS_IFACE=nosuch1 FI_OFI_RXM_USE_SRX=1; "
+        "exec \"$CHORALE\" doctor --json --local",
+        0);
+    expect_finding(document, "network", "FI_VERBS_IFACE", "note", "interface nosuch1");
+    expect_finding(document, "network", "FI_OFI_RXM_USE_SRX", "note", "1");
     expect_finding(document, "network", "FI_TCP_IFACE", "note", "interface nosuch0");
     expect_finding(document, "network", "launcher", "ok", "PMIx"); /* the trials must ignore this launcher */
     expect_finding(document, "transport", "shm", "ok", "exchanged");
+    json_decref(document);
+}
+
+Test(doctor, notes_a_broken_gpu_driver_and_a_limit_on_file_sizes)
+{
+    json_t *document = doctor(": >libcuda.so.1; export LD_LIBRARY_PATH=$PWD:$LD_LIBRARY_PATH; ulimit -f 2000; exec "
+                              "\"$CHORALE\" doctor --json",
+                              0);
+    expect_finding(document, "GPU", "driver", "note", "libcuda.so.1");
+    expect_finding(document, "memory", "/dev/shm", "note", "ulimit -f");
+    json_decref(document);
+}
+
+/* The host has a stale name, an unplugged cable, more addresses than a report holds, and two unusable adapters. */
+Test(doctor, notes_each_fault_of_a_neglected_host)
+{
+    struct outcome outcome;
+    if (!may(
+            "PATH=$PATH:/usr/sbin:/sbin; unshare -mnu sh -c 'mount -t tmpfs none /sys/class && ip link add type veth'"))
+        cr_skip_test("needs iproute2 and the right to create namespaces");
+    program_write("host.sh",
+                  "set -e; PATH=$PATH:/usr/sbin:/sbin\n"
+                  "hostname moved; echo 192.0.2.77 moved >hosts; mount --bind hosts /etc/hosts\n"
+                  "ip link set lo up; ip link add cut type veth peer name end\n"
+                  "ip address add 192.0.2.1/24 dev cut; ip link set cut up\n"
+                  "seq 300 | awk '{ print \"address add 127.1.\" int($1 / 200) \".\" $1 % 200 \"/32 dev lo\" }' |\n"
+                  "    ip -batch -\n"
+                  "mount -t tmpfs none /sys/class; cd /sys/class\n"
+                  "mkdir -p infiniband/mlx5_0/ports/1 infiniband/rdmap0s6/device\n"
+                  "echo 1: DOWN >infiniband/mlx5_0/ports/1/state\n"
+                  "ln -s ../../bus/pci/drivers/efa infiniband/rdmap0s6/device/driver\n"
+                  "ulimit -l 64; exec \"$CHORALE\" doctor --json\n");
+    script_run("exec unshare -mnu sh host.sh", &outcome);
+    cr_expect(outcome.exit_code == 0 && contains(outcome.err, "omits"), "%s", outcome.err);
+    json_t *document = json_loads(outcome.out, 0, NULL);
+    outcome_release(&outcome);
+    check_document(document);
+    expect_finding(document, "network", "host name", "note", "192.0.2.77, which is no address of this host");
+    expect_finding(document, "network", "cut", "note", "no carrier");
+    expect_finding(document, "limit", "locked memory", "note", "64 KiB");
+    expect_finding(document, "transport", "tcp", "ok", "exchanged");
+    expect_finding(document, "transport", "verbs", "note", "the port of mlx5_0 is not active");
+    expect_finding(document, "transport", "efa", "note", "rdmap0s6, but libfabric does not offer it");
+    json_decref(document);
+}
+
+/* Four workers form the nodes 2+1+1, and run `before` first. */
+#define JOB(before)                                                                                                    \
+    "exec \"$CHORALE\" run -n 4 -- sh -c 'export CHORALE_NODE=$((RANK > 1 ? RANK : 0)); " before                       \
+    " exec \"$0\" doctor --json --interface=lo' \"$CHORALE\""
+
+static size_t count_findings(const json_t *document, const char *fragment)
+{
+    size_t count = 0;
+    const json_t *lines = json_object_get(document, "checks");
+    for (size_t i = 0; i < json_array_size(lines); i++)
+        count += contains(string_of(json_array_get(lines, i), "value"), fragment);
+    return count;
+}
+
+Test(doctor, checks_all_hosts_and_links_of_a_job)
+{
+    json_t *document = doctor(JOB("[ $RANK != 3 ] || ulimit -n 60;"), 0);
+    check_document(document);
+    expect_finding(document, "transport", "shm", "ok", "exchanged");
+    expect_finding(document, "job", "workers", "ok", "4 joined, on 3 hosts (2+1+1)");
+    expect_finding(document, "job", "allreduce", "ok", "right sums");
+    cr_expect_geq(count_findings(document, " us, bandwidth "), 4); /* three links and their median */
+    cr_expect_eq(count_findings(document, "#2: 60 per process"), 1);
+    json_decref(document);
+}
+
+Test(doctor, fails_a_job_of_which_one_host_has_no_network)
+{
+    struct outcome outcome;
+    script_run(JOB("if [ $RANK = 2 ]; then " NO_LIBFABRIC "fi;"), &outcome);
+    cr_expect_eq(outcome.exit_code, 1);
+    json_t *document = json_loads(outcome.out, 0, NULL);
+    cr_assert_not_null(document, "%s", outcome.err);
+    check_document(document);
+    expect_finding(document, "job", "transport", "bad", "worker 2: cannot load libfabric");
+    json_decref(document);
+    outcome_release(&outcome);
+}
+
+Test(doctor, fails_a_job_whose_other_worker_never_comes)
+{
+    json_t *document = doctor(FREE_PORT "; export RANK=0 WORLD_SIZE=2 MASTER_ADDR=127.0.0.1 MASTER_PORT=$PORT; "
+                                        "exec \"$CHORALE\" doctor --json --deadline=1",
+                              1);
+    expect_finding(document, "transport", "shm", "ok", "exchanged");
+    expect_finding(document, "job", "workers", "bad", "");
+    json_decref(document);
+    REFUSED("doctor --transport=tcp", 2, "a launcher's job");
+}
+
+/* tests/comm/limited_fabric.c provides these adapters. */
+Test(doctor, exchanges_over_each_adapter_of_each_provider)
+{
+    json_t *document = doctor("export LD_LIBRARY_PATH=" CHORALE_WORKERS "/limited:$LD_LIBRARY_PATH "
+                              "LIMITED_ADAPTERS='cxi0 efa0 verbs0 verbs1' LIMITED_GARBLES='efa0 verbs1'; "
+                              "exec \"$CHORALE\" doctor --json",
+                              0);
+    check_document(document);
+    expect_finding(document, "transport", "cxi", "ok", "exchanged");
+    expect_finding(document, "transport", "efa", "note", "efa0: ");
+    expect_finding(document, "transport", "verbs", "ok", "verbs0");
+    cr_expect_eq(count_findings(document, "verbs1: "), 1);
     json_decref(document);
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # hosts.sh - jobs on hosts emulated by experiments/hosts.sh: shared memory within a host, tcp between hosts. Covers
-# every exact schedule, --inject, training, a signal, a killed worker, and a lost link with and without --tolerate.
+# every exact schedule, --inject, training, doctor, a signal, a killed worker, and a lost link with and without --tolerate.
 #
 #   tests/system/hosts.sh [PROGRAM]        default build/release/chorale
 #
@@ -190,6 +190,43 @@ impaired() {
         grep -q '"transport": "tcp"' out && grep -q 'switches node memory off' out
 }
 
+on_host() {
+    "$hosts" exec "$1" --set="$set_name" -- "${@:2}"
+}
+
+# megabytes PAIR: print the bandwidth of that link in doctor's report, in MB/s.
+megabytes() {
+    sed -n "s/.* $1  *\(slow link: \)\?latency [^,]*, bandwidth \([^ ]* [MG]\).*/\2/p" out | awk '{ print $1 * ($2 == "G" ? 1000 : 1) }'
+}
+
+# h3 sends 2 MB/s at most, so its round trips cannot exceed twice that. Only a loaded machine can hide it.
+slow_host() {
+    local code
+    on_host 3 tc qdisc add dev eth0 root tbf rate 16mbit burst 16kb latency 500ms || return 1
+    job doctor --deadline=90
+    code=$?
+    on_host 3 tc qdisc delete dev eth0 root
+    grep ' job ' out
+    [[ $code -eq 0 && $(grep -c ' job  *h.,h. .*latency' out) -eq 6 ]] && awk "BEGIN { exit !($(megabytes h2,h3) < 4.2) }" &&
+        { grep -q '^note  job  *h3  *slow host' out || awk "BEGIN { exit !($(megabytes h1,h2) < 8) }"; }
+}
+
+# h3 reaches the control server and nothing else, as behind a firewall.
+unreachable_with_deadline() {
+    # shellcheck disable=SC2016 # the inner shell expands these
+    timeout -k 5 $((100 + 10 * $1)) "$hosts" run --set="$set_name" --workers=1 -- sh -c '
+        [ "$RANK" != 2 ] || { ip rule add pref 1 ipproto tcp dport "$MASTER_PORT" table main &&
+            ip rule add pref 2 ipproto tcp to 10.77.0.0/24 blackhole; }; exec "$@"' sh "$program" doctor --deadline="$1" >out 2>&1
+    local code=$?
+    on_host 3 sh -c 'ip rule delete pref 1; ip rule delete pref 2'
+    grep ' job ' out
+    [[ $code -eq 1 && $(grep -c ' job  *h.  *unreachable' out) -eq 1 ]] && grep -q '^bad   job  *h3  *unreachable: 3 of 3' out
+}
+
+unreachable_host() {
+    unreachable_with_deadline 4 || unreachable_with_deadline 16 || unreachable_with_deadline 64
+}
+
 # Workers must get time to clean up after a signal. SIGHUP is reset in case the test runs under nohup.
 interruption() {
     local run i
@@ -211,6 +248,8 @@ check "an interruption" interruption
 check "every exact schedule" all_schedules
 check "impairments" impaired
 check "training" training
+check "doctor names a slow host" slow_host
+check "doctor names an unreachable host" unreachable_host
 check "a worker killed on another host" death
 check "a link that goes down" lost_link
 check "--tolerate on a split network" split_network

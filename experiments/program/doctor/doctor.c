@@ -1,16 +1,16 @@
-/* doctor.c - checks of the build, its modules, GPUs, memory and the network. */
-#define _GNU_SOURCE /* IFF_UP */
+/* doctor.c - checks of the build, its modules, GPUs, memory and the network, and the list of all checks. */
+#define _GNU_SOURCE /* IFF_UP, environ */
 #include "experiments/program/doctor/doctor.h"
 
 #include <dlfcn.h>
 #include <errno.h>
-#include <fcntl.h>
 #include <ifaddrs.h>
 #include <net/if.h>
 #include <netdb.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/file.h"
 #include "base/module.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/bootstrap/store.h"
@@ -105,13 +105,38 @@ static void check_module(const struct check *check, struct report *report)
     text_release(&version);
 }
 
+static void report_without_driver(const struct check *check, struct report *report, const char *driver)
+{
+    const char *why = dlerror();
+    const bool absent = strncmp(why, driver, strlen(driver)) == 0 && strstr(why, "No such file") != NULL;
+    if (absent && !file_exists("/dev/nvidiactl") && !file_exists("/proc/driver/nvidia"))
+        report_add(report, DOCTOR_OK, check->name, NULL, "%s not found; only --device=cuda needs it", driver);
+    else
+        report_add(report, DOCTOR_NOTE, check->name,
+                   "for --device=cuda, reinstall NVIDIA's driver, or start the container with --gpus=all", "%s", why);
+}
+
+/* A GPU that the driver lists can still be too old for the module, or be taken by another process. */
+static void check_gpu(struct report *report, int number, const char *name)
+{
+    const struct device_module *module = NULL;
+    struct device *device = NULL;
+    if (device_module_load("cuda", &module) != STATUS_OK ||
+        module->open(&(struct device_request){.number = number}, &device) != STATUS_OK) {
+        report_add(report, DOCTOR_NOTE, "device", NULL, "cuda:%d is %s, but does not open: %s", number, name,
+                   status_message());
+        return;
+    }
+    device->ops->close(device);
+    report_add(report, DOCTOR_OK, "device", NULL, "cuda:%d is %s", number, name);
+}
+
 static void check_gpus(const struct check *check, struct report *report)
 {
     static const char driver[] = "libcuda.so.1";
     int (*init)(unsigned), (*get_name)(char *, int, int);
-    char name[128] = "";
     if (dlopen(driver, RTLD_NOW) == NULL) {
-        report_add(report, DOCTOR_OK, check->name, NULL, "%s not found; only --device=cuda needs it", driver);
+        report_without_driver(check, report, driver);
         return;
     }
     const int code = find_function(driver, "cuInit", &init) ? init(0) : -1;
@@ -119,9 +144,11 @@ static void check_gpus(const struct check *check, struct report *report)
     report_add(report, gpus > 0 ? DOCTOR_OK : DOCTOR_NOTE, check->name, "only --device=cuda needs a GPU",
                "CUDA %d.%d, %d GPU%s (cuInit returned %d)", version / 1000, version % 1000 / 10, gpus,
                plural((size_t)gpus), code);
-    for (int gpu = 0; gpu < gpus && find_function(driver, "cuDeviceGetName", &get_name); gpu++)
-        if (get_name(name, sizeof name, gpu) == 0)
-            report_add(report, DOCTOR_OK, "device", NULL, "cuda:%d is %s", gpu, name);
+    for (int gpu = 0; gpu < gpus; gpu++) {
+        char name[128] = "";
+        const bool named = find_function(driver, "cuDeviceGetName", &get_name) && get_name(name, sizeof name, gpu) == 0;
+        check_gpu(report, gpu, named ? name : "unnamed");
+    }
 }
 
 /* ---- host ---- */
@@ -147,8 +174,12 @@ static void check_cores(const struct check *check, struct report *report)
 static void check_memory(const struct check *check, struct report *report)
 {
     const uint64_t bytes = host_memory_available();
-    report_add(report, bytes > 0 && bytes < 512 * MIB ? DOCTOR_NOTE : DOCTOR_OK, check->name,
-               "free some memory, or raise the container's memory.max", "%.0f MiB available", (double)bytes / MIB);
+    if (bytes == 0)
+        report_add(report, DOCTOR_NOTE, check->name, "mount /proc, or raise the container's memory.max",
+                   "none, or unknown");
+    else
+        report_add(report, bytes < 512 * MIB ? DOCTOR_NOTE : DOCTOR_OK, check->name,
+                   "free some memory, or raise the container's memory.max", "%.0f MiB available", (double)bytes / MIB);
 }
 
 static void check_shared(const struct check *check, struct report *report)
@@ -162,6 +193,9 @@ static void check_shared(const struct check *check, struct report *report)
                        plural((size_t)removed));
     if (access("/dev/shm", W_OK | X_OK) != 0)
         report_add(report, DOCTOR_NOTE, check->name, cure, "%s", strerror(errno));
+    else if (!host_may_write(TRANSPORT_SHM_BYTES))
+        report_add(report, DOCTOR_NOTE, check->name, "for shared memory, raise it", "ulimit -f is below %.0f MiB",
+                   TRANSPORT_SHM_BYTES / MIB);
     else
         report_add(report, workers < 2 ? DOCTOR_NOTE : DOCTOR_OK, check->name, cure,
                    "%.0f MiB free%s: enough for %llu workers of %.0f MiB", (double)bytes / MIB, stale,
@@ -176,7 +210,7 @@ static void check_name(const struct check *check, struct report *report)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
     struct addrinfo *list = NULL;
-    char name[256] = "", address[HOST_ADDRESS_BYTES] = "";
+    char name[256] = "", address[HOST_ADDRESS_BYTES] = "", interface[HOST_INTERFACE_BYTES];
     (void)gethostname(name, sizeof name - 1);
     const int error = getaddrinfo(name, NULL, &hints, &list);
     if (error != 0) {
@@ -185,8 +219,11 @@ static void check_name(const struct check *check, struct report *report)
     }
     (void)getnameinfo(list->ai_addr, list->ai_addrlen, address, sizeof address, NULL, 0, NI_NUMERICHOST);
     const bool loopback = address_is_loopback(list->ai_addr);
-    report_add(report, loopback ? DOCTOR_NOTE : DOCTOR_OK, check->name, name_cure, "%s is %s%s", name, address,
-               loopback ? ", which other hosts can't reach" : "");
+    const char *fault = loopback                                      ? ", which other hosts can't reach"
+                        : !host_address_interface(address, interface) ? ", which is no address of this host"
+                                                                      : "";
+    report_add(report, fault[0] != '\0' ? DOCTOR_NOTE : DOCTOR_OK, check->name, name_cure, "%s is %s%s", name, address,
+               fault);
     freeaddrinfo(list);
 }
 
@@ -201,17 +238,19 @@ static void check_interfaces(const struct check *check, struct report *report)
     for (const struct ifaddrs *entry = list; entry != NULL; entry = entry->ifa_next) {
         if (entry->ifa_addr == NULL || entry->ifa_addr->sa_family != AF_INET || (entry->ifa_flags & IFF_UP) == 0)
             continue;
-        outward = outward || (entry->ifa_flags & IFF_LOOPBACK) == 0;
+        const bool runs = (entry->ifa_flags & IFF_RUNNING) != 0;
+        outward = outward || (runs && (entry->ifa_flags & IFF_LOOPBACK) == 0);
         loopback = loopback || (entry->ifa_flags & IFF_LOOPBACK) != 0;
         char address[HOST_ADDRESS_BYTES] = "";
         (void)getnameinfo(entry->ifa_addr, sizeof(struct sockaddr_in), address, sizeof address, NULL, 0,
                           NI_NUMERICHOST);
-        report_add(report, DOCTOR_OK, entry->ifa_name, NULL, "%s", address);
+        report_add(report, runs ? DOCTOR_OK : DOCTOR_NOTE, entry->ifa_name, "if it is in use, check its cable", "%s%s",
+                   address, runs ? "" : ", but no carrier");
     }
     freeifaddrs(list);
     if (!outward)
         report_add(report, DOCTOR_NOTE, check->name, "multi-host jobs need another interface",
-                   "only loopback has an address");
+                   "only loopback has an address and a carrier");
     if (!loopback)
         report_add(report, DOCTOR_NOTE, "lo", "run ip link set lo up", "no address");
 }
@@ -219,20 +258,19 @@ static void check_interfaces(const struct check *check, struct report *report)
 /* Report libfabric's environment variables, because libfabric itself silently ignores invalid values. */
 static void check_variables(const struct check *check, struct report *report)
 {
-    static const char *const names[] = {"FI_TCP_IFACE", "FI_NET_IFACE", "FI_SOCKETS_IFACE", "FI_PROVIDER",
-                                        "FI_SHM_DISABLE_CMA"};
-    char address[HOST_ADDRESS_BYTES];
+    char name[64], address[HOST_ADDRESS_BYTES];
     bool any = false;
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
-        const char *value = environment_variable(names[i]);
-        if (value == NULL)
+    for (char **entry = environ; *entry != NULL; entry++) {
+        (void)snprintf(name, sizeof name, "%.*s", (int)strcspn(*entry, "="), *entry);
+        const char *value = environment_variable(name);
+        if (strncmp(name, "FI_", 3) != 0 || value == NULL)
             continue;
         any = true;
-        const bool interface = strstr(names[i], "IFACE") != NULL;
+        const bool interface = strstr(name, "_IFACE") != NULL;
         if (interface && host_interface_address(value, address) != STATUS_OK)
-            report_add(report, DOCTOR_NOTE, names[i], "unset it and use --interface", "%s", status_message());
+            report_add(report, DOCTOR_NOTE, name, "unset it and use --interface", "%s", status_message());
         else
-            report_add(report, interface ? DOCTOR_OK : DOCTOR_NOTE, names[i], "unset it unless it is intended", "%s",
+            report_add(report, interface ? DOCTOR_OK : DOCTOR_NOTE, name, "unset it unless it is intended", "%s",
                        value);
     }
     if (!any)
@@ -248,84 +286,6 @@ static void check_launcher(const struct check *check, struct report *report)
         report_add(report, DOCTOR_OK, check->name, NULL, "none detected; -n N starts local workers");
     else
         report_add(report, DOCTOR_OK, check->name, NULL, "%s has started this process as a worker", origin.name);
-}
-
-/* ---- transports ---- */
-
-static enum status gather_alone(void *context, const void *mine, size_t bytes, void *all)
-{
-    (void)context;
-    if (bytes > 0)
-        memmove(all, mine, bytes);
-    return STATUS_OK;
-}
-
-/* Open an endpoint in a one-worker job, and describe the endpoint in *described. */
-static enum status open_alone(const char *name, struct text *described)
-{
-    const struct job_manager manager = {.size = 1, .allgather = gather_alone};
-    struct job *job = NULL;
-    struct transport *transport = NULL;
-    TRY(job_adopt(&manager, NULL, &job));
-    const struct fabric_request request = {.job = job, .name = name};
-    const enum status status = fabric_open(&request, &transport);
-    if (status == STATUS_OK) {
-        transport->ops->describe(transport, described);
-        transport->ops->close(transport);
-    }
-    job_destroy(job);
-    return status;
-}
-
-/* Test the transport `name`: run an allreduce on two workers and check its result. */
-static enum status exchange(const char *name, struct launch_result *result)
-{
-    char program[4096] = "", transport[64];
-    char rest[][24] = {"bench",      "--allreduce=ring", "--sizes=64K", "--iters=2",
-                       "--warmup=0", "--check",          "--bind=none", "--deadline=8"};
-    enum { REST = sizeof rest / sizeof rest[0] };
-    char *words[REST + 3] = {program};
-    for (int i = 0; i < REST; i++)
-        words[i + 1] = rest[i];
-    words[REST + 1] = transport;
-    program_path(program);
-    const int nowhere = open("/dev/null", O_WRONLY | O_CLOEXEC);
-    if (nowhere < 0 || dup2(nowhere, 1) < 0 || dup2(nowhere, 2) < 0)
-        return fail(STATUS_IO, "cannot start the two workers of the transport test: %s", strerror(errno));
-    (void)snprintf(transport, sizeof transport, "--transport=%s", name);
-    const struct launch_request request = {.workers = 2, .argv = words, .deadline = 8, .must_join = true};
-    return launch_local(&request, result);
-}
-
-static void check_transport(const struct check *check, struct report *report)
-{
-    static const char cure[] = "check the notes above and ulimit -a";
-    struct launch_result result = {.exit_code = 1};
-    struct text described = {0};
-    const bool network = strcmp(check->name, "shm") != 0; /* Shared memory has no endpoint to describe. */
-    enum status status = network ? open_alone(check->name, &described) : STATUS_OK;
-    if (status == STATUS_OK)
-        status = exchange(check->name, &result);
-    if (status != STATUS_OK)
-        report_add(report, DOCTOR_NOTE, check->name, cure, "%s", status_message());
-    else if (result.exit_code != 0)
-        report_add(report, DOCTOR_NOTE, check->name, cure, "%s", result.message);
-    else
-        report_add(report, DOCTOR_OK, check->name, NULL, "two workers exchanged vectors (%s)",
-                   network ? text_string(&described) : "shared memory");
-    text_release(&described);
-}
-
-static void check_adapter(const struct check *check, struct report *report)
-{
-    struct text described = {0};
-    if (open_alone(check->name, &described) == STATUS_OK)
-        report_add(report, DOCTOR_OK, check->name, NULL, "an endpoint opens (%s)", text_string(&described));
-    else if (fabric_version(&described) != STATUS_OK)
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "not checked, because libfabric is missing");
-    else
-        report_add(report, DOCTOR_OK, check->name, NULL, "no adapter found");
-    text_release(&described);
 }
 
 const struct check doctor_checks[] = {
@@ -356,9 +316,10 @@ const struct check doctor_checks[] = {
     {"network", "interfaces", check_interfaces, NULL},
     {"network", "variables", check_variables, NULL},
     {"network", "launcher", check_launcher, NULL},
-    {"transport", "shm", check_transport, NULL},
-    {"transport", "tcp", check_transport, NULL},
-    {"transport", "verbs", check_adapter, NULL},
-    {"transport", "efa", check_adapter, NULL},
+    {"transport", "shm", doctor_transport, NULL},
+    {"transport", "tcp", doctor_transport, NULL},
+    {"transport", "verbs", doctor_adapters, NULL},
+    {"transport", "efa", doctor_adapters, NULL},
+    {"transport", "other adapters", doctor_other_adapters, NULL},
     {.name = NULL},
 };

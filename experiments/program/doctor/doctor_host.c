@@ -50,10 +50,26 @@ static void report_limit(const char *name, struct report *report, int resource, 
                    (unsigned long long)(limit.rlim_cur / unit), suffix);
 }
 
+/* An adapter pins its buffers and each vector. Workers raise their soft limit, so the hard one counts. */
+static void report_locked_memory(struct report *report)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_MEMLOCK, &limit) == 0) {
+        limit.rlim_cur = limit.rlim_max;
+        (void)setrlimit(RLIMIT_MEMLOCK, &limit);
+    }
+    report_limit("locked memory", report, RLIMIT_MEMLOCK, 1024, (rlim_t)1 << 30,
+                 "for RDMA, set ulimit -l unlimited (memlock in limits.conf; docker run --ulimit memlock=-1)",
+                 " KiB per process");
+}
+
 void doctor_limits(const struct check *check, struct report *report)
 {
     report_limit(check->name, report, RLIMIT_NOFILE, 1, 64, "raise the limit with ulimit -n 1024", " per process");
-    report_limit("locked memory", report, RLIMIT_MEMLOCK, 1024, 0, NULL, " KiB; only verbs and efa need more");
+    if (doctor_host_has_adapter())
+        report_locked_memory(report);
+    else
+        report_limit("locked memory", report, RLIMIT_MEMLOCK, 1024, 0, NULL, " KiB; only RDMA adapters need more");
     report_limit("processes", report, RLIMIT_NPROC, 1, 200, "raise the limit with ulimit -u 4096",
                  " per user, threads included");
 }
