@@ -252,6 +252,7 @@ class DecimalCommas(Folder):
     def test_link(self):
         os.makedirs(self.path("experiments/bench"))
         shutil.copy(os.path.join(ROOT, "experiments", "bench", "link.sh"), self.path("experiments/bench"))
+        shutil.copy(os.path.join(ROOT, "experiments", "common.sh"), self.path("experiments"))
         shutil.copytree(os.path.dirname(TABLE), self.path("experiments/peers"))
         self.path("experiments/hosts.sh", """#!/bin/sh
 case "$*" in
