@@ -1,7 +1,7 @@
 /* kernels.h - the vector loops of batch norm, ReLU, residual addition and max pooling.
  *
- * Each loop is compiled for AVX2 and for any CPU; kernels_select() chooses at run time. Both versions are
- * bit-identical, because neither fuses multiply and add. Kernels are single-threaded; callers split channel blocks
+ * Each loop is compiled for AVX-512, for AVX2 and for any CPU, and chosen at run time. All versions are
+ * bit-identical, because none fuses multiply and add. Kernels are single-threaded; callers split channel blocks
  * among threads. */
 #ifndef CHORALE_NN_CPU_KERNELS_H
 #define CHORALE_NN_CPU_KERNELS_H
@@ -67,6 +67,8 @@ struct kernels {
 };
 
 const struct kernels *kernels_select(void);
+/* The fastest kernels for tensors with `block` channels per block. All lengths must be multiples of `block`. */
+const struct kernels *kernels_for_block(int block);
 const struct kernels *kernels_plain(void); /* for tests */
 
 #endif

@@ -293,9 +293,10 @@ Test(cpu_kernels, results_agree_for_all_blocks_and_layouts)
 Test(cpu_kernels, plain_and_vector_code_give_the_same_bits)
 {
     static struct norm_run plain, selected;
-    for (int with_addend = 0; with_addend < 2; with_addend++) {
-        run_norm(kernels_plain(), 8, false, with_addend, &plain);
-        run_norm(kernels_select(), 8, false, with_addend, &selected);
+    for (int variant = 0; variant < 8; variant++) {
+        const int block = variant & 1 ? 16 : 8;
+        run_norm(kernels_plain(), (size_t)block, variant & 2, variant & 4, &plain);
+        run_norm(kernels_for_block(block), (size_t)block, variant & 2, variant & 4, &selected);
         cr_expect_arr_eq(plain.result, selected.result, sizeof plain.result);
         cr_expect_arr_eq(plain.input_gradient, selected.input_gradient, sizeof plain.input_gradient);
         cr_expect_arr_eq(plain.parameter_gradient, selected.parameter_gradient, sizeof plain.parameter_gradient);
@@ -333,9 +334,9 @@ Test(cpu_kernels, blocks_are_transposed)
 /* PyTorch propagates NaNs too. */
 Test(cpu_kernels, a_nan_comes_through_max_pooling)
 {
-    enum { TAPS = 9, WIDTH = 8 };
-    const struct kernels *both[] = {kernels_plain(), kernels_select()};
-    for (int which = 0; which < 2; which++) {
+    enum { TAPS = 9, WIDTH = 16 };
+    const struct kernels *both[] = {kernels_plain(), kernels_select(), kernels_for_block(WIDTH)};
+    for (int which = 0; which < 3; which++) {
         for (int nan = 0; nan < TAPS; nan++) {
             for (int outside = 0; outside < TAPS; outside++) {
                 float x[TAPS * WIDTH], y[WIDTH], dx[TAPS * WIDTH] = {0};
@@ -352,7 +353,8 @@ Test(cpu_kernels, a_nan_comes_through_max_pooling)
                     cr_expect(there ? isnan(y[k]) : isinf(y[k]), "NaN at %d, %d outside", nan, outside);
                     cr_expect_eq(index[k], there ? nan : outside == 0);
                 }
-                both[which]->pool_backward((float[WIDTH]){1, 1, 1, 1, 1, 1, 1, 1}, index, offset, TAPS, WIDTH, dx);
+                both[which]->pool_backward((float[WIDTH]){1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1}, index,
+                                           offset, TAPS, WIDTH, dx);
                 float sum = 0;
                 for (int k = 0; k < TAPS * WIDTH; k++)
                     sum += dx[k];

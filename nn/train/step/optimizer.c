@@ -166,7 +166,7 @@ SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *wi
     return bad == 0;
 }
 
-static bool update_slice(const void *work, size_t begin, size_t end)
+SPECIALISED bool update_by_rule(const void *work, size_t begin, size_t end)
 {
     const struct coefficients with = *(const struct coefficients *)work; /* a local copy can stay in registers */
     switch (with.rule) {
@@ -180,6 +180,23 @@ static bool update_slice(const void *work, size_t begin, size_t end)
         break;
     }
     return update_all(UPDATE_SGD, &with, begin, end);
+}
+
+#if defined(__x86_64__)
+/* The bits equal those of the plain loop, because neither fuses multiply and add. */
+__attribute__((target("avx2"))) static bool update_avx2(const void *work, size_t begin, size_t end)
+{
+    return update_by_rule(work, begin, end);
+}
+#endif
+
+static bool update_slice(const void *work, size_t begin, size_t end)
+{
+#if defined(__x86_64__)
+    if (__builtin_cpu_supports("avx2"))
+        return update_avx2(work, begin, end);
+#endif
+    return update_by_rule(work, begin, end);
 }
 
 static double squares(const float *values, size_t count)

@@ -1,0 +1,414 @@
+/* pointwise.c - see pointwise.h. Each pass is a product C = A B, whose columns are the vector lanes:
+ *
+ *   pass               rows of C        columns of C      depth (summed)
+ *   forward            pixels           output channels   input channels
+ *   backward-data      pixels           input channels    output channels
+ *   backward-weights   input channels   output channels   pixels */
+#include "nn/cpu/pointwise.h"
+
+enum { WIDTH = 16, SQUARE = WIDTH * WIDTH };           /* a vector of WIDTH floats is one cache line */
+enum { ROWS = 6, GROUPS = 4, PANEL = GROUPS * WIDTH }; /* the registers hold ROWS x PANEL sums */
+/* Limits of a block, tuned on Skylake with 1 MiB of L2. The depths affect the rounding. */
+enum { MOST_ROWS = 384, MOST_DEPTH = 128, MOST_WEIGHTS_ROWS = 256, MOST_WEIGHTS_DEPTH = 256 };
+
+size_t pointwise_scratch(const struct pointwise *pointwise)
+{
+    return (size_t)pointwise->threads * MOST_DEPTH * PANEL;
+}
+
+#if defined(__x86_64__)
+#include <immintrin.h>
+
+#define TARGET __attribute__((target("avx512f")))
+#define BODY static inline __attribute__((always_inline, target("avx512f")))
+#define UNROLL _Pragma("GCC unroll 16")
+#define UNROLL_4 _Pragma("GCC unroll 4")
+
+bool pointwise_supported(const struct value *source, const struct value *result)
+{
+    return __builtin_cpu_supports("avx512f") && source->block == WIDTH && result->block == WIDTH &&
+           source->channels % PANEL == 0 && result->channels % PANEL == 0;
+}
+
+static size_t smaller(size_t a, size_t b)
+{
+    return a < b ? a : b;
+}
+
+static size_t divide_up(size_t a, size_t b)
+{
+    return (a + b - 1) / b;
+}
+
+/* ---- blocks ---- */
+
+enum pass { FORWARD, BACKWARD_DATA, BACKWARD_WEIGHTS };
+
+/* One dimension of the product, cut into `parts` per image. Channels and folded pixels count as a single image. */
+struct axis {
+    size_t images, length, part, parts;
+};
+
+struct range {
+    size_t image, first, count;
+};
+
+/* Cut into nearly equal parts, which are multiples of `unit`. */
+static struct axis axis_of(size_t images, size_t length, size_t most, size_t unit)
+{
+    const size_t part = divide_up(divide_up(length, divide_up(length, most)), unit) * unit;
+    return (struct axis){.images = images, .length = length, .part = part, .parts = divide_up(length, part)};
+}
+
+static struct axis pixel_axis(const struct value *value, size_t most, size_t unit)
+{
+    return value->folded ? axis_of(1, value->images * value_pixels(value), most, unit)
+                         : axis_of(value->images, value_pixels(value), most, unit);
+}
+
+static struct range range_of(const struct axis *axis, size_t number)
+{
+    const size_t first = number % axis->parts * axis->part;
+    return (struct range){
+        .image = number / axis->parts, .first = first, .count = smaller(axis->part, axis->length - first)};
+}
+
+struct product {
+    enum pass pass;
+    const struct value *in, *out; /* the tensors whose channels index A and the columns of C */
+    const float *a, *b;
+    float *c;
+    struct axis rows, depth;
+    size_t panels;
+};
+
+/* `runs` sequences of `lines` vectors each, `stride` floats apart. */
+struct region {
+    const float *start;
+    size_t runs, lines, stride;
+};
+
+static struct region tensor_region(const struct value *value, const float *data, struct range channels,
+                                   struct range pixels)
+{
+    return (struct region){.start =
+                               data + value_offset(value, pixels.image, channels.first / WIDTH) + pixels.first * WIDTH,
+                           .runs = channels.count / WIDTH,
+                           .lines = pixels.count,
+                           .stride = value_block_stride(value)};
+}
+
+static struct region weights_region(size_t inputs, const float *weights, struct range out, struct range in)
+{
+    return (struct region){.start = weights + out.first * inputs + in.first * WIDTH,
+                           .runs = out.count / WIDTH,
+                           .lines = in.count,
+                           .stride = inputs * WIDTH};
+}
+
+/* The operands of one block product. */
+struct block {
+    struct region a, b, c;
+    bool add; /* C holds the sum of earlier blocks */
+};
+
+/* The numbers of a block along each dimension. */
+struct place {
+    size_t row, depth, panel;
+};
+
+static struct block block_at(const struct product *of, struct place place)
+{
+    const struct range rows = range_of(&of->rows, place.row), depth = range_of(&of->depth, place.depth);
+    const struct range panel = {.first = place.panel * PANEL, .count = PANEL};
+    if (of->pass == BACKWARD_WEIGHTS)
+        return (struct block){.a = tensor_region(of->in, of->a, rows, depth),
+                              .b = tensor_region(of->out, of->b, panel, depth),
+                              .c = weights_region(of->in->channels, of->c, panel, rows),
+                              .add = place.depth > 0};
+    return (struct block){.a = tensor_region(of->in, of->a, depth, rows),
+                          .b = of->pass == FORWARD ? weights_region(of->in->channels, of->b, panel, depth)
+                                                   : weights_region(of->out->channels, of->b, depth, panel),
+                          .c = tensor_region(of->out, of->c, panel, rows),
+                          .add = place.depth > 0};
+}
+
+/* ---- prefetching ---- */
+
+/* A stack of regions to prefetch into L2. `line` is the position in the top region's first run. */
+struct ahead {
+    struct region region[3];
+    size_t regions, line;
+    size_t rate; /* lines per WIDTH steps of depth */
+};
+
+static void ahead_add(struct ahead *ahead, struct region region)
+{
+    if (region.runs > 0 && region.lines > 0)
+        ahead->region[ahead->regions++] = region;
+}
+
+/* Spread the prefetches evenly over the multiplication of `block`. A burst would block the loads of the product. */
+static void ahead_pace(struct ahead *ahead, const struct block *block)
+{
+    size_t lines = 0;
+    for (size_t k = 0; k < ahead->regions; k++)
+        lines += ahead->region[k].runs * ahead->region[k].lines;
+    ahead->rate = divide_up(lines * ROWS, block->a.runs * block->a.lines);
+}
+
+BODY void prefetch(struct ahead *ahead)
+{
+    if (ahead->regions == 0)
+        return;
+    struct region *region = &ahead->region[ahead->regions - 1];
+    const size_t end = smaller(ahead->line + ahead->rate, region->lines);
+    for (size_t line = ahead->line; line < end; line++)
+        __builtin_prefetch(region->start + line * WIDTH, 0, 2);
+    ahead->line = end < region->lines ? end : 0;
+    if (end < region->lines)
+        return;
+    if (--region->runs > 0)
+        region->start += region->stride;
+    else
+        ahead->regions--;
+}
+
+/* ---- products ---- */
+
+/* Add the products at depth k, where k < WIDTH. */
+BODY void step(int rows, bool by_weights, size_t k, const float *a, const float *b, size_t b_stride,
+               __m512 sum[ROWS][GROUPS])
+{
+    __m512 column[GROUPS];
+    UNROLL for (size_t g = 0; g < GROUPS; g++) column[g] = _mm512_loadu_ps(b + g * b_stride + k * WIDTH);
+    UNROLL for (int r = 0; r < rows; r++)
+    {
+        const __m512 factor = _mm512_set1_ps(by_weights ? a[k * WIDTH + (size_t)r] : a[(size_t)r * WIDTH + k]);
+        UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_fmadd_ps(factor, column[g], sum[r][g]);
+    }
+}
+
+/* Compute `rows` rows of a block's C, starting at row `first`. */
+BODY void tile(int rows, bool by_weights, const struct block *block, size_t first, struct ahead *ahead)
+{
+    const size_t depth = block->b.lines, a_stride = block->a.stride, b_stride = block->b.stride;
+    const float *a = block->a.start + (by_weights ? first / WIDTH * a_stride + first % WIDTH : first * WIDTH);
+    const float *b = block->b.start;
+    float *c = (float *)(size_t)block->c.start + first * WIDTH;
+    __m512 sum[ROWS][GROUPS];
+    UNROLL for (int r = 0; r < rows; r++)
+    {
+        UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_setzero_ps();
+    }
+    for (size_t done = 0; done < depth; done += WIDTH) {
+        const size_t steps = by_weights ? smaller(WIDTH, depth - done) : WIDTH;
+        prefetch(ahead);
+        if (!by_weights && done + WIDTH < depth) {
+            UNROLL for (int r = 0; r < rows; r++) __builtin_prefetch(a + a_stride + r * WIDTH);
+        }
+        if (steps == WIDTH) {
+            UNROLL_4 for (size_t k = 0; k < WIDTH; k++) step(rows, by_weights, k, a, b, b_stride, sum);
+        } else {
+            for (size_t k = 0; k < steps; k++)
+                step(rows, by_weights, k, a, b, b_stride, sum);
+        }
+        b += SQUARE;
+        a += by_weights ? SQUARE : a_stride;
+    }
+    const bool add = block->add;
+    const size_t c_stride = block->c.stride;
+    UNROLL for (size_t g = 0; g < GROUPS; g++)
+    {
+        UNROLL for (int r = 0; r < rows; r++)
+        {
+            float *to = c + g * c_stride + r * WIDTH;
+            _mm512_storeu_ps(to, add ? _mm512_add_ps(sum[r][g], _mm512_loadu_ps(to)) : sum[r][g]);
+        }
+    }
+}
+
+TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
+{
+    const size_t rows = block->c.lines;
+    size_t first = 0;
+    for (; first + ROWS <= rows; first += ROWS)
+        tile(ROWS, false, block, first, ahead);
+    for (; first + 4 <= rows; first += 4)
+        tile(4, false, block, first, ahead);
+    for (; first + 2 <= rows; first += 2)
+        tile(2, false, block, first, ahead);
+    if (first < rows)
+        tile(1, false, block, first, ahead);
+}
+
+/* A tile must stay within one block of channels: 16 = 6 + 5 + 5. */
+TARGET static void multiply_channels(const struct block *block, struct ahead *ahead)
+{
+    for (size_t first = 0; first < block->c.lines; first += WIDTH) {
+        tile(ROWS, true, block, first, ahead);
+        for (size_t row = ROWS; row < WIDTH; row += ROWS - 1)
+            tile(ROWS - 1, true, block, first + row, ahead);
+    }
+}
+
+/* Transpose 16x16 floats by interleaving rows k and k + 8 four times. */
+BODY void transpose(const float *from, float *to)
+{
+    const __m512i low = _mm512_setr_epi32(0, 16, 1, 17, 2, 18, 3, 19, 4, 20, 5, 21, 6, 22, 7, 23);
+    const __m512i high = _mm512_add_epi32(low, _mm512_set1_epi32(WIDTH / 2));
+    __m512 row[2][WIDTH];
+    UNROLL for (int k = 0; k < WIDTH; k++) row[0][k] = _mm512_loadu_ps(from + k * WIDTH);
+    UNROLL for (int round = 0; round < 4; round++)
+    {
+        const __m512 *in = row[round % 2];
+        UNROLL for (int k = 0; k < WIDTH / 2; k++)
+        {
+            row[1 - round % 2][2 * k] = _mm512_permutex2var_ps(in[k], low, in[k + WIDTH / 2]);
+            row[1 - round % 2][2 * k + 1] = _mm512_permutex2var_ps(in[k], high, in[k + WIDTH / 2]);
+        }
+    }
+    UNROLL for (int k = 0; k < WIDTH; k++) _mm512_storeu_ps(to + k * WIDTH, row[0][k]);
+}
+
+/* Copy a block of weights so that its input channels become the vector lanes. */
+TARGET static struct region turn(const struct region *weights, float *scratch)
+{
+    const size_t depth = weights->runs * WIDTH;
+    for (size_t run = 0; run < weights->runs; run++) {
+        for (size_t g = 0; g < GROUPS; g++)
+            transpose(weights->start + run * weights->stride + g * SQUARE, scratch + g * depth * WIDTH + run * SQUARE);
+    }
+    return (struct region){.start = scratch, .runs = GROUPS, .lines = depth, .stride = depth * WIDTH};
+}
+
+/* ---- order of the blocks ---- */
+
+/* One thread's blocks of C, numbered row by row. */
+struct share {
+    size_t first, end;
+};
+
+static struct share panels_in(const struct product *of, struct share share, size_t row)
+{
+    const size_t start = row * of->panels;
+    return (struct share){.first = share.first > start ? share.first - start : 0,
+                          .end = smaller(share.end - start, of->panels)};
+}
+
+/* Multiply one block of A by the thread's panels of B. `next` is the place that follows them, or NULL. */
+static void multiply_panels(const struct product *of, struct place place, size_t end, const struct place *next,
+                            float *scratch)
+{
+    const struct block later = next != NULL ? block_at(of, *next) : (struct block){0};
+    const size_t first = place.panel, panels = end - first;
+    struct block block = block_at(of, place);
+    while (place.panel < end) {
+        const size_t from = later.a.runs * (place.panel - first) / panels;
+        const size_t to = later.a.runs * (++place.panel - first) / panels;
+        const struct block following = place.panel < end ? block_at(of, place) : later;
+        struct ahead ahead = {0};
+        if (from < to)
+            ahead_add(&ahead,
+                      (struct region){later.a.start + from * later.a.stride, to - from, later.a.lines, later.a.stride});
+        if (of->pass != BACKWARD_WEIGHTS)
+            ahead_add(&ahead, following.c);
+        ahead_add(&ahead, following.b);
+        ahead_pace(&ahead, &block);
+        if (of->pass == BACKWARD_DATA)
+            block.b = turn(&block.b, scratch);
+        if (of->pass == BACKWARD_WEIGHTS)
+            multiply_channels(&block, &ahead);
+        else
+            multiply_pixels(&block, &ahead);
+        block = following;
+    }
+}
+
+static void multiply_share(const struct product *of, struct share share, float *scratch)
+{
+    const size_t depths = of->depth.images * of->depth.parts;
+    struct place place = {.row = share.first / of->panels, .panel = share.first % of->panels};
+    for (bool more = share.first < share.end; more;) {
+        struct place next = {.row = place.row + (place.depth + 1) / depths, .depth = (place.depth + 1) % depths};
+        more = next.row * of->panels < share.end;
+        next.panel = more ? panels_in(of, share, next.row).first : 0;
+        multiply_panels(of, place, panels_in(of, share, place.row).end, more ? &next : NULL, scratch);
+        place = next;
+    }
+}
+
+static void multiply(struct product of, int threads, float *scratch)
+{
+    const bool by_weights = of.pass == BACKWARD_WEIGHTS;
+    of.rows = by_weights ? axis_of(1, of.in->channels, MOST_WEIGHTS_ROWS, WIDTH) : pixel_axis(of.in, MOST_ROWS, ROWS);
+    of.depth =
+        by_weights ? pixel_axis(of.in, MOST_WEIGHTS_DEPTH, WIDTH) : axis_of(1, of.in->channels, MOST_DEPTH, WIDTH);
+    of.panels = of.out->channels / PANEL;
+    const size_t blocks = of.rows.images * of.rows.parts * of.panels;
+#pragma omp parallel for schedule(static) num_threads(threads)
+    for (int thread = 0; thread < threads; thread++) {
+        const size_t k = (size_t)thread;
+        const struct share share = {.first = blocks * k / (size_t)threads, .end = blocks * (k + 1) / (size_t)threads};
+        multiply_share(&of, share, scratch != NULL ? scratch + k * MOST_DEPTH * PANEL : NULL);
+    }
+}
+
+void pointwise_forward(const struct pointwise *pointwise, const float *source, const float *weights, float *result)
+{
+    multiply(
+        (struct product){
+            .pass = FORWARD, .in = pointwise->source, .out = pointwise->result, .a = source, .b = weights, .c = result},
+        pointwise->threads, NULL);
+}
+
+void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             float *source_gradient, float *scratch)
+{
+    multiply((struct product){.pass = BACKWARD_DATA,
+                              .in = pointwise->result,
+                              .out = pointwise->source,
+                              .a = result_gradient,
+                              .b = weights,
+                              .c = source_gradient},
+             pointwise->threads, scratch);
+}
+
+void pointwise_backward_weights(const struct pointwise *pointwise, const float *source, const float *result_gradient,
+                                float *weights_gradient)
+{
+    multiply((struct product){.pass = BACKWARD_WEIGHTS,
+                              .in = pointwise->source,
+                              .out = pointwise->result,
+                              .a = source,
+                              .b = result_gradient,
+                              .c = weights_gradient},
+             pointwise->threads, NULL);
+}
+
+#else /* pointwise_supported() is false, so the passes are never called */
+
+bool pointwise_supported(const struct value *source, const struct value *result)
+{
+    (void)source, (void)result;
+    return false;
+}
+
+void pointwise_forward(const struct pointwise *pointwise, const float *source, const float *weights, float *result)
+{
+    (void)pointwise, (void)source, (void)weights, (void)result;
+}
+
+void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             float *source_gradient, float *scratch)
+{
+    (void)pointwise, (void)result_gradient, (void)weights, (void)source_gradient, (void)scratch;
+}
+
+void pointwise_backward_weights(const struct pointwise *pointwise, const float *source, const float *result_gradient,
+                                float *weights_gradient)
+{
+    (void)pointwise, (void)source, (void)result_gradient, (void)weights_gradient;
+}
+
+#endif
