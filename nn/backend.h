@@ -63,6 +63,7 @@ struct backend_request {
     float loss_scale;         /* a power of two, used with f16; 0 or 1 means no scaling */
     bool deterministic;       /* use only bit-reproducible kernels */
     bool narrow_winograd;     /* cpu: use the AVX2 code for Winograd convolutions even with AVX-512 */
+    bool onednn_pointwise;    /* cpu: use oneDNN for 1x1 convolutions even with AVX-512 */
     size_t workspace;         /* limit of the convolution workspace in bytes; 0: default */
     double patience;          /* seconds that open() may spend on benchmarking kernels; 0: no limit */
     void (*note)(void *context, const char *line); /* prints a warning; may be NULL */

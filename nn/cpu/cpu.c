@@ -100,7 +100,8 @@ static enum status cpu_open(const struct backend_request *request, struct backen
                               .batch = made->batch,
                               .threads = made->threads,
                               .sums = request->sums,
-                              .narrow_winograd = request->narrow_winograd};
+                              .narrow_winograd = request->narrow_winograd,
+                              .onednn_pointwise = request->onednn_pointwise};
     TRY_TO(failed, net_create(&net, &made->net));
     TRY_TO(failed, layer_times_create(made->model, &made->times));
     made->padded_bytes = (size_t)made->batch * floats_per_image(made->model) * sizeof *made->padded;

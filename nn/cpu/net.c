@@ -1,5 +1,5 @@
-/* net.c - executes a plan (plan.h). Most 3x3 convolutions use winograd.h. Other convolutions and linear layers use
- * oneDNN, and the remaining layers use our own kernels. */
+/* net.c - executes a plan (plan.h). Most 3x3 convolutions use winograd.h, and with AVX-512 most 1x1 convolutions use
+ * pointwise.h. Other convolutions and linear layers use oneDNN, and the remaining layers use our own kernels. */
 #include "nn/cpu/net.h"
 
 #include <stdlib.h>
@@ -12,6 +12,7 @@
 #include "nn/cpu/norm.h"
 #include "nn/cpu/onednn.h"
 #include "nn/cpu/plan.h"
+#include "nn/cpu/pointwise.h"
 #include "nn/cpu/pool.h"
 #include "nn/cpu/windows.h"
 #include "nn/cpu/winograd.h"
@@ -19,9 +20,10 @@
 /* Run-time state of a node (a layer or a group of fused layers). Each kind of layer uses only some of the fields. */
 struct work {
     struct conv *conv;
-    struct conv *weights_conv; /* optional im2col variant of `conv`, used only for the weight gradient */
-    bool im2col;               /* `conv` uses im2col */
-    struct winograd winograd;  /* used if winograd.tile > 0; `conv` then only converts the weight layout */
+    struct conv *weights_conv;  /* optional im2col variant of `conv`, used only for the weight gradient */
+    bool im2col;                /* `conv` uses im2col */
+    struct winograd winograd;   /* used if winograd.tile > 0; `conv` then only converts the weight layout */
+    struct pointwise pointwise; /* likewise, if pointwise.source is set */
     struct windows windows;
     struct norm norm;
     struct pool pool;
@@ -36,7 +38,7 @@ struct net {
     struct onednn *library;
     struct work *work; /* [nodes] */
     int threads;
-    bool narrow_winograd;
+    bool narrow_winograd, onednn_pointwise;
 
     float **gradient;  /* the plan's gradient buffers */
     float *columns;    /* im2col or Winograd scratch, shared by all convolutions */
@@ -154,22 +156,47 @@ static enum status make_weights_conv(struct net *net, const struct node *node, s
     return STATUS_OK;
 }
 
-static enum status make_winograd(struct net *net, const struct node *node, struct work *work, int tile)
+/* Our own kernels need oneDNN only to convert the layout of the weights. */
+static enum status make_converter(struct net *net, const struct node *node, struct work *work)
 {
     struct conv_shape shape = shape_of(net, node);
+    shape.columns = true;
+    shape.forward = shape.weights_gradient = shape.data_gradient = false;
+    return conv_create(net->library, &shape, &work->conv);
+}
+
+static enum status make_winograd(struct net *net, const struct node *node, struct work *work, int tile)
+{
     size_t count = 0;
     work->winograd = (struct winograd){.source = input_of(net, node),
                                        .result = output_of(net, node),
                                        .tile = tile,
-                                       .stride = shape.stride,
+                                       .stride = layer_of(net, node)->stride,
                                        .narrow = net->narrow_winograd,
                                        .threads = net->threads};
-    shape.columns = true;
-    shape.forward = shape.weights_gradient = shape.data_gradient = false;
-    TRY(conv_create(net->library, &shape, &work->conv));
+    TRY(make_converter(net, node, work));
     TRY(winograd_scratch(&work->winograd, &count));
     net->columns_count = larger(net->columns_count, count);
     return STATUS_OK;
+}
+
+static bool uses_pointwise(const struct net *net, const struct node *node)
+{
+    const struct layer *layer = layer_of(net, node);
+    return !net->onednn_pointwise && layer->kernel == 1 && layer->padding == 0 &&
+           pointwise_supported(input_of(net, node), output_of(net, node));
+}
+
+static enum status make_pointwise(struct net *net, const struct node *node, struct work *work)
+{
+    const struct value *in = input_of(net, node), *out = output_of(net, node);
+    work->im2col = layer_of(net, node)->stride != 1 || in->folded != out->folded;
+    if (work->im2col)
+        TRY(set_windows(net, node, work));
+    work->pointwise = (struct pointwise){
+        .source = work->im2col ? &work->windows.columns : in, .result = out, .threads = net->threads};
+    net->rearranged_bytes = larger(net->rearranged_bytes, pointwise_scratch(&work->pointwise) * sizeof(float));
+    return make_converter(net, node, work);
 }
 
 static enum status make_conv(struct net *net, const struct node *node, struct work *work)
@@ -180,6 +207,8 @@ static enum status make_conv(struct net *net, const struct node *node, struct wo
         padded_3x3 ? winograd_tile(input_of(net, node), output_of(net, node), layer->stride, net->narrow_winograd) : 0;
     if (tile > 0)
         return make_winograd(net, node, work, tile);
+    if (uses_pointwise(net, node))
+        return make_pointwise(net, node, work);
     bool middle = layer->out_height <= COLUMN_SIDE && layer->out_width <= COLUMN_SIDE;
     struct conv_shape shape = shape_of(net, node);
     if (output_of(net, node)->folded) {
@@ -303,7 +332,8 @@ enum status net_create(const struct net_request *request, struct net **net)
                          .threads = request->threads,
                          .sums = request->sums,
                          .narrow_winograd = request->narrow_winograd,
-                         .kernels = kernels_select()};
+                         .onednn_pointwise = request->onednn_pointwise,
+                         .kernels = kernels_for_block(onednn_block())};
     net_set_images(*net, request->batch, request->batch);
     const enum status status = prepare(*net, request);
     if (status < 0) {
@@ -319,6 +349,8 @@ static enum conv_way way_of(const struct net *net, const struct node *node, cons
         return CONV_TILES_OF_STRIDE_2;
     if (work->winograd.tile > 0)
         return work->winograd.tile == 2 ? CONV_TILES_OF_2 : CONV_TILES_OF_4;
+    if (work->pointwise.source != NULL)
+        return CONV_POINTWISE;
     if (input_of(net, node)->block == 1)
         return CONV_PLAIN;
     if (work->im2col)
@@ -469,6 +501,8 @@ static enum status forward_conv(struct net *net, const struct node *node, struct
     float *result = output_of(net, node)->data;
     if (work->winograd.tile > 0)
         winograd_forward(&work->winograd, source, weights, result, net->columns);
+    else if (work->pointwise.source != NULL)
+        pointwise_forward(&work->pointwise, source, weights, result);
     else
         TRY(conv_forward(work->conv, source, weights, result, net->scratch));
     if (layer->bias || node->relu)
@@ -575,13 +609,19 @@ static enum status backward_conv(struct net *net, const struct node *node, struc
     }
     bool columns = work->im2col || work->weights_conv;
     const float *source = columns ? gather_columns(net, node, work) : input_of(net, node)->data;
-    TRY(conv_backward_weights(work->weights_conv ? work->weights_conv : work->conv, source, gradient, weights_gradient,
-                              net->scratch));
+    if (work->pointwise.source != NULL)
+        pointwise_backward_weights(&work->pointwise, source, gradient, weights_gradient);
+    else
+        TRY(conv_backward_weights(work->weights_conv ? work->weights_conv : work->conv, source, gradient,
+                                  weights_gradient, net->scratch));
     net->seconds.weights[node->layer] = clock_seconds() - start;
     if (!into)
         return STATUS_OK;
-    TRY(conv_backward_data(work->conv, gradient, weights, work->im2col ? net->columns : into, net->scratch,
-                           net->rearranged));
+    float *source_gradient = work->im2col ? net->columns : into;
+    if (work->pointwise.source != NULL)
+        pointwise_backward_data(&work->pointwise, gradient, weights, source_gradient, net->rearranged);
+    else
+        TRY(conv_backward_data(work->conv, gradient, weights, source_gradient, net->scratch, net->rearranged));
     if (work->im2col)
         windows_scatter(&work->windows, net->columns, into);
     return STATUS_OK;

@@ -17,6 +17,7 @@ struct net_request {
     const struct model *model; /* must outlive the net */
     int batch, threads;
     bool narrow_winograd;           /* see struct backend_request */
+    bool onednn_pointwise;          /* likewise */
     bool image_gradient;            /* also compute the gradient of the images */
     const struct worker_sums *sums; /* for synchronised batch norm, else NULL */
 };
@@ -70,6 +71,7 @@ enum conv_way {
     CONV_COLUMNS_OF_BLOCKED, /* im2col on an input in the blocked layout (value.h) */
     CONV_WEIGHTS_BY_COLUMNS, /* im2col for the weight gradient only */
     CONV_DIRECT,
+    CONV_POINTWISE, /* pointwise.h, after im2col if the stride is above 1 */
     CONV_WAYS
 };
 

@@ -242,6 +242,8 @@ static const struct setting table[] = {
         "code for 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds differently"),
     ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
+    ROW("pointwise", FIELD(onednn_pointwise), SUMMARY, "device", CHOICE("auto", "auto|onednn"),
+        "code for 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds differently"),
     {.option = {.key = "engines", .type = OPTION_STRING, .group = "device", .help = "accepted, but has no effect"}},
     {.option = {.key = "convolutions",
                 .type = OPTION_CHOICE,

@@ -26,7 +26,7 @@ struct train_settings {
     const char *model, *data, *augment, *recipe;
     enum data_shard shard;
     double shard_alpha; /* SHARD_DIRICHLET only */
-    bool keep_last, lr_cap, residual_per_turn, narrow_winograd;
+    bool keep_last, lr_cap, residual_per_turn, narrow_winograd, onednn_pointwise;
     int batch, accumulate, image_size, data_rules, loaders, threads;
     uint64_t seed, steps;
     double epochs; /* 0 if --steps is given */

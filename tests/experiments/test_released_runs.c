@@ -102,6 +102,7 @@ static void expect_resumes(const struct released_run *run, int data_rules)
     cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
     cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
+    cr_expect_str_eq(string_of(ours, "pointwise"), "onednn");
     cr_expect_eq(integer_of(ours, "resumed_at"), 5);
     cr_expect_str_eq(string_of(ours, "overlap"), string_of(theirs, "overlap"));
     expect_close(ours, theirs, "bucket_bytes", 0, run->name);

@@ -203,6 +203,10 @@ static const struct gradient_case cases[] = {
     {"1x1 / 2", conv, 24, 31, 1, 16, 1, 2, .way = {CONV_DIRECT, CONV_DIRECT}},
     {"1x1, folded", conv, 32, 5, 3, 24, 1, 1, .way = {CONV_IN_PLACE, CONV_IN_PLACE}},
     {"1x1 / 2, folded", conv, 24, 7, 3, 32, 1, 2, .way = {CONV_COLUMNS, CONV_COLUMNS}},
+    {"1x1, wide", conv, 32, 15, 1, 32, 1, 1, .way = {CONV_DIRECT, CONV_POINTWISE}},
+    {"1x1 / 2, wide", conv, 32, 29, 2, 32, 1, 2, .way = {CONV_DIRECT, CONV_POINTWISE}},
+    {"1x1, wide and folded", conv_bias_relu, 64, 3, 3, 32, 1, 1, .way = {CONV_IN_PLACE, CONV_POINTWISE}},
+    {"1x1 / 2, wide to folded", conv, 32, 15, 2, 64, 1, 2, .way = {CONV_COLUMNS_OF_BLOCKED, CONV_POINTWISE}},
     {"7x7 / 2 of plain images", conv, 3, 33, 3, 16, 7, 2, .way = {CONV_PLAIN, CONV_PLAIN}},
     {"7x7 / 2 of small plain images", conv, 3, 9, 1, 24, 7, 2, .way = {CONV_PLAIN, CONV_PLAIN}},
     {"3x3 of plain images", conv, 3, 9, 3, 8, 3, 1, .way = {CONV_PLAIN, CONV_PLAIN}},
@@ -298,6 +302,7 @@ static const char *const way_name[CONV_WAYS] = {
     [CONV_COLUMNS_OF_BLOCKED] = "columns of blocked",
     [CONV_WEIGHTS_BY_COLUMNS] = "weights by columns",
     [CONV_DIRECT] = "direct",
+    [CONV_POINTWISE] = "pointwise",
 };
 
 struct trial {
@@ -579,8 +584,10 @@ Test(cpu_gradients, cases_cover_every_layer_fusion_and_algorithm)
     cr_expect_gt(tally.form[LAYER_AVERAGE_POOL][0], 0);
     cr_expect_gt(tally.form[LAYER_LINEAR][0], 0);
     cr_expect_gt(tally.form[LAYER_LINEAR][FORM_RELU], 0);
-    for (int way = CONV_NONE + 1; way < CONV_WAYS; way++)
-        cr_expect_gt(tally.way[way], 0, "no convolution by %s", way_name[way]);
+    for (int way = CONV_NONE + 1; way < CONV_WAYS; way++) {
+        if (way != CONV_POINTWISE || onednn_block() == 16)
+            cr_expect_gt(tally.way[way], 0, "no convolution by %s", way_name[way]);
+    }
 }
 
 Test(cpu_gradients, are_the_slopes_of_the_loss)

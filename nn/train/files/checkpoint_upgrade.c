@@ -47,6 +47,8 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
         return version == 2 ? "1" : version == 3 ? "2" : NULL;
     if (strcmp(key, "loss-scaling") == 0)
         return is(options, "precision", "f16") ? "fixed" : NULL;
+    if (strcmp(key, "pointwise") == 0)
+        return version <= 3 && is(options, "device", "cpu") ? "onednn" : NULL;
     if (version != 2)
         return NULL;
     if (strcmp(key, "winograd") == 0)

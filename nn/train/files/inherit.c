@@ -80,7 +80,7 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
         if (former == NULL || option_given(options, option->key))
             continue;
         TRY(option_set(options, option->key, former));
-        if (choice_index("data-rules|winograd", option->key) < 0) /* These are set for every such run. */
+        if (choice_index("data-rules|winograd|pointwise", option->key) < 0) /* These are set for every such run. */
             text_addf(changes, " --%s=%s", option->key, former);
     }
     return text_check(changes);
