@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """The PyTorch side of the training comparisons.
 
     torch_train.py --recipe=FILE [--data=FOLDER] [--seed=1] [--epochs=N] [--threads=1]
@@ -9,8 +9,9 @@
 --recipe trains cnn or resnet18 by a chorale recipe and prints the test set's top-1 as JSON. The data set is Fashion-MNIST
 or a folder of WebDataset shards. tests/nn/test_torchvision.c compares the losses of its steps with ours.
 
---speed times ResNet-50 on one prepared batch and prints images/s of all workers as CSV. The CPU uses f32, foreach SGD and
-DistributedDataParallel over gloo. A GPU uses bf16 autocast, cudnn.benchmark and fused SGD.
+--speed times ResNet-50 on one prepared batch and prints images/s of all workers as CSV. The CPU uses f32, fused SGD
+(foreach before torch 2.4) and DistributedDataParallel over gloo.
+A GPU uses bf16 autocast, cudnn.benchmark and fused SGD.
 
 --ceilings prints the GPU's TFLOP/s in bf16 products of 8192 x 8192 matrices, and the GB/s read and written by a copy.
 """
@@ -220,7 +221,8 @@ def speed(options):
     model = make_model("resnet50", 10).to(options.device, memory_format=layout)
     images = torch.randn(options.batch, 3, options.image_size, options.image_size).to(options.device, memory_format=layout)
     labels = torch.randint(0, 10, (options.batch,)).to(options.device)
-    optimizer = make_optimizer({"momentum": 0.9, "weight-decay": 1e-4}, model, **{"fused" if cuda else "foreach": True})
+    fused = cuda or torch.__version__ >= (2, 4)
+    optimizer = make_optimizer({"momentum": 0.9, "weight-decay": 1e-4}, model, **{"fused" if fused else "foreach": True})
     for group in optimizer.param_groups:
         group["lr"] = 0.01
     if options.workers > 1:

@@ -16,6 +16,7 @@
 #include "base/clock.h"
 #include "base/memory.h"
 #include "nn/cpu/net.h"
+#include "nn/cpu/onednn.h"
 
 void omp_set_num_threads(int threads); /* as in omp.h, which belongs to one compiler and stops the tools of others */
 
@@ -48,7 +49,7 @@ enum { PEAK_TRIPS = 1 << 18, PEAK_RUNS = 32, CHAINS = 12 }; /* runs short enough
 
 #if defined(__x86_64__)
 /* Independent chains enough for the latency of two units. */
-__attribute__((target("avx2,fma"))) static float multiply_add(void)
+__attribute__((target("avx2,fma"))) static float multiply_add_8(void)
 {
     __m256 sum[CHAINS], factor = _mm256_set1_ps(0.999F), addend = _mm256_set1_ps(1e-3F);
     for (int k = 0; k < CHAINS; k++)
@@ -62,6 +63,28 @@ __attribute__((target("avx2,fma"))) static float multiply_add(void)
     for (int k = 0; k < CHAINS; k++)
         total += _mm256_cvtss_f32(sum[k]);
     return total;
+}
+
+__attribute__((target("avx512f"))) static float multiply_add_16(void)
+{
+    __m512 sum[CHAINS], factor = _mm512_set1_ps(0.999F), addend = _mm512_set1_ps(1e-3F);
+    for (int k = 0; k < CHAINS; k++)
+        sum[k] = _mm512_set1_ps((float)k);
+    for (int trip = 0; trip < PEAK_TRIPS; trip++) {
+#pragma GCC unroll 12
+        for (int k = 0; k < CHAINS; k++)
+            sum[k] = _mm512_fmadd_ps(sum[k], factor, addend);
+    }
+    float total = 0;
+    for (int k = 0; k < CHAINS; k++)
+        total += _mm512_reduce_add_ps(sum[k]);
+    return total;
+}
+
+/* The loop uses the vector width of the kernels. */
+static float multiply_add(void)
+{
+    return onednn_block() == 16 ? multiply_add_16() : multiply_add_8();
 }
 
 static bool peak_known(void)
@@ -83,7 +106,7 @@ static bool peak_known(void)
 /* GFLOP/s of all threads together */
 static double peak_once(int threads)
 {
-    const double flop = 2.0 * 8 * CHAINS * PEAK_TRIPS * threads;
+    const double flop = 2.0 * onednn_block() * CHAINS * PEAK_TRIPS * threads;
     float total = 0;
     double start = clock_seconds();
 #pragma omp parallel num_threads(threads) reduction(+ : total)
@@ -95,7 +118,7 @@ static double peak_once(int threads)
 static double run_peak(int threads)
 {
     double best = 0;
-    for (int k = 0; k < PEAK_RUNS; k++) {
+    for (int k = 0; peak_known() && k < PEAK_RUNS; k++) {
         double rate = peak_once(threads);
         best = rate > best ? rate : best;
     }
@@ -254,8 +277,13 @@ static void print_table(const struct model *model, int batch, int threads, const
     printf("ResNet-50, %d pixels, batch %d, threads: %d. Fastest step %.1f ms without optimizer, layers that are no "
            "convolutions %.1f ms. ",
            model->image_size, batch, threads, times->step * 1e3, other_seconds(model, times) * 1e3);
+    double gflop = 0;
+    for (enum direction d = FORWARD; d < DIRECTIONS; d++)
+        gflop += sum_of(model, batch, times, d, NULL).gflop;
     if (peak_known())
-        printf("Peak of multiplications with addition: %.1f GFLOP/s.", times->peak);
+        printf("Peak of multiplications with addition: %.1f GFLOP/s with %d floats per vector. The step's %.1f GFLOP "
+               "run at %.0f %% of it.",
+               times->peak, onednn_block(), gflop, 100 * gflop / times->step / times->peak);
     printf("\n\n| convolutions | direction | GFLOP | ms | GFLOP/s | of the peak |\n"
            "| --- | --- | ---: | ---: | ---: | ---: |\n");
     for (int k = 0; k < model->layers; k++) {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# compare.sh - times allreduce on this machine: chorale beside Debian's Open MPI, MPICH and PyTorch's Gloo.
+# compare.sh - times allreduce on this machine: chorale beside Open MPI, MPICH and PyTorch's Gloo.
 #
 #   --rounds=N       repetitions; systems alternate, and each round starts with another one (default 3)
 #   --workers=LIST   worker counts (default 2,4)
@@ -10,10 +10,14 @@
 #   --quick          one round, 2 workers and five sizes, unless given
 #   --pytorch        one table that adds chorale under PyTorch and a DDP step, in place and in shared memory;
 #                    5 rounds, 2 workers and sizes up to DDP's bucket of 25M, unless given
+#   --openmpi=PREFIX, --mpich=PREFIX  an MPI with PREFIX/bin/mpicc and mpiexec (default: installs Debian's)
+#   --python=PATH    Python with torch (default: installs Debian's)
 #   --program=PATH   chorale to measure (default: builds build/release/chorale)
 #   --record         write the tables into docs/results.md; needs a single network
 #
-# chorale bench times and checks both MPIs and our algorithms with the same loop. Missing packages are installed.
+# chorale bench times and checks both MPIs and our algorithms with the same loop. For the newest peers:
+#   micromamba create -p build/openmpi -c conda-forge openmpi     # --openmpi=build/openmpi; likewise mpich
+#   python3 -m venv build/torch && build/torch/bin/pip install torch    # --python=build/torch/bin/python
 # Writes every row to results/peers/DATE.csv and medians to results/peers/table.md. Exits with 1 if a run failed.
 set -euo pipefail
 
@@ -22,9 +26,9 @@ me=compare.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 
 limit=300 # A run that takes more seconds hangs.
-rounds='' workers='' sizes='' networks='' calls='' in_place='' quick='' pytorch=''
+rounds='' workers='' sizes='' networks='' calls='' in_place='' quick='' pytorch='' openmpi='' mpich='' python=''
 
-read_options "rounds= workers= sizes= networks= calls= in-place= quick pytorch program= record" "$@"
+read_options "rounds= workers= sizes= networks= calls= in-place= quick pytorch openmpi= mpich= python= program= record" "$@"
 [[ -z $quick ]] || : "${rounds:=1}" "${workers:=2}" "${sizes:=8,4K,64K,1M,16M}"
 if [[ $pytorch ]]; then
     [[ -z $networks$in_place ]] || die "--pytorch measures in place and in shared memory: omit --networks and --in-place" 2
@@ -62,13 +66,46 @@ done
 # ---- set-up ----
 
 make_folders
-install_packages openmpi-bin libopenmpi-dev mpich libmpich-dev python3 python3-torch
-python=$("$root/experiments/python.sh" torch || true)
+for mpi in openmpi mpich; do
+    [[ -z ${!mpi} || (-x ${!mpi}/bin/mpicc && -x ${!mpi}/bin/mpiexec) ]] ||
+        die "--$mpi=${!mpi}: no bin/mpicc and bin/mpiexec there: name the folder in which that MPI is installed" 2
+done
+packages=()
+[[ $openmpi ]] || packages+=(openmpi-bin libopenmpi-dev)
+[[ $mpich ]] || packages+=(mpich libmpich-dev)
+[[ $python ]] || packages+=(python3 python3-torch)
+[[ ${#packages[@]} -eq 0 ]] || install_packages "${packages[@]}"
+: "${python:=$("$root/experiments/python.sh" torch || true)}"
 need_program
 describe
 rows=$results/$started.csv
-declare -A version=([openmpi]="Open MPI $(package_version openmpi-bin)" [mpich]="MPICH $(package_version mpich)"
-                    [gloo]="Gloo of PyTorch $(package_version python3-torch)")
+bare=${program%/*}/experiments/bench_bare_exchange
+declare -A version launcher modules
+if [[ $pytorch || $networks == *tcp* ]]; then
+    version[gloo]="Gloo of PyTorch $("$python" -c 'import torch; print(torch.__version__)' 2>>"$log")" ||
+        die "$python needs torch: $(tail -n 1 "$log")"
+fi
+
+# use_mpi NAME TITLE: sets the launcher and the version. A given MPI gets its own build of chorale's module, because
+# the program's module would load the MPI that it was linked with.
+use_mpi() {
+    local prefix=${!1} pattern='s/^mpiexec[^ ]* (Open\( MPI\|RTE\)) //p' number
+    [[ $1 == openmpi ]] || pattern='s/^ *Version: *//p'
+    launcher[$1]=mpiexec.$1
+    [[ -z $prefix ]] || prefix=$(realpath "$prefix") launcher[$1]=$prefix/bin/mpiexec
+    number=$("${launcher[$1]}" --version 2>>"$log" | sed -n "$pattern") || true
+    [[ $number ]] || die "${launcher[$1]} is not the launcher of $2: correct --$1" 2
+    version[$1]="$2 $number"
+    [[ $prefix ]] || return 0
+    modules[$1]=$build
+    OMPI_CC=${CC:-cc} MPICH_CC=${CC:-cc} "$prefix/bin/mpicc" -O2 -shared -fPIC -I"$root" "$root/comm/modules/mpi.c" \
+        "${program%/*}/base/libchorale_base.a" -lm -Wl,-Bsymbolic,--no-undefined,-rpath,"$prefix/lib" \
+        -o "$build/chorale-external-$1.so" >>"$log" 2>&1 ||
+        die "$prefix/bin/mpicc cannot build chorale's module from ${program%/*}, which must be a build folder: see $log"
+}
+
+use_mpi openmpi "Open MPI"
+use_mpi mpich MPICH
 
 # ---- sizes ----
 
@@ -108,22 +145,27 @@ make_groups() {
 # set_command SYSTEM NETWORK WORKERS SIZES CALLS
 set_command() {
     local begin=${4%%,*} end=${4##*,} rest=${4#*,} factor='' warmup=$(($5 / 10 + 1))
-    local open_mpi=(mpiexec.openmpi --oversubscribe) mpich=(mpiexec.mpich)
+    # MPICH's workers have their own sessions, so only MPIEXEC_TIMEOUT ends them.
+    local start=(env MPIEXEC_TIMEOUT=$((limit - 10)) ${modules[$1]:+"CHORALE_MODULES=${modules[$1]}"})
+    local open_mpi=("${launcher[openmpi]}" --oversubscribe) hydra=("${launcher[mpich]}")
+    [[ $3 -gt $cores ]] || hydra+=(-bind-to core) # Open MPI and chorale bind by default.
     [[ $(id -u) -ne 0 ]] || open_mpi+=(--allow-run-as-root)
     if [[ $2 == tcp ]]; then
         open_mpi+=(--mca pml ob1 --mca btl "tcp,self" --mca btl_tcp_if_include lo)
-        mpich=(env "UCX_TLS=tcp,self" UCX_NET_DEVICES=lo mpiexec.mpich)
+        hydra=(MPIR_CVAR_NOLOCAL=1 "UCX_TLS=tcp,self" UCX_NET_DEVICES=lo FI_PROVIDER=tcp FI_TCP_IFACE=lo "${hydra[@]}")
     fi
     [[ $begin -eq $end ]] || factor=:x$((${rest%%,*} / begin))
     local bench=("$program" bench --iters="$5" --warmup="$warmup" --in-place="$in_place" --check --format=csv
                  --sizes="$begin..$end$factor")
     case $1 in
-    openmpi) command=("${open_mpi[@]}" -n "$3" "${bench[@]}" --allreduce=mpi --memory=ordinary) ;;
-    mpich) command=("${mpich[@]}" -n "$3" "${bench[@]}" --allreduce=mpi --memory=ordinary) ;;
+    openmpi) command=("${start[@]}" "${open_mpi[@]}" -n "$3" "${bench[@]}" --allreduce=mpi --memory=ordinary) ;;
+    mpich) command=("${start[@]}" "${hydra[@]}" -n "$3" "${bench[@]}" --allreduce=mpi --memory=ordinary) ;;
+    bare) command=("$bare" "$2" "$4" "$5" "$warmup") ;;
     gloo | torch-*)
         command=(env PYTHONPATH="$root/comm/python" CHORALE_LIBRARY="${program%/*}/libchorale.so.0" "$python"
-                 "$peers/torch_allreduce.py" --system="$1" --workers="$3" --sizes="$4" --calls="$5" --warmup="$warmup")
-        [[ -z $pytorch ]] || command+=(--ddp --seconds=0.2)
+                 "$peers/torch_allreduce.py" --system="$1" --workers="$3" --sizes="$4" --calls="$5" --warmup="$warmup"
+                 --seconds=0.2)
+        [[ -z $pytorch ]] || command+=(--ddp)
         ;;
     *) command=("${bench[@]}" --allreduce=auto --memory="$1" --transport="$2" --workers="$3") ;;
     esac
@@ -136,6 +178,9 @@ measure() {
     if [[ $2 == mpich && $4 -gt $cores ]]; then # MPICH spins, so each call costs time slices. Over tcp it may hang.
         [[ $3 == shm ]] || return 0
         number=${calls:-3}
+    fi
+    if [[ $2 == bare ]]; then
+        [[ $4 -eq 2 && ($3 == tcp || ${5##*,} -le 8192) ]] || return 0
     fi
     set_command "${@:2}" "$number"
     printf '+ %s\n' "${command[*]}" >>"$log"
@@ -158,7 +203,15 @@ warn_when_busy
 make_groups
 systems=()
 [[ $networks != *shm* ]] || systems+=({openmpi,mpich,ordinary,own}" shm")
-[[ $networks != *tcp* ]] || systems+=({openmpi,mpich,gloo,ordinary}" tcp")
+[[ $networks != *tcp* ]] || systems+=({openmpi,mpich,ordinary}" tcp")
+if [[ -x $bare && $in_place != only ]]; then
+    for network in ${networks//,/ }; do
+        systems+=("bare $network")
+    done
+fi
+torch_systems=()
+[[ -z $pytorch && $networks != *tcp* ]] || torch_systems+=("gloo tcp")
+[[ -z $pytorch ]] || torch_systems+=(torch-{ordinary,own}" shm")
 for ((round = 1; round <= rounds; round++)); do
     for count in ${workers//,/ }; do
         note "round $round of $rounds, $count workers"
@@ -166,7 +219,7 @@ for ((round = 1; round <= rounds; round++)); do
             alternate "$round" "$count" "$group" "${systems[@]}"
         done
         # Importing torch is slow, so one job measures all sizes.
-        [[ -z $pytorch ]] || alternate "$round" "$count" "$(IFS=,; echo "${vectors[*]}")" "gloo tcp" torch-{ordinary,own}" shm"
+        [[ ${#torch_systems[@]} -eq 0 ]] || alternate "$round" "$count" "$(IFS=,; echo "${vectors[*]}")" "${torch_systems[@]}"
     done
 done
 section=allreduce-$networks

@@ -7,10 +7,13 @@
 #                      cpu: 64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2)
 #   --steps=N          steps per run; the first 20 are not timed (default 120; cpu: 12, with 2 not timed)
 #   --python=PATH      Python with torch and torchvision (default: the first on PATH; cpu: installs Debian's)
+#   --variants=LIST    PyTorch's variants: nchw, nhwc, and compiled, which is nhwc under torch.compile
+#                      (default nhwc,compiled; cpu: nchw,nhwc)
 #   --program=PATH     chorale to measure (default: builds build/release/chorale)
 #   --record           write the table into docs/results.md
 #
-# The ratio refers to PyTorch's faster variant: compiled or not on a GPU, NCHW or NHWC on the processor.
+# The ratio refers to PyTorch's fastest variant. To measure the newest PyTorch:
+#   python3 -m venv build/torch && build/torch/bin/pip install torch torchvision    # --python=build/torch/bin/python
 # Writes every row to results/peers/train-DEVICE-DATE.csv and medians to results/peers/train-DEVICE.md.
 # For cuda, resnet50-DATE.csv and resnet50.md are copies of the two.
 set -euo pipefail
@@ -20,17 +23,18 @@ me=resnet50.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 
 torch=$root/experiments/bench/torch_train.py
-device=cuda rounds='' cases='' steps='' python='' ceilings=() packages=(python3 dataset-fashion-mnist)
-read_options "device= rounds= cases= steps= python= program= record" "$@"
+device=cuda rounds='' cases='' steps='' python='' variants='' ceilings=() packages=(python3 dataset-fashion-mnist)
+read_options "device= rounds= cases= steps= python= variants= program= record" "$@"
 case $device in
 cuda)
-    : "${rounds:=5}" "${cases:=224:64:1,224:256:1}" "${steps:=120}"
-    skip=20 precision=bf16 systems=(chorale "PyTorch, NHWC" "PyTorch, compiled")
+    : "${rounds:=5}" "${cases:=224:64:1,224:256:1}" "${steps:=120}" "${variants:=nhwc,compiled}"
+    skip=20 precision=bf16
     ;;
 cpu)
     [[ $python ]] || packages+=(python3-torch python3-torchvision libopenblas0-openmp) # The reference BLAS is far slower.
     : "${rounds:=3}" "${cases:=64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2}" "${steps:=12}"
-    skip=2 precision=f32 systems=(chorale "PyTorch, NCHW" "PyTorch, NHWC")
+    : "${variants:=nchw,nhwc}"
+    skip=2 precision=f32
     ;;
 *) die "--device=$device: use cuda or cpu" 2 ;;
 esac
@@ -38,9 +42,20 @@ esac
 [[ $steps =~ ^[1-9][0-9]{0,5}$ && $steps -gt $skip ]] || die "--steps=$steps: use a number above $skip" 2
 one='[1-9][0-9]{0,4}(:[1-9][0-9]{0,4}){2,3}'
 [[ $cases =~ ^$one(,$one)*$ ]] || die "--cases=$cases: use pixels:batch[:workers]:threads, as in 224:64:1" 2
+one='(nchw|nhwc|compiled)'
+[[ $variants =~ ^$one(,$one)*$ ]] || die "--variants=$variants: use nchw, nhwc or compiled, as in nhwc,compiled" 2
+systems=(chorale)
+for one in "PyTorch, NCHW" "PyTorch, NHWC" "PyTorch, compiled"; do
+    variant=${one##* }
+    [[ $variants != *"${variant,,}"* ]] || systems+=("$one")
+done
 
 make_folders
-install_packages "${packages[@]}"
+if [[ $python ]]; then # Only the data set may be missing, and chorale data fetch also supplies that.
+    (install_packages "${packages[@]}") 2>>"$log" || true
+else
+    install_packages "${packages[@]}"
+fi
 : "${python:=$("$root/experiments/python.sh" torch torchvision || true)}"
 need_program
 describe
@@ -67,14 +82,17 @@ print(*sorted(os.sched_getaffinity(0))[:$workers * $threads], sep=',')")")
             --eval=never --checkpoint=never --json --out="$build/train" |
             "$python" -c 'import json, sys
 summary = json.load(sys.stdin)
-print("images_per_s,bytes_moved_per_step")
-print(summary["images_per_s"], summary.get("bytes_moved_per_step") or "", sep=",")'
+library = summary["versions"]["backend"].split(",")[0]
+print("images_per_s,bytes_moved_per_step,version")
+print(summary["images_per_s"], summary.get("bytes_moved_per_step") or "", f"{sys.argv[1]} with {library}", sep=",")' "$version"
         return
         ;;
     *NHWC) options+=(--channels-last) ;;
     *compiled) options+=(--channels-last --compile) ;;
     esac
-    "${start[@]}" env "${keep_freed_memory[@]}" OMP_NUM_THREADS="$threads" "$python" "$torch" --speed --skip="$skip" "${options[@]}"
+    # chorale's tensors are in huge pages, so PyTorch's malloc gets them too (glibc 2.35 and later).
+    "${start[@]}" env "${keep_freed_memory[@]}" GLIBC_TUNABLES=glibc.malloc.hugetlb=1 OMP_NUM_THREADS="$threads" \
+        "$python" "$torch" --speed --skip="$skip" "${options[@]}"
 }
 
 warn_when_busy

@@ -28,6 +28,7 @@ COLUMNS = {
 }
 PEERS = {"openmpi": "Open MPI", "mpich": "MPICH", "gloo": "Gloo"}
 OURS = {"ordinary": "chorale", "own": "chorale, own memory"}
+LIMITS = {"bare": "bare exchange"}  # shown, but not compared
 DIGITS = 3  # significant digits in tables
 
 
@@ -169,7 +170,7 @@ def against_best(ours, times):
 def ours_in(cells):
     """{system: title}. The rows of the first release name an algorithm as their system."""
     found = {system for times in cells.values() for system in times}
-    others = sorted(s for s in found - {*PEERS, *OURS} if not s.startswith("torch-"))
+    others = sorted(s for s in found - {*PEERS, *OURS, *LIMITS} if not s.startswith("torch-"))
     return {s: OURS.get(s, s) for s in (*OURS, *others) if s in found}
 
 
@@ -186,8 +187,8 @@ def known_causes(cells, network, causes):
 
 def comparison(cells):
     ours = ours_in(cells)
-    systems = [s for s in PEERS if any(s in times for times in cells.values())] + list(ours)
-    names = [PEERS.get(s) or ours[s] for s in systems]
+    systems = [s for s in (*LIMITS, *PEERS) if any(s in times for times in cells.values())] + list(ours)
+    names = [{**LIMITS, **PEERS, **ours}[s] for s in systems]
     lines = head(["workers", "bytes"] + names + [f"{name} ÷ best peer" for name in ours.values()], 0)
     for (workers, size), times in sorted(cells.items()):
         lines.append(line([str(workers), size_name(size)] + [spread(times.get(s)) for s in systems] +
@@ -199,6 +200,8 @@ def allreduce(rows, causes):
     lines = preface(rows)
     lines += ["Times are µs per call of an f32 sum; every element is checked. chorale uses `auto`, in ordinary memory (malloc) "
               "or its own (comm_alloc). **Bold**: slower than the best peer."]
+    if any(row["system"] in LIMITS for row in rows):
+        lines[-1] += " In the bare exchange, two processes only swap the bytes, without a library or a sum."
     for in_place, how in (("false", "out of place"), ("true", "in place")):
         for network, title in NETWORKS.items():
             cells = times_of(rows, network, in_place)
@@ -293,7 +296,7 @@ def record(to, source, section, origin, command):
     _, end, after = rest.partition("<!-- end -->\n")
     if not end:
         sys.exit(f"table.py: {to} has no section {section}: add <!-- begin {section} --> and <!-- end -->")
-    command = re.sub(r" --program=\S+", "", re.sub(r"--(data|python|out)=\S+", r"--\1=PATH", command))
+    command = re.sub(r" --program=\S+", "", re.sub(r"--(data|python|out|openmpi|mpich)=\S+", r"--\1=PATH", command))
     with open(source, encoding="utf-8") as file:
         lines = [f"{origin} `{command}`.", ""] + file.read().splitlines()
     lines = [text if text.startswith("|") else textwrap.fill(text, 100, break_on_hyphens=False) for text in lines]

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Times and checks torch.distributed.all_reduce as chorale bench does, for compare.sh.
 
     torch_allreduce.py --workers=N --sizes=BYTES[,BYTES...] [--system=gloo] [--ddp] [--calls=20] [--warmup=5] [--seconds=1]
@@ -21,7 +21,7 @@ try:
     import torch
     from torch import distributed
 except ImportError:
-    sys.exit("torch_allreduce.py: no PyTorch here: apt-get install python3-torch, then run it with /usr/bin/python3")
+    sys.exit("torch_allreduce.py: no PyTorch here: pip install torch")
 
 TABLE = 1021  # data repeat after this prime number of elements
 TRIAL = 3  # calls that show how long one takes

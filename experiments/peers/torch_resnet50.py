@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Training speed of ResNet-50 v1.5 in PyTorch. Unlike bench/torch_train.py --speed, it needs no torchvision.
 
     torch_resnet50.py [--image-size=64] [--batch=16] [--threads=1] [--steps=12] [--skip=2] [--channels-last]
@@ -28,7 +28,7 @@ try:
     import torch
     from torch import nn
 except ImportError:
-    sys.exit("torch_resnet50.py: no PyTorch here: apt-get install python3-torch, then run it with /usr/bin/python3")
+    sys.exit("torch_resnet50.py: no PyTorch here: pip install torch")
 
 CLASSES = 10
 PARAMETERS = {10: 23_528_522, 1000: 25_557_032}  # of the published network: 25.56 million with 1000 classes
