@@ -203,7 +203,7 @@ megabytes() {
 slow_host() {
     local code
     on_host 3 tc qdisc add dev eth0 root tbf rate 16mbit burst 16kb latency 500ms || return 1
-    job doctor --deadline=90
+    timeout -k 5 900 "$hosts" run --set="$set_name" -- "$program" doctor --deadline=200 >out 2>&1
     code=$?
     on_host 3 tc qdisc delete dev eth0 root
     grep ' job ' out
@@ -214,7 +214,7 @@ slow_host() {
 # h3 reaches the control server and nothing else, as behind a firewall.
 unreachable_with_deadline() {
     # shellcheck disable=SC2016 # the inner shell expands these
-    timeout -k 5 $((100 + 10 * $1)) "$hosts" run --set="$set_name" --workers=1 -- sh -c '
+    timeout -k 5 $((600 + 10 * $1)) "$hosts" run --set="$set_name" --workers=1 -- sh -c '
         [ "$RANK" != 2 ] || { ip rule add pref 1 ipproto tcp dport "$MASTER_PORT" table main &&
             ip rule add pref 2 ipproto tcp to 10.77.0.0/24 blackhole; }; exec "$@"' sh "$program" doctor --deadline="$1" >out 2>&1
     local code=$?

@@ -30,6 +30,8 @@ int links_rounds(int hosts)
 int links_partner(int hosts, int round, int host)
 {
     const int circle = links_rounds(hosts);
+    if (circle == 0)
+        return host;
     if (host == circle)
         return round;
     return host == round && hosts > circle ? circle : (2 * round + circle - host) % circle;
