@@ -222,6 +222,7 @@ int cmd_train(int argc, char **argv)
     if (!program_options(head, OPTION_TABLES(worker_count_option, settings_options(), worker_options), argc, argv,
                          &options, NULL, &exit_code))
         return exit_code;
+    placement_unset_invalid_threads();
     enum status status = read_plan(&options, &plan);
     exit_code = status < 0 ? program_refuse(status) : run(&plan, argc, argv);
     settings_release(&plan.settings);

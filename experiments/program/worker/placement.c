@@ -19,6 +19,12 @@ static int openmp_threads(void)
     return value >= 1 && value <= THREADS_MOST ? (int)value : 0;
 }
 
+void placement_unset_invalid_threads(void)
+{
+    if (openmp_threads() == 0)
+        (void)unsetenv("OMP_NUM_THREADS"); /* NOLINT(concurrency-mt-unsafe): one thread */
+}
+
 int placement_lone_threads(void)
 {
     return openmp_threads() > 0 ? openmp_threads() : host_cores();

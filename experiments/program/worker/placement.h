@@ -22,6 +22,9 @@ struct placement {
     struct host_cpus *cpus; /* allowed CPUs, indexed by rank */
 };
 
+/* Unset an invalid OMP_NUM_THREADS, on which LLVM's OpenMP library crashes. Call this before any thread starts. */
+void placement_unset_invalid_threads(void);
+
 /* Bind the calling thread to CPUs. All workers must call this before starting other threads, which inherit the binding.
  * The thread count comes from --threads, else OMP_NUM_THREADS, else the worker's share of the cores. The count is
  * always 1 if `computes` is false. Fails for --bind=core with more workers than cores. Release the result with
