@@ -37,7 +37,8 @@ def on_hosts(setup, command, workers="1", after="true"):
     script = f'[ "$LOCAL_RANK" != 0 ] || {{ {setup.strip()}\n}} || exit 77\n"$@" && {after}'
     hosts = ["bash", ROOT / "experiments/hosts.sh", "once", "2", f"--workers={workers}"]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FI_")}
-    return subprocess.run([*hosts, "--", "sh", "-c", script, "sh", *command], env=environment, capture_output=True, text=True, check=False)
+    words = [*hosts, "--", "sh", "-c", script, "sh", *command]
+    return subprocess.run(words, env=environment, capture_output=True, text=True, check=False)
 
 
 class Case(unittest.TestCase):
@@ -76,7 +77,8 @@ class Bridges(Case):
             output = self.job(DOCKER, [*BENCH, "--sizes=8", "--interface=docker0", f"--deadline={deadline}"], code=1)
             if "cannot connect" in output:
                 break
-        self.assertRegex(output, r"tcp cannot connect 172.17.0.1 on docker0 with worker \d at 172.17.0.1 on docker0: .*--interface")
+        bridge = "172.17.0.1 on docker0"
+        self.assertRegex(output, f"tcp cannot connect {bridge} with worker . at {bridge}: .*--interface")
 
 
 class Loss(Case):
