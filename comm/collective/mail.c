@@ -6,6 +6,7 @@
 #define SLAB_BYTES ((size_t)2 << 20) /* shared memory for bounce buffers is allocated in blocks of this size */
 #define ALIGNMENT 64
 #define POOL_BUFFERS 64 /* pre-posted receives for small messages */
+#define POOL_OF_PAIR 8  /* the same for two workers; buffers are used in turn, and so few stay in the cache */
 #define SMALL_LEAST 512 /* smallest allowed value of `mail.network_bytes` */
 /* These limits apply if the transport sets none. The shm provider allows 1024 posted receives. DEFAULT_RECEIVES is much
  * lower, because small messages and the oldest collective post additional ones. */
@@ -428,7 +429,8 @@ enum status mail_open(struct mail *mail, size_t segment)
         TAILQ_INIT(&mail->outbox[peer].small);
         TAILQ_INIT(&mail->outbox[peer].payload);
     }
-    for (int i = 0; i < POOL_BUFFERS && uses_network; i++)
+    const int buffers = transport->size == 2 ? POOL_OF_PAIR : POOL_BUFFERS;
+    for (int i = 0; i < buffers && uses_network; i++)
         TRY(pool_post(mail));
     return STATUS_OK;
 }
