@@ -79,7 +79,7 @@ print(*sorted(os.sched_getaffinity(0))[:$workers * $threads], sep=',')")")
     chorale)
         rm -rf "$build/train"
         "${start[@]}" "$program" train --allreduce=ring --model=resnet50 "${options[@]}" --timing-skip="$skip" \
-            --eval=never --checkpoint=never --json --out="$build/train" |
+            --precision="$precision" --eval=never --checkpoint=never --json --out="$build/train" |
             "$python" -c 'import json, sys
 summary = json.load(sys.stdin)
 library = summary["versions"]["backend"].split(",")[0]

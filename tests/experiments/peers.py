@@ -135,8 +135,9 @@ class Tables(Folder):
 
     def test_the_bare_exchange_is_shown_but_not_compared(self):
         rows = rows_of("shm", "bare", 8, [1]) + rows_of("shm", "mpich", 8, [8]) + rows_of("shm", "ordinary", 8, [2])
-        self.assertEqual(self.cells(self.table(rows), 2, "8"), {"workers": "2", "bytes": "8", "bare exchange": "1.00", "MPICH": "8.00",
-                                                                "chorale": "2.00", "chorale ÷ best peer": "0.25"})
+        self.assertEqual(self.cells(self.table(rows), 2, "8"),
+                         {"workers": "2", "bytes": "8", "bare exchange": "1.00", "MPICH": "8.00", "chorale": "2.00",
+                          "chorale ÷ best peer": "0.25"})
 
     def test_causes_are_listed_only_where_a_peer_is_faster(self):
         causes = self.path("causes.csv", "date,network,workers,from,to,cause\nD,shm,any,8,64,noise\nD,tcp,2,8,64,other\n")
@@ -228,7 +229,8 @@ class Record(Folder):
 
     def test_replaces_only_its_section_and_hides_paths(self):
         self.assertEqual(self.record("top\n<!-- begin a -->\nold\n<!-- end -->\n" + self.OTHER),
-                         (0, "top\n<!-- begin a -->\nBy `x.sh --data=PATH --mpich=PATH`.\n\n| 1 |\n\n<!-- end -->\n" + self.OTHER))
+                         (0, "top\n<!-- begin a -->\nBy `x.sh --data=PATH --mpich=PATH`.\n\n| 1 |\n\n<!-- end -->\n"
+                          + self.OTHER))
 
     def test_changes_nothing_when_the_section_is_missing(self):
         self.assertEqual(self.record(self.OTHER), (1, self.OTHER))
