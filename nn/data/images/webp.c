@@ -3,13 +3,14 @@
 
 #if defined(CHORALE_WEBP)
 
+#include <errno.h>
 #include <webp/decode.h>
 
 #define MOST_PIXELS ((uint64_t)1 << 28)
 
 static enum status failure(VP8StatusCode code)
 {
-    if (code == VP8_STATUS_OUT_OF_MEMORY)
+    if (code == VP8_STATUS_OUT_OF_MEMORY && errno == ENOMEM) /* libwebp 1.5 also returns it for damaged files. */
         return fail(STATUS_NO_MEMORY, "WebP: out of memory");
     return fail(STATUS_FORMAT, "WebP: the file is %s", code == VP8_STATUS_NOT_ENOUGH_DATA ? "truncated" : "damaged");
 }
@@ -38,6 +39,7 @@ enum status raster_webp(struct raster *raster, uint8_t *rgbx)
     config.output.u.RGBA.rgba = rgbx;
     config.output.u.RGBA.stride = 4 * raster->width;
     config.output.u.RGBA.size = 4 * (size_t)raster->width * (size_t)raster->height;
+    errno = 0;
     code = WebPDecode(raster->bytes, raster->length, &config);
     WebPFreeDecBuffer(&config.output);
     return code == VP8_STATUS_OK ? STATUS_OK : failure(code);
