@@ -147,7 +147,9 @@ Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_comp
 {
     unpack("81d4c50");
     expect_error(resume(2, "rhd", "--steps=4 --allreduce=rhd:order=near"), "was made with --allreduce=" FAR);
-    expect_error(resume(0, "rhd", "--steps=4"), "continues unchanged with --allreduce=" FAR);
+    /* Another version of oneDNN adds a note. */
+    expect_error(resume(0, "rhd", "--steps=4 2>err; code=$?; grep -v 'rounding may differ' err >&2; exit $code"),
+                 "continues unchanged with --allreduce=" FAR);
     struct outcome outcome = resume(0, "rhd", "--steps=5 --allreduce=rhd:order=far --last=drop");
     cr_expect_not(contains(outcome.err, "earlier release"), "%s", outcome.err);
     outcome_release(&outcome);
