@@ -25,6 +25,7 @@ static enum status probe(struct search *search, double seconds_per_byte, struct 
     struct sim_train_request request = *search->request;
     struct platform platform = *request.network.platform;
     platform.inter.seconds_per_byte = seconds_per_byte;
+    platform.inter_pieces.count = 0;
     request.network.platform = &platform;
     TRY(sim_train(&request, &search->result));
     *point =
@@ -62,6 +63,10 @@ enum status sim_bandwidth(const struct sim_train_request *request, double effici
     if (layout != NULL ? layout->nodes == 1 : request->workers <= request->network.platform->node_workers)
         return fail(STATUS_REFUSED, "cannot vary the link between nodes: the job has one node: use more workers");
     TRY(probe(&search, 0, &fast));
+    if (search.result.library != NULL)
+        return fail(STATUS_REFUSED,
+                    "%s: its measured times do not follow the bandwidth of a link: use an algorithm such as ring",
+                    search.result.library);
     *bytes_per_s = fast.excess_s >= 0 ? (double)INFINITY : 0;
     if (fast.excess_s >= 0 || search.result.bytes_sent_per_step == 0)
         return STATUS_OK;

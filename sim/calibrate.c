@@ -25,6 +25,7 @@ struct equation {
     double share[PARAMETERS];
     double weight;
     size_t bytes;
+    int workers;
 };
 
 struct system {
@@ -48,6 +49,7 @@ static bool equation_of(const struct shape *shape, const struct calibration_row 
     double sum = 0;
     equation->weight = 1;
     equation->bytes = row->bytes;
+    equation->workers = row->workers;
     for (int k = 0; k < PARAMETERS; k++) {
         coefficient[k] = cost_with(shape, row->bytes, k == 0, k == 1, k == 2);
         equation->share[k] = coefficient[k] / row->time_s;
@@ -206,21 +208,19 @@ static void fit(const struct system *system, double best[PARAMETERS])
     }
 }
 
-static int compare_reals(const void *a, const void *b)
+static enum status record_of(const struct system *system, const double parameter[PARAMETERS], struct fit_record *record)
 {
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
-static enum status median_of(const struct system *system, const double parameter[PARAMETERS], double *median)
-{
-    const size_t count = system->count;
     double *error;
-    TRY(NEW(error, count));
-    for (size_t i = 0; i < count; i++)
-        error[i] = error_of(&system->equation[i], parameter);
-    qsort(error, count, sizeof *error, compare_reals);
-    *median = count % 2 != 0 ? error[count / 2] : (error[count / 2 - 1] + error[count / 2]) / 2;
+    TRY(NEW(error, system->count));
+    *record = (struct fit_record){.smallest = INFINITY};
+    for (size_t i = 0; i < system->count; i++) {
+        const struct equation *equation = &system->equation[i];
+        error[i] = error_of(equation, parameter);
+        record->nodes = record->workers = (int)fmax(record->workers, equation->workers);
+        record->smallest = fmin(record->smallest, (double)equation->bytes);
+        record->largest = fmax(record->largest, (double)equation->bytes);
+    }
+    fit_record_errors(record, error, system->count);
     free(error);
     return STATUS_OK;
 }
@@ -259,8 +259,8 @@ static enum status check_known(const struct system *system, const double paramet
     return STATUS_OK;
 }
 
-enum status calibrate_fit(const struct calibration_row *rows, size_t count, struct cost_model *out,
-                          double *median_error)
+enum status calibrate_record(const struct calibration_row *rows, size_t count, struct cost_model *out,
+                             struct fit_record *record)
 {
     struct system system = {0};
     double parameter[PARAMETERS] = {0};
@@ -283,11 +283,20 @@ enum status calibrate_fit(const struct calibration_row *rows, size_t count, stru
         fit(&system, parameter);
     }
     TRY_TO(done, check_known(&system, parameter));
-    if (median_error != NULL)
-        TRY_TO(done, median_of(&system, parameter, median_error));
+    TRY_TO(done, record_of(&system, parameter, record));
     *out = (struct cost_model){
         .latency_s = parameter[0], .seconds_per_byte = parameter[1], .reduce_s_per_byte = parameter[2]};
 done:
     free(system.equation);
     return status;
+}
+
+enum status calibrate_fit(const struct calibration_row *rows, size_t count, struct cost_model *out,
+                          double *median_error)
+{
+    struct fit_record record = {0};
+    TRY(calibrate_record(rows, count, out, &record));
+    if (median_error != NULL)
+        *median_error = record.median;
+    return STATUS_OK;
 }

@@ -9,6 +9,7 @@
 
 #include "algos/schedule.h"
 #include "base/status.h"
+#include "sim/measured.h"
 
 /* One measured time. */
 struct calibration_row {
@@ -25,5 +26,8 @@ struct calibration_row {
  * if all rows are skipped, or if the sizes are too similar to fit both latency and bandwidth. */
 enum status calibrate_fit(const struct calibration_row *rows, size_t count, struct cost_model *out,
                           double *median_error) MUST_CHECK;
+/* The same, with the range of the rows and their errors. Each worker counts as a node, and no row is left out. */
+enum status calibrate_record(const struct calibration_row *rows, size_t count, struct cost_model *out,
+                             struct fit_record *record) MUST_CHECK;
 
 #endif

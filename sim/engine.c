@@ -1,4 +1,4 @@
-/* engine.c - one run of a schedule on simulated time (sim.h).
+/* engine.c - the event engine: one run of a schedule on simulated time.
  *
  * Each worker's progression decides which ops may start; the engine computes how long they take. Ports and processors
  * store the time when they become free, so there is no polling. A segment costs up to four events:
@@ -10,18 +10,15 @@
  * Messages and receives match in order within a channel (sender, receiver, lane). In rendezvous mode a LEAVE event
  * comes first. It makes simultaneous sends use the port in the sender's order, independent of the receivers' order.
  */
-#include <math.h>
+#include "sim/engine.h"
+
 #include <stdlib.h>
 
 #include "algos/interpreter/progression.h"
-#include "base/clock.h"
 #include "base/memory.h"
 #include "sim/event_queue.h"
-#include "sim/sim.h"
-#include "sim/work.h"
 
 #define NONE UINT32_MAX
-#define DEFAULT_WINDOW 4
 #define DESCRIBED_OPS 4
 #define PROGRESS_EVENTS 65536 /* events between two progress reports */
 
@@ -68,18 +65,17 @@ struct channel {
 };
 
 struct engine {
+    const struct exchange *exchange;
     const struct sim_request *request;
     const struct platform *platform;
     const struct layout *layout;
     const struct shape *shape;
     struct progression_params params;
-    size_t size;                    /* bytes of an element */
-    const struct wire_format *wire; /* NULL if the elements are not encoded */
     bool rendezvous;
 
     struct region region; /* owns all arrays except `table` */
     struct worker *worker;
-    /* The time when each port becomes free. The workers' intra-node ports come first, then each node's NIC. */
+    /* The time when each port becomes free. route.h numbers them. */
     double *transmit_free_s, *receive_free_s;
     struct event_queue events;
 
@@ -94,7 +90,7 @@ struct engine {
     uint32_t *table; /* hash table of channel indices; open addressing, power-of-two size */
     size_t table_size;
 
-    double delivered_bytes, due_bytes; /* totals for progress reports; due_bytes is an estimate */
+    double delivered_bytes; /* for progress reports */
     int unfinished;
     double *done_s; /* may be NULL */
     struct sim_result *result;
@@ -212,7 +208,7 @@ static enum status channel_find(struct engine *engine, int from, int to, uint16_
 
 static double bytes_of(const struct engine *engine, const struct span *span)
 {
-    return (double)span->count * (double)engine->size;
+    return (double)span->count * (double)engine->exchange->size;
 }
 
 /* Occupy the worker's processor for `seconds`, starting no earlier than `from_s`. Returns the end time. */
@@ -223,29 +219,14 @@ static double use_processor(struct engine *engine, int worker, double from_s, do
     return at->processor_free_s;
 }
 
-struct route {
-    const struct link *link;
-    size_t from, to; /* ports */
-};
-
 static struct route route_of(const struct engine *engine, const struct channel *channel)
 {
-    const int *node_of = engine->layout->node_of;
-    const size_t workers = (size_t)engine->shape->workers;
-    if (node_of[channel->from] == node_of[channel->to])
-        return (struct route){&engine->platform->intra, (size_t)channel->from, (size_t)channel->to};
-    return (struct route){&engine->platform->inter, workers + (size_t)node_of[channel->from],
-                          workers + (size_t)node_of[channel->to]};
+    return route_between(engine->exchange, channel->from, channel->to);
 }
 
 static enum status push(struct engine *engine, double time_s, enum event_kind kind, uint32_t record)
 {
     return event_queue_push(&engine->events, time_s, 0, kind, record);
-}
-
-static double wire_bytes(const struct engine *engine, const struct span *span)
-{
-    return engine->wire != NULL ? (double)wire_format_bound(engine->wire, span->count) : bytes_of(engine, span);
 }
 
 static void complete(struct engine *engine, uint32_t index)
@@ -270,7 +251,7 @@ static bool ends_unnoticed(const struct engine *engine, const struct action *sen
 static bool takes_turns(const struct engine *engine, const struct flight *flight)
 {
     return engine->platform->fair && !engine->rendezvous && flight->action.kind == ACTION_SEND &&
-           route_of(engine, &engine->channel[flight->channel]).link == &engine->platform->inter;
+           route_of(engine, &engine->channel[flight->channel]).leaves_node;
 }
 
 /* Start the transfer for operation `send`. `post` is the matching receive operation, or NONE if not yet known. */
@@ -278,7 +259,8 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
 {
     const struct flight *flight = &engine->flight[send];
     const struct route route = route_of(engine, &engine->channel[flight->channel]);
-    const double bytes = wire_bytes(engine, &flight->action.src), occupies_s = bytes * route.link->seconds_per_byte;
+    const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
+    const double occupies_s = route_occupies_s(engine->exchange, &route, flight->action.segment, bytes);
     const double begin_s = later(from_s, engine->transmit_free_s[route.from]);
     engine->transmit_free_s[route.from] = begin_s + occupies_s;
     uint32_t index;
@@ -289,7 +271,7 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
                                               .next = NONE,
                                               .occupies_s = occupies_s,
                                               .bytes = bytes_of(engine, &flight->action.src)};
-    TRY(event_queue_push(&engine->events, begin_s + route.link->latency_s, flight->action.op.round, EVENT_HEAD, index));
+    TRY(event_queue_push(&engine->events, begin_s + route.latency_s, flight->action.op.round, EVENT_HEAD, index));
     if (engine->rendezvous || takes_turns(engine, flight) || !ends_unnoticed(engine, &flight->action))
         return push(engine, begin_s + occupies_s, EVENT_COMPLETE, send);
     complete(engine, send);
@@ -300,6 +282,13 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
 static bool begins_message(const struct action *action)
 {
     return action->first || action->segment > 0;
+}
+
+/* Return the processor time for sending or receiving a segment: the overhead, and encoding or decoding. */
+static double handling_s(const struct engine *engine, const struct action *action, double overhead_s)
+{
+    const double bytes = bytes_of(engine, action->kind == ACTION_SEND ? &action->src : &action->dst);
+    return (begins_message(action) ? overhead_s : 0) + bytes * engine->exchange->encode_s_per_byte;
 }
 
 static enum status leave(struct engine *engine, uint32_t send, uint32_t post, double from_s)
@@ -329,10 +318,9 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     engine->flight[send].channel = channel;
     engine->flight[send].number = engine->worker[worker].sends++;
     engine->result->messages += action->first;
-    engine->result->bytes += (size_t)wire_bytes(engine, &action->src);
-    double ready_s = now_s;
-    if (engine->platform->send_overhead_s > 0 && begins_message(action))
-        ready_s = use_processor(engine, worker, now_s, engine->platform->send_overhead_s);
+    engine->result->bytes += (size_t)exchange_wire_bytes(engine->exchange, action->src.count);
+    const double busy_s = handling_s(engine, action, engine->platform->send_overhead_s);
+    const double ready_s = busy_s > 0 ? use_processor(engine, worker, now_s, busy_s) : now_s;
     engine->flight[send].ready_s = ready_s;
     if (takes_turns(engine, &engine->flight[send])) {
         queue_append(engine, &engine->worker[worker].turns, send);
@@ -348,12 +336,12 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     return meet(engine, send, ready_s);
 }
 
-/* Handle the arrival of data for receive operation `post`. If the platform has a receive overhead to pay, the operation
+/* Handle the arrival of data for receive operation `post`. If that takes processor time, the operation
  * completes later and *completed is false. */
 static enum status receive(struct engine *engine, uint32_t post, double now_s, bool *completed)
 {
-    const double overhead_s = engine->platform->receive_overhead_s;
-    *completed = overhead_s <= 0 || !begins_message(&engine->flight[post].action);
+    const double overhead_s = handling_s(engine, &engine->flight[post].action, engine->platform->receive_overhead_s);
+    *completed = overhead_s <= 0;
     if (*completed) {
         complete(engine, post);
         return STATUS_OK;
@@ -400,7 +388,7 @@ static enum status start(struct engine *engine, int worker, const struct action 
     /* Reductions, copies and scalings cost the same per byte. */
     uint32_t index;
     TRY(flight_new(engine, action, worker, &index));
-    const double seconds = bytes_of(engine, &action->dst) * engine->platform->reduce_s_per_byte;
+    const double seconds = bytes_of(engine, &action->dst) * engine->exchange->reduce_s_per_byte;
     return push(engine, use_processor(engine, worker, now_s, seconds), EVENT_COMPLETE, index);
 }
 
@@ -520,25 +508,6 @@ static enum status fail_deadlock(const struct engine *engine)
 
 /* ---- running ---- */
 
-static struct progression_params params_of(const struct sim_request *request, size_t count, size_t size)
-{
-    const size_t whole = count > 0 ? count : 1, segment = request->segment / size;
-    return (struct progression_params){
-        .count = count,
-        .segment = request->segment == 0 || segment > whole ? whole
-                   : segment > 0                            ? segment
-                                                            : 1,
-        .window = request->window == 0 ? DEFAULT_WINDOW : request->window,
-        .lookahead = request->overlap_reduction ? PROGRESSION_LOOKAHEAD : 1,
-        .aliased = !request->out_of_place,
-    };
-}
-
-size_t sim_ports(const struct layout *layout)
-{
-    return 2 * ((size_t)layout->workers + (size_t)layout->nodes);
-}
-
 static enum status engine_create(struct engine *engine)
 {
     const size_t workers = (size_t)engine->shape->workers, ports = sim_ports(engine->layout);
@@ -562,14 +531,6 @@ static void engine_release(struct engine *engine)
     free(engine->table);
 }
 
-static void report_progress(const struct engine *engine)
-{
-    const struct sim_progress *progress = &engine->request->progress;
-    const double part = progress->part > 0 ? progress->part : 1;
-    if (progress->call != NULL && engine->due_bytes > 0)
-        progress->call(progress->context, progress->from + part * fmin(1, engine->delivered_bytes / engine->due_bytes));
-}
-
 static enum status engine_run(struct engine *engine, const double *start_s)
 {
     TRY(engine_create(engine));
@@ -583,57 +544,28 @@ static enum status engine_run(struct engine *engine, const double *start_s)
     while (event_queue_pop(&engine->events, &event)) {
         TRY(handle(engine, &event));
         if (++engine->result->events % PROGRESS_EVENTS == 0)
-            report_progress(engine);
+            exchange_report(engine->exchange, engine->delivered_bytes);
     }
     return engine->unfinished > 0 ? fail_deadlock(engine) : STATUS_OK;
 }
 
-struct sim_request sim_part(const struct sim_request *request, double from, double part)
+enum status engine_events(const struct exchange *exchange, struct sim_result *result)
 {
-    struct sim_request one = *request;
-    const double whole = request->progress.part > 0 ? request->progress.part : 1;
-    one.progress.from += whole * from;
-    one.progress.part = whole * part;
-    return one;
-}
-
-enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
-                         const double *start_s, double *done_s, struct sim_result *result)
-{
-    const double wall_s = clock_seconds();
-    struct layout own = {0};
-    struct sim_work work;
-    *result = (struct sim_result){0};
-    if (size == 0)
-        return fail(STATUS_INTERNAL, "sim: the element size must not be 0");
-    if (request->layout != NULL && request->layout->workers != shape->workers)
-        return fail(STATUS_USAGE, "the layout has %d workers, but the schedule has %d: use a layout for %d",
-                    request->layout->workers, shape->workers, shape->workers);
-    TRY(sim_work_check(shape, count, size, request->segment, &work));
-    if (request->progress.expect != NULL)
-        request->progress.expect(request->progress.context, work.segments);
-    if (request->layout == NULL)
-        TRY(platform_layout(request->platform, shape->workers, &own));
     struct engine engine = {
-        .request = request,
-        .platform = request->platform,
-        .layout = request->layout != NULL ? request->layout : &own,
-        .shape = shape,
-        .params = params_of(request, count, size),
-        .size = size,
-        .wire = wire_format_changes(request->wire, DTYPE_F32) ? request->wire : NULL,
-        .rendezvous = !request->overlap_reduction,
+        .exchange = exchange,
+        .request = exchange->request,
+        .platform = exchange->platform,
+        .layout = exchange->layout,
+        .shape = exchange->shape,
+        .params = exchange->params,
+        .rendezvous = !exchange->request->overlap_reduction,
         .free_flight = NONE,
         .free_message = NONE,
-        .due_bytes = work.bytes,
-        .done_s = done_s,
+        .done_s = exchange->done_s,
         .result = result,
     };
-    if (engine.wire != NULL && request->segment > 0)
-        engine.params.segment = wire_format_segment(engine.wire, request->segment);
-    const enum status status = engine_run(&engine, start_s);
-    result->wall_s = clock_seconds() - wall_s;
+    result->engines = SIM_EVENT;
+    const enum status status = engine_run(&engine, exchange->start_s);
     engine_release(&engine);
-    layout_release(&own);
     return status;
 }

@@ -4,15 +4,19 @@
 #include <math.h>
 #include <string.h>
 
+#include "sim/route.h"
+
 struct mean_cost {
-    int members, *node_of;
+    int members, *node_of, *site_of;
     struct sim_result result;
 };
 
 enum status meeting_timer_init(struct meeting_timer *timer, struct training *training)
 {
     *timer = (struct meeting_timer){.training = training};
-    TRY(NEW_IN(&training->region, timer->interface_free_s, training->workers));
+    TRY(NEW_IN(&training->region, timer->interface_free_s, 2 * training->workers));
+    TRY(NEW_IN(&training->region, timer->site, training->workers));
+    TRY(NEW_IN(&training->region, timer->site_of, training->workers));
     TRY(NEW_IN(&training->region, timer->members.node_of, training->workers));
     return NEW_IN(&training->region, timer->node, training->workers);
 }
@@ -31,6 +35,16 @@ static void place_members(struct meeting_timer *timer, const struct meetings_ent
             timer->node[members->nodes++] = node;
         members->node_of[i] = k;
     }
+    timer->sites = 0;
+    for (int i = 0; i < members->nodes; i++) {
+        const int site = site_of(&timer->training->request->network, timer->node[i]);
+        int k = 0;
+        while (k < timer->sites && timer->site[k] != site)
+            k++;
+        if (k == timer->sites)
+            timer->site[timer->sites++] = site;
+        timer->site_of[i] = k;
+    }
 }
 
 static enum status simulate_mean(const struct meeting_timer *timer, struct region *scratch, struct sim_result *result)
@@ -44,12 +58,14 @@ static enum status simulate_mean(const struct meeting_timer *timer, struct regio
     TRY(NEW_IN(scratch, ready_s, (size_t)team.layout.workers));
     TRY(network_init(&network, &training->request->network, &team, scratch));
     network.request.progress.call = NULL;
+    network.request.site_of = timer->site_of;
     for (size_t b = 0; b < training->buckets; b++)
         TRY(network_exchange(&network, &task, training->bucket[b].count, ready_s));
     *result = network.totals;
     for (int i = 0; i < team.layout.workers; i++)
         result->time_s = fmax(result->time_s, network.free_s[i]);
     training->network.totals.events += result->events;
+    training->network.totals.engines |= result->engines;
     return STATUS_OK;
 }
 
@@ -57,11 +73,12 @@ static enum status find_mean(struct meeting_timer *timer, struct sim_result *res
 {
     struct region *region = &timer->training->region, scratch = {0};
     struct mean_cost cost = {.members = timer->members.workers};
-    const size_t bytes = (size_t)cost.members * sizeof(int);
+    const size_t bytes = (size_t)cost.members * sizeof(int), site_bytes = (size_t)timer->members.nodes * sizeof(int);
     for (size_t k = 0; k < timer->cached; k++) {
         *result = timer->cache[k].result;
         if (timer->cache[k].members == cost.members &&
-            memcmp(timer->cache[k].node_of, timer->members.node_of, bytes) == 0)
+            memcmp(timer->cache[k].node_of, timer->members.node_of, bytes) == 0 &&
+            memcmp(timer->cache[k].site_of, timer->site_of, site_bytes) == 0)
             return STATUS_OK;
     }
     const enum status status = simulate_mean(timer, &scratch, &cost.result);
@@ -69,6 +86,8 @@ static enum status find_mean(struct meeting_timer *timer, struct sim_result *res
     TRY(status);
     TRY(NEW_IN(region, cost.node_of, (size_t)cost.members));
     memcpy(cost.node_of, timer->members.node_of, bytes);
+    TRY(NEW_IN(region, cost.site_of, (size_t)timer->members.nodes));
+    memcpy(cost.site_of, timer->site_of, site_bytes);
     TRY(GROW_IN(region, timer->cache, timer->capacity, timer->cached + 1));
     timer->cache[timer->cached++] = cost;
     *result = cost.result;
@@ -80,29 +99,38 @@ static void add_copies(const struct training *training, const struct meetings_en
                        struct sim_result *cost)
 {
     const struct platform *platform = training->request->network.platform;
-    const int *node_of = training->plan->layout.node_of;
+    const struct exchange exchange = {
+        .request = &training->request->network, .platform = platform, .layout = &training->plan->layout, .size = 1};
     size_t bytes = 0;
     for (size_t b = 0; b < training->buckets; b++)
         bytes += (size_t)copies * training->bucket[b].count * sizeof(float);
     for (const struct meeting_member *to = entry->member; to < entry->member + entry->members; to++) {
         if (!to->behind)
             continue;
-        const struct link *link = node_of[to->rank] == node_of[entry->source] ? &platform->intra : &platform->inter;
-        const double wire_s = (double)bytes * link->seconds_per_byte;
-        cost->time_s += platform->send_overhead_s + link->latency_s + wire_s + platform->receive_overhead_s;
+        const struct route route = route_between(&exchange, entry->source, to->rank);
+        const double wire_s = route_occupies_s(&exchange, &route, 0, (double)bytes);
+        cost->time_s += platform->send_overhead_s + route.latency_s + wire_s + platform->receive_overhead_s;
         cost->bytes += bytes;
         cost->messages++;
     }
 }
 
 /* Each network interface serves its meetings in turn. A meeting ends when all of its interfaces have served it. */
-static double occupy_interfaces(struct meeting_timer *timer, double begin_s, double duration_s)
+static double occupy_interfaces(struct meeting_timer *timer, double begin_s, double duration_s, double member_bytes)
 {
     double end_s = begin_s + duration_s;
     for (int k = 0; timer->members.nodes > 1 && k < timer->members.nodes; k++) {
         double *free_s = &timer->interface_free_s[timer->node[k]];
         *free_s = fmax(*free_s, begin_s) + duration_s;
         end_s = fmax(end_s, *free_s);
+    }
+    /* A site's shared link is busy only while bytes pass, so the latencies of its meetings overlap. */
+    const struct link *far = &timer->training->request->network.platform->far;
+    for (int k = 0; timer->sites > 1 && far->seconds_per_byte > 0 && k < timer->sites; k++) {
+        double *free_s = &timer->interface_free_s[timer->training->workers + (size_t)timer->site[k]];
+        const double passes_s = fmax(*free_s, begin_s);
+        *free_s = passes_s + fmin(duration_s, member_bytes * far->seconds_per_byte);
+        end_s = fmax(end_s, passes_s + duration_s);
     }
     return end_s;
 }
@@ -122,6 +150,6 @@ enum status meeting_time(struct meeting_timer *timer, struct meetings_entry *ent
     entry->bytes = cost.bytes;
     timer->training->network.totals.bytes += cost.bytes;
     timer->training->network.totals.messages += cost.messages;
-    *time_s = occupy_interfaces(timer, *time_s, cost.time_s);
+    *time_s = occupy_interfaces(timer, *time_s, cost.time_s, (double)cost.bytes / entry->members);
     return STATUS_OK;
 }

@@ -6,6 +6,7 @@
 
 #include "algos/plan/traffic.h"
 #include "sim/library.h"
+#include "sim/sweep.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
@@ -14,6 +15,8 @@ enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
 /* The grain also grows by this share of the exchange's duration. Chunks that differ by one element shift workers by
  * nanoseconds. In a ring, such shifts would add up and hardly ever repeat. */
 #define DURATION_GRAIN 1e-3
+/* From this many workers on, a ring's chunks all count as long as the longest, so that the sweep can fold it. */
+enum { EVEN_FROM = 512 };
 
 /* Exchanges with equal patterns run the same operations. */
 struct pattern {
@@ -61,11 +64,19 @@ static bool matches(const struct network *network, const struct outcome *outcome
     return equal;
 }
 
+static bool is_evened(const struct shape *shape, size_t count)
+{
+    return shape->workers >= EVEN_FROM && count >= shape->chunks && fold_rotates(shape);
+}
+
 static enum status count_bytes(const struct network *network, const struct shape *shape, struct outcome *outcome)
 {
     const struct encoding encoding = {network->request.wire, network->request.segment};
-    for (int r = 0; r < shape->workers; r++)
+    const int counted = is_evened(shape, outcome->pattern.count) ? 1 : shape->workers;
+    for (int r = 0; r < counted; r++)
         TRY(traffic_of_shape(shape, r, outcome->pattern.count, encoding, &outcome->sent[r]));
+    for (int r = counted; r < shape->workers; r++)
+        outcome->sent[r] = outcome->sent[0];
     return STATUS_OK;
 }
 
@@ -73,6 +84,7 @@ static enum status simulate(struct network *network, const struct act *act, stru
 {
     struct sim_request request = network->request;
     struct shape *shape = NULL;
+    size_t count = outcome->pattern.count;
     enum status status;
     if (outcome->sent == NULL) {
         TRY(NEW_IN(network->region, outcome->before_s, network->times));
@@ -85,10 +97,13 @@ static enum status simulate(struct network *network, const struct act *act, stru
     request.out_of_place = outcome->pattern.out_of_place;
     TRY(plan_shape(network->plan, act, outcome->pattern.count, &shape));
     TRY_TO(done, traffic_check_exchange(network->plan, act, shape, request.wire));
-    TRY_TO(done, sim_schedule(&request, shape, outcome->pattern.count, sizeof(float), outcome->before_s,
-                              outcome->after_s, &outcome->result));
+    if (is_evened(shape, count))
+        count += (shape->chunks - count % shape->chunks) % shape->chunks;
+    TRY_TO(done,
+           sim_schedule(&request, shape, count, sizeof(float), outcome->before_s, outcome->after_s, &outcome->result));
     TRY_TO(done, count_bytes(network, shape, outcome));
     network->totals.events += outcome->result.events;
+    network->totals.engines |= outcome->result.engines;
     outcome->duration_s = INFINITY;
     for (size_t r = 0; r < network->workers; r++)
         outcome->duration_s = fmin(outcome->duration_s, outcome->result.time_s - outcome->before_s[r]);

@@ -18,6 +18,7 @@ struct reading {
     struct lines lines;
     struct platform *platform;
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
+    int far_line, beyond_line, encode_line, mix_line, messages_line;
 };
 
 static enum status read_name(struct reading *reading)
@@ -40,14 +41,31 @@ static enum status read_node(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_far(struct reading *reading)
+{
+    struct field fields[] = {
+        {.key = "nodes", .dimension = "", .min = 1, .max = LARGEST_NODE, .whole = true},
+        {.key = "latency", .dimension = "s", .max = LONGEST_LATENCY},
+        {.key = "bandwidth", .dimension = "B/s", .min = 1, .max = INFINITY, .optional = true},
+    };
+    TRY(lines_once(&reading->lines, &reading->far_line, "link far"));
+    TRY(lines_fields(&reading->lines, 2, fields, 3));
+    reading->platform->site_nodes = (int)fields[0].value;
+    reading->platform->far = (struct link){fields[1].value, fields[2].value > 0 ? 1 / fields[2].value : 0};
+    return STATUS_OK;
+}
+
 static enum status read_link(struct reading *reading)
 {
     char name[16];
     TRY(lines_word(&reading->lines, 1, "class, intra or inter", name, sizeof name));
+    if (name_same(name, "far"))
+        return read_far(reading);
     bool intra = name_same(name, "intra");
     if (!intra && !name_same(name, "inter"))
-        return lines_fail(&reading->lines, "unknown link \"%s\": use intra (within a node) or inter (between nodes)",
-                          name);
+        return lines_fail(
+            &reading->lines,
+            "unknown link \"%s\": use intra (within a node) or inter (between nodes), or far (between sites)", name);
     TRY(lines_once(&reading->lines, intra ? &reading->intra_line : &reading->inter_line,
                    intra ? "link intra" : "link inter"));
     struct field fields[] = {
@@ -61,12 +79,67 @@ static enum status read_link(struct reading *reading)
     return STATUS_OK;
 }
 
-static enum status read_reduce(struct reading *reading)
+static enum status read_piece(struct reading *reading)
+{
+    const struct lines *lines = &reading->lines;
+    struct field fields[] = {{.key = "until", .dimension = "B", .min = 1, .max = 0x1p60},
+                             {.key = "cost", .dimension = "s/B", .max = SLOWEST_REDUCE}};
+    const int link = lines->count > 1 ? name_choose(lines->word[1], "intra|inter", NULL) : -1;
+    if (link < 0)
+        return lines_fail(lines, "a piece needs its link: write it like piece inter until=4KiB cost=0.6ns/B");
+    struct pieces *pieces = link == 0 ? &reading->platform->intra_pieces : &reading->platform->inter_pieces;
+    TRY(lines_fields(lines, 2, fields, 2));
+    if (pieces->count == PIECES_MOST)
+        return lines_fail(lines, "more than %d pieces of one link: remove some", PIECES_MOST);
+    if (pieces->count > 0 && fields[0].value <= pieces->until[pieces->count - 1])
+        return lines_fail(lines, "this piece is out of order: sort a link's pieces by rising until=");
+    pieces->until[pieces->count] = fields[0].value;
+    pieces->seconds_per_byte[pieces->count++] = fields[1].value;
+    return STATUS_OK;
+}
+
+static enum status read_cost(struct reading *reading, int *line, const char *word, double *seconds_per_byte)
 {
     struct field field = {.key = "cost", .dimension = "s/B", .max = SLOWEST_REDUCE};
-    TRY(lines_once(&reading->lines, &reading->reduce_line, "reduce"));
+    TRY(lines_once(&reading->lines, line, word));
     TRY(lines_fields(&reading->lines, 1, &field, 1));
-    reading->platform->reduce_s_per_byte = field.value;
+    *seconds_per_byte = field.value;
+    return STATUS_OK;
+}
+
+static enum status read_reduce(struct reading *reading)
+{
+    return read_cost(reading, &reading->reduce_line, "reduce", &reading->platform->reduce_s_per_byte);
+}
+
+static enum status read_encode(struct reading *reading)
+{
+    return read_cost(reading, &reading->encode_line, "encode", &reading->platform->encode_s_per_byte);
+}
+
+static enum status read_mix(struct reading *reading)
+{
+    return read_cost(reading, &reading->mix_line, "mix", &reading->platform->mix_s_per_byte);
+}
+
+static enum status read_beyond(struct reading *reading)
+{
+    struct field fields[] = {{.key = "cache", .dimension = "B", .min = 1, .max = 0x1p60},
+                             {.key = "reduce", .dimension = "s/B", .max = SLOWEST_REDUCE},
+                             {.key = "stage", .dimension = "s/B", .max = SLOWEST_REDUCE, .optional = true}};
+    TRY(lines_once(&reading->lines, &reading->beyond_line, "beyond"));
+    TRY(lines_fields(&reading->lines, 1, fields, 3));
+    reading->platform->beyond = (struct beyond){fields[0].value, fields[1].value, fields[2].value};
+    return STATUS_OK;
+}
+
+static enum status read_messages(struct reading *reading)
+{
+    const char *rule = lines_rest(&reading->lines, 1);
+    TRY(lines_once(&reading->lines, &reading->messages_line, "messages"));
+    reading->platform->whole_messages = name_same(rule, "whole");
+    if (!reading->platform->whole_messages && !name_same(rule, "split"))
+        return lines_fail(&reading->lines, "unknown kind of messages \"%s\": use split or whole", rule);
     return STATUS_OK;
 }
 
@@ -95,9 +168,11 @@ static enum status read_sharing(struct reading *reading)
 
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"platform", "node", "link", "reduce", "overhead", "sharing"};
-    static enum status (*const readers[])(struct reading *) = {read_name,   read_node,     read_link,
-                                                               read_reduce, read_overhead, read_sharing};
+    static const char *const words[] = {"platform", "node",   "link",   "reduce", "overhead", "sharing",
+                                        "piece",    "beyond", "encode", "mix",    "messages"};
+    static enum status (*const readers[])(struct reading *) = {read_name,     read_node,    read_link,    read_reduce,
+                                                               read_overhead, read_sharing, read_piece,   read_beyond,
+                                                               read_encode,   read_mix,     read_messages};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
@@ -106,8 +181,8 @@ static enum status read_line(struct reading *reading)
     if (status != STATUS_AGAIN)
         return status;
     return lines_fail(&reading->lines,
-                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead and "
-                      "sharing, and those that chorale calibrate writes",
+                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
+                      "sharing, piece, beyond, encode, mix and messages, and those that chorale calibrate writes",
                       word);
 }
 
@@ -154,6 +229,22 @@ enum status platform_layout(const struct platform *platform, int workers, struct
     return layout_groups(workers, platform->node_workers, layout);
 }
 
+double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end)
+{
+    double seconds = 0;
+    for (int k = 0; k < pieces->count && begin < end; k++) {
+        const double until = fmax(begin, fmin(end, pieces->until[k]));
+        seconds += (until - begin) * pieces->seconds_per_byte[k];
+        begin = until;
+    }
+    return seconds + (end - begin) * seconds_per_byte;
+}
+
+bool platform_beyond_cache(const struct platform *platform, double bytes)
+{
+    return platform->beyond.cache > 0 && bytes > platform->beyond.cache;
+}
+
 void platform_cost_model(const struct platform *platform, int workers, struct cost_model *model)
 {
     const struct link *link = workers <= platform->node_workers ? &platform->intra : &platform->inter;
@@ -177,14 +268,52 @@ static void add_link(struct text *text, const char *name, const struct link *lin
     text_add(text, "\n");
 }
 
+static void add_cost(struct text *text, const char *word, double seconds_per_byte)
+{
+    text_add(text, word);
+    add_value(text, "cost", seconds_per_byte * 1e9, "ns/B\n");
+}
+
+static void add_pieces(struct text *text, const char *name, const struct pieces *pieces)
+{
+    for (int k = 0; k < pieces->count; k++) {
+        text_addf(text, "piece %s", name);
+        add_value(text, "until", pieces->until[k], "B");
+        add_cost(text, "", pieces->seconds_per_byte[k]);
+    }
+}
+
+static void add_optional_costs(const struct platform *platform, struct text *text)
+{
+    if (platform->site_nodes > 0) {
+        text_addf(text, "link far nodes=%d", platform->site_nodes);
+        add_value(text, "latency", platform->far.latency_s * 1e6, "us");
+        if (platform->far.seconds_per_byte > 0)
+            add_value(text, "bandwidth", 1e-9 / platform->far.seconds_per_byte, "GB/s");
+        text_add(text, "\n");
+    }
+    add_pieces(text, "intra", &platform->intra_pieces);
+    add_pieces(text, "inter", &platform->inter_pieces);
+    if (platform->beyond.cache > 0) {
+        text_add(text, "beyond");
+        add_value(text, "cache", platform->beyond.cache, "B");
+        add_value(text, "reduce", platform->beyond.reduce_s_per_byte * 1e9, "ns/B");
+        add_value(text, "stage", platform->beyond.stage_s_per_byte * 1e9, "ns/B\n");
+    }
+    if (platform->encode_s_per_byte > 0)
+        add_cost(text, "encode", platform->encode_s_per_byte);
+    if (platform->mix_s_per_byte > 0)
+        add_cost(text, "mix", platform->mix_s_per_byte);
+    if (platform->whole_messages)
+        text_add(text, "messages whole\n");
+}
+
 void platform_text(const struct platform *platform, struct text *text)
 {
     text_addf(text, "platform %s\nnode workers=%d\n", platform->name, platform->node_workers);
     add_link(text, "intra", &platform->intra);
     add_link(text, "inter", &platform->inter);
-    text_add(text, "reduce");
-    add_value(text, "cost", platform->reduce_s_per_byte * 1e9, "ns/B");
-    text_add(text, "\n");
+    add_cost(text, "reduce", platform->reduce_s_per_byte);
     if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0) {
         text_add(text, "overhead");
         add_value(text, "send", platform->send_overhead_s * 1e6, "us");
@@ -193,5 +322,6 @@ void platform_text(const struct platform *platform, struct text *text)
     }
     if (platform->fair)
         text_add(text, "sharing fair\n");
+    add_optional_costs(platform, text);
     measured_text(&platform->measured, text);
 }

@@ -1,4 +1,4 @@
-/* platform.h - a simulated machine: nodes of workers, two classes of links, and the cost of reducing.
+/* platform.h - a simulated machine: nodes of workers, sites of nodes, their links, and the cost of reducing.
  *
  * The topology is a star. Each worker has a full-duplex port within its node. The workers of a node share one
  * full-duplex network interface. A message of n bytes occupies both ends for n * seconds_per_byte, cut-through. Without
@@ -19,6 +19,21 @@ struct link {
     double latency_s, seconds_per_byte;
 };
 
+enum { PIECES_MOST = 12 };
+
+/* The first bytes of a message can cost more or less than the link's bandwidth says. */
+struct pieces {
+    int count;
+    double until[PIECES_MOST], seconds_per_byte[PIECES_MOST]; /* `until` rises */
+};
+
+/* The costs of a vector that is larger than the cache. */
+struct beyond {
+    double cache; /* bytes; 0 = these costs never apply */
+    double reduce_s_per_byte;
+    double stage_s_per_byte; /* once per exchange, for its largest message */
+};
+
 struct platform {
     char name[64];
     int node_workers; /* workers per node; the last node holds the remainder */
@@ -28,8 +43,21 @@ struct platform {
     /* The workers of a node take turns on its interface, one segment each, as TCP connections do. Otherwise segments
      * leave in the order of their sends. Rendezvous mode (sim.h) ignores this. */
     bool fair;
+    bool whole_messages; /* The measured library does not split messages into segments. */
+    int site_nodes;      /* consecutive nodes that form a site; 0 = there is no far link */
+    /* Between sites. If it has a time per byte, a site's messages share one full-duplex port instead of using their
+     * nodes' interfaces. */
+    struct link far;
+    struct pieces intra_pieces, inter_pieces;
+    struct beyond beyond;
+    double encode_s_per_byte; /* of f32, to encode for a wire format, and again to decode */
+    double mix_s_per_byte;    /* of each term in a method's sums of vectors */
     struct measured measured;
 };
+
+/* Return the time of the bytes [begin, end) of a message. Those after the last piece cost `seconds_per_byte`. */
+double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end);
+bool platform_beyond_cache(const struct platform *platform, double bytes);
 
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform) MUST_CHECK;

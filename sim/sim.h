@@ -1,6 +1,7 @@
-/* sim.h - discrete-event simulation of schedules.
+/* sim.h - simulation of schedules.
  *
- * An event queue drives one schedule interpreter (algos/interpreter/progression.h) per worker. Results are bitwise repeatable. */
+ * An event queue drives one schedule interpreter (algos/interpreter/progression.h) per worker. A
+ * faster sweep (sweep.h) replaces it wherever both give the same times. Results are bitwise repeatable. */
 #ifndef CHORALE_SIM_SIM_H
 #define CHORALE_SIM_SIM_H
 
@@ -37,26 +38,36 @@ struct sim_request {
     size_t segment;                 /* segment size in bytes; 0 = messages are not split */
     unsigned window;                /* limit on posted receives per peer and channel; 0 = the default of 4 */
     bool overlap_reduction;         /* see above                                         */
-    const struct wire_format *wire; /* for f32 elements; NULL = no compression. Encoding takes no time. */
+    const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
+    bool events_only;               /* never use the sweep */
+    const int *site_of; /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
     /* The times when the sim_ports() ports become free, which a simulation reads and advances. NULL = all are free. */
     double *port_free_s;
     struct sim_progress progress;
 };
 
-/* Return the number of ports. Each worker and each node has one for sending and one for receiving. */
+/* Return the number of ports. Each worker, node and site has one for sending and one for receiving. */
 size_t sim_ports(const struct layout *layout);
+/* Return the request's segment size, or 0 if the platform sends whole messages. */
+size_t sim_segment(const struct sim_request *request);
 
 /* Return a copy of `request` whose progress reports cover only the range [from, from + part] of the progress bar. */
 struct sim_request sim_part(const struct sim_request *request, double from, double part);
 
+enum sim_engine { SIM_EVENT = 1, SIM_SWEEP = 2, SIM_FOLDED = 4 };
+
 struct sim_result {
-    double time_s;  /* until the last worker is done */
-    double first_s; /* until the first worker is done */
-    uint64_t events;
+    double time_s;          /* until the last worker is done */
+    double first_s;         /* until the first worker is done */
+    uint64_t events;        /* the sweep counts one for each segment that it follows */
+    unsigned engines;       /* the enum sim_engine of all that ran */
     size_t messages, bytes; /* totals over all workers */
     double wall_s;          /* how long simulating took */
 };
+
+/* Return the slowest engine that ran: "event", "sweep" or "folded". */
+const char *sim_engine_name(const struct sim_result *result);
 
 /* Simulate a schedule on `count` elements of `size` bytes. Worker r starts at start_s[r] (NULL = all at 0) and finishes
  * at done_s[r] (may be NULL). A deadlock is STATUS_INTERNAL. Beyond the limits in work.h, returns STATUS_REFUSED. */
@@ -65,7 +76,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
 
 /* Predict the time for `count` elements by interpolating between simulations of the two nearest powers of two.
  * Simulating `count` directly could make a larger vector seem faster, because the message order varies with size. All
- * workers start together. Sets only `time_s`, `events` and `wall_s`. */
+ * workers start together. Sets only `time_s`, `events`, `engines` and `wall_s`. */
 enum status sim_time(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                      struct sim_result *result) MUST_CHECK;
 

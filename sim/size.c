@@ -15,6 +15,7 @@ static enum status add_run(const struct sim_request *request, const struct shape
                      NULL, NULL, &one));
     result->time_s = fmax(result->time_s, one.time_s);
     result->events += one.events;
+    result->engines |= one.engines;
     result->wall_s += one.wall_s;
     return STATUS_OK;
 }
@@ -42,13 +43,14 @@ enum status sim_time(const struct sim_request *request, const struct shape *shap
         below *= 2;
     struct sim_work work; /* Refuse the larger simulation before the smaller one has taken its time. */
     if (below != count)
-        TRY(sim_work_check(shape, 2 * below, size, request->segment, &work));
+        TRY(sim_work_check(shape, 2 * below, size, sim_segment(request), &work));
     TRY(run_power(below == count ? request : &first, shape, below, size, result));
     if (below == count)
         return STATUS_OK;
     TRY(run_power(&second, shape, 2 * below, size, &larger));
     result->time_s += (larger.time_s - result->time_s) * ((double)(count - below) / (double)below);
     result->events += larger.events;
+    result->engines |= larger.engines;
     result->wall_s += larger.wall_s;
     return STATUS_OK;
 }

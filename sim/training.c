@@ -1,7 +1,8 @@
 /* training.c - simulates a training method, using compute times from a profile and a simulated network.
  *
  * Worker 0's agenda orders the tasks of all workers, but each worker has its own clock. A pass advances the clocks
- * bucket by bucket, and an exchange starts at the clocks of that moment. Updates and sums take no time.
+ * bucket by bucket, and an exchange starts at the clocks of that moment. Updates take no time, and sums take
+ * theirs at the end of the step.
  *
  * Every task is reported as done at once, and waiting is deferred. Exchanges are numbered from 1 and end in that order
  * on each worker. So one number per bucket of an arena records the latest exchange that the bucket depends on. Workers
@@ -104,6 +105,9 @@ static enum status run_ready(struct training *training, struct act_task *pass)
         }
         if (task.act.kind == ACT_EXCHANGE)
             TRY(start_exchange(training, &task));
+        if (task.act.kind == ACT_COMBINE)
+            training->mixing_s += (double)task.act.terms * (double)training->bucket[task.bucket].count * sizeof(float) *
+                                  training->request->network.platform->mix_s_per_byte;
         (void)propagate(training, &task, task.bucket, task.act.kind == ACT_EXCHANGE ? training->started : 0);
         agenda_done(training->agenda, &task);
     }
@@ -132,6 +136,14 @@ static enum status run_pass(struct training *training, struct act_task *pass)
     return STATUS_OK;
 }
 
+static void pay_mixing(struct training *training)
+{
+    for (size_t r = 0; r < training->workers; r++)
+        training->clock_s[r] += training->mixing_s;
+    training->waited_s += training->mixing_s * (double)training->workers;
+    training->mixing_s = 0;
+}
+
 static void count_bytes(struct training *training)
 {
     uint64_t most = 0;
@@ -154,6 +166,7 @@ enum status training_step(struct training *training, uint64_t step)
     for (size_t b = 0; b < training->buckets; b++)
         needed = larger(needed, dependency_of(training, agenda_arena(training->agenda, PARAMETERS), b)->read);
     wait_for(training, needed);
+    pay_mixing(training);
     return STATUS_OK;
 }
 
@@ -163,6 +176,7 @@ enum status training_finish(struct training *training, uint64_t steps)
     TRY(agenda_add(training->agenda, (struct plan_step){.step = steps, .rate = 1, .finishes = true}));
     TRY(run_ready(training, &no_pass));
     wait_for(training, training->started);
+    pay_mixing(training);
     return STATUS_OK;
 }
 

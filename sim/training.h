@@ -19,6 +19,7 @@ struct training {
     double *computed_s; /* for each bucket, the time from the start of a pass until the bucket is released */
 
     double *clock_s, *pass_began_s, *pass_factor; /* one per worker */
+    double mixing_s;                              /* each worker's time for the sums of vectors in this step */
     double waited_s;                              /* summed over the workers */
     struct dependency *dependency;                /* arenas x buckets */
     uint64_t started, awaited; /* the latest exchange that has started, and the latest that was waited for */

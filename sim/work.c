@@ -28,6 +28,7 @@ static enum status count_op(struct sink *sink, const struct op *op)
     if (bytes == 0)
         return STATUS_OK;
     sample->work.bytes += bytes;
+    sample->work.largest = fmax(sample->work.largest, bytes);
     sample->work.segments +=
         sample->segment > 0 ? ceil(bytes / fmax((double)sample->segment, (double)sample->size)) : 1;
     sample->work.pairs += sample->last_sender[op->peer] != sample->rank + 1;
@@ -52,7 +53,8 @@ enum status sim_work_estimate(const struct shape *shape, size_t count, size_t si
     *work = (struct sim_work){.messages = sample.work.messages * scale,
                               .segments = sample.work.segments * scale,
                               .bytes = sample.work.bytes * scale,
-                              .pairs = sample.work.pairs * scale};
+                              .pairs = sample.work.pairs * scale,
+                              .largest = sample.work.largest};
     return status;
 }
 

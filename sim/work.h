@@ -13,7 +13,8 @@
 /* Totals over all workers. */
 struct sim_work {
     double messages, segments, bytes;
-    double pairs; /* of a sender and a receiver */
+    double pairs;   /* of a sender and a receiver */
+    double largest; /* the bytes of one message */
 };
 
 /* Estimate the work from a sample of the workers, for `count` elements of `size` bytes. A segment has `segment` bytes;

@@ -10,6 +10,7 @@
 #include "base/file.h"
 #include "base/formats/csv.h"
 #include "base/list.h"
+#include "sim/fit/schedules.h"
 #include "sim/library.h"
 
 enum { FILE_MOST = 1 << 28 /* bytes */, NODES_ENOUGH = 4 };
@@ -173,8 +174,12 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     if (list->failed)
         text_add(report, "a log has wrong sums, so this cluster may also train wrongly\n");
     TRY(library_fit(list->row, list->count, platform, report));
-    if (platform->measured.curves == 0)
-        return fail(STATUS_REFUSED,
-                    "no row is of nccl or mpi on several workers: fit chorale's own schedules with --bench=FILE");
-    return judge_library(&platform->measured, report);
+    if (platform->measured.curves > 0)
+        TRY(judge_library(&platform->measured, report));
+    platform->fair = strstr(list->conditions, "tcp") != NULL;
+    TRY(schedules_fit(list->row, list->count, option_size(options, "segment"), platform, report));
+    if (platform->measured.curves == 0 && platform->measured.schedules.nodes == 0)
+        return fail(STATUS_REFUSED, "no row is of nccl, mpi or an exact algorithm on several workers: measure with "
+                                    "chorale bench --allreduce=ring,rhd,rd --json");
+    return STATUS_OK;
 }

@@ -7,15 +7,21 @@
 #include "base/file.h"
 #include "base/memory.h"
 #include "base/names.h"
+#include "comm/bootstrap/job.h"
+#include "experiments/program/calibrate_job.h"
 #include "experiments/program/calibrate_logs.h"
 #include "experiments/program/common/program.h"
+#include "experiments/program/common/progress.h"
+#include "experiments/program/worker/worker.h"
 #include "sim/calibrate.h"
 #include "sim/platform.h"
 #include "sim/work.h"
 
 static const char head[] = "usage: chorale calibrate --from=FILE... [--node-rate=800Gbit/s] [--out=FILE]\n"
                            "       chorale calibrate --bench=FILE [--out=FILE]\n"
-                           "Fits a platform file to measured allreduce times (see docs/planning.md).\n";
+                           "       mpirun ... chorale calibrate [--out=FILE]\n"
+                           "Fits a platform file to measured allreduce times (see docs/planning.md).\n"
+                           "Under a launcher and without files, it measures the job's own network.\n";
 
 static const struct option options_table[] = {
     {.key = "from",
@@ -164,17 +170,18 @@ static enum status write_platform(const struct option_values *options, struct pl
     return write_text(options, text);
 }
 
-static enum status write_link(const struct option_values *options, const struct cost_model *model, double error,
-                              const struct rows *rows)
+static enum status write_link(const struct option_values *options, const struct cost_model *model,
+                              const struct fit_record *record, const struct rows *rows)
 {
     const struct link link = {.latency_s = rounded(model->latency_s),
                               .seconds_per_byte = rounded(model->seconds_per_byte)};
     struct platform platform = {
         .node_workers = 1, .intra = link, .inter = link, .reduce_s_per_byte = rounded(model->reduce_s_per_byte)};
     struct text text = {0};
+    platform.measured.schedules = *record;
     text_addf(&text, "# fitted to %zu rows of %s; median error of the closed forms ", rows->count,
               option_text(options, "bench"));
-    text_add_fixed(&text, error * 100, 1);
+    text_add_fixed(&text, record->median * 100, 1);
     text_add(&text, " %\n");
     if (rows->inject != NULL)
         text_addf(&text, "# measured with --inject=%s: the network was artificially impaired\n", rows->inject);
@@ -199,16 +206,16 @@ static enum status fit_bench(const struct option_values *options)
     enum status status = STATUS_OK;
     struct rows rows = {0};
     struct cost_model model = {0};
-    double error = 0;
+    struct fit_record record = {0};
     json_t *document = NULL;
     const char *path = option_text(options, "bench");
     TRY(read_bench(path, &document));
     status = collect_rows(document, option_size(options, "smallest"), option_size(options, "largest"), &rows);
     if (status >= 0)
-        status = calibrate_fit(rows.row, rows.count, &model, &error);
+        status = calibrate_record(rows.row, rows.count, &model, &record);
     if (status < 0)
         TRY_TO(done, fail_context(status, "calibrate: %s", path));
-    status = write_link(options, &model, error, &rows);
+    status = write_link(options, &model, &record, &rows);
 done:
     free(rows.row);
     json_decref(document);
@@ -236,7 +243,9 @@ static enum status fit_logs(const struct option_values *options, const struct me
         calibrate_rows(list, &text);
         return write_text(options, &text);
     }
+    progress_begin(PROGRESS_REUSING, "calibrate: fitting %zu rows", list->count);
     enum status status = calibrate_platform(list, options, &platform, &report);
+    progress_end();
     if (status >= 0) {
         for (struct link *link = &platform.intra; link != NULL;
              link = link == &platform.intra ? &platform.inter : NULL) {
@@ -254,21 +263,24 @@ static enum status fit_logs(const struct option_values *options, const struct me
     return status;
 }
 
-static enum status calibrate(const struct option_values *options, char **argv, char **rest)
+static enum status calibrate(const struct option_values *options, char **argv, char **rest, int *exit_code)
 {
     const char *name = option_text(options, "name");
     const size_t length = strcspn(name, " \t\r\n#"), most = sizeof((struct platform *)NULL)->name - 1;
     const bool logs = option_given(options, "from") || rest[0] != NULL;
+    const bool measures = !logs && !option_given(options, "bench") && job_is_worker();
     struct measurements list = {0};
-    if (logs == option_given(options, "bench"))
-        return fail(STATUS_USAGE, "calibrate needs measurements of one kind: pass --from=FILE with a benchmark's log, "
-                                  "or --bench=FILE with the output of chorale bench --json");
+    if (logs == option_given(options, "bench") && !measures)
+        return fail(STATUS_USAGE,
+                    "calibrate needs measurements of one kind: pass --from=FILE with a benchmark's log, "
+                    "or --bench=FILE with the output of chorale bench --json, or start it under a launcher");
     if (length == 0 || name[length] != '\0' || length > most)
         return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
-    if (!logs)
+    if (!logs && !measures)
         return fit_bench(options);
-    enum status status = read_logs(options, argv, rest, &list);
-    if (status >= 0)
+    enum status status =
+        measures ? calibrate_measure(options, &list, exit_code) : read_logs(options, argv, rest, &list);
+    if (status >= 0 && (logs || list.count > 0))
         status = fit_logs(options, &list);
     measurements_release(&list);
     return status;
@@ -279,10 +291,10 @@ int cmd_calibrate(int argc, char **argv)
     struct option_values options;
     char **rest = NULL;
     int exit_code = 0;
-    if (!program_options(head, OPTION_TABLES(options_table), argc, argv, &options, &rest, &exit_code))
+    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, &rest, &exit_code))
         return exit_code;
-    const enum status status = calibrate(&options, argv, rest);
+    const enum status status = calibrate(&options, argv, rest, &exit_code);
     free(rest);
     option_values_release(&options);
-    return status < 0 ? program_error(status) : 0;
+    return status < 0 ? program_error(status) : exit_code;
 }

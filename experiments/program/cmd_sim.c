@@ -23,7 +23,7 @@
 
 static const char head[] =
     "usage: chorale sim allreduce|train --allreduce=SPECS -n COUNTS --platform=FILE [options]\n"
-    "Predicts the time of an allreduce or a training step on a simulated platform (see docs/simulation.md).\n"
+    "Predicts the time of an allreduce or a training step on a simulated platform (docs/simulation.md).\n"
     "Training uses the compute times of a profile. Nothing is measured.\n";
 
 static const struct option options_table[] = {
@@ -103,7 +103,8 @@ static const struct option options_table[] = {
      .help = "pre-posted receives per peer and lane (a lane is like an NCCL channel)"},
     {.key = "wire",
      .type = OPTION_STRING,
-     .help = "wire format (see chorale list); encoding time is not simulated (default f32, or the method's own)"},
+     .help =
+         "wire format (see chorale list); the platform states what encoding costs (default f32, or the method's own)"},
     {.key = "nodes",
      .type = OPTION_STRING,
      .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: from --platform)"},
@@ -114,9 +115,9 @@ static const struct option options_table[] = {
      .help = "overlap reductions with transfers; use `no` to match the textbook cost formulas"},
     {.key = "engine",
      .type = OPTION_CHOICE,
-     .default_text = "event",
-     .choices = "event",
-     .help = "simulation engine; the discrete-event engine is the only one"},
+     .default_text = "auto",
+     .choices = "auto|event",
+     .help = "simulation engine; auto uses a faster one wherever it gives the same times"},
     {.key = "costs-out",
      .type = OPTION_STRING,
      .help = "write the times of chorale sim allreduce to this file, for auto:costs=FILE"},
@@ -167,6 +168,7 @@ static struct sim_request network_of(const struct run *run, const struct layout 
                                 .window = (unsigned)option_int(run->options, "window"),
                                 .overlap_reduction = strcmp(option_text(run->options, "overlap-reduction"), "yes") == 0,
                                 .wire = &run->wire,
+                                .events_only = strcmp(option_text(run->options, "engine"), "event") == 0,
                                 .progress = progress_of_simulator()};
 }
 
@@ -225,6 +227,7 @@ static enum status sim_period(const struct run *run, const struct spec *spec, co
         result->time_s += call.time_s;
         result->wall_s += call.wall_s;
         result->events += call.events;
+        result->engines |= call.engines;
     }
     result->time_s /= (double)turns;
     if (period == 0)

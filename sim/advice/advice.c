@@ -9,11 +9,13 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define SEGMENTS_MOST 4e6 /* the work of all simulations, counting one exchange of each */
-#define SEGMENTS_QUICK 5e5
-#define SMALL_WORK 2e4   /* up to this work, an algorithm is simulated with every bucket size */
-#define LEAST_TIE 0.01   /* of a step */
-#define MODEL_ERROR 0.07 /* between two schedules on the same links */
+#define EVENTS_MOST 1.6e7 /* the work of all simulations of exact candidates */
+#define EVENTS_QUICK 4e6
+#define EVENTS_PER_SEGMENT 3.5
+#define DISTINCT_EXCHANGES 3 /* about so many buckets of a step are simulated, and the others reused */
+#define SMALL_WORK 2e4       /* up to this work, an algorithm is simulated with every bucket size */
+#define LEAST_TIE 0.01       /* of a step */
+#define MODEL_ERROR 0.07     /* between two schedules on the same links */
 #define SCALE_MOST 1024.0
 #define CLEAR_LEAD 0.95
 enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
@@ -73,19 +75,23 @@ static size_t rows_of(const struct candidates *list, const char *spec)
 static enum status simulate_promising(const struct sim_train_request *request, bool quick, struct candidates *all,
                                       struct candidates *done)
 {
-    double left = quick ? SEGMENTS_QUICK : SEGMENTS_MOST;
+    double left = quick ? EVENTS_QUICK : EVENTS_MOST;
     int others = 0;
-    for (size_t i = 0; i < 2 * all->count && !(quick && done->count == 2); i++) {
-        struct candidate *next = &all->row[i % all->count];
-        const size_t rows = rows_of(done, next->spec);
-        const bool wanted = i < all->count ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
-                                           : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
-        if (!wanted || next->tie || (next->segments > left && (quick || done->count > 0)))
-            continue;
-        TRY(simulate(request, *next, done));
-        next->tie = true; /* In this list, the flag marks what has been simulated. */
-        others += rows == 0 && !next->baseline;
-        left = fmax(0, left - next->segments);
+    for (int pass = 0; pass < 2; pass++) {
+        for (size_t i = 0; i < all->count && !(quick && done->count == 2); i++) {
+            struct candidate *next = &all->row[i];
+            const size_t rows = rows_of(done, next->spec);
+            const bool wanted = pass == 0 ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
+                                          : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
+            const double events = next->segments * EVENTS_PER_SEGMENT * (next->overlap ? DISTINCT_EXCHANGES : 1);
+            if (!wanted || next->tie || (events > left && (quick || done->count > 0)))
+                continue;
+            TRY(simulate(request, *next, done));
+            next->tie = true; /* In this list, the flag marks what has been simulated. */
+            others += rows == 0 && !next->baseline;
+            if (rows_of(done, next->spec) > rows)
+                left = fmax(0, left - (double)done->row[done->count - 1].result.totals.events);
+        }
     }
     return STATUS_OK;
 }

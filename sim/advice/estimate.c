@@ -7,6 +7,7 @@
 #include "algos/plan/bucket.h"
 #include "sim/advice/advice.h"
 #include "sim/library.h"
+#include "sim/sweep.h"
 #include "sim/work.h"
 
 enum { BUCKETS_TRIED = 1200, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
@@ -36,15 +37,49 @@ double candidate_estimate(const struct sim_train_request *request, const struct 
     return fmax(1, request->accumulate) * (forward_s + backward_s) + fmax(0, end_s - backward_s);
 }
 
+/* Add what the link between sites costs beyond that between nodes. Long schedules are pipelines, in which one chunk
+ * crosses between sites only a few times. */
+static enum status add_far(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
+{
+    const struct platform *platform = network->platform;
+    struct layout sites;
+    double more_s = 0;
+    if (platform->site_nodes == 0)
+        return STATUS_OK;
+    TRY(layout_copy(network->layout, &sites));
+    sites.nodes = site_of(network, sites.nodes - 1) + 1;
+    for (int r = 0; r < sites.workers; r++)
+        sites.node_of[r] = site_of(network, sites.node_of[r]);
+    const struct cost_model near = {.latency_s = latency ? platform->inter.latency_s : 0,
+                                    .seconds_per_byte = latency ? 0 : platform->inter.seconds_per_byte};
+    const struct cost_model far = {.latency_s = latency ? platform->far.latency_s : 0,
+                                   .seconds_per_byte = latency ? 0 : platform->far.seconds_per_byte};
+    const double crossings = 2 * fmax(sites.nodes, log2(sites.workers));
+    const enum status status = costs_between_nodes(shape, &sites, &near, &far, PROBE * sizeof(float), &more_s);
+    *seconds += latency ? fmin(more_s, crossings * fmax(0, far.latency_s - near.latency_s)) : more_s;
+    layout_release(&sites);
+    return status;
+}
+
+/* The mean time per byte of a message that holds one chunk. */
+static double mean_cost(const struct shape *shape, const struct link *link, const struct pieces *pieces)
+{
+    const double bytes = (double)(PROBE * sizeof(float)) / shape->chunks;
+    return pieces->count > 0 ? pieces_seconds(pieces, link->seconds_per_byte, 0, bytes) / bytes
+                             : link->seconds_per_byte;
+}
+
 /* The closed form with only the latencies, or with only the times per byte. */
 static enum status form_of(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
 {
     const struct platform *platform = network->platform;
     const struct link *own = network->layout->nodes == network->layout->workers ? &platform->inter : &platform->intra;
     const double overhead_s = platform->send_overhead_s + platform->receive_overhead_s;
-    struct cost_model link = {.seconds_per_byte = own->seconds_per_byte,
-                              .reduce_s_per_byte = platform->reduce_s_per_byte};
-    struct cost_model interface = {.seconds_per_byte = platform->inter.seconds_per_byte};
+    struct cost_model link = {
+        .seconds_per_byte =
+            mean_cost(shape, own, own == &platform->inter ? &platform->inter_pieces : &platform->intra_pieces),
+        .reduce_s_per_byte = platform->reduce_s_per_byte};
+    struct cost_model interface = {.seconds_per_byte = mean_cost(shape, &platform->inter, &platform->inter_pieces)};
     if (latency) {
         link = (struct cost_model){.latency_s = own->latency_s + overhead_s};
         interface = (struct cost_model){.latency_s = platform->inter.latency_s + overhead_s};
@@ -59,7 +94,7 @@ static enum status form_of(const struct sim_request *network, const struct shape
                                 (double)bytes * (link.seconds_per_byte + link.reduce_s_per_byte / 2));
     }
     *seconds += own_s;
-    return STATUS_OK;
+    return add_far(network, shape, latency, seconds);
 }
 
 /* `shape` is NULL for a library. */
@@ -74,7 +109,7 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
         struct sim_work work = {0};
         if (bucket_sizes[k] >= total || total / bytes > BUCKETS_TRIED)
             continue;
-        TRY(shape != NULL ? sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), network->segment, &work)
+        TRY(shape != NULL ? sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), sim_segment(network), &work)
                           : library_predict(network->platform, made.spec, network->layout->nodes, request->workers,
                                             (double)bytes, &time));
         if (shape == NULL) {
@@ -84,6 +119,8 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
         made.bucket = bucket_sizes[k];
         made.overlap = made.bucket != BUCKET_WHOLE;
         made.segments = work.segments;
+        if (shape != NULL && sweep_is_possible(network, shape))
+            made.segments *= (double)fold_period(network, network->layout, shape) / shape->workers;
         made.estimate_s = candidate_estimate(request, &made, 1, 1);
         TRY(GROW(list->row, list->capacity, list->count + 1));
         list->row[list->count++] = made;

@@ -455,7 +455,8 @@ Test(catalogue, sim_flushes_each_row)
     struct program program;
     struct outcome outcome;
     char text[4096] = "";
-    program_start(&program, "sim allreduce --allreduce=ring -n 2,8192 --bytes=1G --platform=" PLATFORM " >rows");
+    program_start(&program,
+                  "sim allreduce --allreduce=ring -n 2,8192 --bytes=1G --engine=event --platform=" PLATFORM " >rows");
     for (int i = 0; i < 3000 && !contains(text, "ring "); i++) {
         FILE *file = fopen("rows", "r");
         if (file != NULL) {

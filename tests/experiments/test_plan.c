@@ -65,6 +65,8 @@ Test(plan, nccl_in_training_and_in_methods)
     json_decref(document);
     REFUSED("sim allreduce --allreduce=nccl --platform=ideal --json", 2, "no times of this library",
             "calibrate --from");
+    REFUSED("sim train --allreduce=nccl -n 28 --efficiency=90 --platform=mine.txt --profile=model.txt --json", 2,
+            "do not follow");
     REFUSED("train --allreduce=local:inner=mpi --model=lenet --data=synthetic --steps=1 --out=run", 2, "external");
 }
 

@@ -109,8 +109,9 @@ Test(values, work_beyond_the_limits_is_refused)
 /* A ring has 2n(n-1) messages. The kernel ends both commands after one second of processor time. */
 Test(values, long_work_is_estimated_and_a_killed_proof_is_not_broken)
 {
-    expect_script(
-        "ulimit -t 1; \"$CHORALE\" " SIM_TRAIN "-n 4096 2>&1 | grep -c 'progress: .*about 34 million segments'", "1\n");
+    expect_script("ulimit -t 1; \"$CHORALE\" " SIM_TRAIN
+                  "-n 4096 --engine=event 2>&1 | grep -c 'progress: .*about 34 million segments'",
+                  "1\n");
     expect_script("ulimit -t 1; \"$CHORALE\" verify --allreduce=ring -n 16384 >out; echo $?; tail -n 1 out; "
                   "! grep BROKEN out",
                   "1\n0 proved, 0 refused, 0 broken, 1 not checked\n");

@@ -218,7 +218,8 @@ Test(engine, segments_pay_latency_once_and_hide_reductions)
 Test(engine, sends_from_a_separate_input_save_events_but_no_time)
 {
     for (size_t segments = 1; segments <= PROGRESSION_OUTSTANDING + 1; segments++) {
-        struct sim_request request = {.platform = &star, .segment = 4000, .overlap_reduction = true};
+        struct sim_request request = {
+            .platform = &star, .segment = 4000, .overlap_reduction = true, .events_only = true};
         const struct sim_result in_place = simulate(&request, "rd", 2, 1000 * segments - 1);
         request.out_of_place = true;
         const struct sim_result separate = simulate(&request, "rd", 2, 1000 * segments - 1);
@@ -416,8 +417,11 @@ static void hear(void *context, double done)
 Test(engine, reports_progress_of_long_runs)
 {
     struct heard heard = {0};
-    const struct sim_request request = {
-        .platform = &star, .segment = 64, .overlap_reduction = true, .progress = {.call = hear, .context = &heard}};
+    const struct sim_request request = {.platform = &star,
+                                        .segment = 64,
+                                        .overlap_reduction = true,
+                                        .events_only = true,
+                                        .progress = {.call = hear, .context = &heard}};
     seconds_of(&request, "ring", 16, 100000);
     cr_expect(heard.calls > 4 && heard.last > 0.9, "%zu calls, the last at %g", heard.calls, heard.last);
 }

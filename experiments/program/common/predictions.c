@@ -10,7 +10,7 @@ json_t *prediction_json(const struct sim_request *request, const char *name, int
     wire_format_canonical(request->wire, &wire);
     json_t *row = json_pack("{s:s, s:s, s:i, s:s, s:I, s:o, s:s, s:I, s:o, s:n}", "mode", "simulated", "allreduce",
                             name, "workers", workers, "wire", text_string(&wire), "bytes", (json_int_t)count * 4,
-                            "time_us", json_number(result->time_s * 1e6), "engine", "event", "events",
+                            "time_us", json_number(result->time_s * 1e6), "engine", sim_engine_name(result), "events",
                             (json_int_t)result->events, "wall_s", json_number(result->wall_s), "refused");
     text_release(&wire);
     return JSON_EXTEND(row, {"platform", json_name(request->platform->name)});

@@ -1,0 +1,10 @@
+/* engine.h - the event engine, which simulates every schedule. Only files in sim/ use it. */
+#ifndef CHORALE_SIM_ENGINE_H
+#define CHORALE_SIM_ENGINE_H
+
+#include "sim/route.h"
+
+/* *result must be zeroed. A deadlock is STATUS_INTERNAL. */
+enum status engine_events(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
+
+#endif

@@ -1,0 +1,382 @@
+/* schedules.c - see schedules.h. */
+#include "sim/fit/schedules.h"
+
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/names.h"
+#include "sim/fit/equations.h"
+#include "sim/library.h"
+#include "sim/work.h"
+
+enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */ };
+#define CACHE 24e6   /* bytes; chosen on Leonardo's times, which jump between 8 and 32 MiB */
+#define RAISE 0.05   /* the share by which a figure is first raised, to find its part in a time */
+#define SETTLED 0.98 /* a loss above this share of another is no better */
+#define EXACT 1e-3   /* the mean error at which a fit ends */
+static const double piece_until[SLOPES - 1] = {64, 512, 4096, 32768, 262144, 2097152};
+static const int site_sizes[] = {0, 8, 4, 16};
+
+struct row {
+    const struct measurement *measured;
+    struct layout layout;
+    struct shape *shape;
+    size_t count; /* floats */
+    bool left_out;
+};
+
+struct fit {
+    struct row *row;
+    size_t rows;
+    struct figures *shares; /* room for one equation per row */
+    double *errors;
+    struct platform platform; /* its costs are those that were applied last */
+    struct fit_record record;
+    size_t segment;
+    bool intra, inter; /* some row uses this link */
+};
+
+/* ---- rows ---- */
+
+/* Benchmarks of MPI libraries name algorithms like recursive_doubling_ompi. Returns true for such a name. */
+static bool translate(const char *name, char *own, size_t size)
+{
+    const char *last = strrchr(name, '_');
+    const bool foreign = last != NULL && name_choose(last + 1, "ompi|over|mpich", NULL) >= 0;
+    (void)snprintf(own, size, "%.*s", (int)(foreign ? (size_t)(last - name) : strlen(name)), name);
+    for (char *c = own; foreign && (c = strchr(c, '_')) != NULL;)
+        *c = '-';
+    return foreign;
+}
+
+/* Returns false if the simulator cannot run the row as one exact schedule. */
+static bool shape_row(struct fit *fit, struct row *row)
+{
+    const struct measurement *measured = row->measured;
+    char name[sizeof measured->allreduce];
+    struct sim_work work;
+    struct spec spec;
+    const bool foreign = translate(measured->allreduce, name, sizeof name);
+    if (measured->workers > SIM_WORKERS_MOST || measured->bytes > SIM_BYTES_MOST || spec_parse(name, &spec) < 0)
+        return false;
+    const bool usable =
+        spec.kind == SPEC_SCHEDULE && spec_is_exact(&spec) && !spec_is_size_dependent(&spec) &&
+        layout_groups(measured->workers, (measured->workers + measured->nodes - 1) / measured->nodes, &row->layout) >=
+            0 &&
+        spec_shape(&spec, &row->layout, 0, row->count, &row->shape) >= 0 &&
+        sim_work_check(row->shape, 2 * row->count, sizeof(float), foreign ? 0 : fit->segment, &work) >= 0;
+    fit->platform.whole_messages |= usable && foreign;
+    spec_release(&spec);
+    return usable;
+}
+
+static void row_release(struct row *row)
+{
+    shape_destroy(row->shape);
+    layout_release(&row->layout);
+}
+
+static void note_skipped(const char *name, struct text *report)
+{
+    struct text line = {0};
+    text_add(&line, "skipped rows of ");
+    for (const char *c = name; *c != '\0'; c++)
+        text_addf(&line, "%c", *c < ' ' || *c > '~' ? '?' : *c);
+    text_add(&line, ": the simulator has no such exact schedule (see chorale list)\n");
+    if (strstr(text_string(report), text_string(&line)) == NULL)
+        text_add(report, text_string(&line));
+    text_release(&line);
+}
+
+static void collect(struct fit *fit, const struct measurement *all, size_t count, struct text *report)
+{
+    struct fit_record *record = &fit->record;
+    record->smallest = INFINITY;
+    for (const struct measurement *measured = all; measured < all + count; measured++) {
+        struct row row = {.measured = measured, .count = (measured->bytes + sizeof(float) - 1) / sizeof(float)};
+        if (measured->workers < 2 || name_choose(measured->allreduce, "nccl|mpi", NULL) >= 0)
+            continue;
+        if (!shape_row(fit, &row)) {
+            note_skipped(measured->allreduce, report);
+            row_release(&row);
+            continue;
+        }
+        fit->row[fit->rows++] = row;
+        fit->intra |= row.layout.nodes < row.layout.workers;
+        fit->inter |= row.layout.nodes > 1;
+        if (row.layout.nodes >= record->nodes)
+            fit->platform.node_workers = (row.layout.workers + row.layout.nodes - 1) / row.layout.nodes;
+        *record = (struct fit_record){.nodes = (int)fmax(record->nodes, row.layout.nodes),
+                                      .workers = (int)fmax(record->workers, measured->workers),
+                                      .smallest = fmin(record->smallest, (double)measured->bytes),
+                                      .largest = fmax(record->largest, (double)measured->bytes)};
+    }
+}
+
+/* ---- figures ---- */
+
+static void apply_link(const double *figure, struct link *link, struct pieces *pieces)
+{
+    *link = (struct link){figure[0], figure[SLOPES]};
+    pieces->count = SLOPES - 1;
+    for (int k = 0; k < SLOPES - 1; k++) {
+        pieces->until[k] = piece_until[k];
+        pieces->seconds_per_byte[k] = figure[1 + k];
+    }
+}
+
+static void apply(struct fit *fit, const struct figures *figures)
+{
+    const double *figure = figures->value;
+    struct platform *platform = &fit->platform;
+    if (fit->intra)
+        apply_link(figure + FIGURE_INTRA, &platform->intra, &platform->intra_pieces);
+    if (fit->inter)
+        apply_link(figure + FIGURE_INTER, &platform->inter, &platform->inter_pieces);
+    platform->far.latency_s = figure[FIGURE_INTER] + figure[FIGURE_FAR];
+    platform->reduce_s_per_byte = figure[FIGURE_REDUCE];
+    platform->beyond.reduce_s_per_byte = figure[FIGURE_REDUCE_BEYOND];
+    platform->beyond.stage_s_per_byte = figure[FIGURE_STAGE];
+}
+
+/* Rough figures from the fastest round and the fastest byte. Those that no row can determine are 0. */
+static struct figures guess_of(struct fit *fit)
+{
+    struct figures guess = {0};
+    double latency[2] = {INFINITY, INFINITY}, slope[2] = {INFINITY, INFINITY}; /* of all rows; of several nodes */
+    bool beyond = false;
+    for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
+        const double seconds = measurement_seconds(row->measured);
+        for (int k = 0; !row->left_out && k <= (row->layout.nodes > 1); k++) {
+            latency[k] = fmin(latency[k], seconds / fmax(1, row->shape->rounds));
+            slope[k] = fmin(slope[k], seconds / (double)row->measured->bytes / 2);
+        }
+        beyond |= !row->left_out && (double)row->measured->bytes > CACHE;
+    }
+    const int last = isfinite(slope[1]);
+    const double within = last && slope[0] == slope[1] ? 0.25 : 1; /* without rows of one node */
+    for (int k = 0; k <= SLOPES; k++) {
+        guess.value[FIGURE_INTRA + k] = !fit->intra ? 0 : within * (k == 0 ? latency[0] : slope[0]);
+        guess.value[FIGURE_INTER + k] = !fit->inter ? 0 : k == 0 ? latency[last] : slope[last];
+    }
+    guess.value[FIGURE_FAR] = fit->platform.site_nodes > 0 ? latency[last] : 0;
+    guess.value[FIGURE_REDUCE] = slope[0] / 8;
+    guess.value[FIGURE_REDUCE_BEYOND] = beyond ? slope[0] / 8 : 0;
+    guess.value[FIGURE_STAGE] = beyond && fit->platform.whole_messages ? slope[0] / 8 : 0;
+    fit->platform.beyond.cache = beyond ? CACHE : 0;
+    return guess;
+}
+
+/* ---- fitting ---- */
+
+static struct sim_request request_of(const struct fit *fit, const struct row *row)
+{
+    return (struct sim_request){
+        .platform = &fit->platform, .layout = &row->layout, .segment = fit->segment, .overlap_reduction = true};
+}
+
+/* Like sim_time(), but with one simulation. */
+static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, double *seconds)
+{
+    const struct sim_request request = request_of(fit, row);
+    const size_t chunks = row->shape->chunks, count = row->count;
+    struct sim_result result;
+    apply(fit, figures);
+    TRY(sim_schedule(&request, row->shape, count > chunks ? (count + chunks - 1) / chunks * chunks : count,
+                     sizeof(float), NULL, NULL, &result));
+    *seconds = result.time_s;
+    return STATUS_OK;
+}
+
+static bool may_matter(const struct fit *fit, const struct row *row, int figure)
+{
+    const double bytes = (double)row->measured->bytes;
+    const int piece = figure % (1 + SLOPES) - 1;
+    if (figure > FIGURE_FAR)
+        return platform_beyond_cache(&fit->platform, bytes) == (figure != FIGURE_REDUCE);
+    if (figure < FIGURE_INTER ? row->layout.nodes == row->layout.workers : row->layout.nodes == 1)
+        return false;
+    return figure == FIGURE_FAR || piece < 1 || bytes > piece_until[piece - 1];
+}
+
+/* The shares are scaled to give the simulated time, because paths of equal length would each count in full. */
+static enum status linearise(struct fit *fit, const struct row *row, const struct figures *guess,
+                             const struct figures *figures, double raise, struct figures *shares)
+{
+    double seconds = 0, sum_s = 0;
+    *shares = (struct figures){0};
+    TRY(simulate(fit, row, figures, &seconds));
+    for (int k = 0; k < FIGURES; k++) {
+        const double step = raise * fmax(figures->value[k], RAISE * guess->value[k]);
+        struct figures raised = *figures;
+        double raised_s = 0;
+        if (step == 0 || !may_matter(fit, row, k))
+            continue;
+        raised.value[k] += step;
+        TRY(simulate(fit, row, &raised, &raised_s));
+        shares->value[k] = fmax(0, raised_s - seconds) / step;
+        sum_s += shares->value[k] * figures->value[k];
+    }
+    for (int k = 0; sum_s > 0 && k < FIGURES; k++)
+        shares->value[k] *= seconds / sum_s / measurement_seconds(row->measured);
+    return STATUS_OK;
+}
+
+/* Fit the rows that are not left out. The loss is the sum of abs(log(simulated / measured)). */
+static enum status fit_rows(struct fit *fit, int iterations, struct figures *best, double *least)
+{
+    const struct figures guess = guess_of(fit);
+    struct figures figures = *best = guess;
+    *least = INFINITY;
+    for (int i = 0; i < iterations; i++) {
+        size_t count = 0;
+        double loss = 0, seconds = 0;
+        for (const struct row *row = fit->row; row < fit->row + fit->rows; row++)
+            if (!row->left_out)
+                TRY(linearise(fit, row, &guess, &figures, RAISE / (1 + i * i), &fit->shares[count++]));
+        equations_solve(fit->shares, count, &guess, &figures);
+        for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
+            if (row->left_out)
+                continue;
+            TRY(simulate(fit, row, &figures, &seconds));
+            loss += fabs(log(seconds / measurement_seconds(row->measured)));
+        }
+        const bool settled = loss < EXACT * (double)count || fabs(loss - *least) < (1 - SETTLED) * loss;
+        *best = loss < *least ? figures : *best;
+        *least = fmin(*least, loss);
+        if (settled)
+            break;
+    }
+    return STATUS_OK;
+}
+
+/* Only many nodes can show whether some are nearer than others. One iteration tells the sizes of a site apart. */
+static enum status choose_sites(struct fit *fit)
+{
+    struct figures figures;
+    double least = INFINITY, loss = 0;
+    int best = 0;
+    for (size_t i = 0; fit->record.nodes >= FAR_FROM && i < sizeof site_sizes / sizeof *site_sizes; i++) {
+        fit->platform.site_nodes = site_sizes[i];
+        TRY(fit_rows(fit, 1, &figures, &loss));
+        if (loss < SETTLED * least) {
+            best = site_sizes[i];
+            least = loss;
+        }
+    }
+    fit->platform.site_nodes = best;
+    return STATUS_OK;
+}
+
+/* Round to four significant digits. Further digits of a fitted figure are noise. */
+static double rounded(double value)
+{
+    const double unit = value > 0 ? pow(10, floor(log10(value)) - 3) : 1;
+    return round(value / unit) * unit;
+}
+
+/* Fit the rows that are not left out. Then find the errors of the others, or of all if none is left out. */
+static enum status fit_and_judge(struct fit *fit, bool left_out, struct fit_record *record, size_t *count)
+{
+    struct figures figures;
+    double loss = 0;
+    TRY(fit_rows(fit, ITERATIONS, &figures, &loss));
+    for (int k = 0; k < FIGURES; k++)
+        figures.value[k] = rounded(figures.value[k]);
+    apply(fit, &figures);
+    *count = 0;
+    for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
+        const struct sim_request request = request_of(fit, row);
+        struct sim_result result;
+        if (row->left_out != left_out)
+            continue;
+        TRY(sim_time(&request, row->shape, row->count, sizeof(float), &result));
+        fit->errors[(*count)++] = fabs(result.time_s / measurement_seconds(row->measured) - 1);
+    }
+    fit_record_errors(record, fit->errors, *count);
+    return STATUS_OK;
+}
+
+/* Leave out the rows of the most nodes if smaller multi-node runs exist, else every other size. Returns which. */
+static bool leave_out(struct fit *fit)
+{
+    bool by_nodes = false, odd = false;
+    for (const struct row *row = fit->row; row < fit->row + fit->rows; row++)
+        by_nodes |= row->layout.nodes > 1 && row->layout.nodes < fit->record.nodes;
+    for (size_t bytes = (size_t)fit->record.smallest, next; bytes != SIZE_MAX; bytes = next, odd = !odd) {
+        next = SIZE_MAX;
+        for (struct row *row = fit->row; row < fit->row + fit->rows; row++) {
+            const size_t own = row->measured->bytes;
+            next = own > bytes && own < next ? own : next;
+            if (own == bytes)
+                row->left_out = by_nodes ? row->layout.nodes == fit->record.nodes : odd;
+        }
+    }
+    return by_nodes;
+}
+
+static void add_errors(const struct fit_record *record, struct text *report)
+{
+    text_addf(report, ": median %ld %%, 95th percentile %ld %%\n", lround(100 * record->median),
+              lround(100 * record->p95));
+}
+
+/* A link that no row uses copies the other, unless a library's fit has set it. */
+static void complete_links(const struct fit *fit, struct platform *platform, struct text *report)
+{
+    if (platform->measured.curves > 0 || (fit->intra && fit->inter))
+        return;
+    if (fit->inter) {
+        platform->intra = platform->inter;
+        return;
+    }
+    platform->inter = platform->intra;
+    platform->inter.seconds_per_byte = fmax(platform->inter.seconds_per_byte, 1 / library_rate(&platform->measured));
+    text_add(report, "the rows are of one node, so the link between nodes is a guess: measure on 4 nodes\n");
+}
+
+static enum status fit_all(struct fit *fit, struct platform *platform, struct text *report)
+{
+    struct fit_record all = {0};
+    size_t count = 0;
+    if (fit->record.largest < LEAST_SPREAD * fit->record.smallest)
+        return fail(STATUS_REFUSED,
+                    "vectors have only %.0f to %.0f B: measure a wider range with chorale bench --sizes=8..64M",
+                    fit->record.smallest, fit->record.largest);
+    TRY(choose_sites(fit));
+    const bool by_nodes = leave_out(fit);
+    TRY(fit_and_judge(fit, true, &fit->record, &count));
+    text_addf(report, "schedules: error on %zu rows left out (", count);
+    text_addf(report, by_nodes ? "those of %d nodes)" : "every other size, up to %d nodes)", fit->record.nodes);
+    add_errors(&fit->record, report);
+    for (size_t i = 0; i < fit->rows; i++)
+        fit->row[i].left_out = false;
+    TRY(fit_and_judge(fit, false, &all, &count));
+    text_addf(report, "schedules: error of the final fit on its own %zu rows", count);
+    add_errors(&all, report);
+    *platform = fit->platform;
+    platform->measured.schedules = fit->record;
+    complete_links(fit, platform, report);
+    return STATUS_OK;
+}
+
+enum status schedules_fit(const struct measurement *rows, size_t count, size_t segment, struct platform *platform,
+                          struct text *report)
+{
+    struct fit fit = {.platform = *platform, .segment = segment};
+    struct region memory = {0};
+    enum status status;
+    TRY_TO(done, NEW_IN(&memory, fit.row, count));
+    TRY_TO(done, NEW_IN(&memory, fit.shares, count));
+    TRY_TO(done, NEW_IN(&memory, fit.errors, count));
+    collect(&fit, rows, count, report);
+    if (fit.rows > 0)
+        status = fit_all(&fit, platform, report);
+done:
+    for (size_t i = 0; i < fit.rows; i++)
+        row_release(&fit.row[i]);
+    region_release(&memory);
+    return status;
+}

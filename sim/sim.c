@@ -1,0 +1,110 @@
+/* sim.c - sets up one exchange, and chooses its engine. */
+#include "sim/sim.h"
+
+#include "base/clock.h"
+#include "sim/engine.h"
+#include "sim/sweep.h"
+#include "sim/work.h"
+
+#define DEFAULT_WINDOW 4
+
+size_t sim_ports(const struct layout *layout)
+{
+    return 2 * ((size_t)layout->workers + 2 * (size_t)layout->nodes);
+}
+
+size_t sim_segment(const struct sim_request *request)
+{
+    return request->platform->whole_messages ? 0 : request->segment;
+}
+
+const char *sim_engine_name(const struct sim_result *result)
+{
+    return result->engines == SIM_FOLDED                              ? "folded"
+           : (result->engines & (SIM_EVENT | SIM_SWEEP)) == SIM_SWEEP ? "sweep"
+                                                                      : "event";
+}
+
+struct sim_request sim_part(const struct sim_request *request, double from, double part)
+{
+    struct sim_request one = *request;
+    const double whole = request->progress.part > 0 ? request->progress.part : 1;
+    one.progress.from += whole * from;
+    one.progress.part = whole * part;
+    return one;
+}
+
+static struct progression_params params_of(const struct sim_request *request, size_t count, size_t size)
+{
+    const size_t whole = count > 0 ? count : 1, segment = sim_segment(request) / size;
+    return (struct progression_params){
+        .count = count,
+        .segment = sim_segment(request) == 0 || segment > whole ? whole
+                   : segment > 0                                ? segment
+                                                                : 1,
+        .window = request->window == 0 ? DEFAULT_WINDOW : request->window,
+        .lookahead = request->overlap_reduction ? PROGRESSION_LOOKAHEAD : 1,
+        .aliased = !request->out_of_place,
+    };
+}
+
+static enum status run(const struct exchange *exchange, const struct sim_work *work, struct sim_result *result)
+{
+    const struct sim_request *request = exchange->request;
+    const enum status status = sweep_run(exchange, result);
+    if (status != STATUS_AGAIN)
+        return status;
+    if (request->progress.expect != NULL)
+        request->progress.expect(request->progress.context, work->segments);
+    return engine_events(exchange, result);
+}
+
+static void add_staging(const struct exchange *exchange, double seconds, struct sim_result *result)
+{
+    result->time_s += seconds;
+    result->first_s += seconds;
+    for (int r = 0; exchange->done_s != NULL && r < exchange->shape->workers; r++)
+        exchange->done_s[r] += seconds;
+}
+
+enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
+                         const double *start_s, double *done_s, struct sim_result *result)
+{
+    const double wall_s = clock_seconds();
+    const struct platform *platform = request->platform;
+    const bool beyond = platform_beyond_cache(platform, (double)count * (double)size);
+    struct layout own = {0};
+    struct sim_work work;
+    *result = (struct sim_result){0};
+    if (size == 0)
+        return fail(STATUS_INTERNAL, "sim: the element size must not be 0");
+    if (request->layout != NULL && request->layout->workers != shape->workers)
+        return fail(STATUS_USAGE, "the layout has %d workers, but the schedule has %d: use a layout for %d",
+                    request->layout->workers, shape->workers, shape->workers);
+    TRY(sim_work_check(shape, count, size, sim_segment(request), &work));
+    if (request->layout == NULL)
+        TRY(platform_layout(platform, shape->workers, &own));
+    struct exchange exchange = {
+        .request = request,
+        .platform = platform,
+        .layout = request->layout != NULL ? request->layout : &own,
+        .shape = shape,
+        .params = params_of(request, count, size),
+        .size = size,
+        .wire = wire_format_changes(request->wire, DTYPE_F32) ? request->wire : NULL,
+        .reduce_s_per_byte = beyond ? platform->beyond.reduce_s_per_byte : platform->reduce_s_per_byte,
+        .due_bytes = work.bytes,
+        .start_s = start_s,
+        .done_s = done_s,
+    };
+    if (exchange.wire != NULL)
+        exchange.encode_s_per_byte = platform->encode_s_per_byte;
+    if (exchange.wire != NULL && sim_segment(request) > 0)
+        exchange.params.segment = wire_format_segment(exchange.wire, request->segment);
+    const enum status status = run(&exchange, &work, result);
+    if (status >= 0 && beyond)
+        add_staging(&exchange, work.largest * platform->beyond.stage_s_per_byte, result);
+    result->wall_s = clock_seconds() - wall_s;
+    layout_release(&own);
+    return status;
+}

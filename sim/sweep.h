@@ -1,0 +1,28 @@
+/* sweep.h - the fast engine: one loop over the rounds, without events.
+ *
+ * Both ends of a message have the same round (rule 1 of schedule.h), so a round needs only times of earlier ones. The
+ * sweep books ports and processors in the order of the rounds, and the event engine in the order of time. The sweep
+ * therefore checks at each booking that both orders agree. This check is its certificate; it gives up at the first
+ * exception. It also leaves lanes, local ops, rendezvous and processor time per message to the event engine. */
+#ifndef CHORALE_SIM_SWEEP_H
+#define CHORALE_SIM_SWEEP_H
+
+#include "sim/route.h"
+
+/* False if sweep_run() would give up at once. */
+bool sweep_is_possible(const struct sim_request *request, const struct shape *shape);
+/* Returns STATUS_AGAIN, and changes no time, if the result cannot be certified. */
+enum status sweep_run(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
+
+/* ---- fold.c ---- */
+
+/* True if each worker runs worker 0's ops, with peers and chunks shifted by its rank. */
+bool fold_rotates(const struct shape *shape);
+/* Return the number of workers after which the schedule and the machine repeat, or all workers. */
+int fold_period(const struct sim_request *request, const struct layout *layout, const struct shape *shape);
+/* The same for an exchange, whose chunks must be equal, and whose start times and busy ports must repeat too. */
+int fold_exchange(const struct exchange *exchange);
+/* Copy the times of the ports of the first `period` workers to all others. `free_s` has the ports of one direction. */
+void fold_spread(const struct exchange *exchange, int period, double *free_s);
+
+#endif

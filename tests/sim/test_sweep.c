@@ -1,0 +1,162 @@
+/* test_sweep.c - the sweep and its folding, against the event engine. */
+#include "base/rng.h"
+#include "sim/sweep.h"
+#include "tests/sim/support.h"
+
+enum { WORKERS_MOST = 80, PORTS_MOST = 6 * WORKERS_MOST };
+
+struct times {
+    double start_s[WORKERS_MOST], done_s[WORKERS_MOST], port_s[PORTS_MOST];
+    struct sim_result result;
+};
+
+static const struct platform sites = {.node_workers = 2,
+                                      .intra = {1e-6, 5e-11},
+                                      .inter = {2e-6, 2e-10},
+                                      .reduce_s_per_byte = 3e-10,
+                                      .site_nodes = 2,
+                                      .far = {1e-4, 1e-8},
+                                      .inter_pieces = {2, {64, 4096}, {3e-9, 1e-9}},
+                                      .beyond = {1e4, 5e-10, 1e-10}};
+static const struct platform free_sums = {.node_workers = 3, .intra = {2e-6, 4e-12}, .inter = {8e-6, 8e-12}};
+static const struct platform slow_sums = {
+    .node_workers = 1, .inter = {1e-6, 1e-10}, .reduce_s_per_byte = 1e-9, .fair = true};
+static const struct platform ideal = {.node_workers = 1};
+static const struct platform *const platforms[] = {&star, &shared, &sites, &free_sums, &slow_sums, &ideal};
+#define PLATFORMS (sizeof platforms / sizeof *platforms)
+
+/* Return the engine that ran. Unless it is the event engine, all times must equal those of the event engine. */
+static unsigned compare(struct sim_request request, const struct shape *shape, size_t count, const struct times *before)
+{
+    struct times run[2] = {*before, *before};
+    for (int k = 0; k < 2; k++) {
+        request.events_only = k == 1;
+        request.port_free_s = run[k].port_s;
+        EXPECT_OK(sim_schedule(&request, shape, count, 4, run[k].start_s, run[k].done_s, &run[k].result));
+        if (k == 0 && run[0].result.engines == SIM_EVENT)
+            return SIM_EVENT;
+    }
+    double worst_s =
+        fmax(fabs(run[0].result.time_s - run[1].result.time_s), fabs(run[0].result.first_s - run[1].result.first_s));
+    for (int r = 0; r < shape->workers; r++)
+        worst_s = fmax(worst_s, fabs(run[0].done_s[r] - run[1].done_s[r]));
+    for (int i = 0; i < PORTS_MOST; i++)
+        worst_s = fmax(worst_s, fabs(run[0].port_s[i] - run[1].port_s[i]));
+    cr_expect(worst_s <= 1e-12 * run[1].result.time_s && run[0].result.bytes == run[1].result.bytes &&
+                  run[0].result.messages == run[1].result.messages && run[1].result.engines == SIM_EVENT,
+              "%s, %d workers (%d a node), %zu floats, segment %zu, window %u: off by %g of %g s",
+              shape->algorithm->name, shape->workers, request.platform->node_workers, count, request.segment,
+              request.window, worst_s, run[1].result.time_s);
+    return run[0].result.engines;
+}
+
+/* Draw the size, the segments, the window, the start times and the busy ports. */
+static unsigned compare_random(const char *name, int workers, uint64_t key)
+{
+    static const size_t counts[] = {3, 101, 1680, 5003}, segments[] = {0, 0, 256, 1000, 4096};
+    const size_t count = counts[rng_below(key, 0, 4)];
+    const struct sim_request request = {.platform = platforms[rng_below(key, 1, PLATFORMS)],
+                                        .segment = segments[rng_below(key, 2, 5)],
+                                        .window = (unsigned)rng_below(key, 3, 5),
+                                        .out_of_place = rng_below(key, 4, 3) == 0,
+                                        .overlap_reduction = true};
+    const double late_s = (double)rng_below(key, 5, 3) * 2e-5, busy_s = (double)rng_below(key, 6, 2) * 3e-5;
+    struct times before = {0};
+    for (uint64_t r = 0; r < WORKERS_MOST; r++)
+        before.start_s[r] = late_s * rng_uniform(key + 1, r);
+    for (uint64_t i = 0; i < PORTS_MOST; i++)
+        before.port_s[i] = busy_s * rng_uniform(key + 2, i);
+    struct shape *shape = shape_of(name, request.platform, workers, count);
+    const unsigned engine = shape != NULL ? compare(request, shape, count, &before) : SIM_EVENT;
+    shape_destroy(shape);
+    return engine;
+}
+
+Test(sweep, agrees_with_the_event_engine_over_the_catalogue)
+{
+    size_t count, certified = 0;
+    const struct algorithm *const *all = catalogue_algorithms(&count);
+    for (size_t i = 0; i < count; i++)
+        for (uint64_t k = 0; (all[i]->traits & TRAIT_NEEDS_FILE) == 0 && k < 120; k++)
+            certified += compare_random(all[i]->name, 2 + (int)(k % 12), rng_key(1, "sweep", i, k)) != SIM_EVENT;
+    cr_expect_gt(certified, 500);
+}
+
+/* Beyond 32 workers, a ring has more ops than the lookahead. Behind a slow link they queue up. */
+Test(sweep, certifies_long_rings)
+{
+    for (uint64_t k = 0; k < 24; k++)
+        cr_expect_neq(compare_random("ring", 57 + (int)k, rng_key(2, "sweep", 0, k)), SIM_EVENT, "case %d", (int)k);
+}
+
+Test(sweep, folds_a_ring_only_where_everything_repeats)
+{
+    for (size_t p = 0; p < PLATFORMS; p++) {
+        const struct sim_request request = {.platform = platforms[p], .segment = 256, .overlap_reduction = true};
+        const int workers = 36, period = platforms[p]->node_workers * (platforms[p]->site_nodes > 0 ? 2 : 1);
+        struct shape *shape = shape_of("ring", platforms[p], workers, 7200);
+        struct times before = {0};
+        for (int r = 0; r < workers; r++)
+            before.start_s[r] = 1e-5 * (r % period);
+        cr_expect_eq(compare(request, shape, 7200, &before), SIM_FOLDED);
+        cr_expect_eq(compare(request, shape, 7201, &before), SIM_SWEEP);
+        before.port_s[workers + 5] = 1e-3;
+        cr_expect_eq(compare(request, shape, 7200, &before), SIM_SWEEP);
+        before.port_s[workers + 5] = 0;
+        before.start_s[workers - 1] = 1e-3;
+        cr_expect_eq(compare(request, shape, 7200, &before), SIM_SWEEP);
+        shape_destroy(shape);
+    }
+}
+
+struct listing {
+    struct sink sink;
+    struct op op[4];
+    int ops;
+};
+
+static enum status list_op(struct sink *sink, const struct op *op)
+{
+    struct listing *listing = (struct listing *)sink;
+    cr_assert_lt(listing->ops, 4);
+    listing->op[listing->ops++] = *op;
+    return STATUS_OK;
+}
+
+static bool is_shifted(const struct op *first, const struct op *op, int rank, int workers)
+{
+    const struct range *a = op->kind == OP_SEND ? &first->src : &first->dst;
+    const struct range *b = op->kind == OP_SEND ? &op->src : &op->dst;
+    return op->kind == first->kind && op->peer == (first->peer + rank) % workers && a->chunks == 1 && b->chunks == 1 &&
+           (int)b->chunk == ((int)a->chunk + rank) % workers;
+}
+
+Test(sweep, what_is_folded_rotates)
+{
+    for (int workers = 2; workers <= 13; workers++) {
+        struct shape *shape = shape_of("ring", &star, workers, 1000);
+        bool rotates = fold_rotates(shape) && (int)shape->chunks == workers;
+        for (uint32_t round = 0; round < shape->rounds; round++) {
+            struct listing first = {.sink = {.op = list_op, .round = round}}, empty = first;
+            EXPECT_OK(shape->algorithm->emit(shape, 0, round, &first.sink));
+            for (int rank = 1; rank < workers; rank++) {
+                struct listing own = empty;
+                EXPECT_OK(shape->algorithm->emit(shape, rank, round, &own.sink));
+                rotates &= own.ops == first.ops;
+                for (int i = 0; i < own.ops; i++)
+                    rotates &= is_shifted(&first.op[i], &own.op[i], rank, workers);
+            }
+        }
+        cr_expect(rotates, "%d workers", workers);
+        shape_destroy(shape);
+    }
+}
+
+Test(sweep, a_ring_of_16384_takes_its_closed_form)
+{
+    const struct sim_request request = {.platform = &star, .overlap_reduction = true};
+    const struct sim_result result = simulate(&request, "ring", 16384, (size_t)16384 * 1600);
+    expect_relative(16383 * (2 * (2e-6 + 6400 * 8e-11) + 6400 * 2e-11), result.time_s, 1e-10, "time");
+    cr_expect_str_eq(sim_engine_name(&result), "folded");
+    cr_expect_eq(result.messages, (size_t)2 * 16383 * 16384);
+}
