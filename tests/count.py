@@ -54,7 +54,8 @@ def count(name, body, verdict, reasons):
     synthesis = [match for match in map(SYNTHESIS.search, body) if match]
     tested, passing, failing, crashing = (int(text) for text in synthesis[-1].groups()) if synthesis else (0, 0, 0, 0)
     if verdict == "skipped":
-        return passing, 0, max(1, tested - passing), next((line for line in body if "skipped: " in line), "skipped")
+        said = (line for line in body if "skipped: " in line and not line.startswith("Command: "))
+        return passing, 0, max(1, tested - passing), next(said, "skipped")
     if any("ERROR: LeakSanitizer" in line for line in body):
         return passing, max(1, failing + crashing), 0, "leaks memory"
     if synthesis and tested == 0 and not reasons:
