@@ -36,7 +36,7 @@ optional iproute2              iproute-tc          has_traffic_control
 optional dataset-fashion-mnist -                   test -d /usr/share/datasets/fashion-mnist'
 ci_packages=(ccache clang-format clang-tidy shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
              python3-mpi4py python3-torch hpcc lammps lammps-examples chromium fonts-wqy-microhei
-             file python3-pip python3-venv python3-wheel)
+             file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers)
 preset=release
 targets=()
 settings=()
