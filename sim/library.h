@@ -15,6 +15,9 @@
 #include "sim/logs/measurements.h"
 #include "sim/platform.h"
 
+#define LIBRARY_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
+#define LIBRARY_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
+
 /* The two parts of a predicted time. */
 struct library_time {
     double overhead_s, transfer_s;

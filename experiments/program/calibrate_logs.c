@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "base/file.h"
 #include "base/formats/csv.h"
@@ -46,9 +47,12 @@ static enum status complete_rows(const char *path, const struct option_values *o
         if (row.workers == 0 && row.nodes == 0 && workers == 0)
             TRY(next_workers(path, options, used, &workers));
         row.workers = row.workers > 0 ? row.workers : workers;
+        if (row.workers > 0 && row.nodes > row.workers)
+            return fail(STATUS_USAGE, "%s has %d workers on %d nodes: give the workers of all nodes together", path,
+                        row.workers, row.nodes);
         if (per_node > 0 && row.workers > 0)
             row.nodes = (row.workers + per_node - 1) / per_node;
-        if (row.nodes == 0 || row.nodes > row.workers)
+        if (row.nodes == 0 || row.workers == 0)
             return fail(STATUS_USAGE, "%s does not say how many workers share a node: pass --node-workers=N", path);
         if (row.bytes >= option_size(options, "smallest") && row.bytes <= option_size(options, "largest"))
             list->row[kept++] = row;
@@ -63,6 +67,10 @@ static enum status read_file(const char *path, const struct option_values *optio
     const size_t first = list->count;
     char *text = NULL;
     size_t length = 0;
+    struct stat in, out;
+    if (option_given(options, "out") && stat(path, &in) == 0 && stat(option_text(options, "out"), &out) == 0 &&
+        S_ISREG(in.st_mode) && in.st_dev == out.st_dev && in.st_ino == out.st_ino)
+        return fail(STATUS_USAGE, "--out would replace the log %s: name another file", path);
     TRY(file_read(path, FILE_MOST, &text, &length));
     for (size_t i = 0; i < length; i++) /* Network file systems can leave holes in a job's log. */
         if (text[i] == '\0')
@@ -142,6 +150,24 @@ static void set_conditions(const struct measurements *list, struct measured *mea
     }
 }
 
+/* -n is for logs without a worker count. One that contradicts every row shows a misread log or a mistake. */
+static enum status check_workers(const struct measurements *list, const struct option_values *options)
+{
+    int *counts = NULL;
+    size_t count = 0;
+    bool found = !option_given(options, "workers") || list->count == 0;
+    if (!found)
+        TRY(list_counts(option_text(options, "workers"), MEASURED_WORKERS_MOST, &counts, &count));
+    for (size_t i = 0; i < list->count && count > 0; i++)
+        found |= list->row[i].workers == counts[0];
+    free(counts);
+    return found ? STATUS_OK
+                 : fail(STATUS_USAGE,
+                        "-n %s: the log shows an allreduce of %d workers: drop -n, or check that it is a log of an "
+                        "allreduce",
+                        option_text(options, "workers"), list->row[0].workers);
+}
+
 static enum status judge_library(const struct measured *measured, struct text *report)
 {
     const double rate = measured->node_bytes_per_s;
@@ -154,6 +180,19 @@ static enum status judge_library(const struct measured *measured, struct text *r
     if (measured->library.nodes == 1 && rate == 0)
         return fail(STATUS_USAGE, "the logs are of one node, so they say nothing about the network: add a log of 4 "
                                   "nodes, or pass --node-rate=800Gbit/s");
+    for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
+        const double largest = curve->bytes[curve->points - 1];
+        if (largest < LIBRARY_SIZE_LEAST)
+            return fail(STATUS_REFUSED,
+                        "the log of %d workers ends at %.0f B, so the bandwidth is unknown: measure up to 1 GiB (-e "
+                        "1G, or OSU's -m)",
+                        curve->workers, largest);
+        if (largest < LIBRARY_SIZE_ENOUGH)
+            text_addf(report,
+                      "the log of %d workers ends at %.0f MiB, so larger vectors may come out several times too slow: "
+                      "measure up to 1 GiB\n",
+                      curve->workers, largest / 0x1p20);
+    }
     if (measured->library.nodes == 1)
         text_add(report,
                  "the logs are of one node, so times between nodes rest on --node-rate alone: add a log of 4 nodes\n");
@@ -169,6 +208,7 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     *platform = (struct platform){0};
     if (list->count == 0)
         return fail(STATUS_USAGE, "all rows are outside --smallest and --largest: widen the range");
+    TRY(check_workers(list, options));
     TRY(read_rate(list, options, &platform->measured.node_bytes_per_s));
     set_conditions(list, &platform->measured);
     if (list->failed)

@@ -12,10 +12,9 @@
 #include "sim/advice/advice.h"
 #include "sim/work.h"
 
-static const char head[] =
-    "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"
-    "       chorale plan --platform=FILE --parameters=7B --step=1.2s -n WORKERS [options]\n"
-    "Ranks algorithm, bucket and overlap by simulated step time (see docs/planning.md).\n";
+static const char head[] = "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"
+                           "       chorale plan --platform=FILE --parameters=7B --step=1.2s -n WORKERS [options]\n"
+                           "Ranks algorithm, bucket and overlap by simulated step time (see docs/planning.md).\n";
 
 static const struct option options_table[] = {
     {.key = "platform",
@@ -257,10 +256,10 @@ static enum status print_advice(const struct planning *planning)
     const struct candidate *best = &advice->exact.row[0];
     struct text text = {0};
     if (best->result.efficiency >= ADVICE_NEAR_IDEAL)
-        text_addf(&text,
-                  "Exact training is within 5 %% of ideal (%.1f %% efficiency). Another method can gain no more than "
-                  "that.\n\n",
-                  100 * best->result.efficiency);
+        text_addf(
+            &text,
+            "Exact training is within 5 %% of ideal (%.1f %% efficiency). No other method can gain over 5 %%.\n\n",
+            100 * best->result.efficiency);
     text_addf(&text, "# simulated on platform %s: %s, %zu parameters, %.2f ms of compute per step, nodes ",
               planning->platform.name, planning->profile.model, planning->profile.parameters,
               best->result.compute_s * 1e3);

@@ -4,6 +4,8 @@
 #include <math.h>
 #include <string.h>
 
+#include "sim/library.h"
+
 #define ERROR_WITHIN 0.1
 #define ERROR_BEYOND 0.2
 #define ERROR_FAR_BEYOND 0.3 /* on more than FAR times the measured nodes */
@@ -22,7 +24,8 @@ struct trust trust_of(const struct platform *platform, const char *library, cons
     const bool within = alike && layout->nodes <= fit->nodes && layout->workers <= fit->workers &&
                         (double)bytes >= fit->smallest && (double)bytes <= fit->largest;
     double error = within ? ERROR_WITHIN : layout->nodes > FAR * fit->nodes ? ERROR_FAR_BEYOND : ERROR_BEYOND;
-    if (fit->nodes == 1 && layout->nodes > 1)
+    if ((fit->nodes == 1 && layout->nodes > 1) ||
+        (library != NULL && fit->largest < LIBRARY_SIZE_ENOUGH && (double)bytes > fit->largest))
         error = ERROR_UNFITTED;
     return (struct trust){.basis = "fitted", .within = within, .error = fmax(error, fit->median)};
 }

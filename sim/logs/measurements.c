@@ -30,7 +30,7 @@ static bool is_label(const char *word)
 {
     const size_t length = strlen(word);
     return word[length - 1] == ':' || (word[0] == '[' && word[length - 1] == ']') ||
-           (length > 18 && word[4] == '-' && word[10] == 'T');
+           (length >= 10 && word[4] == '-' && word[7] == '-') || (length >= 8 && word[2] == ':' && word[5] == ':');
 }
 
 bool log_next(struct log_line *line)
@@ -121,8 +121,10 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     if (status >= 0 && list->count == before)
         status = read_time_table(text, list);
     if (status >= 0 && list->count == before)
-        status = fail(STATUS_FORMAT, "no allreduce times found: pass the output of all_reduce_perf, osu_allreduce, "
-                                     "IMB-MPI1 or chorale bench --json, or a CSV with the columns bytes and time_us");
+        status = fail(
+            STATUS_FORMAT,
+            "no finished allreduce on several workers was found: pass the output of all_reduce_perf, osu_allreduce, "
+            "IMB-MPI1 or chorale bench --json, or a CSV with the columns bytes and time_us");
     return status < 0 ? fail_context(status, "%s", name) : STATUS_OK;
 }
 

@@ -43,7 +43,8 @@ static int nodes_of(const struct reading *reading, int workers)
 {
     if (reading->listed == workers)
         return (int)reading->hosts;
-    return reading->hosts > 1 && workers % reading->first_host == 0 ? workers / reading->first_host : 0;
+    const bool whole_host = reading->listed == reading->ranks && reading->hosts > 1; /* only the list's end is cut */
+    return whole_host && workers % reading->first_host == 0 ? workers / reading->first_host : 0;
 }
 
 /* Give the table's rows their unit and workers, or drop them if they are no allreduce. */

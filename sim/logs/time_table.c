@@ -10,6 +10,8 @@
 #include "base/names.h"
 #include "sim/logs/readers.h"
 
+#define TIME_COLUMNS "time_us|time(us)|median_us|latency_us"
+
 /* Return the member that has one of the names in "a|b", or NULL if it is missing or empty. */
 static const json_t *member(const json_t *row, const char *names)
 {
@@ -35,6 +37,14 @@ static double number_of(const json_t *row, const char *names)
     return json_is_number(value)   ? json_number_value(value)
            : json_is_string(value) ? log_number(json_string_value(value))
                                    : (double)NAN;
+}
+
+/* A size may have a unit, as in 4K. */
+static double bytes_of(const json_t *row)
+{
+    size_t bytes = 0;
+    const char *word = word_of(row, "bytes");
+    return word != NULL && parse_size(word, &bytes) == STATUS_OK ? (double)bytes : number_of(row, "bytes");
 }
 
 static enum status count_of(const json_t *row, const char *names, size_t number, int *count)
@@ -77,7 +87,7 @@ static const char *allreduce_of(const json_t *row)
 {
     const char *name = word_of(row, "allreduce|algorithm"), *tool = word_of(row, "tool|library");
     if (name != NULL)
-        return name;
+        return name_choose(name, "nccl|rccl", NULL) >= 0 ? "nccl" : name_same(name, "mpi") ? "mpi" : name;
     return tool != NULL && (name_begins(tool, "osu") || name_begins(tool, "imb") || strstr(tool, "MPI") != NULL ||
                             name_same(tool, "mpi"))
                ? "mpi"
@@ -88,7 +98,7 @@ static enum status read_row(const json_t *row, size_t number, struct measurement
 {
     const char *wire = word_of(row, "wire"), *dtype = word_of(row, "dtype"), *transport = word_of(row, "transport");
     const char *placement = word_of(json_object_get(row, "placement"), "nodes");
-    struct measurement made = {.time_s = number_of(row, "time_us|median_us|latency_us") * 1e-6,
+    struct measurement made = {.time_s = number_of(row, TIME_COLUMNS) * 1e-6,
                                .in_place_s = number_of(row, "in_place_us") * 1e-6};
     struct layout layout;
     if (number_of(row, "wrong") > 0)
@@ -110,7 +120,7 @@ static enum status read_row(const json_t *row, size_t number, struct measurement
         (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", transport,
                        inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
     list->tool = transport != NULL ? "chorale bench" : "a table";
-    return measurements_add(list, allreduce_of(row), number_of(row, "bytes"), made);
+    return measurements_add(list, allreduce_of(row), bytes_of(row), made);
 }
 
 static enum status read_rows(const json_t *rows, struct measurements *list)
@@ -118,7 +128,9 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
     const json_t *first = NULL;
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
-        if (isnan(number_of(row, "bytes")) || !is_selected(row, list->select))
+        if (isnan(bytes_of(row)) && number_of(row, TIME_COLUMNS) > 0)
+            return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", i + 1);
+        if (isnan(bytes_of(row)) || !is_selected(row, list->select))
             continue;
         first = first != NULL ? first : row;
         TRY(check_alike(first, row));

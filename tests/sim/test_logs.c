@@ -102,6 +102,16 @@ Test(logs, bandwidths_reveal_the_workers_and_the_collective)
     text_release(&text);
 }
 
+Test(logs, a_list_of_ranks_without_its_start_gives_no_nodes)
+{
+    struct text text = {0}, rest = {0};
+    add_log(&text, (struct style){.nodes = 3, .per_node = 4});
+    text_add(&rest, strstr(text.data, "#  Rank  6"));
+    expect_rows(&rest, 0, 12);
+    text_release(&text);
+    text_release(&rest);
+}
+
 Test(logs, a_cut_log_gives_only_true_rows)
 {
     struct text text = {0};
@@ -145,6 +155,8 @@ Test(logs, mpi_benchmarks_and_tables)
         {"# OSU MPI Broadcast Latency Test\n8 1.0\n0: # OSU MPI Allreduce Latency Test v7\n0: # Size Avg\n0: 4096 12.5 "
          "1 99\n0: 8192 1",
          "mpi", 0, 0},
+        {"2026-01-02 03:04:05 # OSU MPI Allreduce Latency Test\n2026-01-02 03:04:06 4096 12.5\n", "mpi", 0, 0},
+        {"allreduce,bytes,time (us)\nNCCL,4K,12.5\n", "nccl", 0, 0},
         {"# OSU NCCL Allreduce Latency Test\n4096 12.5\n", "nccl", 0, 0},
         {"# Benchmarking Allreduce\n# #processes = 5\n0 9 1 1 1\n4096 9 1 20 12.5\n# Benchmarking Reduce\n8 9 1 1 1\n",
          "mpi", 0, 5},
