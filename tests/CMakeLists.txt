@@ -174,6 +174,8 @@ foreach(module chorale_device_toy chorale_device_fake chorale_external_nccl_fake
     endif()
 endforeach()
 
+chorale_test(experiments.gpu_notebook ${CMAKE_CURRENT_SOURCE_DIR}/experiments/gpu_notebook.py ${CMAKE_BINARY_DIR})
+
 # The target `tests` builds every target of the project, except the wheel.
 function(add_to_tests folder)
     get_directory_property(targets DIRECTORY ${folder} BUILDSYSTEM_TARGETS)

@@ -5,17 +5,21 @@
 #   engines     compare every cuDNN convolution engine with reference loops
 #   backend     run the fake device's suite: layers, training, CUDA graphs, determinism
 #   start       let 4 workers time their engines concurrently on one GPU
+#   graphs      require CUDA graphs, and the bits of direct launches
+#   overflow    let dynamic loss scaling recover from a scale of 2^24
 #   sanitizer   run compute-sanitizer (memcheck, racecheck, synccheck, initcheck) on a short training
-#   losses      compare 20 steps of ResNet-50 in f32 and bf16 with the CPU
+#   losses      compare 5 steps of ResNet-50 with the CPU, in f32 and in the default precision
 #   methods     compare AdamW, methods with vector sums and gradient accumulation with the CPU
 #   workers     check parameter hashes for every exact algorithm, with 2 and 4 workers on one GPU
-#   bench       check every exact algorithm on device buffers over shm and tcp; with several GPUs also NCCL
-#   speed       compare ResNet-50 with PyTorch (experiments/peers/resnet50.sh), if that has CUDA
+#   bench       check every exact algorithm on device buffers over shm, pinned memory and tcp; NCCL needs two GPUs
+#   segments    time the ring with several values of --segment
+#   speed       compare ResNet-50 with PyTorch (experiments/peers/resnet50.sh), if that has CUDA and the GPU has bf16
 #
-#   tests/system/card.sh [--out=DIR] [--program=PATH] [PART...]
+#   tests/system/card.sh [--out=DIR] [--program=PATH] [--small] [PART...]
 #
 #   --out=DIR       folder for logs and results (default results/card-DATE)
 #   --program=PATH  chorale in its build folder (default: build build/release/chorale)
+#   --small         use a tiny network, one short vector and the ring, which tests this script on the fake device
 #   PART            run only these parts
 #
 # GPU settings are not changed. Each part has a time limit. Exit codes: 0 passed, 1 failed, 77 no GPU.
@@ -23,10 +27,12 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cd "$root"
-all=(versions engines backend start sanitizer losses methods workers bench speed)
+all=(versions engines backend start graphs overflow sanitizer losses methods workers bench segments speed)
 parts=()
 out=results/card-$(date +%Y-%m-%dT%H%M%S)
 program=
+small_net="--model=cnn --image-size=32 --batch=16" large_net="--model=resnet50 --image-size=64 --batch=16" largest=64M
+less_bench= # options that shorten each benchmark
 passed=0 failed=0 skipped=0
 
 usage() {
@@ -38,6 +44,10 @@ for argument in "$@"; do
     case $argument in
     --out=?*) out=${argument#*=} ;;
     --program=?*) program=${argument#*=} ;;
+    --small)
+        small_net="--model=cnn --image-size=8 --batch=2" large_net=$small_net largest=32K
+        less_bench="--iters=1 -w 0 --sizes=32K"
+        ;;
     --help | -h)
         sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0"
         exit 0
@@ -58,7 +68,8 @@ fi
 if [[ -z $program ]]; then
     program=build/release/chorale
     experiments/setup.sh --preset=release
-    experiments/setup.sh --preset=release --target=nn_test_dnn_gpu --target=nn_test_cuda
+    experiments/setup.sh --preset=release --target=nn_test_dnn_gpu --target=nn_test_cuda ||
+        echo "card.sh: the parts engines and backend need Criterion, oneDNN and cuDNN 9.8"
 fi
 [[ -x $program ]] || usage "$program: no such program"
 build=$(cd "$(dirname "$program")" && pwd)
@@ -67,8 +78,9 @@ build=$(cd "$(dirname "$program")" && pwd)
 program=$build/chorale
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
-export IPATH_NO_BACKTRACE=1
-unset CHORALE_MODULES CHORALE_FAKE
+export IPATH_NO_BACKTRACE=1 CHORALE_MODULES=$build CHORALE_DEADLINE=${CHORALE_DEADLINE:-120}
+unset CHORALE_CUDA_SYNC
+gpus=$(nvidia-smi -L | grep -c '^GPU')
 
 report() {
     printf 'card: %s\n' "$1"
@@ -89,20 +101,53 @@ part() {
     esac
 }
 
-suite() { # NAME SECONDS: a test program of nn/cuda
-    part "$1" "$2" env CHORALE_REAL_GPU=1 "$build/tests/nn/cuda/nn_$1"
+suite() { # NAME [OPTION...]: a test program of nn/cuda
+    [[ -x $build/tests/nn/cuda/nn_$1 ]] || { echo "nn_$1 was not built"; return 77; }
+    CHORALE_REAL_GPU=1 "$build/tests/nn/cuda/nn_$1" "${@:2}"
 }
 
+# Rounding errors grow quickly: after 20 steps of ResNet-50, the CPU differs from itself by 6e-3 between 1 and 2
+# threads. Losses are therefore compared for 5 steps only.
+# shellcheck disable=SC2086 # $small_net holds several options
 train() { # FOLDER OPTIONS...
-    "$program" train --model=cnn --image-size=32 --batch=16 --steps=5 --eval=never --device=cuda --out="$out/$1" "${@:2}"
+    rm -rf "${out:?}/$1"
+    "$program" train $small_net --data=synthetic --steps=5 --eval=never --checkpoint=never --device=cuda \
+        --out="$out/$1" "${@:2}"
+}
+
+field() { # FOLDER KEY...: print a value of summary.json
+    "${PYTHON:-python3}" -c 'import functools, json, sys
+print(functools.reduce(dict.get, sys.argv[2:], json.load(open(sys.argv[1]))))' "$out/$1/summary.json" "${@:2}"
+}
+
+used_graphs() { # FOLDER: training falls back to direct launches if a capture fails
+    local backend
+    backend=$(field "$1" versions backend)
+    [[ $backend == *", graphs" ]] || { echo "${backend##*, no graphs}: CUDA graphs were refused"; return 1; }
 }
 
 versions() {
     nvidia-smi
+    nvidia-smi topo -m || true
     nvcc --version || true
-    CHORALE_DESCRIBE_GPU=$out/card.json "$build/tests/nn/cuda/nn_test_dnn_gpu" --filter='*/describes_itself'
-    cat "$out/card.json"
+    CHORALE_DESCRIBE_GPU=$out/card.json suite test_dnn_gpu --filter='*/describes_itself' || [[ $? -eq 77 ]]
     train versions -n 1 --steps=1
+}
+
+graphs() {
+    train graphs -n 1 --deterministic
+    used_graphs graphs
+    CHORALE_CUDA_SYNC=1 train graphs-off -n 1 --deterministic
+    [[ $(field graphs parameter_hash) == "$(field graphs-off parameter_hash)" ]] ||
+        { echo "graphs and direct launches give different parameters"; return 1; }
+}
+
+overflow() {
+    local steps=16 skipped
+    train overflow -n 1 --precision=f16 --loss-scale=16777216 --loss-scaling=dynamic --steps=$steps --deterministic
+    skipped=$(field overflow skipped_steps)
+    echo "$skipped of $steps steps were skipped"
+    [[ $skipped -gt 0 && $skipped -lt $steps ]]
 }
 
 # Compare the losses of two runs step by step.
@@ -119,15 +164,17 @@ sys.exit(0 if len(rows[0]) == len(rows[1]) > 0 and max(off) <= limit else 1)
 PYTHON
 }
 
-losses() { # PRECISION LIMIT
-    local words=(train -n 1 --allreduce=ring --model=resnet50 --image-size=64 --batch=16 --steps=20 --lr=0.05 --eval=never)
-    [[ -f $out/losses-cpu/metrics.jsonl ]] || "$program" "${words[@]}" --out="$out/losses-cpu" --threads="$(nproc)"
-    "$program" "${words[@]}" --device=cuda --precision="$1" --out="$out/losses-$1"
+# shellcheck disable=SC2206 # $large_net holds several options
+losses() { # NAME LIMIT [OPTION...]
+    local words=(-n 1 --allreduce=ring $large_net --lr=0.05)
+    [[ -f $out/losses-cpu/summary.json ]] || train losses-cpu "${words[@]}" --device=cpu
+    train "losses-$1" "${words[@]}" "${@:3}"
+    used_graphs "losses-$1"
     compare_losses "$out/losses-cpu" "$out/losses-$1" "$2"
 }
 
 methods() { # SPEC
-    local words=(-n 3 --allreduce="$1" --optimizer=adamw --accumulate=2 --steps=12) name=methods-${1%%:*}
+    local words=(-n 3 --allreduce="$1" --optimizer=adamw --accumulate=2) name=methods-${1%%:*}
     train "$name-cpu" "${words[@]}" --device=cpu
     train "$name" "${words[@]}" --precision=f32
     compare_losses "$out/$name-cpu" "$out/$name" 5e-3
@@ -143,51 +190,67 @@ for a in json.load(sys.stdin)["algorithms"]:
         local code=0 log=$out/workers-$1-$name.txt
         train "workers-$1-$name" -n "$1" --allreduce="$name" --deterministic >"$log" 2>&1 || code=$?
         [[ $code -eq 0 ]] || echo "$name, exit code $code: $(tail -n 1 "$log")"
-        [[ $code -eq 0 || $code -eq 2 ]] || bad=1 # 2: the algorithm refuses this configuration
+        [[ $code -eq 0 || ($code -eq 2 && $name != ring) ]] || bad=1 # 2: the algorithm refuses this configuration
     done
     return "$bad"
 }
 
+# shellcheck disable=SC2086 # $less_bench holds several options
+run_bench() {
+    "$program" bench --device=cuda "$@" $less_bench
+}
+
 bench() { # TRANSPORT WORKERS
-    "$program" bench --allreduce=all -n "$2" --device=cuda --transport="$1" --sizes=8..64M:x64 --check
+    local algorithms=all
+    [[ -z $less_bench ]] || algorithms=ring
+    run_bench --allreduce=$algorithms -n "$2" --transport="$1" --sizes="8..$largest:x64" --iters=3 -w 1 --check
 }
 
 nccl() {
-    local gpus
-    gpus=$(nvidia-smi -L | grep -c '^GPU')
     [[ $gpus -gt 1 ]] || { echo "NCCL needs at least two GPUs"; return 77; }
-    "$program" bench --allreduce=nccl,ring,rhd,auto -n "$gpus" --device=cuda --sizes=8..256M:x8 --check
+    run_bench --allreduce=nccl,ring,rhd,auto -n "$gpus" --sizes="8..$largest:x8" --check
 }
 
+segments() {
+    local segment
+    for segment in 256K 2M 8M; do
+        run_bench --allreduce=ring -n "$((gpus > 1 ? gpus : 2))" --segment=$segment --sizes="$largest"
+    done
+}
+
+# shellcheck disable=SC2086
 start() {
-    train start -n 4 --allreduce=ring --model=resnet50 --image-size=64 --batch=16 --steps=3 --precision=bf16
+    train start -n 4 --allreduce=ring $large_net --steps=3
 }
 
 sanitizer() { # TOOL
     command -v compute-sanitizer >/dev/null || { echo "no compute-sanitizer"; return 77; }
     compute-sanitizer --tool="$1" --error-exitcode=1 "$program" train -n 1 --allreduce=ring --model=cnn --image-size=16 \
-        --batch=4 --steps=4 --eval=end --device=cuda --out="$out/sanitizer-$1"
+        --data=synthetic --batch=4 --steps=4 --eval=end --eval-images=8 --checkpoint=never --device=cuda --out="$out/sanitizer-$1"
 }
 
 speed() {
     python3 -c 'import sys, torch; sys.exit(not torch.cuda.is_available())' 2>/dev/null ||
         { echo "no PyTorch with CUDA for python3"; return 77; }
+    python3 -c 'import sys, torch; sys.exit(torch.cuda.get_device_capability() < (8, 0))' ||
+        { echo "the comparison uses bf16, which this GPU lacks"; return 77; }
     experiments/peers/resnet50.sh --rounds=3 --program="$program"
 }
 
-export -f train versions compare_losses losses methods workers bench nccl sanitizer speed start
-export program build out
+export -f suite train field used_graphs versions graphs overflow compare_losses losses methods workers run_bench bench nccl segments \
+    sanitizer speed start
+export program build out gpus small_net large_net largest less_bench
 
 for name in "${parts[@]}"; do
     case $name in
     versions) part versions 300 bash -ec versions ;;
-    engines) suite test_dnn_gpu 1800 ;;
-    backend) suite test_cuda 1800 ;;
-    start) part start 600 bash -ec start ;;
+    engines) part test_dnn_gpu 1800 bash -ec 'suite test_dnn_gpu' ;;
+    backend) part test_cuda 1800 bash -ec 'suite test_cuda' ;;
+    start | graphs | overflow | segments) part "$name" 600 bash -ec "$name" ;;
     sanitizer) for tool in memcheck racecheck synccheck initcheck; do part "sanitizer-$tool" 900 bash -ec "sanitizer $tool"; done ;;
     losses)
-        part losses-f32 1800 bash -ec 'losses f32 1e-3'
-        part losses-bf16 600 bash -ec 'losses bf16 2e-2'
+        part losses-f32 1800 bash -ec 'losses f32 1e-3 --precision=f32'
+        part losses-half 600 bash -ec 'losses half 2e-2'
         ;;
     methods)
         for spec in ring gradient-tracking diloco:period=3; do part "methods-${spec%%:*}" 600 bash -ec "methods $spec"; done
@@ -195,6 +258,7 @@ for name in "${parts[@]}"; do
     workers) for n in 2 4; do part "workers-$n" 1800 bash -ec "workers $n"; done ;;
     bench)
         for transport in shm tcp; do part "bench-$transport" 1800 bash -ec "bench $transport 4"; done
+        part bench-pinned 1800 bash -ec 'CHORALE_CUDA_IPC=0 bench shm 2'
         part nccl 600 bash -ec nccl
         ;;
     speed) part speed 3600 bash -ec speed ;;

@@ -1,0 +1,99 @@
+#!/usr/bin/env python3
+"""Runs the cells of experiments/first_gpu_run.ipynb, and so tests/system/card.sh, on two fake T4.
+
+    tests/experiments/gpu_notebook.py BUILD
+
+The source that the notebook installs is a small tree that holds this build. setup.sh, cmake and nvidia-smi are stand-ins.
+"""
+
+import csv
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+import unittest
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+BUILD = pathlib.Path(sys.argv[1]).resolve()
+MODULES = ("chorale-device-cuda.so", "chorale-external-nccl.so")
+NVIDIA_SMI = """case $* in
+-L) printf 'GPU 0: fake device\\nGPU 1: fake device\\n' ;;
+--query-gpu=compute_cap*) printf '7.5\\n7.5\\n' ;;
+esac"""
+SETUP = """echo "setup.sh $*"
+mkdir -p build/release && touch build/setup-release.log
+ln -sf "$BUILD/chorale" "$BUILD"/fake/*.so build/release/"""
+
+
+def write_script(path, body):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+
+
+def code_cells():
+    notebook = json.loads((ROOT / "experiments/first_gpu_run.ipynb").read_text())
+    return ["".join(cell["source"]) for cell in notebook["cells"] if cell["cell_type"] == "code"]
+
+
+class Notebook(unittest.TestCase):
+    def setUp(self):
+        self.folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-notebook-"))
+        self.addCleanup(shutil.rmtree, self.folder)
+        source = self.folder / "upload"
+        write_script(source / "experiments/setup.sh", SETUP)
+        write_script(self.folder / "bin/nvidia-smi", NVIDIA_SMI)
+        write_script(self.folder / "bin/cmake", 'echo "cmake $*"')
+        (source / "tests/system").mkdir(parents=True)
+        shutil.copyfile(ROOT / "tests/system/card.sh", source / "tests/system/card.sh")  # without its permissions
+        settings, *self.cells = code_cells()
+        self.environment = {**os.environ, **dict(line[len("%env "):].split("=", 1) for line in settings.splitlines())}
+        self.environment.update(
+            BUILD=str(BUILD),
+            PATH=f"{self.folder}/bin:{os.environ['PATH']}",
+            CHORALE_MODULES=str(BUILD / "fake"),
+            CHORALE_FAKE="gpus=2 capability=75 clobber=0",
+            SOURCE=str(source),
+            CARD="--small " + self.environment["CARD"],
+            TRAINING=self.environment["TRAINING"] + " --model=cnn --image-size=8 --batch=2 --steps=2 --timing-skip=0 --data=synthetic",
+        )
+
+    def run_cell(self, cell):
+        magic, script = cell.split("\n", 1)
+        self.assertEqual(magic, "%%bash")
+        done = subprocess.run(["bash"], input=script, cwd=self.folder, env=self.environment, text=True, check=False,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.assertEqual(done.returncode, 0, done.stdout)
+        return done.stdout
+
+    def test_all_cells_run_and_write_one_report(self):
+        install, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
+        self.assertIn("-DCMAKE_CUDA_ARCHITECTURES=75-real", install)
+        self.assertIn("10 passed, 0 failed, 2 skipped", card)  # The two test suites need a real GPU.
+        with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
+            files = {member.name: report.extractfile(member).read() for member in report if member.isfile()}
+        self.assertLessEqual({"report/install.txt", "report/card/nccl.log", "report/doctor.txt"}, set(files))
+        self.assertEqual([name for name in files if "checkpoint" in name], [])
+        rows = list(csv.DictReader(files["report/sweep/runs.csv"].decode().splitlines()))
+        pair = {row["allreduce"]: row for row in rows if row["workers"] == "2" and row["images_per_s"]}
+        self.assertLessEqual({"ring", "nccl"}, set(pair), sweep)
+        for column in "overlap", "bucket_bytes", "wire", "batch":
+            self.assertEqual(pair["ring"][column], pair["nccl"][column], column)
+
+    def test_card_fails_if_capture_is_refused(self):
+        with tarfile.open(self.folder / "source.tar.gz", "w:gz") as archive:
+            archive.add(self.folder / "upload", "chorale-1.0")
+        self.environment.update(SOURCE=str(self.folder / "source.tar.gz"), CARD="--small graphs", CHORALE_FAKE="refuse-capture")
+        self.run_cell(self.cells[0])
+        self.assertRegex(self.run_cell(self.cells[1]), "graphs: FAILED.*starting a capture.*CUDA graphs were refused")
+
+
+if __name__ == "__main__":
+    if not all((BUILD / "fake" / name).exists() for name in MODULES):
+        print("skipped: the fake device needs the CUDA toolkit and NCCL")
+        sys.exit(77)
+    unittest.main(argv=sys.argv[:1])
