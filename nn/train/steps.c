@@ -111,6 +111,11 @@ void steps_record_divergence(const struct trainer *trainer, uint64_t step)
 enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss)
 {
     steps_record_divergence(trainer, step);
+    if (isfinite(loss) && !trainer->settings->dynamic_scale && trainer->settings->loss_scale > 1)
+        return fail(
+            STATUS_FORMAT,
+            "step %llu: the gradient is not finite: use --loss-scaling=dynamic, lower --loss-scale=%.0f, or lower --lr",
+            (unsigned long long)step, trainer->settings->loss_scale);
     if (isfinite(loss))
         return fail(STATUS_FORMAT, "step %llu: the gradient is not finite: lower --lr", (unsigned long long)step);
     return fail(STATUS_FORMAT, "step %llu: the loss is %s: lower --lr, or raise --warmup-steps",
@@ -128,16 +133,11 @@ static enum status not_finite(struct trainer *trainer, uint64_t step)
         if (culprit >= 0 && culprit != job_rank(trainer->job))
             TRY(job_barrier(trainer->job));
     }
-    const struct train_settings *settings = trainer->settings;
     /* An overflow of f16 also spoils the loss of the next step, which a GPU has computed by now. */
-    if (steps_diverged(trainer) && (settings->precision != PRECISION_F16 || step >= trainer->stepper->bad_step))
-        return steps_not_finite(trainer, trainer->stepper->bad_step, trainer->stepper->bad_loss);
-    if (settings->dynamic_scale || settings->loss_scale <= 1)
+    const struct stepper *stepper = trainer->stepper;
+    if (!steps_diverged(trainer) || (trainer->settings->precision == PRECISION_F16 && step < stepper->bad_step))
         return steps_not_finite(trainer, step, 0);
-    return fail(
-        STATUS_FORMAT,
-        "step %llu: the gradient is not finite: use --loss-scaling=dynamic, lower --loss-scale=%.0f, or lower --lr",
-        (unsigned long long)step, settings->loss_scale);
+    return steps_not_finite(trainer, stepper->bad_step, stepper->bad_loss);
 }
 
 /* Write a NaN into the gradient, so that every worker notices the divergence after the allreduce. */
