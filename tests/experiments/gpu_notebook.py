@@ -20,6 +20,7 @@ import unittest
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BUILD = pathlib.Path(sys.argv[1]).resolve()
 MODULES = ("chorale-device-cuda.so", "chorale-external-nccl.so")
+SMALL_TRAINING = " --model=cnn --image-size=8 --batch=2 --steps=2 --timing-skip=0 --data=synthetic"
 NVIDIA_SMI = """case $* in
 -L) printf 'GPU 0: fake device\\nGPU 1: fake device\\n' ;;
 --query-gpu=compute_cap*) printf '7.5\\n7.5\\n' ;;
@@ -59,7 +60,7 @@ class Notebook(unittest.TestCase):
             CHORALE_FAKE="gpus=2 capability=75 clobber=0",
             SOURCE=str(source),
             CARD="--small " + self.environment["CARD"],
-            TRAINING=self.environment["TRAINING"] + " --model=cnn --image-size=8 --batch=2 --steps=2 --timing-skip=0 --data=synthetic",
+            TRAINING=self.environment["TRAINING"] + SMALL_TRAINING,
         )
 
     def run_cell(self, cell):
