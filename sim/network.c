@@ -86,6 +86,9 @@ static enum status simulate(struct network *network, const struct act *act, stru
     struct shape *shape = NULL;
     size_t count = outcome->pattern.count;
     enum status status;
+    if (request.events_most > 0 && network->totals.events > request.events_most)
+        return fail(STATUS_REFUSED, "the simulation needs more than %llu events: use a larger --bucket",
+                    (unsigned long long)request.events_most);
     if (outcome->sent == NULL) {
         TRY(NEW_IN(network->region, outcome->before_s, network->times));
         TRY(NEW_IN(network->region, outcome->after_s, network->times));

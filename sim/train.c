@@ -200,6 +200,7 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
     result->asynchronous = training.plan->gathering != NULL;
+    result->totals.events = training.network.totals.events; /* also after a refusal */
     result->totals.wall_s = clock_seconds() - wall_s;
 done:
     training_close(&training);

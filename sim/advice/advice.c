@@ -9,8 +9,9 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 1.6e7 /* the work of all simulations of exact candidates */
+#define EVENTS_MOST 1e7 /* the work of all simulations of exact candidates */
 #define EVENTS_QUICK 4e6
+#define EVENTS_FREE 1e5 /* Such small work is done even when the budget is spent. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 3 /* about so many buckets of a step are simulated, and the others reused */
 #define SMALL_WORK 2e4       /* up to this work, an algorithm is simulated with every bucket size */
@@ -37,8 +38,9 @@ static void sort_by(struct candidates *list, bool simulated)
     }
 }
 
-/* Simulate a candidate and append it, unless the simulator refuses it. */
-static enum status simulate(const struct sim_train_request *base, struct candidate candidate, struct candidates *list)
+/* Simulate a candidate and append it, unless the simulator refuses it. Subtract its events from *left. */
+static enum status simulate(const struct sim_train_request *base, struct candidate candidate, struct candidates *list,
+                            double *left)
 {
     struct sim_train_request request = *base;
     struct wire_format wire = {0};
@@ -50,7 +52,10 @@ static enum status simulate(const struct sim_train_request *base, struct candida
     request.bucket = candidate.bucket;
     request.overlap = candidate.overlap;
     request.network.wire = &wire;
-    TRY_TO(done, sim_train(&request, &candidate.result));
+    request.network.events_most = isfinite(*left) && list->count > 0 ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
+    status = sim_train(&request, &candidate.result);
+    *left -= (double)candidate.result.totals.events;
+    TRY_TO(done, status);
     candidate.trust =
         trust_of(base->network.platform, candidate.result.library, base->network.layout, candidate.result.bucket_bytes);
     TRY_TO(done, GROW(list->row, list->capacity, list->count + 1));
@@ -84,13 +89,11 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             const bool wanted = pass == 0 ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
                                           : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
             const double events = next->segments * EVENTS_PER_SEGMENT * (next->overlap ? DISTINCT_EXCHANGES : 1);
-            if (!wanted || next->tie || (events > left && (quick || done->count > 0)))
+            if (!wanted || next->tie || (events > fmax(left, EVENTS_FREE) && (quick || done->count > 0)))
                 continue;
-            TRY(simulate(request, *next, done));
+            TRY(simulate(request, *next, done, &left));
             next->tie = true; /* In this list, the flag marks what has been simulated. */
             others += rows == 0 && !next->baseline;
-            if (rows_of(done, next->spec) > rows)
-                left = fmax(0, left - (double)done->row[done->count - 1].result.totals.events);
         }
     }
     return STATUS_OK;
@@ -213,7 +216,7 @@ enum status advice_inexact(const struct sim_train_request *request, struct advic
                            : strchr(best->spec, ':') != NULL ? "%.32sinner=[%.100s]"
                                                              : "%.32sinner=%.100s",
                            ways[k].method, best->spec);
-        TRY(simulate(request, made, &advice->inexact));
+        TRY(simulate(request, made, &advice->inexact, &(double){INFINITY}));
     }
     const double reach_s = fmax(MODEL_ERROR * best->result.exposed_s, LEAST_TIE * best->result.step_s);
     for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {
