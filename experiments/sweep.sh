@@ -12,7 +12,7 @@ setup=true
 for argument in "$@"; do
     case $argument in
     --no-setup) setup=false ;;
-    --help | -h | --check-options) ! command -v "$python" >/dev/null || exec "$python" "$root/experiments/sweep" "$@" ;;
+    --help | --help=* | -h | --check-options) ! command -v "$python" >/dev/null || exec "$python" "$root/experiments/sweep" "$@" ;;
     esac
 done
 
