@@ -9,9 +9,10 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 1e7 /* the work of all simulations of exact candidates */
+#define EVENTS_MOST 8e6 /* the work of all simulations of exact candidates */
 #define EVENTS_QUICK 4e6
-#define EVENTS_FREE 1e5 /* Such small work is done even when the budget is spent. */
+#define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
+#define EVENTS_VARIANT 1e6 /* A method that needs more is not simulated again with bf16. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 3 /* about so many buckets of a step are simulated, and the others reused */
 #define SMALL_WORK 2e4       /* up to this work, an algorithm is simulated with every bucket size */
@@ -206,7 +207,11 @@ enum status advice_inexact(const struct sim_train_request *request, struct advic
                 {"gossip", false, "bf16"}};
     const struct candidate *best = &advice->exact.row[0];
     for (size_t k = 0; request->workers > 1 && k < sizeof ways / sizeof *ways; k++) {
+        const struct candidates *done = &advice->inexact;
         struct candidate made = *best;
+        if (strcmp(ways[k].wire, "bf16") == 0 && done->count > 0 &&
+            (double)done->row[done->count - 1].result.totals.events > EVENTS_VARIANT)
+            continue;
         made.wire = ways[k].wire;
         if (ways[k].method != NULL && made.overlap && made.bucket < BUCKET_OVERLAP)
             made.bucket = BUCKET_OVERLAP; /* These methods gain nothing from small buckets. */
