@@ -51,7 +51,8 @@ def manual(overview, commands):
                 letter = f"-{option['letter']}, " if option["letter"] else ""
                 value = "" if option["type"] == "flag" else "=" + (option["choices"] or option["type"].upper())
                 default = f" (default {option['default']})" if option["default"] else ""
-                yield ".TP\n.B " + roff(f"{letter}--{option['key']}" + (f"[{value}]" if option["bare"] else value))
+                tag = roff(f"{letter}--{option['key']}" + (f"[{value}]" if option["bare"] else value))
+                yield ".TP\n.B " + tag.replace("|", r"|\:")  # A long list of choices may be broken.
                 yield roff(option["help"] + default)
     yield ".SH EXIT STATUS\n0 on success, 1 on failure, 2 on a usage error."
 
