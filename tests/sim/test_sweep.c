@@ -23,7 +23,7 @@ static const struct platform slow_sums = {
     .node_workers = 1, .inter = {1e-6, 1e-10}, .reduce_s_per_byte = 1e-9, .fair = true};
 static const struct platform ideal = {.node_workers = 1};
 static const struct platform *const platforms[] = {&star, &shared, &sites, &free_sums, &slow_sums, &ideal};
-#define PLATFORMS (sizeof platforms / sizeof *platforms)
+#define PLATFORMS (sizeof platforms / sizeof(void *))
 
 /* Return the engine that ran. Unless it is the event engine, all times must equal those of the event engine. */
 static unsigned compare(struct sim_request request, const struct shape *shape, size_t count, const struct times *before)
