@@ -25,10 +25,23 @@ install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PA
 install(PROGRAMS hosts.sh python.sh DESTINATION ${data})
 install(FILES common.sh DESTINATION ${data})
 
+# An install run path lacks the folders within the checkout, where an environment with libraries may lie.
+get_cmake_property(variables CACHE_VARIABLES)
+set(own_folders "")
+foreach(variable ${variables})
+    if("${${variable}}" MATCHES "^(/[^;]*)/lib[^/;]*\\.so[.0-9]*$")
+        set(folder "${CMAKE_MATCH_1}")
+        cmake_path(IS_PREFIX CMAKE_SOURCE_DIR "${folder}" inside)
+        if(inside AND NOT folder IN_LIST own_folders)
+            list(APPEND own_folders "${folder}")
+        endif()
+    endif()
+endforeach()
 # CMake would pad the run paths of the built files with empty entries, which mean the working folder.
 foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
     if(TARGET ${target})
         set_target_properties(${target} PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON BUILD_WITH_INSTALL_RPATH ON)
+        set_property(TARGET ${target} APPEND PROPERTY INSTALL_RPATH ${own_folders})
     endif()
 endforeach()
 set(package ${CMAKE_SOURCE_DIR}/comm/python/)
