@@ -583,6 +583,13 @@ void comm_describe(const struct comm *comm, struct text *text)
         device_link_describe(comm->calls.link, text);
 }
 
+void comm_set_deadline(struct comm *comm, double seconds)
+{
+    comm_enter(comm);
+    comm->request.deadline = seconds;
+    comm_leave(comm);
+}
+
 struct team *comm_world(struct comm *comm)
 {
     return &comm->world;

@@ -77,6 +77,7 @@ struct comm_network {
 struct comm_network comm_network(const struct comm *comm);
 /* Append a description of the transport and its settings to `text`, for use in result files. */
 void comm_describe(const struct comm *comm, struct text *text);
+void comm_set_deadline(struct comm *comm, double seconds); /* replaces the request's; must be positive */
 
 /* Allocate a zeroed, page-aligned vector. Workers of one node can read it without a copy if they share memory.
  * Collectives accept any other memory too. STATUS_NO_MEMORY reports the needed and available bytes. comm_free() or

@@ -25,6 +25,8 @@ struct chorale_group {
     struct runner runner;
     struct queue *queue;
     struct text description;
+    _Atomic double deadline; /* for new calls */
+    double comm_deadline;    /* the last one given to the comm; only the running call uses this field */
     pthread_mutex_t failing;
     atomic_int status;         /* the first failure */
     char cause[MESSAGE_BYTES]; /* written once, before `status` */
@@ -131,6 +133,10 @@ static enum status run_call(void *context, const struct call *call)
 {
     chorale_group *group = context;
     TRY(check_health(group));
+    const double deadline = call->deadline > 0 ? call->deadline : atomic_load(&group->deadline);
+    if (deadline != group->comm_deadline)
+        comm_set_deadline(group->runner.comm, deadline);
+    group->comm_deadline = deadline;
     const enum status status = runner_run(&group->runner, call);
     return status >= 0 || status == STATUS_USAGE || status == STATUS_REFUSED ? status : report_failure(group, status);
 }
@@ -161,7 +167,17 @@ static enum status submit(chorale_group *group, struct call call, size_t count, 
         *work = NULL;
     TRY(check_group(group));
     TRY(complete_call(group, &call, count));
+    call.deadline = atomic_load(&group->deadline);
     return queue_submit(group->queue, &call, work);
+}
+
+int chorale_set_deadline(chorale_group *group, double seconds)
+{
+    TRY(check_group(group));
+    if (!(seconds >= 0))
+        return fail(STATUS_USAGE, "set the deadline: it is negative or NaN: use seconds, or 0 for the initial one");
+    atomic_store(&group->deadline, seconds > 0 ? seconds : job_deadline(group->job));
+    return STATUS_OK;
 }
 
 int chorale_allreduce(chorale_group *group, const char *spec, const void *input, void *output, size_t count,
@@ -303,6 +319,7 @@ static enum status open_comm(chorale_group *group, const chorale_options *option
     const bool solo = job_size(group->job) == 1 && strcmp(fabric.name, "auto") == 0;
     TRY(solo ? solo_open(&request.transport) : fabric_open(&fabric, &request.transport));
     TRY(comm_open(&request, &group->runner.comm));
+    atomic_store(&group->deadline, request.deadline);
     group->runner.layout = job_layout(group->job);
     comm_describe(group->runner.comm, &group->description);
     text_add(&group->description, ", wire ");

@@ -100,6 +100,9 @@ int chorale_close(chorale_group *group);
 /* End the group. Calls on all workers fail with CHORALE_PEER_LOST and "rank R on HOST: CAUSE". This also interrupts
  * calls in other threads. The process may exit once this function returns. A failed group keeps its first cause. */
 void chorale_abort(chorale_group *group, const char *cause);
+/* Change the deadline of this worker's later calls; 0 restores the initial one. This sends no message and never waits.
+ * The initial deadline still limits how long a process may be stopped, and chorale_describe() still shows it. */
+int chorale_set_deadline(chorale_group *group, double seconds);
 int chorale_rank(const chorale_group *group);
 int chorale_size(const chorale_group *group);
 const char *chorale_describe(const chorale_group *group); /* the transport and settings in use; owned by the group */

@@ -31,6 +31,7 @@ struct call {
     uint64_t step;
     enum status (*own)(struct comm *comm, void *context); /* if set, this function is the whole call */
     void *context;
+    double deadline; /* the group's deadline when the call was made; 0 = when it runs */
 };
 
 /* The owner sets the first three fields and releases them after runner_release(). */

@@ -9,7 +9,7 @@ worker=$build/tests/comm_worker_library
 listed=$(grep -oE 'chorale_[a-z_]+' "$source/chorale.map" | sort)
 diff <(echo "$listed") <(grep -oP '^(?!typedef)[a-z][a-z_ *]+\Kchorale_\w+(?=\()' "$source/chorale.h" | sort)
 diff <(echo "$listed") <(nm -D --defined-only "$build/libchorale.so" | awk '$2 != "A" { print $3 }' |
-    sed 's/@@CHORALE_0$//; t; s/$/ has no version/' | sort)
+    sed 's/@@CHORALE_0[.0-9]*$//; t; s/$/ has no version/' | sort)
 [[ $(readelf -d "$build/libchorale.so") == *'soname: [libchorale.so.0]'* ]]
 ${CC:-cc} -std=c99 -pedantic-errors -fsyntax-only -x c "$source/chorale.h"
 

@@ -261,6 +261,14 @@ class Group:
         for handle in self._handles:
             self._library.chorale_abort(handle, _encode(str(cause)) or b"aborted")
 
+    @_delays_close
+    def set_deadline(self, seconds: float) -> None:
+        """Change the timeout of this worker's later calls. 0 restores the deadline of open().
+
+        >>> group.set_deadline(3600)
+        """
+        _check(self._library.chorale_set_deadline(self._handle, seconds))
+
     def close(self) -> None:
         """Finish pending calls and wait for the other workers. The end of the process does this automatically.
 

@@ -33,6 +33,7 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "open": (c_int, POINTER(Options), _OUT),
     "close": (c_int, c_void_p),
     "abort": (None, c_void_p, c_char_p),
+    "set_deadline": (c_int, c_void_p, c_double),
     "rank": (c_int, c_void_p),
     "size": (c_int, c_void_p),
     "describe": (c_char_p, c_void_p),
