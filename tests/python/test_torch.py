@@ -16,6 +16,7 @@ from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_
 from torch.distributed.optim import ZeroRedundancyOptimizer
 
 import chorale.torch
+from chorale._process_group import calls_of
 from chorale.torch import Options, counts
 from support import DEADLINE, FORK, Job, disable_huge_pages, expect, init, on_workers
 
@@ -30,7 +31,7 @@ def equal(found, wanted, tolerance=0.0):
 
 def staged():
     """Send CPU tensors along the path of CUDA tensors."""
-    return mock.patch("chorale.torch._is_direct", lambda tensor: False)
+    return mock.patch("chorale._memory.is_direct", lambda tensor: False)
 
 
 def strided(tensor):
@@ -183,7 +184,7 @@ class Torch(unittest.TestCase):
             with staged():
                 equal(train(world, **options), wanted, tolerance)
             assert counts["allreduce", "chorale"] >= 10 and {route for _, route in counts} == {"chorale"}, counts
-            expect.assertEqual(world._unclaimed, set())
+            expect.assertEqual(calls_of(world)._unclaimed, set())
 
     @on_workers(2, 3)
     def test_hook_beside_gloo(rank, size):
