@@ -26,6 +26,7 @@ static enum status probe(struct search *search, double seconds_per_byte, struct 
     struct platform platform = *request.network.platform;
     platform.inter.seconds_per_byte = seconds_per_byte;
     platform.inter_pieces.count = 0;
+    platform.fanout_s_per_byte = 0;
     request.network.platform = &platform;
     TRY(sim_train(&request, &search->result));
     *point =

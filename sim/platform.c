@@ -18,7 +18,7 @@ struct reading {
     struct lines lines;
     struct platform *platform;
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
-    int far_line, beyond_line, encode_line, mix_line, messages_line;
+    int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line;
 };
 
 static enum status read_name(struct reading *reading)
@@ -122,6 +122,11 @@ static enum status read_mix(struct reading *reading)
     return read_cost(reading, &reading->mix_line, "mix", &reading->platform->mix_s_per_byte);
 }
 
+static enum status read_fanout(struct reading *reading)
+{
+    return read_cost(reading, &reading->fanout_line, "fanout", &reading->platform->fanout_s_per_byte);
+}
+
 static enum status read_beyond(struct reading *reading)
 {
     struct field fields[] = {{.key = "cache", .dimension = "B", .min = 1, .max = 0x1p60},
@@ -169,10 +174,10 @@ static enum status read_sharing(struct reading *reading)
 static enum status read_line(struct reading *reading)
 {
     static const char *const words[] = {"platform", "node",   "link",   "reduce", "overhead", "sharing",
-                                        "piece",    "beyond", "encode", "mix",    "messages"};
-    static enum status (*const readers[])(struct reading *) = {read_name,     read_node,    read_link,    read_reduce,
-                                                               read_overhead, read_sharing, read_piece,   read_beyond,
-                                                               read_encode,   read_mix,     read_messages};
+                                        "piece",    "beyond", "encode", "mix",    "fanout",   "messages"};
+    static enum status (*const readers[])(struct reading *) = {read_name,     read_node,    read_link,   read_reduce,
+                                                               read_overhead, read_sharing, read_piece,  read_beyond,
+                                                               read_encode,   read_mix,     read_fanout, read_messages};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
@@ -180,10 +185,11 @@ static enum status read_line(struct reading *reading)
     const enum status status = measured_read(&reading->lines, &reading->platform->measured);
     if (status != STATUS_AGAIN)
         return status;
-    return lines_fail(&reading->lines,
-                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
-                      "sharing, piece, beyond, encode, mix and messages, and those that chorale calibrate writes",
-                      word);
+    return lines_fail(
+        &reading->lines,
+        "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
+        "sharing, piece, beyond, encode, mix, fanout and messages, and those that chorale calibrate writes",
+        word);
 }
 
 static enum status check_whole(const struct reading *reading)
@@ -304,6 +310,8 @@ static void add_optional_costs(const struct platform *platform, struct text *tex
         add_cost(text, "encode", platform->encode_s_per_byte);
     if (platform->mix_s_per_byte > 0)
         add_cost(text, "mix", platform->mix_s_per_byte);
+    if (platform->fanout_s_per_byte > 0)
+        add_cost(text, "fanout", platform->fanout_s_per_byte);
     if (platform->whole_messages)
         text_add(text, "messages whole\n");
 }

@@ -52,6 +52,9 @@ struct platform {
     struct beyond beyond;
     double encode_s_per_byte; /* of f32, to encode for a wire format, and again to decode */
     double mix_s_per_byte;    /* of each term in a method's sums of vectors */
+    /* Bytes between nodes cost this much more in an exchange in which a node sends to several nodes. TCP connections
+     * that share an interface, or take turns on it, do not keep it busy. */
+    double fanout_s_per_byte;
     struct measured measured;
 };
 

@@ -17,6 +17,7 @@ struct exchange {
     const struct wire_format *wire; /* NULL if the elements are not encoded */
     double reduce_s_per_byte;       /* for a vector of this size */
     double encode_s_per_byte;       /* 0 without a wire format */
+    double fanout_s_per_byte;       /* 0 unless a node sends to several nodes */
     double due_bytes;               /* an estimate of all messages, for progress reports */
     const double *start_s;          /* may be NULL */
     double *done_s;                 /* may be NULL */
@@ -81,6 +82,8 @@ static inline double route_occupies_s(const struct exchange *exchange, const str
         const double before = (double)segment * exchange_wire_bytes(exchange, exchange->params.segment);
         seconds = pieces_seconds(route->pieces, route->seconds_per_byte, before, before + bytes);
     }
+    if (route->leaves_node)
+        seconds += bytes * exchange->fanout_s_per_byte;
     return seconds > bytes * route->least_s_per_byte ? seconds : bytes * route->least_s_per_byte;
 }
 

@@ -101,7 +101,12 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         exchange.encode_s_per_byte = platform->encode_s_per_byte;
     if (exchange.wire != NULL && sim_segment(request) > 0)
         exchange.params.segment = wire_format_segment(exchange.wire, request->segment);
-    const enum status status = run(&exchange, &work, result);
+    bool fans_out = false;
+    enum status status =
+        platform->fanout_s_per_byte > 0 ? sim_work_fans_out(shape, exchange.layout, &fans_out) : STATUS_OK;
+    exchange.fanout_s_per_byte = fans_out ? platform->fanout_s_per_byte : 0;
+    if (status >= 0)
+        status = run(&exchange, &work, result);
     if (status >= 0 && beyond)
         add_staging(&exchange, work.largest * platform->beyond.stage_s_per_byte, result);
     result->wall_s = clock_seconds() - wall_s;

@@ -72,3 +72,37 @@ enum status sim_work_check(const struct shape *shape, size_t count, size_t size,
                     shape->algorithm->name, shape->workers, work->pairs, SIM_PAIRS_MOST);
     return STATUS_OK;
 }
+
+struct targets {
+    struct sink sink;
+    const struct layout *layout;
+    int node, target; /* `target` is `node` until a message leaves it */
+    bool several;
+};
+
+static enum status note_target(struct sink *sink, const struct op *op)
+{
+    struct targets *targets = (struct targets *)sink;
+    if (op->kind != OP_SEND || op->peer < 0 || op->peer >= targets->layout->workers)
+        return STATUS_OK;
+    const int target = targets->layout->node_of[op->peer];
+    if (target != targets->node) {
+        targets->several |= targets->target != targets->node && targets->target != target;
+        targets->target = target;
+    }
+    return STATUS_OK;
+}
+
+enum status sim_work_fans_out(const struct shape *shape, const struct layout *layout, bool *fans_out)
+{
+    const int examined[] = {0, layout->nodes / 2, layout->nodes - 1};
+    struct targets targets = {.sink = {.op = note_target}, .layout = layout};
+    for (size_t i = 0; layout->nodes > 2 && i < sizeof examined / sizeof *examined; i++) {
+        targets.node = targets.target = examined[i];
+        for (int r = 0; r < layout->workers && !targets.several; r++)
+            if (layout->node_of[r] == targets.node)
+                TRY(shape_emit_all(shape, r, &targets.sink));
+    }
+    *fans_out = targets.several;
+    return STATUS_OK;
+}

@@ -24,5 +24,7 @@ enum status sim_work_estimate(const struct shape *shape, size_t count, size_t si
 /* Like sim_work_estimate(), but returns STATUS_REFUSED beyond the limits. */
 enum status sim_work_check(const struct shape *shape, size_t count, size_t size, size_t segment,
                            struct sim_work *work) MUST_CHECK;
+/* Find whether a node sends to several other nodes. Only the first, the middle and the last node are examined. */
+enum status sim_work_fans_out(const struct shape *shape, const struct layout *layout, bool *fans_out) MUST_CHECK;
 
 #endif

@@ -18,13 +18,15 @@
 #define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache, and quick even on 1 Gbit/s */
 enum { WORDS_MOST = 32 };
 
-/* One word per line. A ring tells latency from bandwidth, rd adds reductions, and hierarchical the link within nodes. */
+/* One word per line. A ring tells latency from bandwidth, rd adds reductions, and hierarchical the link within nodes.
+ * circulant sends to several nodes, and is balanced for every worker count.
+ * The volume outlasts the burst that a rate limiter lets pass. */
 static void add_command(const struct option_values *options, const char *path, struct text *command)
 {
     const size_t smallest = option_size(options, "smallest");
     text_addf(command,
-              "bench\n--allreduce=ring rhd rd hierarchical\n--sizes=%zu..%zu:x4\n--iters=5\n--warmup=2\n"
-              "--in-place=only\n--json\n--rows=%s\n",
+              "bench\n--allreduce=ring rhd rd hierarchical circulant\n--sizes=%zu..%zu:x4\n--iters=5\n--warmup=2\n"
+              "--volume=4M\n--in-place=only\n--json\n--rows=%s\n",
               smallest > 8 ? smallest : 8, option_given(options, "largest") ? option_size(options, "largest") : LARGEST,
               path);
     for (const struct option *option = worker_options; option->key != NULL; option++)

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/formats/csv.h"
 #include "base/list.h"
@@ -217,7 +218,10 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     if (platform->measured.curves > 0)
         TRY(judge_library(&platform->measured, report));
     platform->fair = strstr(list->conditions, "tcp") != NULL;
-    TRY(schedules_fit(list->row, list->count, option_size(options, "segment"), platform, report));
+    const size_t segment = option_given(options, "segment") ? option_size(options, "segment")
+                           : list->segment > 0              ? list->segment
+                                                            : DEFAULT_SEGMENT;
+    TRY(schedules_fit(list->row, list->count, segment, platform, report));
     if (platform->measured.curves == 0 && platform->measured.schedules.nodes == 0)
         return fail(STATUS_REFUSED, "no row is of nccl, mpi or an exact algorithm on several workers: measure with "
                                     "chorale bench --allreduce=ring,rhd,rd --json");

@@ -48,6 +48,12 @@ static const struct option options_table[] = {
      .min = 0,
      .max = 1e9,
      .help = "untimed warm-up calls per size"},
+    {.key = "volume",
+     .group = "measurement",
+     .type = OPTION_SIZE,
+     .default_text = "0",
+     .unit = "B",
+     .help = "time small vectors more often than --iters, until this many bytes are reduced or 100 calls are made"},
     {.key = "repeats",
      .group = "measurement",
      .type = OPTION_INT,
@@ -200,6 +206,7 @@ static enum status read_settings(struct plan *plan)
     struct bench_settings *s = &plan->settings;
     const char *in_place = option_text(options, "in-place");
     *s = (struct bench_settings){.iterations = (int)option_int(options, "iters"),
+                                 .volume = option_size(options, "volume"),
                                  .warmup = (int)option_int(options, "warmup"),
                                  .repeats = (int)option_int(options, "repeats"),
                                  .out_of_place = strcmp(in_place, "only") != 0,

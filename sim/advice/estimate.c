@@ -80,6 +80,10 @@ static enum status form_of(const struct sim_request *network, const struct shape
             mean_cost(shape, own, own == &platform->inter ? &platform->inter_pieces : &platform->intra_pieces),
         .reduce_s_per_byte = platform->reduce_s_per_byte};
     struct cost_model interface = {.seconds_per_byte = mean_cost(shape, &platform->inter, &platform->inter_pieces)};
+    bool fans_out = false;
+    if (!latency && platform->fanout_s_per_byte > 0)
+        TRY(sim_work_fans_out(shape, network->layout, &fans_out));
+    interface.seconds_per_byte += fans_out ? platform->fanout_s_per_byte : 0;
     if (latency) {
         link = (struct cost_model){.latency_s = own->latency_s + overhead_s};
         interface = (struct cost_model){.latency_s = platform->inter.latency_s + overhead_s};

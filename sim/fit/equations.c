@@ -38,7 +38,7 @@ static void add_preferences(struct normal *normal, const double *guess, const do
         const double stays = STAYS / pow(fmax(guess[k], figure[k]), 2);
         normal->a[k][k] += stays;
         normal->b[k] += stays * guess[k];
-        if (k >= FIGURE_FAR || k % (1 + SLOPES) < 2)
+        if (k >= FIGURE_FAR || k % (1 + SLOPES) < 2 || guess[k - 1] == 0)
             continue;
         const double alike = ALIKE / pow(fmax(SMALL * guess[k], (figure[k - 1] + figure[k]) / 2), 2);
         normal->a[k][k] += alike;

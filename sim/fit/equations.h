@@ -13,6 +13,7 @@ enum figure {
     FIGURE_REDUCE,
     FIGURE_REDUCE_BEYOND,
     FIGURE_STAGE,
+    FIGURE_FANOUT,
     FIGURES
 };
 

@@ -15,8 +15,12 @@ enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */ };
 #define CACHE 24e6   /* bytes; chosen on Leonardo's times, which jump between 8 and 32 MiB */
 #define RAISE 0.05   /* the share by which a figure is first raised, to find its part in a time */
 #define SETTLED 0.98 /* a loss above this share of another is no better */
+#define BALANCED 1.1 /* the most bytes that a worker of a balanced schedule sends, divided by the fewest */
 #define EXACT 1e-3   /* the mean error at which a fit ends */
 static const double piece_until[SLOPES - 1] = {64, 512, 4096, 32768, 262144, 2097152};
+/* TCP between nodes gets one slope for these pieces and the next. Rate limiters let short bursts pass, so a few small
+ * messages seem faster than a stream of them can be. */
+enum { MERGED_PIECES = 4 };
 static const int site_sizes[] = {0, 8, 4, 16};
 
 struct row {
@@ -24,7 +28,8 @@ struct row {
     struct layout layout;
     struct shape *shape;
     size_t count; /* floats */
-    bool left_out;
+    bool left_out, fans_out;
+    bool flattered; /* see is_flattered() */
 };
 
 struct fit {
@@ -66,10 +71,27 @@ static bool shape_row(struct fit *fit, struct row *row)
         layout_groups(measured->workers, (measured->workers + measured->nodes - 1) / measured->nodes, &row->layout) >=
             0 &&
         spec_shape(&spec, &row->layout, 0, row->count, &row->shape) >= 0 &&
-        sim_work_check(row->shape, 2 * row->count, sizeof(float), foreign ? 0 : fit->segment, &work) >= 0;
+        sim_work_check(row->shape, 2 * row->count, sizeof(float), foreign ? 0 : fit->segment, &work) >= 0 &&
+        sim_work_fans_out(row->shape, &row->layout, &row->fans_out) >= 0;
     fit->platform.whole_messages |= usable && foreign;
     spec_release(&spec);
     return usable;
+}
+
+/* Without barriers between calls, the workers that send little run ahead. The mean time is then below that of one call. */
+static bool is_flattered(const struct row *row)
+{
+    const struct shape *shape = row->shape;
+    const int examined[] = {0, 1, shape->workers / 2, shape->workers - 1};
+    double fewest = INFINITY, most = 0;
+    for (size_t i = 0; row->measured->unpaused && i < sizeof examined / sizeof *examined; i++) {
+        size_t bytes = 0;
+        if (shape_traffic(shape, examined[i], shape->chunks, sizeof(float), &bytes, NULL) < 0)
+            return false;
+        fewest = fmin(fewest, (double)bytes);
+        most = fmax(most, (double)bytes);
+    }
+    return most > BALANCED * fewest;
 }
 
 static void row_release(struct row *row)
@@ -78,28 +100,50 @@ static void row_release(struct row *row)
     layout_release(&row->layout);
 }
 
-static void note_skipped(const char *name, struct text *report)
+static void note_skipped(const char *name, const char *reason, struct text *report)
 {
     struct text line = {0};
     text_add(&line, "skipped rows of ");
     for (const char *c = name; *c != '\0'; c++)
         text_addf(&line, "%c", *c < ' ' || *c > '~' ? '?' : *c);
-    text_add(&line, ": the simulator has no such exact schedule (see chorale list)\n");
+    text_addf(&line, ": %s\n", reason);
     if (strstr(text_string(report), text_string(&line)) == NULL)
         text_add(report, text_string(&line));
     text_release(&line);
 }
 
-static void collect(struct fit *fit, const struct measurement *all, size_t count, struct text *report)
+/* Returns true if some row is not flattered. */
+static bool shape_rows(struct fit *fit, const struct measurement *all, size_t count, struct text *report)
 {
-    struct fit_record *record = &fit->record;
-    record->smallest = INFINITY;
+    bool sound = false;
     for (const struct measurement *measured = all; measured < all + count; measured++) {
         struct row row = {.measured = measured, .count = (measured->bytes + sizeof(float) - 1) / sizeof(float)};
         if (measured->workers < 2 || name_choose(measured->allreduce, "nccl|mpi", NULL) >= 0)
             continue;
         if (!shape_row(fit, &row)) {
-            note_skipped(measured->allreduce, report);
+            note_skipped(measured->allreduce, "the simulator has no such exact schedule (see chorale list)", report);
+            row_release(&row);
+            continue;
+        }
+        row.flattered = is_flattered(&row);
+        sound |= !row.flattered;
+        fit->row[fit->rows++] = row;
+    }
+    return sound;
+}
+
+static void collect(struct fit *fit, const struct measurement *all, size_t count, struct text *report)
+{
+    struct fit_record *record = &fit->record;
+    const bool sound = shape_rows(fit, all, count, report);
+    const size_t shaped = fit->rows;
+    record->smallest = INFINITY;
+    fit->rows = 0;
+    for (size_t i = 0; i < shaped; i++) {
+        struct row row = fit->row[i];
+        const struct measurement *measured = row.measured;
+        if (sound && row.flattered) {
+            note_skipped(measured->allreduce, "where workers send unequal amounts, bench's calls overlap", report);
             row_release(&row);
             continue;
         }
@@ -117,13 +161,18 @@ static void collect(struct fit *fit, const struct measurement *all, size_t count
 
 /* ---- figures ---- */
 
-static void apply_link(const double *figure, struct link *link, struct pieces *pieces)
+static int first_inter_piece(const struct fit *fit)
+{
+    return fit->platform.fair ? MERGED_PIECES : 0;
+}
+
+static void apply_link(const double *figure, int first, struct link *link, struct pieces *pieces)
 {
     *link = (struct link){figure[0], figure[SLOPES]};
-    pieces->count = SLOPES - 1;
-    for (int k = 0; k < SLOPES - 1; k++) {
-        pieces->until[k] = piece_until[k];
-        pieces->seconds_per_byte[k] = figure[1 + k];
+    pieces->count = SLOPES - 1 - first;
+    for (int k = 0; k < pieces->count; k++) {
+        pieces->until[k] = piece_until[first + k];
+        pieces->seconds_per_byte[k] = figure[1 + first + k];
     }
 }
 
@@ -132,13 +181,14 @@ static void apply(struct fit *fit, const struct figures *figures)
     const double *figure = figures->value;
     struct platform *platform = &fit->platform;
     if (fit->intra)
-        apply_link(figure + FIGURE_INTRA, &platform->intra, &platform->intra_pieces);
+        apply_link(figure + FIGURE_INTRA, 0, &platform->intra, &platform->intra_pieces);
     if (fit->inter)
-        apply_link(figure + FIGURE_INTER, &platform->inter, &platform->inter_pieces);
+        apply_link(figure + FIGURE_INTER, first_inter_piece(fit), &platform->inter, &platform->inter_pieces);
     platform->far.latency_s = figure[FIGURE_INTER] + figure[FIGURE_FAR];
     platform->reduce_s_per_byte = figure[FIGURE_REDUCE];
     platform->beyond.reduce_s_per_byte = figure[FIGURE_REDUCE_BEYOND];
     platform->beyond.stage_s_per_byte = figure[FIGURE_STAGE];
+    platform->fanout_s_per_byte = figure[FIGURE_FANOUT];
 }
 
 /* Rough figures from the fastest round and the fastest byte. Those that no row can determine are 0. */
@@ -146,7 +196,7 @@ static struct figures guess_of(struct fit *fit)
 {
     struct figures guess = {0};
     double latency[2] = {INFINITY, INFINITY}, slope[2] = {INFINITY, INFINITY}; /* of all rows; of several nodes */
-    bool beyond = false;
+    bool beyond = false, fans_out[2] = {false, false}; /* some row of several nodes does not; some row does */
     for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
         const double seconds = measurement_seconds(row->measured);
         for (int k = 0; !row->left_out && k <= (row->layout.nodes > 1); k++) {
@@ -154,17 +204,22 @@ static struct figures guess_of(struct fit *fit)
             slope[k] = fmin(slope[k], seconds / (double)row->measured->bytes / 2);
         }
         beyond |= !row->left_out && (double)row->measured->bytes > CACHE;
+        fans_out[row->fans_out] |= !row->left_out && row->layout.nodes > 1;
     }
     const int last = isfinite(slope[1]);
     const double within = last && slope[0] == slope[1] ? 0.25 : 1; /* without rows of one node */
     for (int k = 0; k <= SLOPES; k++) {
         guess.value[FIGURE_INTRA + k] = !fit->intra ? 0 : within * (k == 0 ? latency[0] : slope[0]);
-        guess.value[FIGURE_INTER + k] = !fit->inter ? 0 : k == 0 ? latency[last] : slope[last];
+        guess.value[FIGURE_INTER + k] = !fit->inter                  ? 0
+                                        : k == 0                     ? latency[last]
+                                        : k > first_inter_piece(fit) ? slope[last]
+                                                                     : 0;
     }
     guess.value[FIGURE_FAR] = fit->platform.site_nodes > 0 ? latency[last] : 0;
     guess.value[FIGURE_REDUCE] = slope[0] / 8;
     guess.value[FIGURE_REDUCE_BEYOND] = beyond ? slope[0] / 8 : 0;
     guess.value[FIGURE_STAGE] = beyond && fit->platform.whole_messages ? slope[0] / 8 : 0;
+    guess.value[FIGURE_FANOUT] = fit->platform.fair && fans_out[0] && fans_out[1] ? slope[last] / 8 : 0;
     fit->platform.beyond.cache = beyond ? CACHE : 0;
     return guess;
 }
@@ -194,11 +249,14 @@ static bool may_matter(const struct fit *fit, const struct row *row, int figure)
 {
     const double bytes = (double)row->measured->bytes;
     const int piece = figure % (1 + SLOPES) - 1;
+    if (figure == FIGURE_FANOUT)
+        return row->fans_out;
     if (figure > FIGURE_FAR)
         return platform_beyond_cache(&fit->platform, bytes) == (figure != FIGURE_REDUCE);
     if (figure < FIGURE_INTER ? row->layout.nodes == row->layout.workers : row->layout.nodes == 1)
         return false;
-    return figure == FIGURE_FAR || piece < 1 || bytes > piece_until[piece - 1];
+    const int first = figure < FIGURE_INTER ? 0 : first_inter_piece(fit);
+    return figure == FIGURE_FAR || piece <= first || bytes > piece_until[piece - 1];
 }
 
 /* The shares are scaled to give the simulated time, because paths of equal length would each count in full. */

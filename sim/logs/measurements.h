@@ -18,6 +18,7 @@ struct measurement {
     int workers, nodes;  /* 0 if the file does not tell */
     size_t bytes;
     double time_s, in_place_s; /* the second is NaN if the file has only one time */
+    bool unpaused;             /* The time is the mean of all workers, over calls without a barrier between them. */
 };
 
 /* Start with {0}, and call measurements_release() even after a failure. */
@@ -27,6 +28,7 @@ struct measurements {
     const char *tool;        /* the kind of the latest file */
     char conditions[96];     /* the device or transport, if a file names it */
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */
+    size_t segment;          /* the segment size in bytes that chorale bench names; 0 for other files */
     bool failed;             /* a check of a benchmark failed */
     const char *select;      /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
     bool keep_wrong;         /* the caller accepts failed checks */

@@ -94,12 +94,25 @@ static const char *allreduce_of(const json_t *row)
                : "nccl";
 }
 
+/* chorale bench describes its network as "tcp, ..., segment 131072 B, window 32". */
+static void read_segment(const json_t *row, struct measurements *list)
+{
+    static const char key[] = ", segment ";
+    const char *network = word_of(row, "network"), *found = network != NULL ? strstr(network, key) : NULL;
+    char digits[12];
+    size_t bytes = 0;
+    if (found != NULL && sscanf(found + strlen(key), "%10[0-9]", digits) == 1 &&
+        parse_size(digits, &bytes) == STATUS_OK)
+        list->segment = bytes;
+}
+
 static enum status read_row(const json_t *row, size_t number, struct measurements *list)
 {
     const char *wire = word_of(row, "wire"), *dtype = word_of(row, "dtype"), *transport = word_of(row, "transport");
     const char *placement = word_of(json_object_get(row, "placement"), "nodes");
     struct measurement made = {.time_s = number_of(row, TIME_COLUMNS) * 1e-6,
-                               .in_place_s = number_of(row, "in_place_us") * 1e-6};
+                               .in_place_s = number_of(row, "in_place_us") * 1e-6,
+                               .unpaused = transport != NULL};
     struct layout layout;
     if (number_of(row, "wrong") > 0)
         TRY(measurements_failed(list, "row", number));
@@ -115,6 +128,7 @@ static enum status read_row(const json_t *row, size_t number, struct measurement
     }
     if (number_of(row, "node_gbit_s") > 0)
         list->node_bytes_per_s = number_of(row, "node_gbit_s") * 125e6;
+    read_segment(row, list);
     const char *inject = word_of(row, "inject");
     if (transport != NULL)
         (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", transport,

@@ -50,8 +50,6 @@ Test(calibrate, a_table_of_a_library_s_algorithms_predicts_more_nodes)
     REFUSED("calibrate --from=rows.csv --node-workers=1 --select=algorithm=secret_ompi", 2, "exact algorithm");
 }
 
-/* Latencies come back exactly. Pipelining hides a part of the link between two nodes, so large vectors only get the
- * error that planning.md promises for a fit. */
 Test(calibrate, both_links_are_fitted_to_simulated_times)
 {
     struct text text = {0};
@@ -74,8 +72,21 @@ Test(calibrate, both_links_are_fitted_to_simulated_times)
     for (size_t i = 0; i < 2; i++)
         cr_expect_float_eq(number_of(json_array_get(rows, i + 2), "time_us") /
                                number_of(json_array_get(rows, i), "time_us"),
-                           1, i == 0 ? 0.01 : 0.1, "size %zu", i);
+                           1, 0.01, "size %zu", i);
     json_decref(truth);
+}
+
+/* Segments decide how much a tree pipelines, so only the right size fits these times. */
+Test(calibrate, the_fit_uses_the_segments_that_bench_names)
+{
+    expect_script(
+        "\"$CHORALE\" sim allreduce --allreduce=ring,binomial -n 5 --bytes=64..1M:x4 --segment=16K --json "
+        "--platform=ethernet-10g | sed 's/\"time_us\"/\"network\": \"tcp, segment 16384 B, window 4\", &/' >rows.json; "
+        "for option in --name=named --segment=16K --segment=0; do "
+        "\"$CHORALE\" calibrate --from=rows.json --node-workers=1 $option | grep -c 'own 16 rows: median 0 %, .* [01] "
+        "%'; "
+        "done",
+        "1\n1\n0\n");
 }
 
 Test(calibrate, measures_its_own_job_under_a_launcher)

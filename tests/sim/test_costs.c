@@ -60,6 +60,18 @@ Test(costs, encoding_costs_time_at_both_ends)
     expect_relative(3e-6 + 2 * 12e-6, doubling_s(lines, 2, 4000, 0, "f16"), 1e-9, "f16");
 }
 
+Test(costs, only_a_node_with_several_targets_pays_for_fanout)
+{
+    const char *lines = BASE "fanout cost=2ns/B\n";
+    const struct platform plain = platform_of(BASE), platform = platform_of(lines);
+    struct sim_request request = {.platform = &plain, .overlap_reduction = true};
+    expect_relative(5e-6, doubling_s(lines, 2, 4000, 0, "f32"), 1e-9, "one target");
+    expect_relative(2 * (1e-6 + 4000 * 3e-9), doubling_s(lines, 4, 4000, 0, "f32"), 1e-9, "two targets");
+    const double ring_s = time_of(&request, "ring", 5, 1000);
+    request.platform = &platform;
+    cr_expect(same_bits(ring_s, time_of(&request, "ring", 5, 1000)));
+}
+
 static double step_s(const char *lines, const char *method)
 {
     const struct platform platform = platform_of(lines);

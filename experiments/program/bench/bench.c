@@ -126,14 +126,21 @@ static void write_input(const struct subject *s, bool in_place)
         input[i] = input[i];
 }
 
+int bench_iterations(const struct bench_settings *settings, size_t bytes)
+{
+    const double calls = fmin(BENCH_VOLUME_CALLS, (double)settings->volume / fmax(1, (double)bytes));
+    return (int)fmax(settings->iterations, ceil(calls));
+}
+
 /* Time each call separately, so that the mean and the quantiles come from the same measurements. */
 static enum status time_repeat(struct subject *s, bool in_place, int repeat, struct timing *timing)
 {
     struct job *job = s->worker->job;
-    const double calls = (double)s->settings->iterations * (double)s->period;
+    const int iterations = bench_iterations(s->settings, s->count * dtype_size(s->settings->dtype));
+    const double calls = (double)iterations * (double)s->period;
     TRY(job_barrier(job));
     double last = clock_seconds(), total = 0;
-    for (int i = 0; i < s->settings->iterations; i++) {
+    for (int i = 0; i < iterations; i++) {
         if (s->settings->writes_input) {
             write_input(s, in_place);
             last = clock_seconds();
@@ -181,7 +188,8 @@ static enum status time_calls(struct subject *s, bool in_place, struct bench_hal
     enum status status = STATUS_OK;
     double *all = NULL;
     struct job *job = s->worker->job;
-    const size_t calls = (size_t)s->settings->iterations * (size_t)s->settings->repeats;
+    const int iterations = bench_iterations(s->settings, s->count * dtype_size(s->settings->dtype));
+    const size_t calls = (size_t)iterations * (size_t)s->settings->repeats;
     struct timing timing = {.stride = (calls + SAMPLES_MOST - 1) / SAMPLES_MOST};
     TRY(NEW(all, CHUNK * (size_t)job_size(job)));
     for (int i = 0; i < s->settings->repeats; i++)

@@ -20,6 +20,7 @@ struct bench_settings {
     size_t *sizes, size_count; /* the vectors to measure, in bytes */
     size_t end;                /* no size is larger */
     int iterations, warmup, repeats;
+    size_t volume; /* bytes; see bench_iterations() */
     enum dtype dtype;
     enum reduce_op op;
     const struct wire_format *wire;
@@ -35,6 +36,10 @@ struct bench_settings {
     enum bench_format format;
     const struct platform *platform; /* the simulated cluster used to predict times, or NULL */
 };
+
+enum { BENCH_VOLUME_CALLS = 100 };
+/* Return the timed calls for a vector. Small ones get up to BENCH_VOLUME_CALLS, so that they reduce `volume` bytes. */
+int bench_iterations(const struct bench_settings *settings, size_t bytes);
 
 enum bench_answer { BENCH_NOT_ASKED, BENCH_NO, BENCH_YES };
 

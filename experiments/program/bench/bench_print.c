@@ -220,7 +220,7 @@ static void osu_row(const struct bench_row *row)
     printf("%-10zu%18.2f", row->bytes, half->time_s * 1e6);
     if (row->settings->extended)
         printf("%18.2f%18.2f%12d%18.2f%18.2f", half->worker_least_s * 1e6, half->worker_most_s * 1e6,
-               row->settings->iterations, half->p50_s * 1e6, half->p99_s * 1e6);
+               bench_iterations(row->settings, row->bytes), half->p50_s * 1e6, half->p99_s * 1e6);
     if (row->settings->check)
         printf("%18s", !isfinite(half->wrong) ? "-" : half->wrong == 0 ? "Pass" : "Fail");
     putchar('\n');
