@@ -115,6 +115,15 @@ def _begin_event(name: str, tensors: List[Tensor]) -> Callable[[], None]:
     return lambda: over.set_result(None)
 
 
+def _after_backward(function: Callable[[], Any]) -> bool:
+    """Append a function to those that end this backward(). Returns False outside of backward(), as in DDP's join()."""
+    try:
+        torch.autograd.Variable._execution_engine.queue_callback(function)
+    except RuntimeError:
+        return False
+    return True
+
+
 def is_in(frame: Optional[FrameType], *modules: str) -> bool:
     return frame is not None and frame.f_globals.get("__name__") in modules
 
@@ -165,18 +174,18 @@ class Calls:
             return self.fall_back("allreduce", reason, tensors, opts)
         if not bucket:
             return self._allreduce(tensors, Host(tensors), opts, blocking)
+        # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before it would delay DDP's copies of the
+        # earlier buckets. So DDP sees no failure, and a callback raises it afterwards, still within backward().
         work = self._allreduce(tensors, self._buckets.host(tensors[0]), opts)
-        try:
-            # This callback runs just before DDP's own wait, which would turn PeerLost into a plain RuntimeError.
-            torch.autograd.Variable._execution_engine.queue_callback(work.wait)
-        except RuntimeError:
-            pass  # join() reduces buckets outside of backward().
+        work._future_fails = not _after_backward(lambda: _after_backward(work.wait))
         return work
 
     def average_bucket(self, bucket: Tensor) -> Any:
         if _obstacle([bucket], True):
             return self.allreduce([bucket.div_(self.group.size)], None)
-        return self.allreduce([bucket], dist.ReduceOp.AVG, bucket=True)
+        work = self._allreduce([bucket], self._buckets.host(bucket), dist.ReduceOp.AVG)
+        _after_backward(work.wait)  # A hook's future must fail, because an optimizer's step may be chained to it.
+        return work
 
     def allreduce_coalesced(self, tensors: List[Tensor], opts: Any) -> Any:
         reason = next(filter(None, (_obstacle([tensor], True, opts) for tensor in tensors)), None)

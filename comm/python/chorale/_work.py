@@ -56,6 +56,7 @@ class Work(_c10d.Work, metaclass=_WorkType):
     """
 
     _others: Sequence[Any] = ()  # works that must finish too
+    _future_fails = True  # If False, only wait() reports a failure.
     _after_wait: Optional[Callable[[], Any]] = None
 
     def __init__(self, call: Optional[concurrent.futures.Future], outputs: List[Tensor], owner: Any) -> None:
@@ -102,7 +103,7 @@ class Work(_c10d.Work, metaclass=_WorkType):
     def _future(self) -> torch.futures.Future:
         done = torch.futures.Future(devices=list({tensor.device for tensor in self._outputs if tensor.is_cuda}))
         # C++ reads set_exception() as a value. A future only fails if the callback that computes it raises.
-        future = done.then(lambda _: self.result())
+        future = done.then(lambda _: self.result() if self._future_fails else self._outputs)
         if self._call is None:
             done.set_result(None)
         else:
