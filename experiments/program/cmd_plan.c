@@ -248,6 +248,7 @@ static void add_verdict(const struct planning *planning, struct text *text)
     text_add(text, advice->changes.length > 0
                        ? text_string(&advice->changes)
                        : "4 times more or less bandwidth or latency would not change the winner by 5 %\n");
+    text_add(text, text_string(&advice->untried));
 }
 
 static enum status print_advice(const struct planning *planning)
@@ -299,7 +300,8 @@ static enum status plan(const struct option_values *options)
         status = program_print_json(JSON_EXTEND(json_object(), {"exact", table_json(&planning, &advice->exact)},
                                                 {"inexact", table_json(&planning, &advice->inexact)},
                                                 {"limit", json_string(advice->limit)},
-                                                {"changes", json_string(text_string(&advice->changes))}));
+                                                {"changes", json_string(text_string(&advice->changes))},
+                                                {"untried", json_string(text_string(&advice->untried))}));
     else if (status >= 0)
         status = print_advice(&planning);
     advice_release(&planning.advice);

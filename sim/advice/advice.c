@@ -9,7 +9,7 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 8e6 /* the work of all simulations of exact candidates */
+#define EVENTS_MOST 6e6 /* the work of all simulations of exact candidates */
 #define EVENTS_QUICK 4e6
 #define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
 #define EVENTS_VARIANT 1e6 /* A method that needs more is not simulated again with bf16. */
@@ -20,6 +20,7 @@
 #define MODEL_ERROR 0.07     /* between two schedules on the same links */
 #define SCALE_MOST 1024.0
 #define CLEAR_LEAD 0.95
+#define HOPELESS 2.0 /* A further bucket size is not simulated if its estimate is this multiple of the best step. */
 enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
 
 /* A stable sort, in which times that differ only by rounding are equal. */
@@ -77,10 +78,31 @@ static size_t rows_of(const struct candidates *list, const char *spec)
     return count;
 }
 
+static double best_step_s(const struct candidates *list)
+{
+    double best_s = INFINITY;
+    for (size_t i = 0; i < list->count; i++)
+        best_s = fmin(best_s, list->row[i].result.step_s);
+    return best_s;
+}
+
+/* Name the first candidate that was wanted but not simulated, if its closed form is clearly ahead. */
+static void note_untried(const struct candidate *untried, const struct candidates *done, struct text *text)
+{
+    if (untried == NULL || untried->estimate_s >= CLEAR_LEAD * best_step_s(done))
+        return;
+    text_addf(text, "too long to simulate here: %s --bucket=", untried->spec);
+    bucket_describe(untried->bucket, text);
+    text_addf(text, ", whose closed form gives %ld %% less time; check it with chorale sim train\n",
+              lround(100 * (1 - untried->estimate_s / best_step_s(done))));
+}
+
 /* First give each chosen algorithm its best bucket, then spend the rest of the work on their other buckets. */
 static enum status simulate_promising(const struct sim_train_request *request, bool quick, struct candidates *all,
-                                      struct candidates *done)
+                                      struct advice *advice)
 {
+    struct candidates *done = &advice->exact;
+    const struct candidate *untried = NULL;
     double left = quick ? EVENTS_QUICK : EVENTS_MOST;
     int others = 0;
     for (int pass = 0; pass < 2; pass++) {
@@ -90,14 +112,21 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             const bool wanted = pass == 0 ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
                                           : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
             const double events = next->segments * EVENTS_PER_SEGMENT * (next->overlap ? DISTINCT_EXCHANGES : 1);
-            if (!wanted || next->tie || (events > fmax(left, EVENTS_FREE) && (quick || done->count > 0)))
+            const size_t before = done->count;
+            if (!wanted || next->tie ||
+                (pass > 0 && events > EVENTS_FREE && next->estimate_s > HOPELESS * best_step_s(done)))
                 continue;
-            TRY(simulate(request, *next, done, &left));
-            next->tie = true; /* In this list, the flag marks what has been simulated. */
-            others += rows == 0 && !next->baseline;
+            if (events <= fmax(left, EVENTS_FREE) || (!quick && done->count == 0)) {
+                TRY(simulate(request, *next, done, &left));
+                next->tie = true; /* In this list, the flag marks what has been simulated. */
+                others += rows == 0 && !next->baseline;
+            }
+            if (done->count == before && (untried == NULL || next < untried))
+                untried = next;
         }
     }
-    return STATUS_OK;
+    note_untried(untried, done, &advice->untried);
+    return text_check(&advice->untried);
 }
 
 /* Find the factor on the closed form's costs with which it gives the simulated step. */
@@ -173,7 +202,7 @@ enum status advice_exact(const struct sim_train_request *request, bool quick, st
     enum status status = candidates_list(request, &all);
     sort_by(&all, false);
     if (status >= 0)
-        status = simulate_promising(request, quick, &all, &advice->exact);
+        status = simulate_promising(request, quick, &all, advice);
     advice->estimated = all.count;
     free(all.row);
     TRY(status);
@@ -209,8 +238,9 @@ enum status advice_inexact(const struct sim_train_request *request, struct advic
     for (size_t k = 0; request->workers > 1 && k < sizeof ways / sizeof *ways; k++) {
         const struct candidates *done = &advice->inexact;
         struct candidate made = *best;
-        if (strcmp(ways[k].wire, "bf16") == 0 && done->count > 0 &&
-            (double)done->row[done->count - 1].result.totals.events > EVENTS_VARIANT)
+        const struct candidate *plain = done->count > 0 ? &done->row[done->count - 1] : best;
+        if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > EVENTS_VARIANT &&
+            (ways[k].method != NULL || best->result.efficiency >= ADVICE_NEAR_IDEAL))
             continue;
         made.wire = ways[k].wire;
         if (ways[k].method != NULL && made.overlap && made.bucket < BUCKET_OVERLAP)
@@ -236,6 +266,7 @@ void advice_release(struct advice *advice)
 {
     free(advice->exact.row);
     free(advice->inexact.row);
+    text_release(&advice->untried);
     text_release(&advice->changes);
     *advice = (struct advice){0};
 }

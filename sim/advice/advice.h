@@ -19,6 +19,7 @@ struct candidate {
     bool overlap;
     double latency_s, s_per_byte; /* the closed form of one exchange */
     double segments;              /* the work of simulating one exchange */
+    uint64_t schedule;            /* a hash of the ops of a few workers; 0 for a library */
     double estimate_s;            /* the closed form of a step */
     bool baseline;                /* simulated even if its estimate is poor */
 
@@ -37,6 +38,7 @@ struct candidates {
 struct advice {
     struct candidates exact, inexact;
     size_t estimated;    /* all exact candidates, simulated or not */
+    struct text untried; /* a line on a candidate that may win, but takes too long to simulate; or empty */
     const char *limit;   /* of the winner: "latency", "bandwidth" or "nothing" */
     struct text changes; /* one line for each change that would bring another algorithm to the top */
 };
@@ -50,7 +52,8 @@ void advice_release(struct advice *advice);
 
 /* ---- estimate.c ---- */
 
-/* Append every exact algorithm and known library with every bucket size, the usual algorithms first. */
+/* Append every exact algorithm and known library with every bucket size, the usual algorithms first. Of
+ * algorithms that have the same schedule on this layout, only the first is listed. */
 enum status candidates_list(const struct sim_train_request *request, struct candidates *list) MUST_CHECK;
 /* Estimate a step whose latencies and times per byte are multiplied by these factors. */
 double candidate_estimate(const struct sim_train_request *request, const struct candidate *candidate, double latency,

@@ -5,12 +5,13 @@
 
 #include "algos/algorithms/costs_nodes.h"
 #include "algos/plan/bucket.h"
+#include "base/hash.h"
 #include "sim/advice/advice.h"
 #include "sim/library.h"
 #include "sim/sweep.h"
 #include "sim/work.h"
 
-enum { BUCKETS_TRIED = 1200, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
+enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
                                       100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
 /* Among equal times the first wins, so these precede the rest of the catalogue. */
@@ -34,7 +35,8 @@ double candidate_estimate(const struct sim_train_request *request, const struct 
         end_s = fmax(end_s, ready_s) + latency * candidate->latency_s +
                 per_byte * candidate->s_per_byte * (double)count * sizeof(float);
     }
-    return fmax(1, request->accumulate) * (forward_s + backward_s) + fmax(0, end_s - backward_s);
+    return fmax(1, request->accumulate) * (forward_s + backward_s) + fmax(0, end_s - backward_s) +
+           request->profile->per_doubling_s * log2(request->workers);
 }
 
 /* Add what the link between sites costs beyond that between nodes. Long schedules are pipelines, in which one chunk
@@ -91,9 +93,11 @@ static enum status form_of(const struct sim_request *network, const struct shape
     TRY(costs_between_nodes(shape, network->layout, &link, &interface, PROBE * sizeof(float), seconds));
     double own_s =
         shape->algorithm->cost != NULL ? shape->algorithm->cost(shape, &link, PROBE * sizeof(float)) : (double)NAN;
-    for (int k = isnan(own_s) ? 0 : 2; k < 2; k++) { /* Without one, take the rounds and the bytes of two workers. */
+    /* Without one, take the rounds and the bytes of a few workers. They include inner workers of trees, who send most. */
+    const int sampled[] = {0, 1, 2, shape->workers / 3, shape->workers / 2, shape->workers - 1};
+    for (size_t k = isnan(own_s) ? 0 : COUNT(sampled); k < COUNT(sampled); k++) {
         size_t bytes = 0, messages = 0;
-        TRY(shape_traffic(shape, k * shape->workers / 2, PROBE, sizeof(float), &bytes, &messages));
+        TRY(shape_traffic(shape, sampled[k] % shape->workers, PROBE, sizeof(float), &bytes, &messages));
         own_s = fmax(own_s, shape->rounds * link.latency_s +
                                 (double)bytes * (link.seconds_per_byte + link.reduce_s_per_byte / 2));
     }
@@ -132,6 +136,30 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
     return STATUS_OK;
 }
 
+struct hasher {
+    struct sink sink;
+    uint64_t hash;
+};
+
+static enum status hash_op(struct sink *sink, const struct op *op)
+{
+    struct hasher *hasher = (struct hasher *)sink;
+    const uint32_t fields[] = {op->kind,      op->flags,      op->lane,      (uint32_t)op->peer, op->round,
+                               op->src.chunk, op->src.chunks, op->dst.chunk, op->dst.chunks};
+    hasher->hash = hash_bytes(hasher->hash, fields, sizeof fields);
+    return STATUS_OK;
+}
+
+static enum status hash_schedule(const struct shape *shape, uint64_t *hash)
+{
+    struct hasher hasher = {.sink = {.op = hash_op},
+                            .hash = hash_bytes(HASH_START, &shape->chunks, sizeof shape->chunks)};
+    for (int k = 0; k < HASHED_WORKERS; k++)
+        TRY(shape_emit_all(shape, k * (shape->workers - 1) / (HASHED_WORKERS - 1), &hasher.sink));
+    *hash = hasher.hash;
+    return STATUS_OK;
+}
+
 /* An algorithm that refuses this layout, or whose workers could drift apart, adds nothing. */
 static enum status add_algorithm(const struct sim_train_request *request, const char *name, bool baseline,
                                  struct candidates *list)
@@ -148,6 +176,10 @@ static enum status add_algorithm(const struct sim_train_request *request, const 
     TRY_TO(done, spec_shape(&spec, request->network.layout, 0, PROBE, &shape));
     if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && request->workers > 1)
         goto done;
+    TRY_TO(done, hash_schedule(shape, &made.schedule));
+    for (size_t i = 0; !baseline && i < list->count; i++)
+        if (list->row[i].schedule == made.schedule)
+            goto done;
     TRY_TO(done, form_of(&request->network, shape, true, &made.latency_s));
     TRY_TO(done, form_of(&request->network, shape, false, &made.s_per_byte));
     made.s_per_byte /= PROBE * sizeof(float);

@@ -118,6 +118,17 @@ Test(plan, the_winner_is_what_sim_train_confirms)
     json_decref(plan);
 }
 
+/* On 8 workers, bcube and binary-blocks send exactly what rhd does. */
+Test(plan, ranks_each_schedule_once)
+{
+    struct outcome outcome;
+    program_run("plan -n 8 --platform=ethernet-10g --parameters=200k --step=1ms", &outcome);
+    cr_expect(contains(outcome.out, "\nrecursive-halving-doubling ") && !contains(outcome.out, "bcube") &&
+                  !contains(outcome.out, "binary-blocks"),
+              "%s", outcome.out);
+    outcome_release(&outcome);
+}
+
 Test(plan, names_the_limit)
 {
     static const char *const cases[][2] = {{"--parameters=20M --step=10ms", "bandwidth"},
