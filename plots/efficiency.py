@@ -81,7 +81,7 @@ def references_of(network: Network) -> list[Reference]:
         return []
     found = [Reference(PUBLISHED, "ChainerMN 2017, published (read from its chart)", published.points())]
     try:
-        found.append(Reference(PREDICTED, "simulated with its settings: TITAN X, no overlap", published.prediction(network)))
+        found.append(Reference(PREDICTED, "simulated with its settings, fitted on 8 GPUs", published.prediction(network)))
     except published.Unavailable as error:
         print(f"plot: the prediction for ChainerMN is left out: {error}", file=sys.stderr)
     return found

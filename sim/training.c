@@ -136,11 +136,16 @@ static enum status run_pass(struct training *training, struct act_task *pass)
     return STATUS_OK;
 }
 
-static void pay_mixing(struct training *training)
+static void delay_all(struct training *training, double seconds)
 {
     for (size_t r = 0; r < training->workers; r++)
-        training->clock_s[r] += training->mixing_s;
-    training->waited_s += training->mixing_s * (double)training->workers;
+        training->clock_s[r] += seconds;
+    training->waited_s += seconds * (double)training->workers;
+}
+
+static void pay_mixing(struct training *training)
+{
+    delay_all(training, training->mixing_s);
     training->mixing_s = 0;
 }
 
@@ -167,6 +172,7 @@ enum status training_step(struct training *training, uint64_t step)
         needed = larger(needed, dependency_of(training, agenda_arena(training->agenda, PARAMETERS), b)->read);
     wait_for(training, needed);
     pay_mixing(training);
+    delay_all(training, training->request->profile->per_doubling_s * log2((double)training->workers));
     return STATUS_OK;
 }
 

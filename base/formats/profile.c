@@ -17,7 +17,7 @@ struct reading {
     struct lines lines;
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
-    int model_line, device_line, step_line, layer_line;
+    int model_line, device_line, step_line, layer_line, scaling_line;
 };
 
 static enum status read_model(struct reading *reading)
@@ -103,16 +103,26 @@ static enum status read_layer(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_scaling(struct reading *reading)
+{
+    struct field field = {.key = "per_doubling", .dimension = "s", .max = LONGEST_TIME};
+    TRY(lines_once(&reading->lines, &reading->scaling_line, "scaling"));
+    TRY(lines_fields(&reading->lines, 1, &field, 1));
+    reading->profile->per_doubling_s = field.value;
+    return STATUS_OK;
+}
+
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"model", "device", "step", "layer"};
-    static enum status (*const readers[])(struct reading *) = {read_model, read_device, read_step, read_layer};
+    static const char *const words[] = {"model", "device", "step", "layer", "scaling"};
+    static enum status (*const readers[])(struct reading *) = {read_model, read_device, read_step, read_layer,
+                                                               read_scaling};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
-    return lines_fail(&reading->lines, "unknown word \"%s\": a profile has lines of model, device, step and layer",
-                      word);
+    return lines_fail(&reading->lines,
+                      "unknown word \"%s\": a profile has lines of model, device, step, layer and scaling", word);
 }
 
 static enum status check_layers(const struct profile *profile, const char *name)

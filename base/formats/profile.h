@@ -23,6 +23,7 @@ struct profile {
     /* If true, the step time is fixed_s + batch * per_image_s. If false, it is the sum of the layer times. */
     bool affine;
     double fixed_s, per_image_s, backward_share;
+    double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
     struct profile_layer *layer;
     size_t layers;
 };

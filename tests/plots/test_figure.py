@@ -182,8 +182,9 @@ class ChainerMN(Folder):
         result = json.loads(subprocess.check_output([PROGRAM, *command.split(), "--profile=titanx-fp32", "--json"]))
         self.assertAlmostEqual(predicted[16], 100 * 390.2 / result["step_ms"], places=3)
         manual = " ".join(pathlib.Path(ROOT, "docs", "results.md").read_text(encoding="utf-8").split())
-        claim = f"too high at every count. On 128 GPUs it is {predicted[128]:.0f} %, against the published {points[128]:.0f} %"
-        self.assertTrue(claim in manual and all(predicted[n] > points[n] for n in points), (predicted, "see docs/results.md"))
+        claim = f"On 128 GPUs it is {predicted[128]:.0f} %, against the published {points[128]:.0f} %"
+        self.assertTrue(claim in manual, (predicted, "see docs/results.md"))
+        self.assertLess(max(abs(points[n] / predicted[n] - 1) for n in points), 0.03)
         with mock.patch.object(published, "simulate", side_effect=AssertionError):
             self.assertEqual(self.draw()[1], [predicted])
         self.assertEqual(self.draw("/missing", program_="another build")[1], [predicted])

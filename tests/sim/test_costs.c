@@ -72,14 +72,15 @@ Test(costs, only_a_node_with_several_targets_pays_for_fanout)
     cr_expect(same_bits(ring_s, time_of(&request, "ring", 5, 1000)));
 }
 
-static double step_s(const char *lines, const char *method)
+#define TIMES "model m parameters=1000\ndevice d\nstep fixed=1ms per_image=1ms backward=0.5\n"
+
+static double step_s(const char *lines, const char *times, const char *method)
 {
     const struct platform platform = platform_of(lines);
     struct profile profile;
     struct spec spec;
     struct sim_train_result result = {0};
-    EXPECT_OK(profile_parse("model m parameters=1000\ndevice d\nstep fixed=1ms per_image=1ms backward=0.5\n", "profile",
-                            &profile));
+    EXPECT_OK(profile_parse(times, "profile", &profile));
     EXPECT_OK(spec_parse(method, &spec));
     const struct sim_train_request request = {.network = {.platform = &platform, .overlap_reduction = true},
                                               .spec = &spec,
@@ -95,9 +96,16 @@ static double step_s(const char *lines, const char *method)
 Test(costs, only_methods_that_sum_vectors_pay_for_mixing)
 {
     const char *lines = BASE "mix cost=100ns/B\n";
-    cr_expect(same_bits(step_s(lines, "ring"), step_s(BASE, "ring")));
-    const double terms = (step_s(lines, "diloco:period=1") - step_s(BASE, "diloco:period=1")) / (4000 * 100e-9);
+    cr_expect(same_bits(step_s(lines, TIMES, "ring"), step_s(BASE, TIMES, "ring")));
+    const double terms =
+        (step_s(lines, TIMES, "diloco:period=1") - step_s(BASE, TIMES, "diloco:period=1")) / (4000 * 100e-9);
     cr_expect(terms > 1.5 && fabs(terms - round(terms)) < 1e-6, "%g terms", terms);
+}
+
+Test(costs, four_workers_pay_for_two_doublings)
+{
+    expect_relative(step_s(BASE, TIMES, "ring") + 2 * 3e-3, step_s(BASE, TIMES "scaling per_doubling=3ms\n", "ring"),
+                    1e-9, "ring");
 }
 
 Test(costs, bad_lines_name_their_cure)
