@@ -30,6 +30,7 @@ import canvas  # noqa: E402
 BUNDLED = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}  # The platforms hold the times of these clusters.
 GPUS = {"a100": "dgx-a100", "h100": "dgx-h100"}
 OPEN_MPI = {"ring": "ring", "recursive_doubling": "rd", "rabenseifner": "rabenseifner"}
+SIZES = [4**k for k in range(2, 16)]  # 16 B to 1 GiB
 BEGIN, END = "<!-- begin clusters -->\n", "<!-- end -->\n"
 
 
@@ -94,6 +95,13 @@ def log_of(chorale: Chorale, sources: pathlib.Path, log: dict[str, str]) -> path
     return path
 
 
+def ring_or_tree(chorale: Chorale, platform: str, rows: list[Row]) -> list[Row]:
+    """Predict the rows of SIZES by chorale's own schedules."""
+    rows = [row for row in rows if row.size in SIZES]
+    ring, tree = (chorale.predict(platform, [row._replace(allreduce=name) for row in rows]) for name in ("ring", "dbt"))
+    return [min(pair, key=lambda row: row.predicted_us) for pair in zip(ring, tree)]
+
+
 def nccl_parts(chorale: Chorale, sources: pathlib.Path) -> dict[str, list[Row]]:
     clusters: dict[str, list[tuple[int, list[str]]]] = {}
     for log in table_of(sources.read_text(encoding="utf-8")):
@@ -104,17 +112,21 @@ def nccl_parts(chorale: Chorale, sources: pathlib.Path) -> dict[str, list[Row]]:
             clusters.setdefault(log["cluster"], []).append((int(log["nodes"]), words))
     larger: list[Row] = []
     unfitted: list[Row] = []
+    derived: list[Row] = []
     for name, logs in clusters.items():
         rows = [row for _, words in logs for row in chorale.read(*words)]
         first, words = min((log for log in logs if log[0] > 1), default=(0, []))
         if first and any(row.nodes > first for row in rows):
             larger += chorale.predict(chorale.calibrate(*words), [row for row in rows if row.nodes > first])
+        if name in BUNDLED:
+            derived += ring_or_tree(chorale, BUNDLED[name], rows)
         for gpu, platform in GPUS.items():
             if gpu in name and name not in BUNDLED:
                 unfitted += chorale.predict(platform, rows)
     return {
         "NCCL: more nodes, from a cluster's smallest multi-node log": larger,
         "of these, from 16 MiB and up to 32 nodes": [r for r in larger if r.size >= 16 << 20 and r.nodes <= 32],
+        "NCCL by the faster of `ring` and `dbt`: the bundled DGX platforms on their own clusters": derived,
         "NCCL: the bundled DGX platforms on other A100 and H100 clusters": unfitted,
     }
 
@@ -138,8 +150,10 @@ def leonardo_parts(chorale: Chorale, path: pathlib.Path) -> dict[str, list[Row]]
         own += chorale.predict(platform, rows[run])
         if nodes == 512:
             doubled += chorale.predict(platform, [row for each in rows.values() for row in each if row.nodes == 1024])
+    by_run = {f"of these, on {nodes:,} nodes": [row for row in own if row.nodes == nodes] for nodes in sorted(runs.values())}
     return {
         "Open MPI's algorithms: each run's fit, on its own rows": own,
+        **by_run,
         "Open MPI's ring: 1,024 nodes, from the fit on 512": doubled,
     }
 
@@ -167,7 +181,7 @@ def draw(parts: dict[str, list[Row]], picture: str) -> None:
     axes = drawing.subplots()
     for number, (name, rows) in enumerate(part for part in parts.items() if not part[0].startswith("of these")):
         style = {**canvas.curve_style(number), "linestyle": "none", "markersize": 2.6, "alpha": 0.7}
-        axes.loglog([row.measured_us for row in rows], [row.predicted_us for row in rows], label=name, **style)
+        axes.loglog([row.measured_us for row in rows], [row.predicted_us for row in rows], label=name.replace("`", ""), **style)
     axes.axline((1e2, 1e2), (1e3, 1e3), color="gray", linewidth=0.6, zorder=0)
     axes.set(xlabel="published time of an allreduce", ylabel="predicted time")
     for axis in (axes.xaxis, axes.yaxis):

@@ -124,6 +124,48 @@ class Runs(unittest.TestCase):
             self.assertTrue((FOLDER / name).read_bytes().startswith(b"\x89PNG"))
 
 
+class Clusters(unittest.TestCase):
+    @staticmethod
+    def write_log(path, nodes, slower):
+        """An allreduce whose overhead follows the depth of a tree, on nodes of 2 workers that send 20 GB/s."""
+        lines = [f"# Rank {rank} Pid 1 on host{rank // 2} device {rank % 2} [0x1] GPU" for rank in range(2 * nodes)]
+        for size in (1 << k for k in range(10, 31, 2)):
+            sent = 2 * (1 - 1 / (2 * nodes)) * size
+            us = slower * (11 * (math.log2(nodes) + 0.7) + sent / 2e4)
+            lines.append(f"{size} {size // 4} float sum -1" + f" {us:.3f} {size / us / 1e3:.2f} {sent / us / 1e3:.2f} 0" * 2)
+        path.write_text("\n".join(lines) + "\n")
+
+    def test_a_cluster_that_slows_down_shows_in_table_and_page(self):
+        folder = FOLDER / "clusters"
+        folder.mkdir()
+        sources = ["file,cluster,tool,node_gbit_s,workers,nodes"]
+        for nodes, slower in (3, 1), (5, 1.25), (7, 1.25):
+            self.write_log(folder / f"{nodes}.log", nodes, slower)
+            sources.append(f"{nodes}.log,mine,nccl-tests,,{2 * nodes},{nodes}")
+        (folder / "sources.csv").write_text("\n".join(sources) + "\n")
+        page = folder / "page.md"
+        page.write_text("above\n<!-- begin clusters -->\nstale\n<!-- end -->\nbelow\n")
+        table = subprocess.check_output([sys.executable, "-B", ROOT / "experiments/studies/clusters.py", folder, f"--program={PROGRAM}",
+                                         f"--plot={folder}/plot.png", f"--record={page}"], text=True)
+        self.assertIn("smallest multi-node log | 22 | 20.0 % | 20 % |", table)  # 1 / 1.25 - 1
+        self.assertIn("up to 32 nodes | 8 | 20.0 % | 20 % |", table)
+        self.assertEqual(page.read_text(), f"above\n<!-- begin clusters -->\n\n{table}\n<!-- end -->\nbelow\n")
+        self.assertTrue((folder / "plot.png").read_bytes().startswith(b"\x89PNG"))
+
+
+class Advice(unittest.TestCase):
+    def test_the_table_follows_the_runs(self):
+        """A loaded machine only makes steps longer, so measured times get lower bounds alone."""
+        table = subprocess.check_output([ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", f"--out={FOLDER}/advice",
+                                         "--rates=2Gbit/s", "--layouts=2x1", "--models=even", "--buckets=1M", "--steps=1"], text=True)
+        rows = rows_of("advice/runs.csv")
+        predicted, measured = ([float(row[key]) for row in rows] for key in ("predicted_ms", "measured_ms"))
+        self.assertEqual(predicted[0], min(predicted), "plan's winner comes first")
+        self.assertIn(("ring", "1048576"), [(row["allreduce"], row["bucket"]) for row in rows])
+        self.assertGreaterEqual(min(predicted + measured), 60, "the model computes for 60 ms")
+        self.assertIn(f"winner loses at most {100 * (measured[0] / min(measured) - 1):.1f} %", table)
+
+
 if __name__ == "__main__":
     result = unittest.main(exit=False).result
     print(result.testsRun, "checks")
