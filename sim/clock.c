@@ -35,6 +35,19 @@ static double end_of_pause(const struct inject *inject, int *death)
     return end_s;
 }
 
+static enum status run_step(struct training *training, uint64_t step, bool finishes)
+{
+    const struct sim_train_request *request = training->request;
+    const struct sim_step end = {step,
+                                 training->pass_began_s,
+                                 training->pass_factor,
+                                 training->compute_s,
+                                 training->clock_s,
+                                 &training->network.totals.bytes};
+    TRY(finishes ? training_finish(training, step) : training_step(training, step));
+    return request->after_step != NULL ? request->after_step(request->context, &end) : STATUS_OK;
+}
+
 static enum status run_steps(struct training *training, struct sim_clock *clock)
 {
     const struct inject *inject = training->request->inject;
@@ -44,7 +57,7 @@ static enum status run_steps(struct training *training, struct sim_clock *clock)
         return fail(STATUS_USAGE, "--inject: die= restarts a method with fixed partners from a checkpoint: add "
                                   "restart=TIME:STEPS, as in restart=30s:100");
     for (uint64_t step = 0, row = 0; row <= clock->steps;) {
-        TRY(step < clock->steps ? training_step(training, step) : training_finish(training, step));
+        TRY(run_step(training, step, step == clock->steps));
         if (death < events && inject->event[death].time_s < latest(training->clock_s, clock->workers)) {
             training_restart(training, end_of_pause(inject, &death));
             clock->restarts++;

@@ -81,6 +81,15 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
 enum status sim_time(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                      struct sim_result *result) MUST_CHECK;
 
+/* The end of a step, for a caller that adds exchanges of its own. The arrays have one element per worker. */
+struct sim_step {
+    uint64_t step;                  /* equals the number of steps after the final acts, which have no pass */
+    const double *began_s, *factor; /* a worker's pass began then, and took factor x compute_s */
+    double compute_s;
+    double *clock_s; /* when each worker ends the step; the caller may raise these */
+    size_t *bytes;   /* sent by all workers so far; the caller may raise it */
+};
+
 /* A training run to simulate. `profile` supplies compute times. `spec` selects how and when workers communicate. */
 struct sim_train_request {
     struct sim_request network;
@@ -95,6 +104,9 @@ struct sim_train_request {
     size_t bucket;               /* bytes, BUCKET_WHOLE or BUCKET_TENSOR. Tensors are never split. */
     bool overlap;                /* process each bucket as soon as backward has computed its gradient */
     const struct inject *inject; /* stragglers, varying passes, deaths and joins; may be NULL */
+    /* With fixed partners, sim_clock_run() calls this after each step, and again if it repeats one. May be NULL. */
+    enum status (*after_step)(void *context, const struct sim_step *step);
+    void *context;
 };
 
 struct sim_train_result {

@@ -250,6 +250,13 @@ int agenda_arenas(const struct method_plan *plan)
     return plan->vectors + (plan->facts.mixes && plan->layout.workers > 1);
 }
 
+int agenda_detach(struct agenda *agenda, int vector)
+{
+    if (vectors_in(agenda, agenda->arena[vector]) > 1)
+        move_to_free_arena(agenda, vector);
+    return agenda->arena[vector];
+}
+
 int agenda_arena(const struct agenda *agenda, int vector)
 {
     return agenda->arena[vector];

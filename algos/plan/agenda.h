@@ -55,6 +55,8 @@ void agenda_destroy(struct agenda *agenda); /* accepts NULL */
 int agenda_arenas(const struct method_plan *plan);
 /* Return the arena that holds `vector` once all added acts have finished. */
 int agenda_arena(const struct agenda *agenda, int vector);
+/* Give `vector` an arena of its own, and return it. The agenda must be idle, and the caller must fill the arena. */
+int agenda_detach(struct agenda *agenda, int vector);
 
 /* Add the acts of the next step. Earlier acts may still be running. */
 enum status agenda_add(struct agenda *agenda, struct plan_step when) MUST_CHECK;

@@ -48,6 +48,7 @@ struct job_options {
     const char *interface; /* network interface for rank 0's server; NULL = default (bootstrap/join.h) */
     bool *reported;        /* optional output: true if job_join() failed and the server prints the error */
     int tolerate;          /* number of workers that may be missing at a time; see job_regroup() */
+    bool frees_port;       /* rank 0 stops listening once all have joined, so that others can use MASTER_PORT */
     /* If this is set, the workers meet through it, and launchers are ignored. `tolerate` must then be 0. */
     const struct job_store *store;
 };

@@ -118,7 +118,8 @@ static enum status serve(const struct joining *joining, int listener, const unsi
                                      .size = joining->joined->size,
                                      .deadline = joining->deadline,
                                      .note = joining->options->note,
-                                     .context = joining->options->context};
+                                     .context = joining->options->context,
+                                     .frees_port = joining->options->frees_port};
     memcpy(request.token, token, sizeof request.token);
     return server_open(&request, &joining->joined->server);
 }

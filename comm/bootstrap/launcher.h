@@ -109,7 +109,8 @@ struct launcher {
     uint64_t beat_due;
     uint64_t checked_at; /* when deadlines were last checked */
     int listener;
-    int control_fd; /* wakes the poll loop: a signalfd in the launcher, an eventfd in rank 0 */
+    int control_fd;  /* wakes the poll loop: a signalfd in the launcher, an eventfd in rank 0 */
+    bool frees_port; /* see struct server_request */
     bool listener_ready, control_ready;
     /* The array for poll(). Closed descriptors are left out, because poll() accepts at most RLIMIT_NOFILE entries. */
     struct pollfd *watched;

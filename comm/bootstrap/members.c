@@ -214,8 +214,14 @@ static void admit(struct launcher *launcher, struct client *client, const struct
                         "run the same program",
                         i, launcher->members[i].host, (unsigned long)hello->rank);
     }
-    if (launcher->shutdown_since == NEVER && launcher->joined == launcher->size)
-        welcome(launcher);
+    if (launcher->shutdown_since != NEVER || launcher->joined < launcher->size)
+        return;
+    if (launcher->frees_port) {
+        close(launcher->listener);
+        launcher->listener = -1;
+        launcher->listener_ready = false;
+    }
+    welcome(launcher);
 }
 
 /* Close a connection that does not belong to the job, with a warning. The job continues. */

@@ -102,6 +102,7 @@ enum status server_open(const struct server_request *request, struct server **ou
     status = members_init(&server->state, request->size, request->deadline);
     server->state.hosted = true;
     server->state.listener = request->listener;
+    server->state.frees_port = request->frees_port;
     server->state.note = request->note;
     server->state.note_context = request->context;
     memcpy(server->state.token, request->token, sizeof server->state.token);
@@ -125,7 +126,8 @@ const char *server_settle(struct server *server)
 
 void server_disown(const struct server *server)
 {
-    close(server->state.listener);
+    if (server->state.listener >= 0)
+        close(server->state.listener);
     for (int i = 0; i < server->state.size; i++)
         if (server->state.members[i].connection.fd >= 0)
             close(server->state.members[i].connection.fd);

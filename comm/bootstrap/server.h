@@ -19,6 +19,7 @@ struct server_request {
     double deadline;   /* seconds allowed between the first and the last worker's join */
     job_note_fn *note; /* prints warnings; called from the server's thread; may be NULL */
     void *context;
+    bool frees_port; /* close the listener before the workers learn that all have joined */
 };
 
 enum status server_open(const struct server_request *request, struct server **server) MUST_CHECK;

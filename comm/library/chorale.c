@@ -23,6 +23,7 @@ struct chorale_group {
     LIST_ENTRY(chorale_group) link;
     struct job *job;
     struct runner runner;
+    struct layout placed; /* set by chorale_place() */
     struct queue *queue;
     struct text description;
     _Atomic double deadline; /* for new calls */
@@ -332,7 +333,8 @@ static enum status open_comm(chorale_group *group, const chorale_options *option
 
 static enum status open_group(chorale_group *group, const chorale_options *options)
 {
-    const struct job_options joining = {.deadline = options->deadline, .interface = options->interface};
+    const struct job_options joining = {
+        .deadline = options->deadline, .interface = options->interface, .frees_port = true};
     if (options->size < sizeof *options)
         return fail(STATUS_USAGE, "open: options.size is %zu: set it to sizeof(chorale_options)", options->size);
     for (size_t i = sizeof *options; i < options->size; i++)
@@ -359,6 +361,7 @@ static enum status destroy(chorale_group *group, enum status status)
     comm_close(group->runner.comm);
     wire_format_release(&group->runner.wire);
     job_destroy(group->job);
+    layout_release(&group->placed);
     text_release(&group->description);
     pthread_mutex_destroy(&group->failing);
     free(group);
@@ -381,6 +384,16 @@ int chorale_open(const chorale_options *options, chorale_group **out)
     LIST_INSERT_HEAD(&process.groups, group, link);
     unlock_groups();
     *out = group;
+    return STATUS_OK;
+}
+
+int chorale_place(chorale_group *group, int node_workers)
+{
+    TRY(check_group(group));
+    if (node_workers < 1 || group->placed.workers > 0 || group->runner.entries > 0)
+        return fail(STATUS_USAGE, "place: the group is in use, or a node has no worker: call this once, after opening");
+    TRY(layout_groups(job_size(group->job), node_workers, &group->placed));
+    group->runner.layout = &group->placed;
     return STATUS_OK;
 }
 

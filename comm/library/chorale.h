@@ -103,6 +103,9 @@ void chorale_abort(chorale_group *group, const char *cause);
 /* Change the deadline of this worker's later calls; 0 restores the initial one. This sends no message and never waits.
  * The initial deadline still limits how long a process may be stopped, and chorale_describe() still shows it. */
 int chorale_set_deadline(chorale_group *group, double seconds);
+/* Choose schedules as if each `node_workers` consecutive workers shared a node. Results then have the bits of such a
+ * cluster. Messages travel as before. All workers call this once, before the group's first collective or method. */
+int chorale_place(chorale_group *group, int node_workers);
 int chorale_rank(const chorale_group *group);
 int chorale_size(const chorale_group *group);
 const char *chorale_describe(const chorale_group *group); /* the transport and settings in use; owned by the group */
@@ -184,9 +187,10 @@ void chorale_free(chorale_group *group, void *memory);
  * Simulated and real workers compute equal bits if their nodes are equal. Wire formats that encode whole segments, such
  * as top-k, also need the segments of 256 KiB that one host uses.
  *
- * In an asynchronous method the partners depend on time, so it needs simulated workers. A step is then `workers` passes
- * of any workers. The run has as many steps as fit without any worker exceeding options.steps passes. Slow workers
- * therefore make fewer passes. Each update uses the rate of the worker's own last pass.
+ * In an asynchronous method the partners depend on time. It needs simulated workers, or options.meetings of an earlier
+ * run, which real workers repeat. A step is then `workers` passes of any workers. The run has as many steps as fit
+ * without any worker exceeding options.steps passes. Slow workers therefore make fewer passes. Each update uses the rate
+ * of the worker's own last pass. All real workers get each JOIN and STEP_END, and can use their group at these turns.
  *
  * One thread at a time may use a method. On real workers, open, next and average are collective calls of the group. */
 
@@ -203,7 +207,7 @@ typedef struct {
     uint64_t seed;      /* for random graphs, random compression and vary= */
     uint64_t steps;     /* the length of each worker's loop; 0 = until chorale_method_finish() */
 
-    /* The rest is for simulated workers. Times and asynchronous training need steps, platform and pass_seconds. */
+    /* All but `meetings` is for simulated workers. Times and asynchronous training need steps, platform and pass_seconds. */
     int workers;
     const char *platform; /* a name from chorale_platform_name(), or a file; NULL puts all workers on one node */
     double pass_seconds;  /* forward and backward; gradients are sent only after the whole pass */
@@ -226,7 +230,10 @@ typedef struct {
     /* The method reads or writes SGD's momentum or Adam's first moment, and Adam's second moment. The optimizer must
      * then keep that state in the turn's vector. Otherwise the vector is NULL, and the optimizer keeps its own. */
     int uses_momentum, uses_squares;
-    int needs_sgd; /* the method is valid only with the momentum of SGD or Nesterov */
+    int needs_sgd;         /* the method is valid only with the momentum of SGD or Nesterov */
+    int keeps_vectors;     /* a worker's state has more than its model and its optimizer's state */
+    int node_workers;      /* the workers on a node of the platform; 0 without a platform */
+    const char *allreduce; /* the schedule of plain synchronous training; "" for all other methods */
 } chorale_method_facts;
 
 typedef enum {
@@ -268,7 +275,7 @@ int chorale_method_next(chorale_method *method, double rate, chorale_turn *turn)
  * An asynchronous run cannot end early. */
 int chorale_method_finish(chorale_method *method);
 
-/* The next four functions can be called at any turn except an UPDATE, and before the first turn. */
+/* The next six functions can be called at any turn except an UPDATE, and before the first turn. */
 
 /* Return a worker's model, valid until the next turn or load. Returns NULL for a dead worker or another process's. */
 const float *chorale_method_parameters(const chorale_method *method, int rank);
@@ -282,9 +289,36 @@ int chorale_method_save(chorale_method *method, int rank, void *state);
  * A run that an earlier release began keeps that release's meaning of options.method, and facts.method then shows it. */
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes);
 
+/* Like chorale_method_load(), when only one worker's state was saved and all continue as copies of it. That would bias a
+ * method that balances vectors between neighbours, such as gradient tracking, which returns CHORALE_REFUSED. */
+int chorale_method_load_copy(chorale_method *method, int rank, const void *state, size_t bytes);
+/* Replace a real worker's model, as a caller does that clamps its weights. This waits for running exchanges, but is
+ * not collective. Push-sum derives the model from another vector, and returns CHORALE_REFUSED. */
+int chorale_method_assign(chorale_method *method, const float *parameters);
+
 /* Simulate the clock, which needs no training. Both arrays get facts.steps + 1 values: one for the end of each step,
  * and one after the final acts. `seconds` is the slowest worker's time, and `bytes` the mean sent per worker so far. */
 int chorale_method_times(chorale_method *method, double *seconds, double *bytes);
+
+/* A collective that a training makes besides the method's exchanges, such as the mean of a logged loss. */
+typedef struct {
+    uint64_t step; /* from 0; facts.steps = after the final acts */
+    double at;     /* below 1: it can start after this share of the pass. 1: it follows the method's acts. */
+    chorale_collective collective;
+    const char *spec;     /* as for the real call; NULL = the default */
+    chorale_dtype dtype;  /* of allreduce, reduce-scatter and mix */
+    size_t count;         /* the real call's `count` or `bytes` */
+    uint64_t turn;        /* the `step` of a mix */
+    int compressed;       /* it uses the method's wire format */
+    int workers, spacing; /* its group is ranks 0, spacing, 2 spacing and so on; all other such groups call too */
+} chorale_call;
+
+/* Like chorale_method_times(), with `count` calls in the order of their steps, for fixed partners. Calls run one after
+ * another, and a step ends after its last one. All but a mix wait for the slowest worker. They do not compete with the
+ * method's exchanges for links. With several `shards`, each of the method's workers stands for so many consecutive ranks,
+ * which each exchange their own part of the model. Groups with members on one node share its bandwidth equally. */
+int chorale_method_times_with(chorale_method *method, int shards, const chorale_call *calls, size_t count,
+                              double *seconds, double *bytes);
 
 #ifdef __cplusplus
 }

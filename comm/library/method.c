@@ -36,6 +36,27 @@ enum status method_record(chorale_method *method, enum status status)
     return fail(status, "%s", text_string(&method->cause));
 }
 
+enum status method_allocate(const chorale_method *method, float **vector)
+{
+    void *memory;
+    TRY(chorale_alloc(method->group, method->facts.count * sizeof(float), &memory));
+    *vector = memory;
+    return STATUS_OK;
+}
+
+enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint)
+{
+    int64_t range[2] = {(int64_t)value, (int64_t)~value};
+    TRY(chorale_allreduce(method->group, "ring", range, range, 2, CHORALE_I64, CHORALE_MAX, NULL));
+    return range[0] == ~range[1] ? STATUS_OK : fail(STATUS_MISMATCH, "%s: %s", method->facts.method, complaint);
+}
+
+enum status method_not_finite(const chorale_method *method, int vector)
+{
+    return fail(STATUS_FORMAT, "step %llu: vector \"%s\" of rank %d is not finite: lower the learning rate",
+                (unsigned long long)method->step, plan_vector_name(method->plan, vector), chorale_rank(method->group));
+}
+
 static bool has_all_steps(const chorale_method *method)
 {
     return method->facts.steps > 0 && method->step >= method->facts.steps;
@@ -96,6 +117,17 @@ const float *chorale_method_parameters(const chorale_method *method, int rank)
     if (method_check_rest(method, "parameters") < 0 || !method->ops->is_alive(method, rank))
         return NULL;
     return method->ops->vector(method, rank, PARAMETERS);
+}
+
+int chorale_method_assign(chorale_method *method, const float *parameters)
+{
+    TRY(method_check_rest(method, "assign"));
+    if (method->ops->assign == NULL)
+        return fail(STATUS_USAGE, "assign: simulated workers share their vectors: open the method with a group");
+    if (method->plan->facts.weighted)
+        return fail(STATUS_REFUSED, "%s: push-sum would undo a change of the weights between steps: use gossip",
+                    method->facts.method);
+    return method_record(method, method->ops->assign(method, parameters));
 }
 
 int chorale_method_average(chorale_method *method, float *average)

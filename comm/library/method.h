@@ -39,8 +39,10 @@ struct workers_ops {
     const float *(*vector)(const chorale_method *method, int rank, int vector);
     bool (*is_alive)(const chorale_method *method, int rank); /* false for the workers of other processes */
     enum status (*average)(chorale_method *method, size_t offset, size_t count, float *slice);
+    enum status (*assign)(chorale_method *method, const float *parameters); /* NULL for simulated workers */
 
-    /* Saving begins with settle(), which may be NULL. Loading begins with restart(). */
+    /* Saving begins with settle(), which may be NULL. Loading begins with restart(). Workers that repeat
+     * a list of meetings cannot load, and have neither restart(), set_vector() nor route(). */
     enum status (*settle)(chorale_method *method);
     enum status (*restart)(chorale_method *method, int rank, uint64_t step);
     /* Drop all schedules that were made from method->plan. This follows restart(), and may be NULL. */
@@ -49,7 +51,7 @@ struct workers_ops {
     struct counters (*counters)(chorale_method *method, int rank);
     struct route_state (*route)(chorale_method *method, int rank, size_t route);
 };
-extern const struct workers_ops simulated_ops, real_ops;
+extern const struct workers_ops simulated_ops, real_ops, repeat_ops;
 
 struct chorale_method {
     chorale_method_facts facts;
@@ -90,6 +92,12 @@ enum status method_check_rest(const chorale_method *method, const char *what) MU
 /* Return `status`. A failure ends the method and its group. */
 enum status method_record(chorale_method *method, enum status status) MUST_CHECK;
 
+/* For real workers: allocate a vector in the group's memory, fail unless all pass the same `value`, and report a vector
+ * that is not finite. */
+enum status method_allocate(const chorale_method *method, float **vector) MUST_CHECK;
+enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint) MUST_CHECK;
+enum status method_not_finite(const chorale_method *method, int vector) MUST_CHECK;
+
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
 size_t method_state_bytes(const chorale_method *method);
 
@@ -107,6 +115,10 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
 enum status method_adopt(chorale_method *method, chorale_method *twin) MUST_CHECK;
 
 enum status method_read_platform(const char *name, struct platform *platform) MUST_CHECK;
+/* Describe a simulation of `steps` steps, which refers to `method` and *profile. */
+enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,
+                           struct sim_train_request *request) MUST_CHECK;
+void method_read_clock(const struct sim_clock *clock, double *seconds, double *bytes); /* as chorale_method_times() */
 /* Parse the list `text` of an asynchronous run, or simulate one if it is NULL. This sets the clock and facts.steps. */
 enum status method_list_meetings(chorale_method *method, const char *text) MUST_CHECK;
 

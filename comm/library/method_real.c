@@ -32,20 +32,12 @@ struct real {
     struct method_plan *queue_plan; /* A plan serves one thread, so the queue has its own. */
     struct exchange_calls calls;
     STAILQ_HEAD(exchanges, exchange) ready, running;
-    struct exchange early; /* runs during the pass, unless its work is NULL */
+    struct exchange early; /* runs during the pass, if `mixes_early` is set */
     uint64_t started;      /* exchanges of this step that have started all their buckets */
     uint64_t updates;      /* the remaining updates of this step */
     struct act_task update;
-    bool loaded;
+    bool loaded, mixes_early;
 };
-
-static enum status allocate(const chorale_method *method, float **vector)
-{
-    void *memory;
-    TRY(chorale_alloc(method->group, method->facts.count * sizeof(float), &memory));
-    *vector = memory;
-    return STATUS_OK;
-}
 
 static void swap(float **a, float **b)
 {
@@ -57,13 +49,6 @@ static void swap(float **a, float **b)
 static float *vector_of(const struct real *real, int vector)
 {
     return real->arena[agenda_arena(real->agenda, vector)];
-}
-
-static enum status agree(const chorale_method *method, uint64_t value, const char *complaint)
-{
-    int64_t range[2] = {(int64_t)value, (int64_t)~value};
-    TRY(chorale_allreduce(method->group, "ring", range, range, 2, CHORALE_I64, CHORALE_MAX, NULL));
-    return range[0] == ~range[1] ? STATUS_OK : fail(STATUS_MISMATCH, "%s: %s", method->facts.method, complaint);
 }
 
 /* ---- calls that the group's queue runs ---- */
@@ -132,6 +117,12 @@ static enum status await(struct exchange *exchange)
     return work != NULL ? chorale_wait(work, 0) : STATUS_OK;
 }
 
+static enum status end_early(struct real *real)
+{
+    real->mixes_early = false;
+    return await(&real->early);
+}
+
 /* Gossip can send the model while the pass reads it. The result is dropped if the step never happens. */
 static enum status start_early(const chorale_method *method, struct real *real)
 {
@@ -146,13 +137,14 @@ static enum status start_early(const chorale_method *method, struct real *real)
         plan_route_has_residuals(&method->routes.route[route], &method->wire))
         return STATUS_OK;
     if (real->mixed == NULL)
-        TRY(allocate(method, &real->mixed));
+        TRY(method_allocate(method, &real->mixed));
     real->early = (struct exchange){.method = method,
                                     .task.act = *act,
                                     .route = route,
                                     .runs = real->route[route].runs[0],
                                     .input = vector_of(real, PARAMETERS),
                                     .output = real->mixed};
+    real->mixes_early = true;
     return submit(&real->early);
 }
 
@@ -164,9 +156,9 @@ static enum status start(const chorale_method *method, struct real *real, struct
     real->started += task->act.fragments > 1 || task->bucket + 1 == method->buckets;
     exchange->runs = real->route[exchange->route].runs[task->bucket];
     real->route[exchange->route].runs[task->bucket] += task->sent < 0;
-    if (real->early.work != NULL) {
+    if (real->mixes_early) {
         swap(&real->mixed, &real->arena[task->to]);
-        return await(&real->early);
+        return end_early(real);
     }
     exchange->input = real->arena[task->from[0]];
     exchange->output = real->arena[task->to];
@@ -206,15 +198,9 @@ static enum status await_oldest(struct real *real)
 
 /* ---- local acts ---- */
 
-static enum status not_finite(const chorale_method *method, int vector)
-{
-    return fail(STATUS_FORMAT, "step %llu: vector \"%s\" of rank %d is not finite: lower the learning rate",
-                (unsigned long long)method->step, plan_vector_name(method->plan, vector), chorale_rank(method->group));
-}
-
 static enum status check_finite(const chorale_method *method, const float *data, int vector)
 {
-    return all_finite(data, method->facts.count) ? STATUS_OK : not_finite(method, vector);
+    return all_finite(data, method->facts.count) ? STATUS_OK : method_not_finite(method, vector);
 }
 
 static enum status run_sum(const chorale_method *method, struct real *real, const struct act_task *task)
@@ -228,7 +214,7 @@ static enum status run_sum(const chorale_method *method, struct real *real, cons
     }
     if (!combine_range(real->arena[task->to], task->act.terms, factor, from, range->offset,
                        range->offset + range->count))
-        return not_finite(method, task->act.vector);
+        return method_not_finite(method, task->act.vector);
     agenda_done(real->agenda, task);
     return STATUS_OK;
 }
@@ -292,8 +278,9 @@ static enum status add_step(const chorale_method *method, struct real *real, dou
 {
     const uint64_t before = agenda_state(real->agenda)->updates;
     if (real->loaded) /* A load during the pass drops the early exchange, which has sent the old model. */
-        TRY(agree(method, method->identity + 2 * method->step + (real->early.work != NULL),
-                  "the workers resume at different steps or turns: load the same step on all workers, at one turn"));
+        TRY(method_agree(
+            method, method->identity + 2 * method->step + real->mixes_early,
+            "the workers resume at different steps or turns: load the same step on all workers, at one turn"));
     real->loaded = false;
     real->started = 0;
     TRY(agenda_add(real->agenda, (struct plan_step){.step = method->step, .rate = rate, .finishes = method->finishes}));
@@ -306,7 +293,7 @@ static enum status real_begin(chorale_method *method)
     struct real *real = method->workers;
     if (!method->finishes)
         return start_early(method, real);
-    TRY(await(&real->early));
+    TRY(end_early(real));
     return add_step(method, real, method->step_rate);
 }
 
@@ -355,6 +342,19 @@ static enum status real_settle(chorale_method *method)
     return run_agenda(method, method->workers, true);
 }
 
+/* An early exchange has sent the old model, so its result takes the change too. */
+static enum status real_assign(chorale_method *method, const float *parameters)
+{
+    struct real *real = method->workers;
+    TRY(real_settle(method));
+    TRY(await(&real->early));
+    const float *old = vector_of(real, PARAMETERS);
+    for (size_t i = 0; real->mixes_early && i < method->facts.count; i++)
+        real->mixed[i] += parameters[i] - old[i];
+    memmove(real->arena[agenda_detach(real->agenda, PARAMETERS)], parameters, method->facts.count * sizeof(float));
+    return STATUS_OK;
+}
+
 static enum status create_agenda(const chorale_method *method, struct real *real)
 {
     const struct agenda_request request = {.plan = method->plan,
@@ -372,7 +372,7 @@ static enum status real_restart(chorale_method *method, int rank, uint64_t step)
     (void)rank;
     (void)step;
     TRY(real_settle(method));
-    TRY(await(&real->early));
+    TRY(end_early(real));
     real->loaded = true;
     agenda_destroy(real->agenda);
     return create_agenda(method, real);
@@ -433,13 +433,13 @@ static enum status open_routes(chorale_method *method, struct real *real)
 static enum status open_vectors(const chorale_method *method, struct real *real, const float *initial)
 {
     const size_t bytes = method->facts.count * sizeof(float);
-    TRY(allocate(method, &real->gradient));
+    TRY(method_allocate(method, &real->gradient));
     memcpy(real->gradient, initial, bytes);
     TRY(chorale_broadcast(method->group, NULL, real->gradient, bytes, 0, NULL));
     for (int v = 0; v < agenda_arenas(method->plan); v++) {
         if (!method_has_vector(method, v))
             continue;
-        TRY(allocate(method, &real->arena[v]));
+        TRY(method_allocate(method, &real->arena[v]));
         if (v < method->plan->vectors && plan_starts_as_parameters(method->plan, v))
             memcpy(real->arena[v], real->gradient, bytes);
     }
@@ -454,8 +454,6 @@ static enum status real_open(chorale_method *method, const float *initial)
     real->rank = chorale_rank(method->group);
     STAILQ_INIT(&real->ready);
     STAILQ_INIT(&real->running);
-    TRY(agree(method, method->identity + method->facts.steps,
-              "the workers differ in method, wire format, seed, steps or model: use the same on all ranks"));
     TRY(open_routes(method, real));
     TRY(open_vectors(method, real, initial));
     return create_agenda(method, real);
@@ -495,6 +493,7 @@ const struct workers_ops real_ops = {.open = real_open,
                                      .vector = real_vector,
                                      .is_alive = real_is_alive,
                                      .average = real_average,
+                                     .assign = real_assign,
                                      .settle = real_settle,
                                      .restart = real_restart,
                                      .replan = real_replan,

@@ -141,6 +141,12 @@ static enum status find_facts(chorale_method *method)
     facts->replicated = plan->facts.replicated && !facts->asynchronous;
     facts->uses_squares = plan->facts.uses_squares;
     facts->needs_sgd = plan->method->needs_sgd;
+    facts->keeps_vectors = plan->vectors > OWN;
+    for (size_t r = 0; r < method->routes.count; r++)
+        facts->keeps_vectors |= plan_route_has_residuals(&method->routes.route[r], &method->wire);
+    facts->node_workers = method->platform.node_workers;
+    const bool plain = plan->method == method_find("synchronous") && !facts->asynchronous;
+    facts->allreduce = plain ? option_text(&plan->spec.options, "inner") : "";
     facts->state_bytes = method_state_bytes(method);
     return STATUS_OK;
 }
@@ -174,13 +180,12 @@ static enum status plan_meetings(chorale_method *method, const chorale_method_op
         return stored
                    ? fail(STATUS_USAGE, "%s: its partners are fixed: remove the list of meetings", method->facts.method)
                    : STATUS_OK;
-    if (method->group != NULL)
-        return fail(
-            STATUS_REFUSED,
-            "%s: the library runs asynchronous methods only on simulated workers: simulate it, or use fixed partners",
-            method->facts.method);
     if (!stored && options->start == NULL && options->steps == 0)
         return STATUS_OK;
+    if (method->group != NULL && !stored)
+        return fail(STATUS_REFUSED,
+                    "%s: partners meet by time only on simulated workers: simulate it, and pass the stored meetings",
+                    method->facts.method);
     return method_list_meetings(method, stored ? options->meetings : NULL);
 }
 
@@ -194,7 +199,14 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     TRY(plan_meetings(method, options));
     if (options->start == NULL)
         return STATUS_OK;
-    method->ops = method->group != NULL ? &real_ops : &simulated_ops;
+    method->ops = method->group == NULL ? &simulated_ops : method->facts.asynchronous ? &repeat_ops : &real_ops;
+    if (method->group != NULL) {
+        const uint64_t run = hash_bytes(method->identity, method->facts.meetings, strlen(method->facts.meetings));
+        TRY(method_record(
+            method, method_agree(
+                        method, run + method->facts.steps,
+                        "the workers differ in method, wire format, seed, steps or model: use the same on all ranks")));
+    }
     return method_record(method, method->ops->open(method, options->start));
 }
 

@@ -211,7 +211,7 @@ static enum status restore(chorale_method *method, int rank, const struct state_
     return STATUS_OK;
 }
 
-int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes)
+static enum status load(chorale_method *method, int rank, const void *state, size_t bytes, bool copy)
 {
     struct state_header header = {0};
     chorale_method *twin = NULL;
@@ -221,6 +221,7 @@ int chorale_method_load(chorale_method *method, int rank, const void *state, siz
     if (method->finishes)
         return fail(STATUS_USAGE, "load: the run has finished: open a new method");
     TRY(read_header(state, bytes, &header));
+    header.rank = copy ? (uint64_t)rank : header.rank;
     TRY(method_upgrade(method, &header, &twin));
     enum status status = check_state(twin != NULL ? twin : method, rank, state, bytes, &header);
     if (status >= 0)
@@ -232,4 +233,18 @@ int chorale_method_load(chorale_method *method, int rank, const void *state, siz
     if (twin != NULL)
         TRY(method_record(method, method_adopt(method, twin)));
     return method_record(method, restore(method, rank, &header, (const char *)state + HEADER_BYTES));
+}
+
+int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes)
+{
+    return load(method, rank, state, bytes, false);
+}
+
+int chorale_method_load_copy(chorale_method *method, int rank, const void *state, size_t bytes)
+{
+    TRY(method_check(method));
+    if (method->plan->facts.mixes && method->plan->vectors > OWN)
+        return fail(STATUS_REFUSED, "load: the workers of %s need their own vectors: save one state per rank",
+                    method->facts.method);
+    return load(method, rank, state, bytes, true);
 }

@@ -32,7 +32,8 @@ enum status method_read_platform(const char *name, struct platform *platform)
     return fail_unknown("platform", name, names, PLATFORMS);
 }
 
-static enum status run_clock(chorale_method *method, uint64_t steps)
+enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,
+                           struct sim_train_request *request)
 {
     const char *missing = steps == 0                         ? "the number of steps"
                           : method->platform.name[0] == '\0' ? "a platform"
@@ -43,21 +44,29 @@ static enum status run_clock(chorale_method *method, uint64_t steps)
     if (steps > INT_MAX)
         return fail(STATUS_REFUSED, "%s: the steps are too many to simulate: use at most %d", method->facts.method,
                     INT_MAX);
-    const struct profile profile = {.parameters = method->facts.count, .affine = true, .fixed_s = method->pass_s};
-    const struct sim_train_request request = {.network = {.platform = &method->platform,
-                                                          .segment = DEFAULT_SEGMENT,
-                                                          .overlap_reduction = true,
-                                                          .wire = method->encoding.wire},
-                                              .spec = &method->plan->spec,
-                                              .profile = &profile,
-                                              .tensor = method->tensor,
-                                              .tensors = method->tensors,
-                                              .workers = method->facts.workers,
-                                              .batch = 1,
-                                              .steps = (int)steps,
-                                              .seed = method->plan->seed,
-                                              .bucket = BUCKET_WHOLE,
-                                              .inject = &method->inject};
+    *profile = (struct profile){.parameters = method->facts.count, .affine = true, .fixed_s = method->pass_s};
+    *request = (struct sim_train_request){.network = {.platform = &method->platform,
+                                                      .segment = DEFAULT_SEGMENT,
+                                                      .overlap_reduction = true,
+                                                      .wire = method->encoding.wire},
+                                          .spec = &method->plan->spec,
+                                          .profile = profile,
+                                          .tensor = method->tensor,
+                                          .tensors = method->tensors,
+                                          .workers = method->facts.workers,
+                                          .batch = 1,
+                                          .steps = (int)steps,
+                                          .seed = method->plan->seed,
+                                          .bucket = BUCKET_WHOLE,
+                                          .inject = &method->inject};
+    return STATUS_OK;
+}
+
+static enum status run_clock(chorale_method *method, uint64_t steps)
+{
+    struct profile profile;
+    struct sim_train_request request;
+    TRY(method_request(method, steps, &profile, &request));
     sim_clock_release(&method->clock);
     return sim_clock_run(&request, &method->clock);
 }
@@ -106,14 +115,18 @@ enum status method_list_meetings(chorale_method *method, const char *text)
     return text_check(&method->meetings);
 }
 
-int chorale_method_times(chorale_method *method, double *seconds, double *bytes)
+void method_read_clock(const struct sim_clock *clock, double *seconds, double *bytes)
 {
-    const struct sim_clock *clock = &method->clock;
-    if (clock->steps == 0)
-        TRY(run_clock(method, method->facts.steps));
     for (uint64_t row = 0; row <= clock->steps; row++) {
         seconds[row] = sim_clock_time(clock, row);
         bytes[row] = (double)clock->bytes[row] / clock->workers;
     }
+}
+
+int chorale_method_times(chorale_method *method, double *seconds, double *bytes)
+{
+    if (method->clock.steps == 0)
+        TRY(run_clock(method, method->facts.steps));
+    method_read_clock(&method->clock, seconds, bytes);
     return STATUS_OK;
 }

@@ -79,6 +79,7 @@ enum status method_adopt(chorale_method *method, chorale_method *twin)
     twin->name = name; /* The caller may still hold the old facts.method. */
     method->former = twin;
     method->facts.method = text_string(&method->name);
+    method->facts.allreduce = twin->facts.allreduce;
     method->facts.schedules = twin->facts.schedules;
     method->identity = twin->identity;
     sim_clock_release(&method->clock);

@@ -161,6 +161,21 @@ enum status runner_check(const struct runner *runner, const struct call *call)
     return status;
 }
 
+enum status runner_shape(const struct runner *runner, const struct call *call, struct shape **shape, size_t *elements,
+                         const struct wire_format **wire)
+{
+    struct cached entry = {.call = *call};
+    const enum status status = plan(runner, &entry);
+    if (status >= 0) {
+        *shape = entry.shape;
+        entry.shape = NULL;
+        *elements = vector_elements(runner, call);
+        *wire = wire_format_changes(wire_of(runner, call), call->dtype) ? wire_of(runner, call) : NULL;
+    }
+    entry_release(&entry);
+    return status;
+}
+
 /* ---- the cache ---- */
 
 bool calls_are_alike(const struct call *a, const struct call *b)

@@ -58,6 +58,10 @@ void runner_init(struct runner *runner);
 void runner_release(struct runner *runner);
 /* Check that the call's spec supports the workers and the wire format. Thread-safe. */
 enum status runner_check(const struct runner *runner, const struct call *call) MUST_CHECK;
+/* Create the schedule of a call, which needs no comm. The caller destroys *shape. It runs on *elements elements of
+ * call_element_bytes() each, in the wire format *wire, which may be NULL. */
+enum status runner_shape(const struct runner *runner, const struct call *call, struct shape **shape, size_t *elements,
+                         const struct wire_format **wire) MUST_CHECK;
 enum status runner_run(struct runner *runner, const struct call *call) MUST_CHECK;
 
 #endif

@@ -1,122 +1,37 @@
 /* exchange_blocking.c - the blocking calls of exchange.h: meetings and exact means. */
 #include "base/clock.h"
 #include "comm/training/exchange_internal.h"
+#include "comm/training/meeting.h"
 
 /* ---- meetings ---- */
 
-/* One blocking exchange among the first `members` workers of exchanges->member. */
-struct group_exchange {
-    struct collective_request request;
-    int members;
-    bool copies; /* broadcast the first member's vector instead of reducing */
-    bool counted;
-    const struct bucket *bucket;
-    size_t buckets;
-};
-
-/* The source sends every copy, because replicas count its bytes that way. The catalogue's broadcast is a tree. */
-static enum status broadcast_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+/* Run a meeting of the first workers of exchanges->member. */
+static enum status run_group(struct exchanges *exchanges, struct meeting meeting, bool counted, float *vector)
 {
-    (void)round;
-    for (int peer = 1; rank == 0 && peer < shape->workers; peer++)
-        TRY(emit_send(sink, peer, 0, 1));
-    return rank == 0 ? STATUS_OK : emit_recv(sink, 0, 0, 1);
-}
-
-static enum status broadcast_rounds(const struct shape_request *request, struct shape *shape)
-{
-    (void)request;
-    shape->rounds = 1;
-    return STATUS_OK;
-}
-
-static enum status broadcast_shape(int members, struct shape **shape)
-{
-    static const struct algorithm broadcast = {.name = "broadcast",
-                                               .traits = TRAIT_ANY_SIZE | TRAIT_INEXACT,
-                                               .shape = broadcast_rounds,
-                                               .emit = broadcast_emit};
-    struct layout layout;
-    TRY(layout_flat(members, &layout));
-    const enum status status = shape_create(&broadcast, &(struct shape_request){.layout = &layout}, shape);
-    layout_release(&layout);
-    return status;
-}
-
-/* Create the collective of `call`, and run it in place. */
-static enum status run_call(struct exchanges *exchanges, struct collective_request request, struct exchange_call *call,
-                            float *vector, size_t count)
-{
-    request.count = count;
-    request.on_device = exchanges->request.device != NULL;
-    TRY(exchange_call_create(exchanges->request.comm, request, call));
-    enum status status = collective_start(call->collective, vector, vector);
-    if (status >= 0)
-        status = collective_wait(call->collective);
-    exchanges->lost = exchanges->lost || status < 0;
-    return status;
-}
-
-static enum status run_group_bucket(struct exchanges *exchanges, const struct group_exchange *group, size_t b,
-                                    float *vector)
-{
-    struct exchange_call call = {0};
-    struct collective_traffic traffic;
-    TRY(group->copies ? broadcast_shape(group->members, &call.shape) : meetings_shape(group->members, &call.shape));
-    const enum status status =
-        run_call(exchanges, group->request, &call, vector + group->bucket[b].offset, group->bucket[b].count);
-    if (status >= 0 && group->counted) {
-        collective_traffic(call.collective, &traffic);
-        exchanges->tally.bytes += traffic.bytes_sent;
-        codec_statistics_add(&exchanges->encoded, &traffic.wire);
-    }
-    exchange_call_release(&call);
-    return status;
-}
-
-/* A run can have far more groups than a communicator has teams, so each exchange creates and destroys its own. */
-static enum status run_group(struct exchanges *exchanges, struct group_exchange group, float *vector)
-{
-    struct comm *comm = exchanges->request.comm;
-    enum status status = STATUS_OK;
-    bool listed = false;
-    for (int k = 0; k < group.members; k++)
-        listed |= exchanges->member[k] == comm_rank(comm);
-    if (!listed || group.members == 1 || group.bucket[0].count == 0)
-        return STATUS_OK;
-    TRY(team_create(comm, exchanges->member, group.members, &group.request.team));
-    for (size_t b = 0; b < group.buckets && status >= 0; b++)
-        status = run_group_bucket(exchanges, &group, b, vector);
-    team_destroy(group.request.team);
-    return status;
+    meeting.comm = exchanges->request.comm;
+    meeting.request.on_device = exchanges->request.device != NULL;
+    meeting.member = exchanges->member;
+    meeting.lost = &exchanges->lost;
+    meeting.bytes = counted ? &exchanges->tally.bytes : NULL;
+    meeting.encoded = &exchanges->encoded;
+    return meeting_run(&meeting, vector);
 }
 
 static enum status copy_from_source(struct exchanges *exchanges, const struct meetings_entry *entry, float *vector,
                                     size_t count, bool counted)
 {
-    struct group_exchange group = {.request = {.name = "copy of the latest vector", .op = REDUCE_SUM},
-                                   .copies = true,
-                                   .counted = counted,
-                                   .bucket = &(struct bucket){.count = count},
-                                   .buckets = 1};
-    exchanges->member[group.members++] = entry->source;
-    for (int k = 0; k < entry->members; k++)
-        if (entry->member[k].behind)
-            exchanges->member[group.members++] = entry->member[k].rank;
-    return run_group(exchanges, group, vector);
+    struct meeting meeting = {.bucket = &(struct bucket){.count = count}, .buckets = 1};
+    meeting_of_entry(entry, true, exchanges->member, &meeting);
+    return run_group(exchanges, meeting, counted, vector);
 }
 
 static enum status average_members(struct exchanges *exchanges, const struct meetings_entry *entry, float *vector)
 {
-    const struct group_exchange group = {
-        .request = {.name = "mean of a meeting", .op = REDUCE_AVG, .wire = exchanges->request.wire},
-        .members = entry->members,
-        .counted = true,
-        .bucket = exchanges->request.bucket,
-        .buckets = exchanges->request.buckets};
-    for (int k = 0; k < entry->members; k++)
-        exchanges->member[k] = entry->member[k].rank;
-    return run_group(exchanges, group, vector);
+    struct meeting meeting = {.request.wire = exchanges->request.wire,
+                              .bucket = exchanges->request.bucket,
+                              .buckets = exchanges->request.buckets};
+    meeting_of_entry(entry, false, exchanges->member, &meeting);
+    return run_group(exchanges, meeting, true, vector);
 }
 
 enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_entry *entry, bool latest, float *vector)
@@ -142,11 +57,11 @@ enum status exchanges_copy_state(struct exchanges *exchanges, const struct meeti
 static enum status reduce_living(struct exchanges *exchanges, struct collective_request request, float *vector,
                                  size_t count)
 {
-    struct group_exchange group = {.request = request, .bucket = &(struct bucket){.count = count}, .buckets = 1};
+    struct meeting group = {.request = request, .bucket = &(struct bucket){.count = count}, .buckets = 1};
     for (int rank = 0; rank < comm_size(exchanges->request.comm); rank++)
         if (exchanges->request.alive[rank])
             exchanges->member[group.members++] = rank;
-    return run_group(exchanges, group, vector);
+    return run_group(exchanges, group, false, vector);
 }
 
 /* ---- exact means ---- */
@@ -196,6 +111,20 @@ enum status exchanges_add(void *context, double *values, size_t count)
     exchanges->tally.blocked_ns += now - before;
     exchanges->tally.inside_ns += now - before;
     return STATUS_OK;
+}
+
+/* Create the collective of `call`, and run it in place. */
+static enum status run_call(struct exchanges *exchanges, struct collective_request request, struct exchange_call *call,
+                            float *vector, size_t count)
+{
+    request.count = count;
+    request.on_device = exchanges->request.device != NULL;
+    TRY(exchange_call_create(exchanges->request.comm, request, call));
+    enum status status = collective_start(call->collective, vector, vector);
+    if (status >= 0)
+        status = collective_wait(call->collective);
+    exchanges->lost = exchanges->lost || status < 0;
+    return status;
 }
 
 static enum status reduce_once(struct exchanges *exchanges, const char *what, float *vector, size_t count,

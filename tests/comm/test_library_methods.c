@@ -193,6 +193,84 @@ Test(real, all_methods_have_the_bits_of_simulated_workers)
         cr_expect(players_run(workers, -1, compare_all), "%d workers", workers);
 }
 
+static void repeat_meetings(struct player *p)
+{
+    static const struct {
+        const char *method, *inject, *wire;
+    } runs[] = {{"ad-psgd", "straggler=0:3", NULL},
+                {"ad-psgd", "vary=0.3,die=1@0.03s,join=1@0.08s", "bf16"},
+                {"diloco:period=2,inner=newest", "vary=0.3,die=0@0.05s", NULL},
+                {"diloco:period=2,inner=quorum", "straggler=2:2.5", NULL}};
+    static float ours[SHORT], theirs[SHORT];
+    chorale_group *group = player_open(p);
+    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+        chorale_method_options options = options_for(runs[i].method, p->size);
+        options.steps = STEPS;
+        options.wire = runs[i].wire;
+        chorale_method_options stored = options;
+        options.platform = "ethernet-1g";
+        options.pass_seconds = 0.01;
+        options.inject = runs[i].inject;
+        struct run simulated = open_run(NULL, &options);
+        stored.meetings = simulated.facts->meetings;
+        struct run real = open_run(group, &stored);
+        run_to(&simulated, UINT64_MAX);
+        run_to(&real, UINT64_MAX);
+        MUST(real.passes[p->rank] == simulated.passes[p->rank] && real.joins == simulated.joins);
+        OK(chorale_method_average(real.method, ours));
+        OK(chorale_method_average(simulated.method, theirs));
+        MUST(hash_quick(ours, sizeof ours) == hash_quick(theirs, sizeof theirs) && ours[9] != start[9]);
+        chorale_method_close(real.method);
+        chorale_method_close(simulated.method);
+    }
+    OK(chorale_close(group));
+}
+
+Test(real, stored_meetings_give_the_bits_of_simulated_workers)
+{
+    cr_assert(players_run(5, -1, repeat_meetings));
+}
+
+/* After an outer step the model and the shared model are one vector. Changing the first must leave the second. */
+static void change_the_model(struct player *p)
+{
+    static const struct {
+        const char *method;
+        float moves; /* this share of a change reaches the model after one further step without gradient */
+    } runs[] = {{"diloco:period=1,momentum=0,rate=0.5", 0.5F}, {"gossip:order=overlapped,graph=complete", 1}};
+    float changed[SHORT];
+    chorale_group *group = player_open(p);
+    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+        const chorale_method_options options = options_for(runs[i].method, 0);
+        struct run run = open_run(group, &options);
+        for (int step = 0; step < 2; step++) {
+            for (size_t k = 0; k < SHORT; k++) {
+                run.turn.gradient[k] = 0;
+                changed[k] = start[k] + 4;
+            }
+            if (step == 1)
+                OK(chorale_method_assign(run.method, changed));
+            OK(chorale_method_next(run.method, 1, &run.turn));
+            run_to(&run, (uint64_t)step + 1);
+        }
+        MUST(fabsf(run.turn.parameters[8] - 1 - 4 * runs[i].moves) < 1e-5F);
+        chorale_method_close(run.method);
+    }
+    const chorale_method_options options = options_for("sgp", 0);
+    const struct run run = open_run(group, &options);
+    char *state = save(&run, p->rank);
+    FAILS(chorale_method_assign(run.method, changed), CHORALE_REFUSED, "push-sum");
+    FAILS(chorale_method_load_copy(run.method, p->rank, state, run.facts->state_bytes), CHORALE_REFUSED, "per rank");
+    free(state);
+    chorale_method_close(run.method);
+    OK(chorale_close(group));
+}
+
+Test(real, the_caller_can_change_the_model_between_steps)
+{
+    cr_assert(players_run(3, -1, change_the_model));
+}
+
 /* One worker completes a step while the other is outside the library. */
 static void run_ahead(struct player *p)
 {
@@ -291,6 +369,39 @@ Test(real, a_failed_group_keeps_the_vectors)
 }
 
 /* ---- simulated workers ---- */
+
+Test(simulated, calls_take_the_time_of_the_equal_method)
+{
+    static const struct {
+        const char *method, *wire;
+        chorale_collective collective;
+    } runs[] = {{"ring", NULL, CHORALE_ALLREDUCE}, {"ring", "bf16", CHORALE_ALLREDUCE}, {"gossip", NULL, CHORALE_MIX}};
+    double seconds[2][STEPS + 1], bytes[2][STEPS + 1];
+    chorale_call calls[STEPS];
+    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+        for (uint64_t step = 0; step < STEPS; step++)
+            calls[step] =
+                (chorale_call){step, 1, runs[i].collective, i < 2 ? "ring" : NULL, CHORALE_F32, LONG, step, 1, 5, 1};
+        for (size_t own = 0; own < 2; own++) {
+            chorale_method *method;
+            chorale_method_options options = options_for(own ? "none" : runs[i].method, 5);
+            options.tensor_sizes = long_model;
+            options.start = NULL;
+            options.wire = runs[i].wire;
+            options.steps = STEPS;
+            options.platform = "ethernet-1g";
+            options.pass_seconds = 0.01;
+            OK(chorale_method_open(NULL, &options, &method));
+            OK(chorale_method_times_with(method, 1, calls, own * STEPS, seconds[own], bytes[own]));
+            calls[0].at = 2;
+            FAILS(chorale_method_times_with(method, 1, calls, 1, seconds[own], bytes[own]), CHORALE_USAGE, "call 0");
+            calls[0].at = 1;
+            chorale_method_close(method);
+        }
+        cr_assert(bytes[0][STEPS] > 0 && bytes[0][STEPS] == bytes[1][STEPS], "%s", runs[i].method);
+        cr_assert_float_eq(seconds[1][STEPS], seconds[0][STEPS], 1e-3 * seconds[0][STEPS], "%s", runs[i].method);
+    }
+}
 
 /* The gradient is linear, so the mean of gossiping workers follows synchronous SGD too. */
 Test(simulated, the_average_follows_sgd_on_the_mean_gradient)

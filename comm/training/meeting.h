@@ -1,0 +1,29 @@
+/* meeting.h - one blocking exchange among some of the workers, for the trainer and the library.
+ * One thread at a time may use the communicator. */
+#ifndef CHORALE_COMM_TRAINING_MEETING_H
+#define CHORALE_COMM_TRAINING_MEETING_H
+
+#include "algos/plan/meetings.h"
+#include "comm/training/exchange_calls.h"
+
+/* The caller owns all that the fields point to. */
+struct meeting {
+    struct comm *comm;
+    struct collective_request request; /* only the name, operator, wire format and device are read */
+    const int *member;
+    int members;
+    bool copies; /* broadcast the first member's vector instead of reducing */
+    const struct bucket *bucket;
+    size_t buckets;
+    size_t *bytes;                    /* grows by the bytes sent; may be NULL */
+    struct codec_statistics *encoded; /* grows by the compression losses, unless `bytes` is NULL */
+    bool *lost;                       /* is set if a running collective fails; may be NULL */
+};
+
+/* Set the name, operator and members for an entry's mean, or for its copy from entry->source to those behind.
+ * `member` must have room for all workers. */
+void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting);
+/* Exchange `vector` in place. Workers that are no members return at once. */
+enum status meeting_run(const struct meeting *meeting, float *vector) MUST_CHECK;
+
+#endif
