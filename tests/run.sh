@@ -24,7 +24,7 @@ changing=(comm.library experiments.install experiments.test_catalogue experiment
 record=build/plain.txt # the counts of the last plain run
 quick_steps=(suites verify peers plots emulated surface)
 all_steps=("${quick_steps[@]}" docs bandwidth studies sweep kills tolerate soak disk jobs hosts slurm cluster foreign
-           verbs python add-algorithm newest asan tsan)
+           verbs python torch add-algorithm newest asan tsan)
 steps=()
 suites=()
 passed=0 failed=0 skipped=0
@@ -222,7 +222,7 @@ for step in "${steps[@]}"; do
     docs) script_test docs "$python" tests/docs.py build/release ;;
     python) script_test python "$(experiments/python.sh torch)" tests/python/run.py build/release ;;
     bandwidth | studies | sweep | add-algorithm) script_test "$step" "tests/experiments/${step/-/_}.sh" ;;
-    soak | foreign | newest | verbs) script_test "$step" "tests/system/$step.sh" build/release ;;
+    soak | foreign | newest | torch | verbs) script_test "$step" "tests/system/$step.sh" build/release ;;
     *) script_test "$step" "tests/system/$step.sh" build/release/chorale ;;
     esac
 done

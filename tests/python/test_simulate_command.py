@@ -11,6 +11,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
+import launchers  # noqa: F401 (It imports what every run needs.)
 from support import DEADLINE, Job, execute
 
 from chorale import _curves, _jobs, simulate
@@ -20,7 +21,7 @@ needs_matplotlib = unittest.skipUnless(importlib.util.find_spec("matplotlib"), "
 
 # Worker r's gradient is r + 1 everywhere. So each step lowers the mean weight by (workers + 1) / 2.
 SCRIPT = """
-import os, signal, sys, time, torch, chorale.torch
+import os, signal, subprocess, sys, time, torch, chorale.torch
 model = torch.nn.Linear(1050, 1, bias=False)
 torch.nn.init.constant_(model.weight, 100)
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -94,7 +95,8 @@ class Command(unittest.TestCase):
                             ("--platform=ideal,wifi", "wifi"), ("-n 0", "'0'"), ("--pass=nan", "15ms"),
                             ("--inject=straggler=8:2", "8"), ("--inject=delay=1ms", "delay"), ("--wire=f17", "f17"),
                             ("--figure=a.doc", ".pdf"), ("--figure=no/a.pdf", "no/a"), ("--csv=s.py", ".csv"),
-                            ("--methd=x", "methd"), ("absent.py", "absent.py")]:
+                            ("--methd=x", "methd"), ("--ready=1,0.5", "rising"), ("--memory=much", "8GiB"),
+                            ("--method=absent.py", "absent.py"), ("absent.py", "absent.py")]:
             with self.subTest(wrong):
                 line, = self.launch(f"--method=ring {wrong} s.py", "open('Method', 'w')", code=2).splitlines()
                 self.assertIn(word, line)
@@ -103,8 +105,8 @@ class Command(unittest.TestCase):
     def test_script_without_method(self):
         for given in "", "--pass=1":
             output = self.launch(f"--method=ring --method=local {given} s.py --figure=a.pdf", "pass", code=1)
-            self.assertEqual(output.count("created no Method"), 1)
-            self.assertRegex(output, "does not mention Method.*\n.*--figure is passed to the script")
+            self.assertEqual(output.count("made no step with DDP or Method"), 1)
+            self.assertIn("--figure is passed to the script", output)
             self.assertEqual(os.listdir(self.folder), ["s.py"])
 
     def test_script_without_evaluation(self):
@@ -116,7 +118,7 @@ class Command(unittest.TestCase):
     def test_failure_keeps_other_results(self):
         for fault, pattern, steps in [("model.weight.grad /= 0", "local diverged: ", 3),
                                       ("1 / 0", r'worker 0 raised.*\n.*\n  File "s.py", line 11', 3),
-                                      ("os.kill(os.getpid(), 9)", "local failed: .* killed", 0)]:
+                                      ("os.kill(os.getpid(), 9)", "local failed: worker 0 was killed", 3)]:
             with self.subTest(fault):
                 self.assertRegex(self.launch("-n 3 --method=local --method=ring --pass=1 s.py",
                                              SCRIPT.replace("pass", fault), code=1), pattern)
@@ -124,20 +126,41 @@ class Command(unittest.TestCase):
                 self.assertEqual(self.column("step", method="local")[-1], steps)
 
     def test_interrupt_keeps_finished_results(self):
-        fault = "os.symlink(f'/proc/{os.getpid()}', 'child'); os.kill(os.getppid(), signal.SIGINT); time.sleep(200)"
+        fault = ("print(os.getpid(), subprocess.Popen(['sleep', '200']).pid, file=open('pids', 'w'), flush=True); "
+                 "os.kill(os.getppid(), signal.SIGINT); time.sleep(200)")
         self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
         output = self.launch("-n 3 --method=ring --method=local --pass=1 --jobs=1 s.py", SCRIPT.replace("pass", fault), 130)
         self.assertRegex(output, r"ring +6 +88.00")
-        self.assertFalse((self.folder / "child").exists())
+        worker, its_child = (self.folder / "pids").read_text().split()
+        self.assertFalse(Path("/proc", worker).exists())
+        for _ in range(100 * DEADLINE):  # The kill has been sent, but nobody waits for it.
+            if not os.path.exists(f"/proc/{its_child}/exe"):
+                return
+            time.sleep(0.01)
+        self.fail("the worker's child is alive")
 
     def test_interrupt_during_a_start_stops_that_training(self):
         def work(*_):
             signal.signal(signal.SIGINT, signal.default_int_handler)
             os.register_at_fork(after_in_parent=lambda: signal.raise_signal(signal.SIGINT))
-            job = _jobs.Job("a", lambda _: time.sleep(DEADLINE))
+            job = _jobs.Job("a", 3, lambda *_: time.sleep(DEADLINE))
             self.assertRaises(KeyboardInterrupt, list, _jobs.Queue([job], 1))
-            return job.process.exitcode
-        self.assertEqual(Job(1, work).results, [-signal.SIGKILL])
+            return [process.exitcode for process in job.processes]
+        self.assertEqual(Job(1, work).results, [[-signal.SIGKILL] * 3])
+
+    def test_memory_is_estimated_before_the_workers_start(self):
+        script = "import os; open('started' + os.environ['RANK'], 'w'); held = bytes(range(256)) * 2**18" + SCRIPT
+        output = self.launch("-n 99 --pass=1 --memory=1GiB s.py", script, code=2)
+        need, fit = re.search(r"99 workers need about (\S+) GiB, but 1 GiB are allowed: use -n (\d+)", output).groups()
+        self.assertTrue(99 / 16 < float(need) < 99 / 4 and int(fit) < 16, output)
+        self.assertEqual(sorted(os.listdir(self.folder)), ["s.py", "started0"])
+
+    @needs_matplotlib
+    def test_logged_values_get_columns_and_panels(self):
+        script = SCRIPT.replace("    optimizer.step()", "    optimizer.step(); chorale.log(own=optimizer.rank * step, **{'$x': 1})")
+        self.launch("-n 3 --pass=1 --figure=a.svg s.py", script)
+        self.assertEqual(self.column("log_own", "a.csv"), [0, 1, 2, 3, 4, 5])
+        self.assertIn("$x", (self.folder / "a.svg").read_text())
 
     def test_help_lists_the_catalogue(self):
         self.assertRegex(execute(sys.executable, "-m", "chorale.simulate", "--help"), "(?s)methods:.*slowmo.*dgx-h100")
@@ -178,12 +201,12 @@ class Presentation(unittest.TestCase):
         self.assertLess(sent.get_ylim()[1], 5)
 
     def test_time_left_and_memory_limit(self):
-        queue, job = _jobs.Queue([None], 2), _jobs.Job("a", None)
+        queue, job = _jobs.Queue([None], 2), _jobs.Job("a", 4, None)
         queue.running.append(job)
         self.assertFalse(queue.has_room())
-        job.steps, job.step_seconds, job.peak_bytes = 40, 0.5, 100
-        self.assertIn("unknown without Method(steps=)", queue.status())
-        job.expected_steps = 100
+        job.run.steps, job.step_seconds, job.run.private_bytes = 40, 0.5, 25
+        self.assertIn("unknown without --steps", queue.status())
+        job.run.parts[0] = mock.Mock(declared=100)
         self.assertEqual(queue.status(), "0 of 2 done, about 80 s left; a at step 40")
         for free, room in (200, False), (400, True):
             with mock.patch.object(_jobs, "free_bytes", return_value=free):

@@ -21,8 +21,9 @@ from concurrent.futures import Future
 from typing import Any, Callable, Optional
 
 from . import _exit, _library
+from ._record import log
 
-__all__ = ["Error", "Group", "Mismatch", "PeerLost", "Timeout", "open", "version"]
+__all__ = ["Error", "Group", "Mismatch", "PeerLost", "Timeout", "log", "open", "version"]
 
 Buffer = Any  # collections.abc.Buffer needs Python 3.12.
 

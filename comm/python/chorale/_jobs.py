@@ -1,30 +1,33 @@
-"""Runs the trainings of chorale.simulate in forked processes, and prints their progress.
-
-With its own process, a training finds the script's modules unchanged, and its crash cannot affect the others."""
+"""Runs the trainings of chorale.simulate, each on its own forked workers, and prints their progress."""
 import contextlib
-import ctypes
-import io
 import multiprocessing
 import multiprocessing.connection
 import os
+import pickle
 import re
-import resource
 import shutil
 import signal
+import socket
 import sys
+import tempfile
 import time
 from pathlib import Path
-from typing import Any, Callable, Iterator, List, Optional
+from typing import Any, Callable, Iterator, List, Optional, Tuple
 
-PR_SET_PDEATHSIG = 1
-WARM_STEPS = 3  # After these steps, the optimizers have allocated their state.
+from ._record import WARM_STEPS
+from ._run import Run
+
+GRACE_SECONDS = 1  # After a failure, the worker that caused it has so long to say why.
+LEAST_FREE_BYTES = 64 << 20
+POLL_SECONDS = 0.1
 
 
 def free_bytes() -> int:
-    free = 1024 * int(re.search(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[1])
+    free = 1024 * int(re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0])
     with contextlib.suppress(OSError, ValueError):  # A container can have a lower limit.
         limit, used = (int(Path("/sys/fs/cgroup", name).read_text()) for name in ("memory.max", "memory.current"))
-        free = min(free, limit - used)
+        cached = re.search(r"^inactive_file (\d+)", Path("/sys/fs/cgroup/memory.stat").read_text(), re.M)
+        free = min(free, limit - used + (int(cached[1]) if cached else 0))
     return free
 
 
@@ -32,108 +35,127 @@ def duration(seconds: float) -> str:
     return f"{seconds:.0f} s" if seconds < 600 else f"{seconds / 60:.0f} min"
 
 
-class _Lines(io.TextIOBase):
-    """Sends the script's output to the launcher in whole lines."""
-    encoding = "utf-8"
-
-    def __init__(self, pipe) -> None:
-        self.pipe, self.rest, self.pid = pipe, "", os.getpid()
-
-    def write(self, text: str) -> int:
-        if os.getpid() != self.pid:  # A loader's process must not share the pipe.
-            return sys.__stdout__.write(text)
-        *lines, self.rest = (self.rest + text).split("\n")
-        for line in lines:
-            self.pipe.send(line)
-        return len(text)
-
-    def fileno(self) -> int:
-        return 1
-
-
 class Job:
-    """Calls work(progress) in a new process. `result` is the returned value, or None after a crash."""
+    """Calls work(folder, rank, size, port, launcher, output) in `workers` processes, and collects their events in `run`.
 
-    def __init__(self, name: str, work: Callable[[Callable], Any]) -> None:
-        self.name, self.work = name, work
-        self.process = self.pipe = self.result = self.expected_steps = None
-        self.steps, self.step_seconds, self.peak_bytes, self.on_gpu = 0, 0.0, 0, False
+    After stop(), `failure` is None, or a chorale.Error's status and a text.
+    """
+
+    def __init__(self, name: str, workers: int, work: Callable, subject: Any = None) -> None:
+        self.name, self.work, self.subject, self.run = name, work, subject, Run(workers)
+        self.processes: List[Any] = []
+        self.failure: Optional[Tuple[Optional[str], str]] = None
+        self.step_seconds = 0.0
+        self._resources = contextlib.ExitStack()
+        self._offsets, self._text = [0] * workers, b""
+        self._first: Optional[Tuple[float, int]] = None
+        self._failed_at: Optional[float] = None
 
     def start(self) -> None:
-        context = multiprocessing.get_context("fork")
-        self.pipe, sender = context.Pipe(duplex=False)
-        self.process = context.Process(target=self._child, args=(sender,))
-        self.process.start()
-        sender.close()
+        self._folder = Path(tempfile.mkdtemp(prefix="chorale-simulate-"))
+        self._resources.callback(shutil.rmtree, self._folder, ignore_errors=True)
+        holder = self._resources.enter_context(socket.socket())  # It keeps the port free, but lets a server listen there.
+        holder.bind(("127.0.0.1", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.output, sender = os.pipe()
+        self._resources.callback(os.close, self.output)
+        self._resources.callback(os.close, sender)  # Without a writer the pipe would always be ready.
+        os.set_blocking(self.output, False)
+        for rank in range(self.run.workers):
+            arguments = str(self._folder), rank, self.run.workers, holder.getsockname()[1], os.getpid(), sender
+            process = multiprocessing.get_context("fork").Process(target=self.work, args=arguments)
+            process.start()
+            self.processes.append(process)
 
-    def _child(self, pipe) -> None:
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # The launcher handles Ctrl-C.
-        sys.stdout = output = _Lines(pipe)
-        first = None
+    def _read_events(self, rank: int) -> None:
+        """The last record may be incomplete."""
+        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError), \
+                open(self._folder / f"events{rank}", "rb") as file:
+            file.seek(self._offsets[rank])
+            while True:
+                events, self._offsets[rank] = pickle.load(file), file.tell()
+                for event in events:
+                    self.run.add(rank, *event)
 
-        def progress(steps: int, expected_steps: Optional[int], on_gpu: bool) -> None:
-            nonlocal first
-            first = first or (time.monotonic(), steps)
-            pipe.send(dict(steps=steps, expected_steps=expected_steps, on_gpu=on_gpu,
-                           step_seconds=(time.monotonic() - first[0]) / max(1, steps - first[1]),
-                           peak_bytes=1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
-
-        result = self.work(progress)
-        if output.rest:
-            output.write("\n")
-        pipe.send(dict(result=result))
+    def _read_output(self, show: Callable[[str], None], last: bool = False) -> None:
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(64):
+                self._text += os.read(self.output, 1 << 16)
+        *lines, self._text = (self._text + b"\n" * (last and self._text[-1:] not in b"\n")).split(b"\n")
+        for line in lines:
+            show(f"[{self.name}] {line.decode(errors='replace')}")
 
     def receive(self, show: Callable[[str], None]) -> bool:
-        """Read the pending messages, and return whether the job has ended."""
-        alive = self.process.is_alive()
-        try:
-            while self.pipe.poll():
-                message = self.pipe.recv()
-                if isinstance(message, str):
-                    show(f"[{self.name}] {message}")
-                else:
-                    vars(self).update(message)
-        except (EOFError, OSError):
-            return True
-        return not alive or self.result is not None
+        """Read what the workers have written, and return whether the job has ended."""
+        codes, now = [process.exitcode for process in self.processes], time.monotonic()
+        self._read_output(show)
+        self._read_events(0)
+        if self.run.steps:
+            self._first = self._first or (now, self.run.steps)
+            self.step_seconds = (now - self._first[0]) / max(1, self.run.steps - self._first[1])
+        if any(codes):
+            self._failed_at = self._failed_at or now
+        elif None in codes and free_bytes() < LEAST_FREE_BYTES:
+            self.failure = "memory", "the workers have filled the memory: use fewer workers, or --jobs=1"
+        return (None not in codes or self.run.has_enough or self.failure is not None or
+                (self._failed_at is not None and now > self._failed_at + GRACE_SECONDS))
 
-    def stop(self, grace: float) -> None:
-        self.process.join(grace)
-        self.process.kill()
-        self.process.join()
-        self.pipe.close()
+    def stop(self, show: Callable[[str], None]) -> None:
+        codes = [process.exitcode for process in self.processes]
+        for process in self.processes:
+            process.kill()
+        for process in self.processes:
+            process.join()
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # The group keeps the id while it has members.
+                os.killpg(process.pid, signal.SIGKILL)
+        with self._resources:
+            if self.processes:
+                self._read_output(show, last=True)
+                for rank in range(self.run.workers):
+                    self._read_events(rank)
+                self.failure = self.failure or (None if self.run.has_enough else self._cause(codes))
 
-    def crash(self) -> str:
-        if self.process.exitcode == -signal.SIGKILL:
-            return "the process was killed, probably for lack of memory: use fewer workers, or --jobs=1"
-        return f"the process ended with code {self.process.exitcode}: check that the script runs alone"
+    def _cause(self, codes: List[Optional[int]]) -> Optional[Tuple[Optional[str], str]]:
+        """Prefer a worker that died silently, and then the first failure that is no symptom of another."""
+        failure = min(self.run.failures, key=lambda each: each[:2], default=None)
+        for rank, code in enumerate(codes):
+            if code is not None and (code < 0 or not failure) and (code or rank not in self.run.ended):
+                errors = self._folder / f"errors{rank}"
+                tail = errors.read_text(errors="replace").splitlines()[-10:] if errors.exists() else []
+                return None, "\n".join([
+                    f"worker {rank} was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
+                    if code == -signal.SIGKILL else
+                    f"worker {rank} ended with code {code}: check that the script runs under torchrun", *tail])
+        return failure[2:] if failure else None
 
 
 class Queue:
     """Yields jobs as they end. The caller may change `waiting` in between."""
 
     def __init__(self, jobs: List[Job], most: int) -> None:
-        self.waiting, self.running, self.ended, self.most = list(jobs), [], [], most
+        self.waiting, self.most = list(jobs), most
+        self.running: List[Job] = []
+        self.ended: List[Job] = []
         self.next_report, self.line_is_open = time.monotonic() + 2, False
 
     def has_room(self) -> bool:
-        """Another method can need three times the memory: gossip has 6 vectors per worker, synchronous training 2."""
+        """Another method can need three times the memory."""
         return len(self.running) < self.most and all(
-            job.steps >= WARM_STEPS and not job.on_gpu and 3 * job.peak_bytes < free_bytes() for job in self.running)
+            job.run.steps >= WARM_STEPS and 3 * job.run.workers * job.run.private_bytes < free_bytes()
+            for job in self.running)
 
     def status(self) -> str:
         text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting)} done"
-        length = max(job.expected_steps or 0 for job in self.running) or max([0] + [job.steps for job in self.ended])
+        length = max(job.run.declared or 0 for job in self.running) or max([0] + [job.run.steps for job in self.ended])
         pace = max(job.step_seconds for job in self.running)
         if length and pace:
-            lanes = [max(0, length - job.steps) for job in self.running]
+            lanes = [max(0, length - job.run.steps) for job in self.running]
             for _ in self.waiting:
                 lanes[lanes.index(min(lanes))] += length
             text += f", about {duration(max(lanes) * pace)} left"
         elif pace:
-            text += ", time left unknown without Method(steps=)"
-        return text + "".join(f"; {job.name} at step {job.steps}" for job in self.running)
+            text += ", time left unknown without --steps"
+        return text + "".join(f"; {job.name} at step {job.run.steps}" for job in self.running)
 
     def _clear(self) -> None:
         if self.line_is_open:
@@ -145,7 +167,7 @@ class Queue:
         print(line, flush=True)
 
     def _report(self) -> None:
-        if time.monotonic() < self.next_report or not any(job.steps > WARM_STEPS for job in self.running):
+        if time.monotonic() < self.next_report or not any(job.run.steps > WARM_STEPS for job in self.running):
             return
         self._clear()
         self.line_is_open = terminal = sys.stderr.isatty()
@@ -153,12 +175,12 @@ class Queue:
         print(text, end="", file=sys.stderr, flush=True)
         self.next_report = time.monotonic() + (0.5 if terminal else 30)
 
-    def _start_next(self) -> None:
-        """Ctrl-C is delayed here: Python's fork handlers would swallow it, or the new process would not be stopped."""
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    @contextlib.contextmanager
+    def _uninterrupted(self) -> Iterator[None]:
+        """Delay Ctrl-C. Python's fork handlers would swallow it, or some processes would not be stopped."""
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
         try:
-            self.waiting[0].start()
-            self.running.append(self.waiting.pop(0))
+            yield
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -166,16 +188,20 @@ class Queue:
         try:
             while self.waiting or self.running:
                 if self.waiting and self.has_room():
-                    self._start_next()
-                multiprocessing.connection.wait([job.pipe for job in self.running], 1)
+                    with self._uninterrupted():
+                        self.running.append(self.waiting.pop(0))
+                        self.running[-1].start()
+                multiprocessing.connection.wait([job.output for job in self.running], POLL_SECONDS)
                 for job in [job for job in self.running if job.receive(self._show)]:
-                    job.stop(grace=5)
-                    self.running.remove(job)
+                    with self._uninterrupted():
+                        self.running.remove(job)
+                        job.stop(self._show)
                     self.ended.append(job)
                     self._clear()
                     yield job
                 self._report()
         finally:
-            self._clear()
-            for job in self.running:
-                job.stop(grace=0)
+            with self._uninterrupted():
+                self._clear()
+                while self.running:
+                    self.running.pop().stop(self._show)

@@ -1,42 +1,40 @@
-"""chorale.torch.Method, and its workers that are processes. _threads.py has the simulated workers."""
+"""chorale.torch.Method, which gives any script a training method. _takeover.py does so for unchanged DDP scripts."""
 import array
-import ctypes
-import functools
-import math
-import multiprocessing.util
-import os
-import sys
-import threading
-from typing import Any, Callable, Dict, List, Optional, Sequence
+import weakref
+from typing import Any, Callable, Dict, List, Optional
 
 import torch
-import torch.distributed as dist
 from torch import Tensor
+from torch.nn.parallel import DistributedDataParallel as DDP
 
-import chorale
-from . import Error, _exit, _turns
-from ._replica import Replica, assign, clones, flatten
-
-current = threading.local()  # A simulated worker's thread sets `current.worker`.
+from . import Error, _checkpoint, _ddp, _engines, _job, _plugin, _sharded, _training
+from ._replica import Replica, checksum, optimized
+from ._training import Training
 
 _SEED_STRIDE = 1000003  # With a stride of 1, runs with seeds 1 and 2 would share almost all their batches.
-_DEADLINE = 1800  # This is torch's default. The workers wait while rank 0 evaluates or saves.
+_methods: "weakref.WeakSet[Method]" = weakref.WeakSet()
+_first_inputs: "weakref.WeakKeyDictionary[torch.nn.Module, Optional[int]]" = weakref.WeakKeyDictionary()
+
+
+def _wrapped(name: str) -> property:
+    return property(lambda self: getattr(self.optimizer, name), lambda self, value: setattr(self.optimizer, name, value))
 
 
 class Method(torch.optim.Optimizer):
-    """Takes an optimizer's place, and trains the model by a method that `chorale list` shows.
+    """Takes an optimizer's place, and trains the model by a method that `chorale list` shows, or by one in Python.
 
     The script then runs alone, on real workers, or under `python3 -m chorale.simulate`. All workers start with rank 0's
     model. Rank r > 0 gets rank 0's torch seed plus 1000003 r, so split the data set before this call.
+    DDP may wrap the model before or after this call. Each of a model's optimizers needs its own Method.
 
-    method    such as "diloco:period=50"; CHORALE_METHOD and the simulator override it; default: "synchronous"
+    method    such as "diloco:period=50"; CHORALE_METHOD and the launchers override it; default: "synchronous"
     clip      largest norm of the gradient that the optimizer gets, which in synchronous training is the mean
     evaluate  returns one number; rank 0 calls it on the average model, in eval mode and without gradients
     every     steps between evaluations; the initial and the final model are evaluated too
     steps     length of the training loop; the simulator uses it for the time left and for asynchronous methods
 
     `rank` and `size` identify the worker. On all ranks, `evaluations` maps steps to the results of `evaluate`.
-    Real workers also read CHORALE_WIRE, CHORALE_TRANSPORT, CHORALE_INTERFACE and CHORALE_DEADLINE.
+    Real workers also read CHORALE_WIRE, CHORALE_MEETINGS, CHORALE_TRANSPORT, CHORALE_INTERFACE and CHORALE_DEADLINE.
 
     >>> model = torch.nn.Linear(4, 1)
     >>> optimizer = chorale.torch.Method(model, torch.optim.AdamW(model.parameters()), clip=1.0)
@@ -46,6 +44,8 @@ class Method(torch.optim.Optimizer):
     """
 
     # Optimizer.__init__() is not called, because all its attributes belong to the wrapped optimizer.
+    param_groups, defaults, state = _wrapped("param_groups"), _wrapped("defaults"), _wrapped("state")
+
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, method: Optional[str] = None, *,
                  clip: Optional[float] = None, evaluate: Optional[Callable[[], Any]] = None, every: int = 50,
                  steps: Optional[int] = None) -> None:
@@ -55,11 +55,75 @@ class Method(torch.optim.Optimizer):
             if not value >= least:
                 raise Error(f"Method: {name}={value} is too small: use at least {least}")
         self.optimizer = optimizer
-        self._worker = getattr(current, "worker", None) or _process_worker(os.environ.get("CHORALE_METHOD") or method)
-        self.rank: int = self._worker.rank
-        self.size: int = self._worker.size
-        self.evaluations: Dict[int, float] = self._worker.evaluations
-        self._worker.begin(Replica(model, optimizer, clip), evaluate, every, steps)
+        world, spec = _job.group(), _job.chosen_method(method)
+        self.rank: int = world.rank
+        self.size: int = world.size
+        spec = _job.absolute(spec) if spec else "synchronous" if self.size > 1 else None
+        replica = Replica(model.module if isinstance(model, DDP) else model, optimizer, clip)
+        self._training = Training(replica, spec, self._replicas(replica, spec, evaluate), steps or _job.settings.steps,
+                                  evaluate, every)
+        self.evaluations: Dict[int, float] = self._training.evaluations
+        self._entry: Optional[_checkpoint.Entry] = None
+        if spec:
+            self._join(spec, _checkpoint.extract(optimizer.param_groups) or _checkpoint.loaded.pop(optimizer, None))
+        _methods.add(self)
+        for other in [model] if isinstance(model, DDP) else list(_ddp.models):
+            self._take_over(other)
+
+    def _replicas(self, replica: Replica, spec: Optional[str], evaluate: Any) -> _job.Ranks:
+        if spec is None or not any(map(_sharded.is_sharded, replica.trained)):
+            return tuple(range(self.size))
+        if evaluate:
+            raise Error("Method: rank 0 cannot evaluate a sharded model alone: remove evaluate=, and use chorale.log()")
+        return _sharded.join(spec, replica.trained, any_mesh=True)
+
+    def _join(self, spec: str, entry: Optional[_checkpoint.Entry]) -> None:
+        training = self._training
+        replica, group = training.replica, training.group
+        if not training.is_averaged():
+            replica.check(spec)
+        if _job.python_file(spec):
+            _plugin.read(spec)
+        else:
+            _engines.describe(replica, group, spec)
+        signatures, = _job.gather(group, replica.signature())
+        for rank, signature in enumerate(signatures):
+            if signature != signatures[0]:
+                raise Error(f"Method: the tensors of workers 0 and {rank} differ in shape: build the same model on all")
+        _training.watch_scalers()
+        seed, every = _job.group().broadcast(array.array("q", [torch.initial_seed() % (1 << 62), int(training.every)]))
+        training.every, training.function = every, training.function or (float if every else None)
+        others = {id(p) for method in _methods for p in optimized(method.optimizer) if method._training.steps}
+        if entry and entry["steps"]:
+            self._resume(entry, strict=False)
+        else:
+            for tensor in filter(torch.numel, replica.values + replica.untrained()):
+                if id(tensor) not in others:
+                    _job.broadcast(group, tensor)
+            if any(state.get("step") or state.get("momentum_buffer") is not None for state in self.state.values()):
+                _checkpoint.expect_loss(training)
+        training.remember_start()
+        # A resumed worker keeps a random state of its own.
+        keeps = training.steps and len(set(_job.gather(_job.group(), checksum(torch.get_rng_state()))[0])) == self.size
+        if self.rank and not keeps:
+            torch.manual_seed(seed + _SEED_STRIDE * self.rank + training.steps)
+        _first_inputs[replica.model] = None
+        handle = replica.model.register_forward_pre_hook(_note_inputs)
+        training.at_next_step += [handle.remove, lambda: _check_first_pass(training)]
+
+    def _resume(self, entry: _checkpoint.Entry, strict: bool) -> None:
+        _checkpoint.resume(self._training, entry, strict)
+        self._entry = {"statistics": entry.get("statistics", [])}
+
+    def _take_over(self, model: DDP) -> None:
+        training = self._training
+        if not training.spec or training.finished or {*map(id, training.replica.trained)}.isdisjoint(_ddp.parameters_of(model)):
+            return
+        if _job.ranks_of(model.process_group) != training.ranks:
+            raise Error("Method: DDP's group is not that of all workers: remove Method, and use chorale.launch")
+        _ddp.take_over(model, training.spec)
+        if training.engine and not training.is_averaged():  # DDP has just given all workers rank 0's model.
+            _checkpoint.show(training, self._entry or {})
 
     def __getattr__(self, name: str) -> Any:
         if name == "optimizer" or (name.startswith("_") and not name.endswith("_hooks")):
@@ -78,12 +142,13 @@ class Method(torch.optim.Optimizer):
 
         The optimizer skips a parameter that has no gradient. In a mean, a missing gradient counts as zero.
         """
-        if self._worker.finished:
-            raise Error("step: finish() has ended the training: call finish() after the last step")
+        if _training.only_initialises(self.optimizer):
+            return self.optimizer.step()
         with torch.enable_grad():
             loss = closure() if closure else None
-        self._worker.evaluate_start()
-        self._worker.step()
+        self._training.step()
+        if self._training.spec:
+            self._training.replica.drop_gradients()
         return loss
 
     def finish(self) -> None:
@@ -92,222 +157,67 @@ class Method(torch.optim.Optimizer):
         All workers call this after their loop. Otherwise it runs at the end of the script, and the lines after the loop
         see each worker's own model.
         """
-        self._worker.finish()
+        self._training.finish()
 
     def state_dict(self) -> dict:
         """Return this worker's optimizer state and the method's vectors.
 
         In synchronous training without compression, rank 0's state serves all workers. Otherwise save one per rank.
         """
-        worker, loop = self._worker, self._worker.loop
-        resumable = loop is not None and not loop.facts.asynchronous
-        vectors = torch.zeros(loop.facts.state_bytes if resumable else 0, dtype=torch.uint8, device="cpu")
-        if resumable:
-            loop.save(self.rank, vectors.data_ptr())
-        own = {"steps": worker.steps, "rates": worker.replica.rates, "vectors": vectors}
-        return {**self.optimizer.state_dict(), "chorale": own}
+        entry = _checkpoint.entry_of(self._training)
+        state = self.optimizer.state_dict()
+        return {**(_checkpoint.insert(state, entry) if self._training.spec else state), "chorale": entry}
 
     def load_state_dict(self, state_dict: dict) -> None:
         """Resume on all workers. A state from plain or asynchronous training restores only the wrapped optimizer."""
-        worker, own = self._worker, state_dict.get("chorale")
-        if own and worker.loop is None:
-            worker.steps = own["steps"]
-        elif own and len(own["vectors"]):
-            vectors = own["vectors"].cpu().contiguous()
-            worker.loop.load(self.rank, vectors.data_ptr(), len(vectors))
-            worker.replica.load(worker.loop.parameters(self.rank))
-            worker.steps, worker.replica.rates = own["steps"], own["rates"]
-        self.optimizer.load_state_dict({key: value for key, value in state_dict.items() if key != "chorale"})
+        groups = [dict(group) for group in state_dict["param_groups"]]
+        entry = _checkpoint.extract(groups) or state_dict.get("chorale")
+        self.optimizer.load_state_dict({**{key: state_dict[key] for key in state_dict if key != "chorale"},
+                                        "param_groups": groups})
+        if entry:
+            self._resume(entry, strict=True)
+        elif self._training.spec:
+            _checkpoint.expect_loss(self._training)
 
 
-def check_models(signatures: Sequence[int]) -> None:
-    for rank, signature in enumerate(signatures):
-        if signature != signatures[0]:
-            raise Error(f"Method: the tensors of workers 0 and {rank} differ in shape: build the same model on all")
+def _tensors(value: Any) -> List[Tensor]:
+    if isinstance(value, Tensor):
+        return [value] if type(value) is Tensor and value.layout == torch.strided else []
+    return [tensor for part in value for tensor in _tensors(part)] if isinstance(value, (list, tuple)) else []
 
 
-def check_first_gradients(checksums: Sequence[int]) -> None:
-    if len(set(checksums)) < len(checksums):
-        sys.stderr.write("chorale: warning: workers computed equal gradients: they probably read the same batches: "
-                         "use optimizer.rank in the sampler or in NumPy's seed\n")
-
-
-class Worker:
-    """The part that all kinds of workers share. Each kind adds join(), step() and leave()."""
-
-    def __init__(self, rank: int, size: int) -> None:
-        self.rank, self.size = rank, size
-        self.replica: Optional[Replica] = None
-        self.loop: Optional[_turns.Loop] = None
-        self.steps, self.finished, self.evaluations = 0, False, {}
-
-    def begin(self, replica: Replica, function: Optional[Callable], every: int, expected_steps: Optional[int]) -> None:
-        if self.replica:
-            raise Error("Method: a simulated script can create only one: put all parameters into one optimizer")
-        self.replica, self.function, self.expected_steps = replica, function, expected_steps
-        self.every = every if function else 0
-        self.seed = torch.initial_seed() % (1 << 62)
-        self._first_statistics = clones(replica.statistics()) if function and self.rank == 0 else None
-        self.join()  # This replaces `seed` and `every` by those of rank 0.
-        if self.rank:
-            torch.manual_seed(self.seed + _SEED_STRIDE * self.rank)
-
-    def evaluate_start(self) -> None:
-        """This waits for the first step(), because the function may use names that the script defines after Method()."""
-        statistics, self._first_statistics = self._first_statistics, None
-        if statistics is not None and self.steps == 0:
-            self.evaluate(0, self.replica.trained + statistics)
-
-    def is_due(self, steps: int) -> bool:
-        return self.every > 0 and steps % self.every == 0
-
-    def evaluate(self, steps: int, average: List[Tensor]) -> None:
-        if self.rank == 0 and self.every:
-            value = self.replica.evaluate(self.function, average)
-            if value != self.evaluations.get(steps):
-                self.report(steps, value)
-            self.evaluations[steps] = value
-
-    def report(self, steps: int, value: float) -> None:
-        sys.stderr.write(f"chorale: step {steps}: evaluation {value:.9g}\n")
-
-    def finish(self) -> None:
-        if not self.finished:
-            self.finished = True
-            self.leave()
-
-
-def _finish_at_exit(worker: Worker) -> multiprocessing.util.Finalize:
-    def finish() -> None:
-        if not _exit.closer()._cause():
-            worker.finish()
-    return multiprocessing.util.Finalize(None, finish, exitpriority=102)  # Loops close at 101, and groups at 100.
-
-
-class _Plain(Worker):
-    """A single worker without a method only clips and calls the optimizer."""
-
-    def join(self) -> None:
-        self._at_exit = _finish_at_exit(self) if self.every else None
-
-    def step(self) -> None:
-        self.replica.step()
-        self.steps += 1
-        if self.is_due(self.steps):
-            self.evaluate(self.steps, [])
-
-    def leave(self) -> None:
-        if self._at_exit:
-            self._at_exit.cancel()
-        if self.steps not in self.evaluations:
-            self.evaluate(self.steps, [])
-
-
-def _memory(tensor: Tensor) -> memoryview:
-    return memoryview((ctypes.c_char * (tensor.numel() * tensor.element_size())).from_address(tensor.data_ptr()))
-
-
-class _Real(Worker):
-    def __init__(self, group: chorale.Group, method: Optional[str]) -> None:
-        super().__init__(group.rank, group.size)
-        self._group, self._method, self._failed = group, method, False
-
-    def join(self) -> None:
-        self.replica.check()
-        if self.rank == 0:
-            self.replica.warn_of_cuda("each step copies them through host memory: compare a short run with the CPU")
-        check_models(self._gather(self.replica.signature()))
-        self.seed, self.every = self._group.broadcast(array.array("q", [self.seed, int(self.every)]))
-        for tensor in filter(torch.numel, self.replica.untrained()):
-            host = tensor.detach().cpu().contiguous()
-            self._group.broadcast(_memory(host))
-            if host.data_ptr() != tensor.data_ptr() and not torch.equal(host, tensor.cpu()):
-                assign([tensor], [host])
-        self.loop = self.replica.open(self._group, method=self._method, wire=os.environ.get("CHORALE_WIRE"))
-        multiprocessing.util.Finalize(self, _close, (self.loop, self._group), exitpriority=101)
-        self._at_exit = _finish_at_exit(self)
-        self.replica.load(self.loop.parameters(self.rank))
-        if self.rank == 0:
-            sys.stderr.write(f"chorale: method={self.loop.facts.method}, wire={self.loop.facts.wire}, "
-                             f"workers={self.size}, {self._group.description}\n")
-
-    def step(self) -> None:
-        first = self._run_to(_turns.STEP_END)
-        self.steps += 1
-        self.replica.load(self.loop.parameters(self.rank))
-        if first is not None:
-            checksums = self._gather(first)
-            if self.rank == 0:
-                check_first_gradients(checksums)
-            self._share_evaluation(0)
-        if self.is_due(self.steps):
-            self.evaluate(self.steps, self._average())
-            self._share_evaluation(self.steps)
-
-    def leave(self) -> None:
-        self._at_exit.cancel()
-        self._at_exit = None
-        self._run_to(_turns.OVER)
-        self.replica.become(self._average())
-        self.evaluate(self.steps, [])
-        self._share_evaluation(self.steps)
-
-    def _share_evaluation(self, steps: int) -> None:
-        if self.every:
-            self.evaluations[steps], = self._group.broadcast(array.array("d", [self.evaluations.get(steps, math.nan)]))
-
-    def _run_to(self, goal: int) -> Optional[int]:
-        """Perform turns. In the run's first step, return the gradient's checksum."""
-        if self._failed:
-            raise Error("cannot continue the training: an earlier step failed: restart from a checkpoint")
-        rate, checksum = 0.0, None
+def _note_inputs(model: torch.nn.Module, inputs: tuple) -> None:
+    """Dropout makes gradients differ, so only the inputs reveal equal batches."""
+    if hasattr(torch, "compiler") and getattr(torch.compiler, "is_compiling", lambda: True)():
+        return
+    if _first_inputs.get(model, 0) is None and model.training and torch.is_grad_enabled() and _tensors(inputs):
         try:
-            if goal == _turns.OVER:
-                self.loop.finish()
-            while True:
-                turn = self.loop.next(rate)
-                if turn.kind == goal:
-                    return checksum
-                if turn.kind == _turns.PASS:
-                    rate = self.replica.end_pass(self.loop, turn)
-                    checksum = self.replica.checksum(turn.gradient) if self.steps == 0 else None
-                elif turn.kind == _turns.UPDATE:
-                    self.replica.update(self.loop, turn)
-        except BaseException:
-            self._failed = True
-            if self._at_exit:
-                self._at_exit.cancel()
-            raise
-
-    def _gather(self, number: int) -> Sequence[int]:
-        return self._group.allgather(array.array("q", [number]), array.array("q", [0] * self.size))
-
-    def _average(self) -> List[Tensor]:
-        total = flatten(self.replica.statistics(), torch.float64)
-        if len(total):
-            self._group.allreduce(_memory(total).cast("B").cast("d"))
-        return self.replica.average(self.loop, self.rank, total / self.size)
+            _first_inputs[model] = checksum(*_tensors(inputs))
+        except RuntimeError:  # Inside torch.func, a tensor has no memory.
+            del _first_inputs[model]
 
 
-def _close(loop: _turns.Loop, group: chorale.Group) -> None:
-    cause = multiprocessing.util.is_exiting() and _exit.closer()._cause()
-    if cause:  # Closing waits for running exchanges, so the other workers need the cause first.
-        group.abort(cause)
-    loop.close()
+def _check_first_pass(training: Training) -> None:
+    replica, rank = training.replica, _job.place()[0]
+    stepped = {id(p) for method in _methods for p in optimized(method.optimizer)}
+    for p in replica.model.parameters():
+        if p.requires_grad and p.numel() and id(p) not in stepped and not _sharded.is_sharded(p):
+            raise Error(f"Method: the optimizer lacks {replica.name(p)}: "
+                        "add it, give its optimizer a Method too, or call requires_grad_(False) on it")
+    inputs = _first_inputs.pop(replica.model, None)
+    found = _job.gather(training.group, -1 - rank if inputs is None else inputs,
+                        rank if training.is_averaged() else replica.gradient_checksum())
+    for what, sums in reversed(list(zip(("had equal inputs", "computed equal gradients"), found))):
+        if len(set(sums)) < len(sums):
+            _job.warn(f"workers {what}: they probably read the same batches: "
+                      "use optimizer.rank in the sampler or in NumPy's seed")
+            break
 
 
-@functools.lru_cache(maxsize=None)
-def _group_of(pid: int) -> chorale.Group:
-    """A process can join its launcher only once, so all its Methods share a group."""
-    from .torch import Options, _Store
-    options, place = Options(), ()
-    if dist.is_initialized():
-        rank, size = dist.get_rank(), dist.get_world_size()
-        place = _Store(dist.PrefixStore("method", dist.distributed_c10d._get_default_store()), rank, size), rank, size
-    return chorale.open(*place, transport=options.transport, interface=options.interface,
-                        deadline=0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE)
+def _created(model: DDP) -> None:
+    for method in sorted(_methods, key=lambda method: method._training.number):
+        method._take_over(model)
 
 
-def _process_worker(method: Optional[str]) -> Worker:
-    group = _group_of(os.getpid())
-    return _Real(group, method) if method or group.size > 1 else _Plain(0, 1)
+_ddp.on_creation.append(_created)
+_training.finders.append(lambda optimizer: optimizer._training if isinstance(optimizer, Method) else None)

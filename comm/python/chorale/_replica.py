@@ -3,19 +3,22 @@ import contextlib
 import copy
 import ctypes
 import functools
+import io
 import itertools
 import random
 import sys
 import zlib
-from typing import Any, Callable, Iterator, List, Optional, Sequence, Tuple
+from typing import Any, Callable, Container, Iterator, List, Optional, Sequence, Tuple
 
 import torch
 from torch import Tensor
 
 from . import Error, _turns
+from ._sharded import local
 
 # torch's optimizers have these names for the vectors of a turn.
 _MOMENTS = {"momentum": ("momentum_buffer", "exp_avg"), "squares": ("exp_avg_sq", "square_avg")}
+_DTYPES = torch.float32, torch.bfloat16, torch.float16  # The vectors hold all their values.
 _NEGATIVE_ZERO = -1 << 31
 _memcmp = ctypes.PyDLL(None).memcmp
 _memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
@@ -65,106 +68,125 @@ def _wrap(address: int, shapes: Tuple[torch.Size, ...]) -> Tuple[Tensor, List[Te
     return flat, unflatten(flat, shapes)
 
 
-class Replica:
-    """Values are copied in and out, so parameters keep their addresses, strides and devices."""
+def checksum(*tensors: Tensor) -> int:
+    value = 0
+    for host in (local(tensor).detach().cpu().contiguous() for tensor in tensors if local(tensor).numel()):
+        value = zlib.crc32((ctypes.c_char * (host.numel() * host.element_size())).from_address(host.data_ptr()), value)
+    return value
 
-    def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, clip: Optional[float]) -> None:
-        self.model, self.optimizer, self.clip = model, optimizer, clip
+
+def optimized(optimizer: torch.optim.Optimizer) -> List[Tensor]:
+    return [p for group in optimizer.param_groups for p in group["params"]]
+
+
+class Replica:
+    """Values are copied in and out, so parameters keep their addresses, strides and devices.
+
+    `shared` has the id() of each parameter that the workers share; the default is all that require a gradient.
+    """
+
+    def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, clip: Optional[float],
+                 shared: Optional[Container[int]] = None) -> None:
+        self.model, self.optimizer, self.clip, self._shared = model, optimizer, clip, shared
+        self.optimize: Callable[[], Any] = lambda: optimizer.step()  # A scheduler replaces this attribute later.
         self._listed = self._trainable()
-        self.trained = [p for p in dict.fromkeys([*model.parameters(), *self._optimized()]) if id(p) in self._listed]
-        self.shapes, self.sizes = tuple(p.shape for p in self.trained), [p.numel() for p in self.trained]
+        self.trained = [p for p in dict.fromkeys([*model.parameters(), *optimized(optimizer)]) if id(p) in self._listed]
+        self.shapes = tuple(local(p).shape for p in self.trained)
+        self.sizes = [shape.numel() for shape in self.shapes]
         self._starts = torch.tensor([0, *itertools.accumulate(self.sizes)][:-1], device="cpu")
         self._unused = [False] * len(self.trained)
         self.rates = self._current_rates()  # Each parameter group had these rates in the last pass.
 
-    def _optimized(self) -> List[Tensor]:
-        return [p for group in self.optimizer.param_groups for p in group["params"]]
+    @property
+    def values(self) -> List[Tensor]:
+        """This worker's part of each trained parameter."""
+        return [local(p) for p in self.trained]
 
     def _trainable(self) -> set:
-        return {id(p) for p in self._optimized() if p.requires_grad and p.numel()}
+        return {id(p) for p in optimized(self.optimizer)
+                if (p.requires_grad if self._shared is None else id(p) in self._shared) and local(p).numel()}
 
     def _current_rates(self) -> list:
         return [copy.deepcopy(group.get("lr")) for group in self.optimizer.param_groups]
 
-    def _name(self, parameter: Tensor) -> str:
+    def name(self, parameter: Tensor) -> str:
         return next((name for name, p in self.model.named_parameters() if p is parameter), "a parameter")
 
-    def check(self) -> None:
-        if isinstance(self.model, torch.nn.parallel.DistributedDataParallel):
-            raise Error("Method: DistributedDataParallel already averages the gradients: pass the model without it")
-        if isinstance(self.optimizer, torch.optim.LBFGS):
-            raise Error("Method: LBFGS needs several passes per step: use another optimizer")
+    def check(self, spec: str) -> None:
+        if type(self.optimizer).__name__ in ("LBFGS", "ZeroRedundancyOptimizer", "PostLocalSGDOptimizer"):
+            raise Error(f"{spec}: {type(self.optimizer).__name__} makes passes or exchanges of its own: use another optimizer")
         if not self.trained:
-            raise Error("Method: the optimizer has no parameter that requires a gradient: unfreeze one")
-        for p in self.model.parameters():
-            if p.requires_grad and p.numel() and id(p) not in self._listed:
-                raise Error(f"Method: the optimizer lacks {self._name(p)}: add it, or call requires_grad_(False) on it")
+            raise Error(f"{spec}: the optimizer has no parameter that requires a gradient: unfreeze one")
         for p in self.trained:
-            if p.dtype != torch.float32:
-                raise Error(f"Method: {self._name(p)} is {p.dtype}: use float32 parameters, and autocast for the pass")
-
-    def warn_of_cuda(self, consequence: str) -> None:
-        if any(p.is_cuda for p in self.trained):
-            sys.stderr.write(f"chorale: warning: Method has never been tested with CUDA parameters: {consequence}\n")
+            if p.dtype not in _DTYPES:
+                raise Error(f"{spec}: {self.name(p)} is {p.dtype}: use float32, bfloat16 or float16 parameters")
 
     def signature(self) -> int:
         return zlib.crc32(repr([self.shapes, [(t.shape, t.dtype) for t in self.untrained()]]).encode())
 
     def untrained(self) -> List[Tensor]:
-        return [t for t in (*self.model.parameters(), *self.model.buffers()) if id(t) not in self._listed]
+        return [local(t) for t in (*self.model.parameters(), *self.model.buffers()) if id(t) not in self._listed]
 
     def statistics(self) -> List[Tensor]:
         """Return the buffers that the average model averages. Counters and caches stay as they are."""
-        saved = {id(value) for value in self.model.state_dict(keep_vars=True).values()}
-        return [buffer for buffer in self.model.buffers() if buffer.is_floating_point() and id(buffer) in saved]
+        return [buffer for _, buffer in self.saved_buffers() if buffer.is_floating_point()]
 
-    def open(self, group: Any, **options: Any) -> _turns.Loop:
-        start = flatten(self.trained, torch.float32)
-        self.start_checksum = self.checksum(start.data_ptr())
-        loop = _turns.Loop(group, self.sizes, start=start.data_ptr(), **options)
-        if loop.facts.needs_sgd and not isinstance(self.optimizer, torch.optim.SGD):
-            loop.close()
-            raise Error(f"{loop.facts.method}: {type(self.optimizer).__name__} has no SGD momentum: use torch.optim.SGD")
-        return loop
+    def saved_buffers(self) -> List[Tuple[torch.nn.Module, Tensor]]:
+        """Return the buffers of the model's state, each with its module."""
+        found = {id(buffer): (module, buffer) for module in self.model.modules()
+                 for name, buffer in module._buffers.items()
+                 if buffer is not None and name not in module._non_persistent_buffers_set}
+        return list(found.values())
 
     def load(self, address: int) -> None:
-        assign(self.trained, _wrap(address, self.shapes)[1])
+        assign(self.values, _wrap(address, self.shapes)[1])
 
-    def checksum(self, address: int) -> int:
-        return zlib.crc32((ctypes.c_float * sum(self.sizes)).from_address(address))
+    @torch.no_grad()
+    def differs(self, address: int) -> bool:
+        """Return whether the script has changed its weights since load()."""
+        if not self._trainable() <= self._listed:
+            raise Error("step: a parameter was added or unfrozen after the training began: "
+                        "give the optimizer all parameters unfrozen, and freeze them afterwards")
+        for p, value, part in zip(self.trained, self.values, _wrap(address, self.shapes)[1]):
+            if value.shape != part.shape:
+                raise Error(f"step: {self.name(p)} has changed its shape: resize the model before the training begins")
+            host, part = value.cpu().contiguous(), part.to(value.dtype)
+            if _memcmp(host.data_ptr(), part.data_ptr(), part.element_size() * part.numel()):
+                return True
+        return False
+
+    def gradient_checksum(self) -> int:
+        return checksum(*(p.grad for p in self.trained if p.grad is not None and not p.grad.is_sparse))
+
+    def drop_gradients(self) -> None:
+        for p in self.trained:
+            p.grad = None
+
+    def read_rates(self) -> float:
+        self.rates = self._current_rates()
+        return max((float(rate) for rate in self.rates if rate is not None), default=1.0)
 
     # ---- turns ----
 
     @torch.no_grad()
     def end_pass(self, loop: _turns.Loop, turn: _turns.Turn) -> float:
         """Move the gradients to the library, and return the learning rate."""
-        self._check_unchanged(loop.parameters(turn.rank))
         flat, parts = _wrap(turn.gradient, self.shapes)
         self._unused = [p.grad is None for p in self.trained]
         for p, part in zip(self.trained, parts):
             if p.grad is not None:
                 if p.grad.is_sparse:
-                    raise Error(f"step: the gradient of {self._name(p)} is sparse: use sparse=False")
-                part.copy_(p.grad)
+                    raise Error(f"step: the gradient of {self.name(p)} is sparse: use sparse=False")
+                part.copy_(local(p.grad))
                 p.grad = None
         # -0.0 marks a missing gradient, because a mean is -0.0 only if all its terms are.
         flat[self._starts] += 0.0
         for part in itertools.compress(parts, self._unused):
             part.fill_(-0.0)
-        self.rates = self._current_rates()
+        highest = self.read_rates()
         if loop.facts.needs_sgd and any(rate != self.rates[0] for rate in self.rates):
             raise Error(f"{loop.facts.method}: the parameter groups have different learning rates: use one rate")
-        return max((float(rate) for rate in self.rates if rate is not None), default=1.0)
-
-    def _check_unchanged(self, address: int) -> None:
-        if not self._trainable() <= self._listed:
-            raise Error("step: a parameter was added or unfrozen after Method(): "
-                        "create the Method with all parameters unfrozen, and freeze them afterwards")
-        for p, part in zip(self.trained, _wrap(address, self.shapes)[1]):
-            host = p.cpu().float().contiguous()
-            if host.shape != part.shape or _memcmp(host.data_ptr(), part.data_ptr(), 4 * part.numel()):
-                raise Error(f"step: {self._name(p)} was changed outside the optimizer: "
-                            "load weights before Method(), or load the Method's state_dict too")
+        return highest
 
     @torch.no_grad()
     def update(self, loop: _turns.Loop, turn: _turns.Turn) -> None:
@@ -177,14 +199,13 @@ class Replica:
             self.step()
         for state, part in self._moments(loop, turn):
             part.copy_(state)
-        for p, part in zip(self.trained, _wrap(turn.parameters, self.shapes)[1]):
-            part.copy_(p)
-            p.grad = None
+        assign(_wrap(turn.parameters, self.shapes)[1], self.values)
+        self.drop_gradients()
 
-    def step(self) -> None:
+    def step(self) -> Any:
         if self.clip:
-            torch.nn.utils.clip_grad.clip_grad_norm_(list(dict.fromkeys(self.trained + self._optimized())), self.clip)
-        self.optimizer.step()
+            torch.nn.utils.clip_grad.clip_grad_norm_(list(dict.fromkeys(self.trained + optimized(self.optimizer))), self.clip)
+        return self.optimize()
 
     def _set_gradients(self, address: int, replicated: bool) -> None:
         flat, parts = _wrap(address, self.shapes)
@@ -192,14 +213,17 @@ class Replica:
         for p, part, first, unused in zip(self.trained, parts, firsts, self._unused):
             # Replicated workers must all decide alike, so they rely on the mark alone.
             missing = (first == _NEGATIVE_ZERO or (unused and not replicated)) and not part.any()
-            p.grad = None if missing else torch.empty_like(p).copy_(part)
+            p.grad = None if missing else torch.empty_like(p)
+            if not missing:
+                local(p.grad).copy_(part)
 
     def _moments(self, loop: _turns.Loop, turn: _turns.Turn) -> Iterator[Tuple[Tensor, Tensor]]:
         """Pair the optimizer's state with the vectors that the method uses."""
         for vector, keys in _MOMENTS.items():
             if getattr(turn, vector):
                 states = [self.optimizer.state.get(p, {}) for p in self.trained]
-                pairs = [(state[key], part) for state, part in zip(states, _wrap(getattr(turn, vector), self.shapes)[1])
+                parts = _wrap(getattr(turn, vector), self.shapes)[1]
+                pairs = [(local(state[key]), part) for state, part in zip(states, parts)
                          for key in keys if state.get(key) is not None]
                 if not pairs:
                     raise Error(f"{loop.facts.method}: the optimizer keeps no {' or '.join(keys)}: use one with {vector}")
@@ -216,31 +240,27 @@ class Replica:
         for group, current, _ in changed:
             group["lr"] = current
 
-    def adopt_state(self, other: "Replica", share: bool) -> None:
-        """Replace the optimizer's state by another worker's."""
-        state, source = self.optimizer.state, other.optimizer.state
-        own = dict(zip(map(id, other.trained), self.trained))
-        state.clear()
-        state.update((own.get(id(key), key), value if share else copy.deepcopy(value)) for key, value in source.items())
+    def export(self) -> bytes:
+        """Return what a worker needs, besides the vectors, to become a copy of this one."""
+        file = io.BytesIO()
+        torch.save([[self.optimizer.state.get(p, {}) for p in self.trained], self.statistics(), self.rates], file)
+        return file.getvalue()
+
+    def adopt(self, exported: bytes) -> None:
+        devices = {f"cuda:{k}": str(self.trained[0].device) for k in range(torch.cuda.device_count())}
+        states, statistics, self.rates = torch.load(io.BytesIO(exported), map_location=devices)
+        self.optimizer.state.update(zip(self.trained, states))
+        assign(self.statistics(), statistics)
 
     # ---- the average model: a list of the trained parameters, followed by the statistics ----
 
-    def average(self, loop: _turns.Loop, rank: int, statistics: Tensor) -> List[Tensor]:
-        """`rank` is a living worker, and `statistics` is the flat mean of statistics()."""
-        flat = torch.empty(loop.facts.count, dtype=torch.float32, device="cpu")
-        if loop.facts.exact and not loop.facts.asynchronous:  # The mean of equal values can have a rounding error.
-            flat.copy_(_wrap(loop.parameters(rank), self.shapes)[0])
-        else:
-            loop.average(flat.data_ptr())
-        return unflatten(flat, self.shapes) + unflatten(statistics, [buffer.shape for buffer in self.statistics()])
-
     def become(self, average: List[Tensor]) -> None:
-        assign(self.trained + self.statistics(), average)
+        assign(self.values + self.statistics(), average)
 
     @torch.no_grad()
     def evaluate(self, function: Callable[[], Any], average: List[Tensor]) -> float:
         """Leave the parameters, statistics, modes and random states as they were."""
-        own, state = clones(self.trained + self.statistics()), random_state()
+        own, state = clones(self.values + self.statistics()), random_state()
         modes = [(module, module.training) for module in self.model.modules()]
         try:
             self.become(average)

@@ -25,12 +25,18 @@ class Options(ctypes.Structure):
 class Facts(ctypes.Structure):
     _fields_ = [*_named(c_char_p, "method wire platform meetings"), *_named(c_size_t, "count state_bytes"),
                 *_named(c_uint64, "steps schedules"),
-                *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd")]
+                *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd"),
+                *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p)]
 
 
 class Turn(ctypes.Structure):
     _fields_ = [("size", c_size_t), *_named(c_int, "kind rank for_all donor"), *_named(c_uint64, "step number"),
                 ("rate", c_double), *_named(c_void_p, "parameters gradient momentum squares")]
+
+
+class Call(ctypes.Structure):
+    _fields_ = [("step", c_uint64), ("at", c_double), ("collective", c_int), ("spec", c_char_p), ("dtype", c_int),
+                ("count", c_size_t), ("turn", c_uint64), *_named(c_int, "compressed workers spacing")]
 
 
 _FUNCTIONS = {  # The result comes first, then the arguments.
@@ -45,7 +51,10 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "method_average": (c_int, c_void_p, c_void_p),
     "method_save": (c_int, c_void_p, c_int, c_void_p),
     "method_load": (c_int, c_void_p, c_int, c_void_p, c_size_t),
-    "method_times": (c_int, c_void_p, POINTER(c_double), POINTER(c_double)),
+    "method_load_copy": (c_int, c_void_p, c_int, c_void_p, c_size_t),
+    "method_assign": (c_int, c_void_p, c_void_p),
+    "method_times_with": (c_int, c_void_p, c_int, POINTER(Call), c_size_t, POINTER(c_double), POINTER(c_double)),
+    "place": (c_int, c_void_p, c_int),
 }
 
 
@@ -59,6 +68,10 @@ def _function(name: str) -> Any:
 def names(kind: str) -> List[str]:
     """List the catalogue's entries of the kind "method" or "platform"."""
     return [name.decode() for name in itertools.takewhile(bool, map(_function(f"{kind}_name"), itertools.count()))]
+
+
+def place(group: chorale.Group, node_workers: int) -> None:
+    chorale._check(_function("place")(group._handle, node_workers))
 
 
 class Loop:
@@ -95,8 +108,9 @@ class Loop:
     def finish(self) -> None:
         chorale._check(self._call("finish"))
 
-    def parameters(self, rank: int) -> Optional[int]:
-        return self._call("parameters", rank)
+    def parameters(self, rank: int) -> int:
+        """A dead worker's address is 0."""
+        return self._call("parameters", rank) or 0
 
     def average(self, address: int) -> None:
         chorale._check(self._call("average", address))
@@ -104,13 +118,16 @@ class Loop:
     def save(self, rank: int, address: int) -> None:
         chorale._check(self._call("save", rank, address))
 
-    def load(self, rank: int, address: int, size: int) -> None:
-        chorale._check(self._call("load", rank, address, size))
+    def assign(self, address: int) -> None:
+        chorale._check(self._call("assign", address))
+
+    def load(self, rank: int, address: int, size: int, copy: bool = False) -> None:
+        chorale._check(self._call("load_copy" if copy else "load", rank, address, size))
         self._read_facts()  # A state of an earlier release can select that release's algorithm.
 
-    def times(self) -> Tuple[List[float], List[float]]:
+    def times(self, calls: Sequence[Call] = (), shards: int = 1) -> Tuple[List[float], List[float]]:
         seconds, sent = ((c_double * (self.facts.steps + 1))() for _ in range(2))
-        chorale._check(self._call("times", seconds, sent))
+        chorale._check(self._call("times_with", shards, (Call * len(calls))(*calls), len(calls), seconds, sent))
         return list(seconds), list(sent)
 
     def _call(self, name: str, *arguments: Any) -> Any:

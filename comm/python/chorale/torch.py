@@ -14,14 +14,12 @@ from torch import Tensor
 
 import chorale
 from . import _backend
-from ._calls import Options, Store, counts
+from ._calls import Options, counts
 from ._method import Method
 from ._process_group import ProcessGroup, calls_of
 from ._work import Work, never_compiled
 
 __all__ = ["Method", "Options", "ProcessGroup", "Work", "allreduce_hook", "counts"]
-
-_Store = Store
 
 
 @never_compiled

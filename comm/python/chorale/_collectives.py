@@ -1,0 +1,83 @@
+"""Watches the collectives that a script makes itself. They take simulated time, and asynchronous runs refuse them.
+
+The simulator has no schedule for some, and times the nearest one: reduce as a broadcast, send as a broadcast to one
+worker, gather and all-to-all as an allgather, and scatter as a reduce-scatter.
+"""
+import functools
+from typing import Any, Callable, Optional
+
+import torch.distributed as dist
+from torch import Tensor
+from torch._C import _distributed_c10d as c10d
+from torch.nn.parallel import DistributedDataParallel as DDP
+
+from . import Error, _job, _library, _record
+from ._patch import around
+from ._record import ALLGATHER, ALLREDUCE, BROADCAST, REDUCE_SCATTER
+
+refused_by: Optional[str] = None  # the asynchronous method that is running
+
+# name: the collective that times it, the argument that has its size, and whether that argument has all blocks
+_CALLS = {**dict.fromkeys(["allreduce", "allreduce_coalesced"], (ALLREDUCE, 0, False)),
+          **dict.fromkeys(["broadcast", "reduce", "send"], (BROADCAST, 0, False)),
+          **dict.fromkeys(["allgather", "allgather_coalesced", "_allgather_base", "all_gather_single", "gather",
+                           "allgather_into_tensor_coalesced", "all_gather_single_coalesced", "gather_single"],
+                          (ALLGATHER, 1, False)),
+          **dict.fromkeys(["alltoall", "alltoall_base", "all_to_all_single"], (ALLGATHER, 1, True)),
+          **dict.fromkeys(["reduce_scatter", "_reduce_scatter_base", "reduce_scatter_single", "scatter",
+                           "reduce_scatter_tensor_coalesced", "reduce_scatter_single_coalesced"],
+                          (REDUCE_SCATTER, 0, False)),
+          "barrier": (ALLREDUCE, None, False)}
+
+
+def _bytes(value: Any) -> int:
+    if isinstance(value, Tensor):
+        return value.numel() * value.element_size()
+    return sum(map(_bytes, value)) if isinstance(value, (list, tuple)) else 0
+
+
+def _note(name: str, group: Any, arguments: tuple) -> None:
+    if refused_by:
+        raise Error(f"{refused_by}: the script calls {name} in its loop, but asynchronous workers make different numbers "
+                    "of steps: remove the call, or use fixed partners")
+    collective, index, whole = _CALLS[name]
+    if not _record.current.simulates or group.size() == 1:
+        return
+    size = _bytes(arguments[index:index + 1]) if index is not None else 4
+    size //= group.size() if whole else 1
+    try:
+        ranks = _job.ranks_of(group)
+    except (RuntimeError, ValueError):  # torch does not know a group that the script built itself.
+        ranks = tuple(range(group.size()))
+    if name == "send" and len(arguments) > 1:
+        ranks = ranks[group.rank()], ranks[arguments[1]]
+    length = size if collective in (BROADCAST, ALLGATHER) else (size + 3) // 4
+    _record.current.call(_record.Call(collective, None, _library.I32, length, len(ranks), max(1, _job.spacing(ranks))))
+
+
+def _watch(owner: type, name: str) -> None:
+    original = getattr(owner, name)
+
+    def call(self: Any, *arguments: Any, **named: Any) -> Any:
+        if name in _CALLS and not _record.current.waits:  # One call of a group may make another.
+            _note(name, self, arguments)
+        with _record.current.waiting():
+            return original(self, *arguments, **named)
+
+    # pybind11 recognises a call of the base class by the frame's name. Without it, subclasses would recurse.
+    call.__code__ = call.__code__.replace(co_name=name)
+    setattr(owner, name, functools.wraps(original)(call))
+
+
+@functools.lru_cache(maxsize=None)
+def watch() -> None:
+    from . import torch as backend
+    for owner in dist.ProcessGroup, backend.ProcessGroup, c10d.Work, backend.Work:
+        for name in {*_CALLS, "wait"} & set(vars(owner)):
+            _watch(owner, name)
+
+    @around(DDP, "_distributed_broadcast_coalesced")
+    def buffers(original: Callable, model: DDP, tensors: list, *arguments: Any, **named: Any) -> None:
+        _note("broadcast", model.process_group, (tensors,))
+        with _record.current.waiting():
+            original(model, tensors, *arguments, **named)

@@ -1,0 +1,213 @@
+"""Trains an unchanged DDP or FSDP2 script by the chosen method. chorale.launch and chorale.simulate use this.
+
+Every optimizer's step() is intercepted. If it updates parameters that DDP would average, the method makes the step.
+"""
+import contextlib
+import functools
+import os
+import runpy
+import sys
+import weakref
+from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence
+
+import torch
+from torch.nn.parallel import DistributedDataParallel as DDP
+from torch.optim import Optimizer
+
+from . import Error, _checkpoint, _ddp, _job, _sharded, _training
+from ._checkpoint import loaded
+from ._patch import around
+from ._replica import Replica, optimized
+from ._training import Training
+
+_optimizers: "weakref.WeakSet[Optimizer]" = weakref.WeakSet()
+_taken: Dict[int, "_Taken"] = {}
+_stepping: List[Optimizer] = []  # An optimizer's step() may call another's.
+
+
+def _spec() -> str:
+    assert _job.settings.method
+    return _job.settings.method
+
+
+class _Taken(Training):
+    """The script sees its optimizer and its gradients as it left them."""
+
+    def __init__(self, optimizer: Optimizer, model: torch.nn.Module, shared: Any, ranks: _job.Ranks) -> None:
+        super().__init__(Replica(model, optimizer, None, shared), _spec(), ranks, _job.settings.steps)
+        self.call: Callable[[], Any] = lambda: type(optimizer).step(optimizer)
+        self.replica.optimize = lambda: _unwatched(optimizer, self.call)
+        self.at_next_step.append(_ddp.check_no_join)
+
+    def step(self, skips: bool = False) -> Any:
+        if self.finished:
+            raise Error(f"step: the script goes on after --steps={self.length}: pass the exact length of its loop")
+        gradients = [p.grad for p in self.replica.trained]
+        result = super().step(skips)
+        for p, gradient in zip(self.replica.trained, gradients) if skips or not self.open().is_plain else ():
+            p.grad = gradient
+        if self.steps == self.length and not self.open().asynchronous:
+            self.finish()
+        return result
+
+    def finish(self) -> bool:
+        if self.engine and self.engine.is_plain:  # DDP leaves nothing to do, and join() allows unequal loops.
+            self.leave()
+            return False
+        return super().finish()
+
+
+def _unwatched(optimizer: Optimizer, call: Callable[[], Any]) -> Any:
+    _stepping.append(optimizer)
+    try:
+        return call()
+    finally:
+        _stepping.pop()
+
+
+def _has_method(optimizer: Any) -> bool:
+    return id(optimizer) in _training.by_optimizer and id(optimizer) not in _taken
+
+
+def _find(optimizer: Any) -> Optional[Training]:
+    """Return the optimizer's training, which begins here if DDP or FSDP has its parameters."""
+    if id(optimizer) in _taken or optimizer not in _optimizers or _has_method(optimizer):
+        return _taken.get(id(optimizer))
+    parameters = optimized(optimizer)
+    claims, sharded = _ddp.claims(parameters), [p for p in parameters if _sharded.is_sharded(p)]
+    model = claims[0].module if len(claims) == 1 else torch.nn.ModuleList(claim.module for claim in claims)
+    if len({claim.ranks for claim in claims}) > 1 and not _job.allreduce_of(_spec()):
+        raise Error(f"{_spec()}: one optimizer has DDP models of different groups: give each its own optimizer")
+    if claims:
+        training = _Taken(optimizer, model, {key for claim in claims for key in claim.parameters}, claims[0].ranks)
+    elif sharded:
+        training = _Taken(optimizer, model, set(map(id, sharded)), _sharded.join(_spec(), sharded, any_mesh=False))
+    elif _job.place()[1] == 1:
+        training = _Taken(optimizer, model, set(map(id, parameters)), (0,))
+    else:
+        return None
+    _taken[id(optimizer)] = training
+    _resume(optimizer)
+    return training
+
+
+def _resume(optimizer: Optimizer) -> None:
+    if optimizer in loaded:
+        training, entry = _taken[id(optimizer)], loaded.pop(optimizer)
+        if entry:
+            _checkpoint.resume(training, entry, strict=False)
+        else:
+            _checkpoint.expect_loss(training)
+
+
+def _check_takes_effect() -> None:
+    """An optimizer outside DDP stays local, as it would under DDP. But the method must get some optimizer."""
+    if _training.by_optimizer or any(_ddp.claims(optimized(other)) or any(map(_sharded.is_sharded, optimized(other)))
+                                     for other in _optimizers):
+        return
+    cause = "no optimizer has DDP's own parameters" if any(_ddp.models.values()) else "the script has no DDP or FSDP2 model"
+    raise Error(f"{_spec()}: {cause}, so the method would never take effect: wrap the model in DistributedDataParallel, "
+                "or add optimizer = chorale.torch.Method(model, optimizer)", "script")
+
+
+def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> Any:
+    if _stepping or _has_method(optimizer) or _training.only_initialises(optimizer):
+        return _unwatched(optimizer, lambda: original(optimizer, *arguments, **named))
+    closure, loss = named.get("closure", arguments[0] if arguments else None), None
+    training = _find(optimizer)
+    if callable(closure) and not (training and training.is_averaged()):  # The pass must come before the method's acts.
+        with torch.enable_grad():
+            loss = closure()
+        arguments, named = (), {**named, "closure": lambda: loss}
+        training = training or _find(optimizer)
+    call = functools.partial(original, optimizer, *arguments, **named)
+    if training is None:
+        _check_takes_effect()
+        return _unwatched(optimizer, call)
+    assert isinstance(training, _Taken)
+    plain, training.call = training.call, call
+    try:
+        result = training.step()
+    finally:
+        training.call = plain
+    return loss if result is None else result
+
+
+def _watch_optimizers(keeps_state: bool) -> None:
+    step = getattr(torch, "_disable_dynamo", lambda function: function)(_step)  # torch.compile cannot trace the library.
+
+    @around(Optimizer, "__init__")
+    def created(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> None:
+        original(optimizer, *arguments, **named)
+        _optimizers.add(optimizer)
+        if not hasattr(type(optimizer).step, "chorale_watches"):
+            around(type(optimizer), "step")(step).chorale_watches = True  # type: ignore[attr-defined]
+
+    @around(Optimizer, "state_dict")
+    def save(original: Callable, optimizer: Optimizer) -> dict:
+        state = original(optimizer)
+        if not keeps_state or _has_method(optimizer):
+            return state
+        return _checkpoint.insert(state, loaded.get(optimizer) or _checkpoint.entry_of(_taken.get(id(optimizer))))
+
+    @around(Optimizer, "load_state_dict")
+    def load(original: Callable, optimizer: Optimizer, state_dict: dict) -> None:
+        original(optimizer, state_dict)
+        if _has_method(optimizer) or optimizer not in _optimizers:
+            return
+        entry = _checkpoint.extract(optimizer.param_groups) or state_dict.get("chorale")
+        if keeps_state and not (entry and entry["steps"] == 0):
+            loaded[optimizer] = entry
+            if _find(optimizer):
+                _resume(optimizer)
+
+
+def _created(model: DDP) -> None:
+    _ddp.take_over(model, _spec())
+    for optimizer in list(loaded):  # DDP has just given all workers rank 0's model.
+        if _ddp.claims(optimized(optimizer)):
+            _find(optimizer)
+
+
+def install() -> None:
+    """Call this once, after filling in _job.settings."""
+    synchronous = bool(_job.allreduce_of(_spec()))
+    _training.begun, _training.unfinished = 0, []  # A forked worker has its parent's.
+    _ddp.on_creation.append(_created)
+    _training.finders.append(_find)
+    _training.watch_scalers()
+    _watch_optimizers(keeps_state=not synchronous)
+    if not synchronous:
+        _sharded.separate_replicas()
+
+    @around(torch.multiprocessing, "spawn")
+    def spawn(*_: Any, **__: Any) -> None:
+        raise Error(f"{_spec()}: the script starts its own workers by mp.spawn, so the method would never take effect: "
+                    "let it read RANK and WORLD_SIZE instead", "script")
+
+
+@contextlib.contextmanager
+def _quiet_exit() -> Iterator[None]:
+    try:
+        yield
+    except SystemExit as request:
+        if request.code:
+            raise
+
+
+def run(command: Sequence[str], module: bool) -> None:
+    """Run the script as Python would, and finish its trainings."""
+    sys.argv = list(command)
+    with _quiet_exit():
+        if module:
+            runpy.run_module(command[0], run_name="__main__", alter_sys=True)
+        else:
+            sys.path[0] = os.path.dirname(os.path.realpath(command[0]))
+            runpy.run_path(command[0], run_name="__main__")
+    for training in list(_training.unfinished):
+        if not training.failed and training.finish() and isinstance(training, _Taken):
+            _job.warn(f"the workers' models differed after step {training.steps}, so a saved model is one worker's own: "
+                      f"pass --steps={training.steps} to end with their average")
+    if not _training.begun:
+        raise Error(f"{_spec()}: {command[0]} made no step with DDP or Method, so the method never took effect: "
+                    "check that it trains", "script")

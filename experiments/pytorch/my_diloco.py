@@ -1,0 +1,21 @@
+"""DiLoCo as a method in Python: --method=my_diloco.py:period=50"""
+from typing import Any
+
+
+def start(worker: Any) -> None:
+    worker.state.update(shared=worker.parameters.clone(), velocity=0.0)
+
+
+def step(worker: Any, period: int = 30, rate: float = 0.7, momentum: float = 0.9) -> None:
+    """This runs after each step of the script's optimizer."""
+    state = worker.state
+    if worker.steps % period == 0:
+        delta = worker.mean(state["shared"] - worker.parameters)
+        state["velocity"] = momentum * state["velocity"] + delta
+        state["shared"] -= rate * (delta + momentum * state["velocity"])
+        worker.parameters = state["shared"]
+
+
+def finish(worker: Any, period: int = 30) -> None:
+    if worker.steps % period:
+        worker.parameters = worker.mean(worker.parameters)

@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# torch.sh BUILD: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
+# The environment takes 6 GB. It stays in the user's cache, and is brought up to date in each run.
+# shellcheck source=tests/experiments/scratch.sh
+source "$(dirname "$0")/../experiments/scratch.sh"
+
+skip_if_sanitized
+environment=${XDG_CACHE_HOME:-$HOME/.cache}/chorale/newest-torch
+newest=$environment/bin/python
+if ! "$newest" -m pip --version &>/dev/null; then
+    for base in $(type -ap python3); do
+        "$base" -m venv --clear "$environment" >output 2>&1 && break
+    done
+fi
+"$newest" -m pip --version &>/dev/null || skip "install python3-venv, which torch needs an environment from"
+timeout 1200 "$newest" -m pip install --quiet --upgrade torch numpy transformers accelerate lightning >output 2>&1 ||
+    skip "pip cannot install the newest torch: $(tail -n 1 output)"
+"$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState
