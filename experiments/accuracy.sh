@@ -36,7 +36,7 @@ def write(name, text):
 
 def simulated_us(row):
     command = [program, "sim", "allreduce", "--allreduce=" + row["allreduce"], "-n", workers, "--platform=" + platform,
-               f"--bytes={row['bytes']}", "--overlap-reduction=no", "--json"]
+               f"--bytes={row['bytes']}", f"--nodes=1x{workers}", "--json"]
     return json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)["time_us"]
 
 
@@ -44,7 +44,7 @@ rows = [row for row in json.load(open(os.path.join(folder, "measured.json"), enc
 sizes = sorted({row["bytes"] for row in rows})
 held_out = set(sizes[1::2])  # every second size, of the same run
 write("fit.json", json.dumps({"rows": [row for row in rows if row["bytes"] not in held_out]}))
-subprocess.run([program, "calibrate", f"--bench={folder}/fit.json", f"--out={platform}", f"--name={transport}"], check=True)
+subprocess.run([program, "calibrate", f"--from={folder}/fit.json", f"--out={platform}", f"--name={transport}"], check=True)
 
 names = list(dict.fromkeys(row["allreduce"] for row in rows))
 error = {(row["allreduce"], row["bytes"]): simulated_us(row) / row["time_us"] - 1 for row in rows if row["bytes"] in held_out}
@@ -53,9 +53,9 @@ table = [f"Simulated / measured - 1, {workers} workers, {transport}, at sizes th
 for size in sorted(held_out):
     table.append(f"| {size} | " + " | ".join(f"{error[name, size]:+.0%}" for name in names) + " |")
 spread = sorted(abs(value) for value in error.values())
-fitted = [line.strip() for line in open(platform, encoding="utf-8") if line.startswith(("link inter", "reduce"))]
+fitted = [line.strip() for line in open(platform, encoding="utf-8") if line.startswith(("link intra", "reduce"))]
 table += ["", f"Median error {statistics.median(spread):.0%}, 95th percentile {spread[int(len(spread) * 0.95) - 1]:.0%}, "
-          f"{len(spread)} points. Fitted: {'; '.join(fitted)}."]
+          f"{len(spread)} points. Fitted, besides the pieces: {'; '.join(fitted)}."]
 write("table.md", "\n".join(table) + "\n")
 PYTHON
 publish simulator "$folder/table.md"

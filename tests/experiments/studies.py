@@ -145,8 +145,8 @@ class Clusters(unittest.TestCase):
         (folder / "sources.csv").write_text("\n".join(sources) + "\n")
         page = folder / "page.md"
         page.write_text("above\n<!-- begin clusters -->\nstale\n<!-- end -->\nbelow\n")
-        table = subprocess.check_output([sys.executable, "-B", ROOT / "experiments/studies/clusters.py", folder, f"--program={PROGRAM}",
-                                         f"--plot={folder}/plot.png", f"--record={page}"], text=True)
+        table = subprocess.check_output([sys.executable, "-B", ROOT / "experiments/studies/clusters.py", folder,
+                                         f"--program={PROGRAM}", f"--plot={folder}/plot.png", f"--record={page}"], text=True)
         self.assertIn("smallest multi-node log | 22 | 20.0 % | 20 % |", table)  # 1 / 1.25 - 1
         self.assertIn("up to 32 nodes | 8 | 20.0 % | 20 % |", table)
         self.assertEqual(page.read_text(), f"above\n<!-- begin clusters -->\n\n{table}\n<!-- end -->\nbelow\n")
@@ -156,8 +156,8 @@ class Clusters(unittest.TestCase):
 class Advice(unittest.TestCase):
     def test_the_table_follows_the_runs(self):
         """A loaded machine only makes steps longer, so measured times get lower bounds alone."""
-        table = subprocess.check_output([ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", f"--out={FOLDER}/advice",
-                                         "--rates=2Gbit/s", "--layouts=2x1", "--models=even", "--buckets=1M", "--steps=1"], text=True)
+        words = ["--rates=2Gbit/s", "--layouts=2x1", "--models=even", "--buckets=1M", "--steps=1", f"--out={FOLDER}/advice"]
+        table = subprocess.check_output([ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", *words], text=True)
         rows = rows_of("advice/runs.csv")
         predicted, measured = ([float(row[key]) for row in rows] for key in ("predicted_ms", "measured_ms"))
         self.assertEqual(predicted[0], min(predicted), "plan's winner comes first")
