@@ -30,7 +30,7 @@ MOMENT = timedelta(seconds=0.2)
 
 
 def since(*version):
-    return unittest.skipIf(TORCH < version, f"torch {version[0]}.{version[1]} has this feature first")
+    return unittest.skipIf(TORCH < version, f"needs torch {version[0]}.{version[1]} or later")
 
 
 def total(rank, group=None):

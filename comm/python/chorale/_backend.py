@@ -13,8 +13,8 @@ def _create(group, options):
         return _torch_backend.Backend(*arguments)
     wanted = str(sys._getframe(1).f_locals.get("backend", "")).lower()  # torch passes the other backends nowhere.
     if {part.split(":")[-1] for part in wanted.split(",")} - {"chorale", ""}:
-        print_once(f'warning: chorale runs the calls of all devices in "{wanted}": torch before 2.14 cannot mix it with '
-                   "another backend: update torch, or use chorale.torch.allreduce_hook")
+        print_once(f'warning: chorale runs the calls of all devices in "{wanted}": torch before 2.14 cannot mix it '
+                   "with another backend: update torch, or use chorale.torch.allreduce_hook")
     return ProcessGroup(*arguments)
 
 

@@ -174,7 +174,7 @@ class Calls:
             return self.fall_back("allreduce", reason, tensors, opts)
         if not bucket:
             return self._allreduce(tensors, Host(tensors), opts, blocking)
-        # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before it would delay DDP's copies of the
+        # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before it would delay the copies of
         # earlier buckets. So DDP sees no failure, and a callback raises it afterwards, still within backward().
         work = self._allreduce(tensors, self._buckets.host(tensors[0]), opts)
         work._future_fails = not _after_backward(lambda: _after_backward(work.wait))

@@ -68,11 +68,13 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     >>> dist.all_reduce(torch.frombuffer(memory, dtype=torch.float32))
     """
 
+    options: Any = None  # This hides a read-only property of torch 2.0 to 2.5.
+
     def __init__(self, store: dist.Store, rank: int, size: int, timeout: timedelta,
                  options: Optional[Options] = None) -> None:
         super().__init__(rank, size)
         self._calls, self._store, self._name, self._desc = Calls(store, rank, size, timeout, options), store, "", ""
-        self.options: Options = self._calls.options
+        self.options = self._calls.options
         self.group: chorale.Group = self._calls.group
 
     def allreduce(self, tensors: Any = None, opts: Any = None, *more: Any, **named: Any) -> _c10d.Work:

@@ -84,7 +84,7 @@ class Backend(_Base):
     def split(self, store: dist.Store, ranks: List[int], opts: Any) -> Optional["Backend"]:
         if self.rank() not in ranks:
             if TORCH < (2, 16):
-                raise chorale.Error("split_group: torch before 2.16 crashes on a worker without a part: give it its own")
+                raise chorale.Error("split_group: torch before 2.16 crashes on a worker without a part: give it one")
             return None
         keys = dist.PrefixStore(f"split-{zlib.crc32(str(ranks).encode())}", store)
         return Backend(keys, ranks.index(self.rank()), len(ranks), opts._timeout, self.calls.options)
@@ -167,7 +167,7 @@ def _extend_torch() -> Any:
         if not hasattr(dist.ProcessGroup, name):
             setattr(dist.ProcessGroup, name, _Attribute(name, read))
     kernels = torch.library.Library("c10d", "IMPL")
-    for name in ("allreduce_", "allreduce_coalesced_", "broadcast_", "allgather_", "_allgather_base_", "reduce_scatter_",
-                 "_reduce_scatter_base_"):
+    for name in ("allreduce_", "allreduce_coalesced_", "broadcast_", "allgather_", "_allgather_base_",
+                 "reduce_scatter_", "_reduce_scatter_base_"):
         kernels.impl(name, functools.partial(_on_negated_views, getattr(torch.ops.c10d, name).default), "Negative")
     return kernels  # The cache keeps them registered.
