@@ -4,6 +4,7 @@
 
 #include <math.h>
 
+#include "nn/cpu/ahead.h"
 #include "nn/cpu/shuffle.h"
 
 #define BODY static inline __attribute__((always_inline)) void
@@ -27,6 +28,14 @@ enum { EXACT_EVERY = LANES * 512 };
 #define POSITIVE(x) (~((x) <= 0.0F))
 #define KEEP(mask, x) ((vec)((ints)(x) & (mask)))
 
+/* Prefetch for a later trip. On Skylake, this doubles the speed of stores to memory. */
+BODY prefetch(const float *p, int u)
+{
+    enum { DISTANCE = 32 * LINE };
+    if (WIDTH == LINE)
+        fetch_soon(p, (size_t)u * WIDTH + DISTANCE);
+}
+
 BODY fold(const vec *vector, double *sum)
 {
     for (int u = 0; u < VECTORS; u++)
@@ -44,6 +53,7 @@ BODY statistics_trip(const float *x, const float *center, int vectors, vec *sum,
 {
     UNROLL
     for (int u = 0; u < vectors; u++) {
+        prefetch(x, u);
         vec d = LOAD(x, u) - LOAD(center, u);
         sum[u] += d;
         square[u] += d * d;
@@ -74,8 +84,12 @@ BODY scale_shift_trip(const float *x, const float *add, const float *scale, cons
     UNROLL
     for (int u = 0; u < vectors; u++) {
         vec v = LOAD(x, u) * LOAD(scale, u) + LOAD(shift, u);
-        if (add)
+        prefetch(x, u);
+        prefetch(y, u);
+        if (add) {
+            prefetch(add, u);
             v += LOAD(add, u);
+        }
         if (relu)
             v = KEEP(POSITIVE(v), v);
         STORE(y, u) = v;
@@ -114,8 +128,14 @@ BODY masked_gradient(const struct norm_gradient *in, size_t i, int u, enum mask_
 {
     *x = LOAD(in->x + i, u);
     *g = LOAD(in->gradient + i, u);
-    if (more)
+    prefetch(in->x + i, u);
+    prefetch(in->gradient + i, u);
+    if (mask == MASK_BY_RESULT)
+        prefetch(in->result + i, u);
+    if (more) {
+        prefetch(in->more + i, u);
         *g += LOAD(in->more + i, u);
+    }
     if (mask == MASK_BY_INPUT)
         *g = KEEP(POSITIVE(*x * LOAD(in->scale, u) + LOAD(in->shift, u)), *g);
     else if (mask == MASK_BY_RESULT)
@@ -185,6 +205,7 @@ BODY apply_trip(const struct norm_gradient *in, size_t i, enum mask_kind mask, b
     for (int u = 0; u < vectors; u++) {
         vec x, g;
         masked_gradient(in, i, u, mask, more, &x, &g);
+        prefetch(dx + i, u);
         STORE(dx + i, u) = LOAD(a, u) * g - LOAD(b, u) * (x - LOAD(in->mean, u)) - LOAD(c, u);
     }
 }

@@ -6,10 +6,12 @@
  *   backward-weights   input channels   output channels   pixels */
 #include "nn/cpu/pointwise.h"
 
+#include "nn/cpu/ahead.h"
+
 enum { WIDTH = 16, SQUARE = WIDTH * WIDTH };           /* a vector of WIDTH floats is one cache line */
 enum { ROWS = 6, GROUPS = 4, PANEL = GROUPS * WIDTH }; /* the registers hold ROWS x PANEL sums */
 /* Limits of a block, tuned on Skylake with 1 MiB of L2. The depths affect the rounding. */
-enum { MOST_ROWS = 384, MOST_DEPTH = 128, MOST_WEIGHTS_ROWS = 256, MOST_WEIGHTS_DEPTH = 256 };
+enum { MOST_ROWS = 528, MOST_DEPTH = 128, MOST_WEIGHTS_ROWS = 256, MOST_WEIGHTS_DEPTH = 256 };
 
 size_t pointwise_scratch(const struct pointwise *pointwise)
 {
@@ -22,7 +24,7 @@ size_t pointwise_scratch(const struct pointwise *pointwise)
 #define TARGET __attribute__((target("avx512f")))
 #define BODY static inline __attribute__((always_inline, target("avx512f")))
 #define UNROLL _Pragma("GCC unroll 16")
-#define UNROLL_4 _Pragma("GCC unroll 4")
+#define ROLLED _Pragma("GCC unroll 1") /* longer loops are slower if two threads share the core */
 
 bool pointwise_supported(const struct value *source, const struct value *result)
 {
@@ -82,33 +84,27 @@ struct product {
     size_t panels;
 };
 
-/* `runs` sequences of `lines` vectors each, `stride` floats apart. */
-struct region {
-    const float *start;
-    size_t runs, lines, stride;
-};
-
-static struct region tensor_region(const struct value *value, const float *data, struct range channels,
-                                   struct range pixels)
+static struct lines tensor_region(const struct value *value, const float *data, struct range channels,
+                                  struct range pixels)
 {
-    return (struct region){.start =
-                               data + value_offset(value, pixels.image, channels.first / WIDTH) + pixels.first * WIDTH,
-                           .runs = channels.count / WIDTH,
-                           .lines = pixels.count,
-                           .stride = value_block_stride(value)};
+    return (struct lines){.start =
+                              data + value_offset(value, pixels.image, channels.first / WIDTH) + pixels.first * WIDTH,
+                          .runs = channels.count / WIDTH,
+                          .lines = pixels.count,
+                          .stride = value_block_stride(value)};
 }
 
-static struct region weights_region(size_t inputs, const float *weights, struct range out, struct range in)
+static struct lines weights_region(size_t inputs, const float *weights, struct range out, struct range in)
 {
-    return (struct region){.start = weights + out.first * inputs + in.first * WIDTH,
-                           .runs = out.count / WIDTH,
-                           .lines = in.count,
-                           .stride = inputs * WIDTH};
+    return (struct lines){.start = weights + out.first * inputs + in.first * WIDTH,
+                          .runs = out.count / WIDTH,
+                          .lines = in.count,
+                          .stride = inputs * WIDTH};
 }
 
 /* The operands of one block product. */
 struct block {
-    struct region a, b, c;
+    struct lines a, b, c;
     bool add; /* C holds the sum of earlier blocks */
 };
 
@@ -133,58 +129,19 @@ static struct block block_at(const struct product *of, struct place place)
                           .add = place.depth > 0};
 }
 
-/* ---- prefetching ---- */
-
-/* A stack of regions to prefetch into L2. `line` is the position in the top region's first run. */
-struct ahead {
-    struct region region[3];
-    size_t regions, line;
-    size_t rate; /* lines per WIDTH steps of depth */
-};
-
-static void ahead_add(struct ahead *ahead, struct region region)
-{
-    if (region.runs > 0 && region.lines > 0)
-        ahead->region[ahead->regions++] = region;
-}
-
-/* Spread the prefetches evenly over the multiplication of `block`. A burst would block the loads of the product. */
-static void ahead_pace(struct ahead *ahead, const struct block *block)
-{
-    size_t lines = 0;
-    for (size_t k = 0; k < ahead->regions; k++)
-        lines += ahead->region[k].runs * ahead->region[k].lines;
-    ahead->rate = divide_up(lines * ROWS, block->a.runs * block->a.lines);
-}
-
-BODY void prefetch(struct ahead *ahead)
-{
-    if (ahead->regions == 0)
-        return;
-    struct region *region = &ahead->region[ahead->regions - 1];
-    const size_t end = smaller(ahead->line + ahead->rate, region->lines);
-    for (size_t line = ahead->line; line < end; line++)
-        __builtin_prefetch(region->start + line * WIDTH, 0, 2);
-    ahead->line = end < region->lines ? end : 0;
-    if (end < region->lines)
-        return;
-    if (--region->runs > 0)
-        region->start += region->stride;
-    else
-        ahead->regions--;
-}
-
 /* ---- products ---- */
 
-/* Add the products at depth k, where k < WIDTH. */
-BODY void step(int rows, bool by_weights, size_t k, const float *a, const float *b, size_t b_stride,
+/* Add the products at depth k, where k < WIDTH. a[p] points to row 2p of A. A tile of channels may span two
+ * blocks of channels, but a pair of rows does not. */
+BODY void step(int rows, bool by_weights, size_t k, const float *const *a, const float *b, size_t b_stride,
                __m512 sum[ROWS][GROUPS])
 {
     __m512 column[GROUPS];
     UNROLL for (size_t g = 0; g < GROUPS; g++) column[g] = _mm512_loadu_ps(b + g * b_stride + k * WIDTH);
     UNROLL for (int r = 0; r < rows; r++)
     {
-        const __m512 factor = _mm512_set1_ps(by_weights ? a[k * WIDTH + (size_t)r] : a[(size_t)r * WIDTH + k]);
+        const __m512 factor =
+            _mm512_set1_ps(by_weights ? a[r / 2][k * WIDTH + (size_t)r % 2] : a[0][(size_t)r * WIDTH + k]);
         UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_fmadd_ps(factor, column[g], sum[r][g]);
     }
 }
@@ -193,31 +150,37 @@ BODY void step(int rows, bool by_weights, size_t k, const float *a, const float 
 BODY void tile(int rows, bool by_weights, const struct block *block, size_t first, struct ahead *ahead)
 {
     const size_t depth = block->b.lines, a_stride = block->a.stride, b_stride = block->b.stride;
-    const float *a = block->a.start + (by_weights ? first / WIDTH * a_stride + first % WIDTH : first * WIDTH);
-    const float *b = block->b.start;
+    const size_t c_stride = block->c.stride;
+    const float *a[ROWS / 2], *b = block->b.start;
     float *c = (float *)(size_t)block->c.start + first * WIDTH;
     __m512 sum[ROWS][GROUPS];
     UNROLL for (int r = 0; r < rows; r++)
     {
+        const size_t row = first + (size_t)r;
+        if (r % 2 == 0)
+            a[r / 2] = block->a.start + (by_weights ? row / WIDTH * a_stride + row % WIDTH : row * WIDTH);
         UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_setzero_ps();
     }
-    for (size_t done = 0; done < depth; done += WIDTH) {
-        const size_t steps = by_weights ? smaller(WIDTH, depth - done) : WIDTH;
-        prefetch(ahead);
-        if (!by_weights && done + WIDTH < depth) {
-            UNROLL for (int r = 0; r < rows; r++) __builtin_prefetch(a + a_stride + r * WIDTH);
+    struct cursor cursor = ahead->cursor;
+    size_t left = depth;
+    for (; left >= WIDTH; left -= WIDTH, b += SQUARE) {
+        ahead_turn(ahead, &cursor);
+        if (!by_weights) {
+            const float *soon = left > WIDTH ? a[0] + a_stride : block->a.start + (first + (size_t)rows) * WIDTH;
+            UNROLL for (int r = 0; r < rows; r++) fetch_soon(soon, (size_t)r * WIDTH);
         }
-        if (steps == WIDTH) {
-            UNROLL_4 for (size_t k = 0; k < WIDTH; k++) step(rows, by_weights, k, a, b, b_stride, sum);
-        } else {
-            for (size_t k = 0; k < steps; k++)
-                step(rows, by_weights, k, a, b, b_stride, sum);
+        ROLLED for (size_t k = 0; k < WIDTH; k += 2)
+        {
+            ahead_fetch(&cursor);
+            step(rows, by_weights, k, a, b, b_stride, sum);
+            step(rows, by_weights, k + 1, a, b, b_stride, sum);
         }
-        b += SQUARE;
-        a += by_weights ? SQUARE : a_stride;
+        UNROLL for (int r = 0; r < rows; r += 2) a[r / 2] += by_weights ? SQUARE : a_stride;
     }
+    for (size_t k = 0; by_weights && k < left; k++)
+        step(rows, by_weights, k, a, b, b_stride, sum);
+    ahead->cursor = cursor;
     const bool add = block->add;
-    const size_t c_stride = block->c.stride;
     UNROLL for (size_t g = 0; g < GROUPS; g++)
     {
         UNROLL for (int r = 0; r < rows; r++)
@@ -228,28 +191,27 @@ BODY void tile(int rows, bool by_weights, const struct block *block, size_t firs
     }
 }
 
-TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
+/* Rows that are channels come in multiples of WIDTH. */
+BODY void tiles(bool by_weights, const struct block *block, struct ahead *ahead)
 {
     const size_t rows = block->c.lines;
     size_t first = 0;
-    for (; first + ROWS <= rows; first += ROWS)
-        tile(ROWS, false, block, first, ahead);
+    for (; first + ROWS <= rows && first + 8 != rows; first += ROWS) /* 4 + 4 rows are faster than 6 + 2 */
+        tile(ROWS, by_weights, block, first, ahead);
     for (; first + 4 <= rows; first += 4)
-        tile(4, false, block, first, ahead);
-    for (; first + 2 <= rows; first += 2)
-        tile(2, false, block, first, ahead);
-    if (first < rows)
-        tile(1, false, block, first, ahead);
+        tile(4, by_weights, block, first, ahead);
+    for (; !by_weights && first < rows; first++)
+        tile(1, by_weights, block, first, ahead);
 }
 
-/* A tile must stay within one block of channels: 16 = 6 + 5 + 5. */
+TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
+{
+    tiles(false, block, ahead);
+}
+
 TARGET static void multiply_channels(const struct block *block, struct ahead *ahead)
 {
-    for (size_t first = 0; first < block->c.lines; first += WIDTH) {
-        tile(ROWS, true, block, first, ahead);
-        for (size_t row = ROWS; row < WIDTH; row += ROWS - 1)
-            tile(ROWS - 1, true, block, first + row, ahead);
-    }
+    tiles(true, block, ahead);
 }
 
 /* Transpose 16x16 floats by interleaving rows k and k + 8 four times. */
@@ -272,14 +234,14 @@ BODY void transpose(const float *from, float *to)
 }
 
 /* Copy a block of weights so that its input channels become the vector lanes. */
-TARGET static struct region turn(const struct region *weights, float *scratch)
+TARGET static struct lines turn(const struct lines *weights, float *scratch)
 {
     const size_t depth = weights->runs * WIDTH;
     for (size_t run = 0; run < weights->runs; run++) {
         for (size_t g = 0; g < GROUPS; g++)
             transpose(weights->start + run * weights->stride + g * SQUARE, scratch + g * depth * WIDTH + run * SQUARE);
     }
-    return (struct region){.start = scratch, .runs = GROUPS, .lines = depth, .stride = depth * WIDTH};
+    return (struct lines){.start = scratch, .runs = GROUPS, .lines = depth, .stride = depth * WIDTH};
 }
 
 /* ---- order of the blocks ---- */
@@ -310,11 +272,10 @@ static void multiply_panels(const struct product *of, struct place place, size_t
         struct ahead ahead = {0};
         if (from < to)
             ahead_add(&ahead,
-                      (struct region){later.a.start + from * later.a.stride, to - from, later.a.lines, later.a.stride});
-        if (of->pass != BACKWARD_WEIGHTS)
-            ahead_add(&ahead, following.c);
+                      (struct lines){later.a.start + from * later.a.stride, to - from, later.a.lines, later.a.stride});
+        ahead_add(&ahead, following.c);
         ahead_add(&ahead, following.b);
-        ahead_pace(&ahead, &block);
+        ahead_pace(&ahead, block.a.runs * block.a.lines / ROWS * AHEAD_ROUND);
         if (of->pass == BACKWARD_DATA)
             block.b = turn(&block.b, scratch);
         if (of->pass == BACKWARD_WEIGHTS)

@@ -1,6 +1,7 @@
 /* winograd_body.h - implements winograd.h for vectors of WIDTH floats. Included by winograd8.c and winograd16.c.
  * A "point" is one element of a tile after the Winograd transform. */
 #include "base/memory.h"
+#include "nn/cpu/ahead.h"
 #include "nn/cpu/shuffle.h"
 #include "nn/cpu/taps.h"
 #include "nn/cpu/winograd_wide.h"
@@ -13,27 +14,29 @@ static size_t smaller(size_t a, size_t b)
     return a < b ? a : b;
 }
 
-/* Intrinsics and register tile sizes for each width. */
+/* Intrinsics and register tile sizes for each width. Prefetching is tuned on Skylake, and only for AVX-512. */
 #if WIDTH == 16
 #define EXTENSION "avx512f,avx512vl,avx512bw,avx512dq,avx2,fma"
 #define UNROLL _Pragma("GCC unroll 16")
+#define UNROLL_DEPTH _Pragma("GCC unroll 1") /* longer loops are slower if two threads share the core */
 #define ALL_ZERO() _mm512_setzero_ps()
 #define SPREAD(p) _mm512_set1_ps(*(p))
 #define LOAD(p) _mm512_loadu_ps(p)
 #define STORE(p, x) _mm512_storeu_ps(p, x)
 #define MULTIPLY_ADD(a, b, c) _mm512_fmadd_ps(a, b, c)
 typedef __m512 wide;
-enum { MOST_ROWS = 12, MOST_GROUPS = 4 };
+enum { MOST_ROWS = 12, MOST_GROUPS = 4, GRADIENT_ROWS = 6, PREFETCH = 1 };
 #else
 #define EXTENSION "avx2,fma"
 #define UNROLL _Pragma("GCC unroll 8")
+#define UNROLL_DEPTH UNROLL
 #define ALL_ZERO() _mm256_setzero_ps()
 #define SPREAD(p) _mm256_broadcast_ss(p)
 #define LOAD(p) _mm256_loadu_ps(p)
 #define STORE(p, x) _mm256_storeu_ps(p, x)
 #define MULTIPLY_ADD(a, b, c) _mm256_fmadd_ps(a, b, c)
 typedef __m256 wide;
-enum { MOST_ROWS = 6, MOST_GROUPS = 3 };
+enum { MOST_ROWS = 6, MOST_GROUPS = 3, GRADIENT_ROWS = 4, PREFETCH = 0 };
 #endif
 #define TARGET __attribute__((target(EXTENSION)))
 #define BODY static inline __attribute__((always_inline, target(EXTENSION)))
@@ -42,7 +45,6 @@ enum { MOST_ROWS = 6, MOST_GROUPS = 3 };
 typedef float vec __attribute__((vector_size(4 * WIDTH), aligned(4), may_alias));
 
 enum { KERNEL = 3, TAPS = KERNEL * KERNEL, MOST_SIDE = 6, MOST_POINTS = MOST_SIDE * MOST_SIDE };
-enum { LINE = 16 }; /* number of floats in a cache line */
 
 #define AT(p) (*(vec *)(p))
 #define READ(p) (*(const vec *)(p))
@@ -272,33 +274,41 @@ static struct spot spot_of(const struct grid *grid, size_t tile, size_t step)
                          .x = within % grid->columns * step};
 }
 
-/* Return the offset, in floats, of the first pixel of channel (group * WIDTH) in the given image. */
-static size_t channels_offset(const struct value *value, size_t image, size_t group)
+/* Move to the next tile. This avoids the divisions of spot_of(), which take as long as a transform. */
+static inline void spot_advance(const struct grid *grid, size_t step, struct spot *spot)
+{
+    spot->x += step;
+    if (spot->x < grid->columns * step)
+        return;
+    spot->x = 0;
+    spot->y += step;
+    if (spot->y < grid->rows * step)
+        return;
+    spot->y = 0;
+    spot->image++;
+}
+
+/* Return the offset, in floats, of the first pixel of channel (group * WIDTH) in the first image. */
+static size_t channels_offset(const struct value *value, size_t group)
 {
     const size_t groups = value->block / WIDTH;
-    return value_offset(value, image, group / groups) + group % groups * WIDTH;
+    return value_offset(value, 0, group / groups) + group % groups * WIDTH;
 }
 
 /* Read side x side pixels, starting `before` pixels above and left of `spot`. Pixels outside the image read as 0. */
 BODY void read_tile(const struct value *value, const float *block, const struct spot *spot, int side, size_t before,
                     vec *tile)
 {
-    const size_t width = value->width, s = (size_t)side, b = value->block;
-    if (spot->y >= before && spot->x >= before && spot->y - before + s <= value->height &&
-        spot->x - before + s <= width) {
-        const float *pixel = block + ((spot->y - before) * width + spot->x - before) * b;
-        UNROLL for (size_t i = 0; i < s; i++)
+    const size_t width = value->width, height = value->height, b = WIDTH == 16 ? WIDTH : value->block;
+    block += spot->image * value_image_stride(value);
+    UNROLL for (int i = 0; i < side; i++)
+    {
+        const size_t y = spot->y + (size_t)i - before; /* a negative y wraps around and fails the bound check */
+        const size_t end = y < height ? width : 0;
+        UNROLL for (int j = 0; j < side; j++)
         {
-            UNROLL for (size_t j = 0; j < s; j++) tile[i * MOST_SIDE + j] = READ(pixel + (i * width + j) * b);
-        }
-        return;
-    }
-    for (size_t i = 0; i < s; i++) {
-        size_t y = spot->y + i - before; /* a negative y wraps around and fails the bound check */
-        for (size_t j = 0; j < s; j++) {
-            size_t x = spot->x + j - before;
-            bool inside = y < value->height && x < width;
-            tile[i * MOST_SIDE + j] = inside ? READ(block + (y * width + x) * b) : (vec){0};
+            const size_t x = spot->x + (size_t)j - before;
+            tile[i * MOST_SIDE + j] = x < end ? READ(block + (y * width + x) * b) : (vec){0};
         }
     }
 }
@@ -317,11 +327,18 @@ static size_t point_stride(size_t floats)
     return (lines | 1) * LINE;
 }
 
+/* The callers of the next two functions walk through each point's floats, in more streams than the processor follows. */
 BODY void store_points(const vec *tile, int side, float *to, size_t point)
 {
     UNROLL for (int i = 0; i < side; i++)
     {
-        UNROLL for (int j = 0; j < side; j++) AT(to + (size_t)(i * side + j) * point) = tile[i * MOST_SIDE + j];
+        UNROLL for (int j = 0; j < side; j++)
+        {
+            float *at = to + (size_t)(i * side + j) * point;
+            if (PREFETCH)
+                fetch_soon(at, 2 * LINE);
+            AT(at) = tile[i * MOST_SIDE + j];
+        }
     }
 }
 
@@ -329,7 +346,13 @@ BODY void load_points(const float *from, size_t point, int side, vec *tile)
 {
     UNROLL for (int i = 0; i < side; i++)
     {
-        UNROLL for (int j = 0; j < side; j++) tile[i * MOST_SIDE + j] = READ(from + (size_t)(i * side + j) * point);
+        UNROLL for (int j = 0; j < side; j++)
+        {
+            const float *at = from + (size_t)(i * side + j) * point;
+            if (PREFETCH)
+                fetch_soon(at, 2 * LINE);
+            tile[i * MOST_SIDE + j] = READ(at);
+        }
     }
 }
 
@@ -337,11 +360,11 @@ BODY void load_points(const float *from, size_t point, int side, vec *tile)
 BODY void source_tiles(enum scheme scheme, bool turned, const struct grid *grid, const struct value *value,
                        const float *data, size_t block, size_t first, const struct matrix *to)
 {
-    for (size_t t = 0; t < to->tiles; t++) {
+    struct spot spot = spot_of(grid, first, READ_STEP(scheme, turned));
+    data += channels_offset(value, block);
+    for (size_t t = 0; t < to->tiles; t++, spot_advance(grid, READ_STEP(scheme, turned), &spot)) {
         vec tile[MOST_POINTS];
-        struct spot spot = spot_of(grid, first + t, READ_STEP(scheme, turned));
-        read_tile(value, data + channels_offset(value, spot.image, block), &spot, READ_SIDE(scheme, turned),
-                  READ_BEFORE(scheme, turned), tile);
+        read_tile(value, data, &spot, READ_SIDE(scheme, turned), READ_BEFORE(scheme, turned), tile);
         if (turned)
             BOTH(transform_1d_source_turned, scheme, tile, READ_SIDE(scheme, true), POINTS_SIDE(scheme));
         else
@@ -353,12 +376,30 @@ BODY void source_tiles(enum scheme scheme, bool turned, const struct grid *grid,
 BODY void gradient_tiles(enum scheme scheme, const struct grid *grid, const struct value *value, const float *data,
                          size_t block, size_t first, const struct matrix *to)
 {
-    for (size_t t = 0; t < to->tiles; t++) {
+    struct spot spot = spot_of(grid, first, RESULT_SIDE(scheme));
+    data += channels_offset(value, block);
+    for (size_t t = 0; t < to->tiles; t++, spot_advance(grid, RESULT_SIDE(scheme), &spot)) {
         vec tile[MOST_POINTS];
-        struct spot spot = spot_of(grid, first + t, RESULT_SIDE(scheme));
-        read_tile(value, data + channels_offset(value, spot.image, block), &spot, RESULT_SIDE(scheme), 0, tile);
+        read_tile(value, data, &spot, RESULT_SIDE(scheme), 0, tile);
         BOTH(transform_1d_gradient, scheme, tile, RESULT_SIDE(scheme), POINTS_SIDE(scheme));
         store_points(tile, POINTS_SIDE(scheme), to->data + (block * to->tiles + t) * WIDTH, to->point);
+    }
+}
+
+/* Store the side x side pixels at `spot`, except for those outside the image. */
+BODY void write_tile(const struct value *value, float *block, const struct spot *spot, int side, const vec *tile)
+{
+    const size_t width = value->width, height = value->height, b = WIDTH == 16 ? WIDTH : value->block;
+    block += spot->image * value_image_stride(value);
+    UNROLL for (int i = 0; i < side; i++)
+    {
+        const size_t y = spot->y + (size_t)i, end = y < height ? width : 0;
+        UNROLL for (int j = 0; j < side; j++)
+        {
+            const size_t x = spot->x + (size_t)j;
+            if (x < end)
+                AT(block + (y * width + x) * b) = tile[i * MOST_SIDE + j];
+        }
     }
 }
 
@@ -366,24 +407,16 @@ BODY void gradient_tiles(enum scheme scheme, const struct grid *grid, const stru
 BODY void result_tiles(enum scheme scheme, bool turned, const struct grid *grid, const struct value *value, float *data,
                        size_t block, size_t first, const struct matrix *from)
 {
-    const size_t side = WRITE_SIDE(scheme, turned);
-    for (size_t t = 0; t < from->tiles; t++) {
+    struct spot spot = spot_of(grid, first, WRITE_SIDE(scheme, turned));
+    data += channels_offset(value, block);
+    for (size_t t = 0; t < from->tiles; t++, spot_advance(grid, WRITE_SIDE(scheme, turned), &spot)) {
         vec tile[MOST_POINTS];
-        struct spot spot = spot_of(grid, first + t, side);
         load_points(from->data + t * WIDTH, from->point, POINTS_SIDE(scheme), tile);
         if (turned)
             BOTH(transform_1d_result_turned, scheme, tile, POINTS_SIDE(scheme), WRITE_SIDE(scheme, true));
         else
             BOTH(transform_1d_result, scheme, tile, POINTS_SIDE(scheme), WRITE_SIDE(scheme, false));
-        if (spot.y >= value->height || spot.x >= value->width)
-            continue;
-        float *pixel =
-            data + channels_offset(value, spot.image, block) + (spot.y * value->width + spot.x) * value->block;
-        size_t rows = smaller(side, value->height - spot.y), columns = smaller(side, value->width - spot.x);
-        for (size_t i = 0; i < rows; i++) {
-            for (size_t j = 0; j < columns; j++)
-                AT(pixel + (i * value->width + j) * value->block) = tile[i * MOST_SIDE + j];
-        }
+        write_tile(value, data, &spot, WRITE_SIDE(scheme, turned), tile);
     }
 }
 
@@ -436,6 +469,8 @@ BODY void transpose(vec *row)
 /* Return the offset of the first weight for output channel o * WIDTH and input channel i * WIDTH. */
 static size_t weights_offset(size_t block, size_t in, size_t o, size_t i)
 {
+    if (block == WIDTH) /* avoids the divisions */
+        return (o * in + i * WIDTH) * TAPS * WIDTH;
     const size_t groups = block / WIDTH;
     return ((o / groups * (in / block) + i / groups) * TAPS * block + i % groups * WIDTH) * block + o % groups * WIDTH;
 }
@@ -445,21 +480,22 @@ static size_t weights_offset(size_t block, size_t in, size_t o, size_t i)
 BODY void panel_rows(enum scheme scheme, const float *const *block, size_t b, bool turned, float *to, size_t point)
 {
     vec row[HALVES][TAPS][WIDTH];
-    for (int half = 0; half < HALVES; half++) {
-        UNROLL for (int tap = 0; tap < TAPS; tap++)
-        {
-            vec *rows = row[half][turned ? TAPS - 1 - tap : tap];
+    for (int half = 0; turned && half < HALVES; half++) {
+        for (int tap = 0; tap < TAPS; tap++) {
+            vec *rows = row[half][TAPS - 1 - tap];
             UNROLL for (int i = 0; i < WIDTH; i++) rows[i] = READ(block[half] + ((size_t)tap * b + (size_t)i) * b);
-            if (turned)
-                transpose(rows);
+            transpose(rows);
         }
     }
+    const float *from[HALVES] = {turned ? (const float *)row[0] : block[0], turned ? (const float *)row[1] : block[1]};
+    const size_t side = turned ? WIDTH : b;
     for (int i = 0; i < WIDTH; i++) {
         for (int half = 0; half < HALVES; half++) { /* this is the inner loop, so that stores are contiguous */
             vec tile[MOST_POINTS];
             UNROLL for (int tap = 0; tap < TAPS; tap++)
             {
-                tile[tap / KERNEL * MOST_SIDE + tap % KERNEL] = row[half][tap][i];
+                tile[tap / KERNEL * MOST_SIDE + tap % KERNEL] =
+                    READ(from[half] + ((size_t)tap * side + (size_t)i) * side);
             }
             BOTH(transform_1d_weights, scheme, tile, KERNEL, WEIGHTS_SIDE(scheme));
             store_points(tile, WEIGHTS_SIDE(scheme), to + i * PANEL + half * WIDTH, point);
@@ -486,7 +522,7 @@ BODY void panel(enum scheme scheme, const struct direction *way, const float *we
             block[half] = weights + (way->turned ? weights_offset(b, way->out->channels, i, o)
                                                  : weights_offset(b, way->in->channels, o, i));
         }
-        if (b == WIDTH) /* a constant block size gives faster code */
+        if (WIDTH == 16 || b == WIDTH) /* a constant block size gives faster code */
             panel_rows(scheme, block, WIDTH, way->turned, to, point);
         else
             panel_rows(scheme, block, b, way->turned, to, point);
@@ -506,109 +542,7 @@ TARGET static void transform_panel(enum scheme scheme, const struct direction *w
         panel(HALF, way, weights, number, 0, blocks, to, point);
 }
 
-/* ---- products ---- */
-
-/* Multiply v (`rows` tiles x `in` channels) by the weights u (`in` x PANEL). If `add` is set, accumulate into `to`. */
-BODY void product_rows(int rows, size_t in, const float *v, size_t v_block, const float *u, bool add, float *to,
-                       size_t to_block)
-{
-    wide sum[MOST_ROWS][HALVES];
-    UNROLL for (int r = 0; r < rows; r++)
-    {
-        sum[r][0] = add ? LOAD(to + r * WIDTH) : ALL_ZERO();
-        sum[r][1] = add ? LOAD(to + to_block + r * WIDTH) : ALL_ZERO();
-    }
-    for (size_t block = 0; block < in / WIDTH; block++, v += v_block) {
-        UNROLL for (int c = 0; c < WIDTH; c++, u += PANEL)
-        {
-            wide left = LOAD(u), right = LOAD(u + WIDTH);
-            UNROLL for (int r = 0; r < rows; r++)
-            {
-                wide x = SPREAD(v + r * WIDTH + c);
-                sum[r][0] = MULTIPLY_ADD(x, left, sum[r][0]);
-                sum[r][1] = MULTIPLY_ADD(x, right, sum[r][1]);
-            }
-        }
-    }
-    UNROLL for (int r = 0; r < rows; r++)
-    {
-        STORE(to + r * WIDTH, sum[r][0]);
-        STORE(to + to_block + r * WIDTH, sum[r][1]);
-    }
-}
-
-/* Like product_rows(), but for any number of tiles (`count`). */
-TARGET static void product(size_t in, size_t count, const float *v, const float *u, bool add, float *to)
-{
-    const size_t block = count * WIDTH;
-    size_t left = count;
-    for (; left >= MOST_ROWS; left -= MOST_ROWS, v += MOST_ROWS * WIDTH, to += MOST_ROWS * WIDTH)
-        product_rows(MOST_ROWS, in, v, block, u, add, to, block);
-#define LEFT(rows)                                                                                                     \
-    if (left == (rows))                                                                                                \
-    product_rows(rows, in, v, block, u, add, to, block)
-    LEFT(1);
-    LEFT(2);
-    LEFT(3);
-    LEFT(4);
-    LEFT(5);
-#if WIDTH == 16
-    LEFT(6);
-    LEFT(7);
-    LEFT(8);
-    LEFT(9);
-    LEFT(10);
-    LEFT(11);
-#endif
-}
-
-/* Sum the weight gradient over `count` tiles, for 4 input channels and `groups` * WIDTH output channels. If `add` is
- * set, accumulate into `to`. */
-BODY void gradient_rows(int groups, size_t count, const float *v, const float *d, size_t d_block, bool add, float *to,
-                        size_t to_block)
-{
-    enum { ROWS = 4 };
-    wide sum[ROWS][MOST_GROUPS];
-    UNROLL for (int r = 0; r < ROWS; r++)
-    {
-        UNROLL for (int g = 0; g < groups; g++) sum[r][g] =
-            add ? LOAD(to + (size_t)g * to_block + r * WIDTH) : ALL_ZERO();
-    }
-    for (size_t t = 0; t < count; t++, v += WIDTH, d += WIDTH) {
-        wide y[MOST_GROUPS];
-        UNROLL for (int g = 0; g < groups; g++) y[g] = LOAD(d + (size_t)g * d_block);
-        UNROLL for (int r = 0; r < ROWS; r++)
-        {
-            wide x = SPREAD(v + r);
-            UNROLL for (int g = 0; g < groups; g++) sum[r][g] = MULTIPLY_ADD(x, y[g], sum[r][g]);
-        }
-    }
-    UNROLL for (int r = 0; r < ROWS; r++)
-    {
-        UNROLL for (int g = 0; g < groups; g++) STORE(to + (size_t)g * to_block + r * WIDTH, sum[r][g]);
-    }
-}
-
-/* Compute one element of the transformed weight gradient, for `in` input and `groups` * WIDTH output channels. */
-BODY void gradient_group(int groups, size_t in, size_t count, const float *v, const float *d, bool add, float *to)
-{
-    for (size_t c = 0; c < in; c += 4)
-        gradient_rows(groups, count, v + c / WIDTH * count * WIDTH + c % WIDTH, d, count * WIDTH, add, to + c * WIDTH,
-                      in * WIDTH);
-}
-
-TARGET static void gradient_product(size_t groups, size_t in, size_t count, const float *v, const float *d, bool add,
-                                    float *to)
-{
-    if (groups == 1)
-        gradient_group(1, in, count, v, d, add, to);
-    else if (groups == 2)
-        gradient_group(2, in, count, v, d, add, to);
-    else if (MOST_GROUPS > 3 && groups == 3)
-        gradient_group(3, in, count, v, d, add, to);
-    else
-        gradient_group(MOST_GROUPS, in, count, v, d, add, to);
-}
+#include "nn/cpu/winograd_products.h"
 
 /* ---- sizes ---- */
 
@@ -628,11 +562,14 @@ static size_t weight_points_of(enum scheme scheme)
 }
 
 /* Return the number of tiles to process at a time (a chunk), tuned on Zen 3. The weight gradient uses larger chunks,
- * because long inner loops matter more to its speed than L2 misses do. */
+ * because long inner loops matter more to its speed than L2 misses do. On Skylake this holds only for many channels.
+ * With stride 2, its chunks affect the rounding, because several points add to one sum. */
 static size_t chunk_of(const struct winograd *winograd, bool by_weights)
 {
-    enum { WIDE = 512, NARROW_TILES = 24, WIDE_TILES = 48, SUM_TILES = 192 };
+    enum { WIDE = 512, NARROW_TILES = 24, WIDE_TILES = 48, SUM_TILES = 192, FEW = 128 };
     size_t tiles = grid_of(winograd).tiles, most = SUM_TILES;
+    if (by_weights && WIDTH == 16 && winograd->stride == 1 && winograd->source->channels <= FEW)
+        most = winograd->source->channels <= FEW / 2 ? 32 : 48;
     if (by_weights)
         return smaller(tiles, most);
     most = winograd->source->channels + winograd->result->channels >= WIDE ? WIDE_TILES : NARROW_TILES;
@@ -656,15 +593,15 @@ static size_t chunk_stride(const struct winograd *winograd, size_t chunk)
  * traffic, which limits the speed of layers with few tiles and many weights (measured on Zen 3). */
 static bool panel_by_panel(const struct winograd *winograd)
 {
-    enum { MOST_TILES = 128, LEAST_WEIGHTS = 1 << 20 };
+    enum { MOST_TILES = WIDTH == 16 ? 200 : 128, LEAST_WEIGHTS = 1 << 20 };
     return grid_of(winograd).tiles <= MOST_TILES &&
            weight_points_of(scheme_of(winograd)) * weights_stride(winograd) >= LEAST_WEIGHTS;
 }
 
-/* Return true if the weight gradient should be computed in cache-sized parts. This pays off with very few tiles. */
+/* Return true if the weight gradient should be computed in cache-sized parts. This pays off with few tiles. */
 static bool part_by_part(const struct winograd *winograd)
 {
-    enum { MOST_TILES = 24 };
+    enum { MOST_TILES = WIDTH == 16 ? 128 : 24 }; /* one chunk at most, so that the rounding is that of sum_chunks() */
     return panel_by_panel(winograd) && grid_of(winograd).tiles <= MOST_TILES;
 }
 
@@ -732,6 +669,23 @@ struct pass {
     float *output;
 };
 
+/* The rows of pixels under `count` tiles from `first` on. Tiles are `step` pixels apart and reach `margin` rows
+ * further. Unless the layout is folded, the range ends with the first tile's image. */
+static struct lines pixels_under(const struct grid *grid, const struct value *value, const float *data, size_t first,
+                                 size_t count, size_t step, size_t margin)
+{
+    if (!PREFETCH || count == 0)
+        return (struct lines){0};
+    const struct spot top = spot_of(grid, first, step), bottom = spot_of(grid, first + count - 1, step);
+    const size_t images = value->folded ? bottom.image - top.image : 0;
+    const size_t end =
+        top.image + images == bottom.image ? smaller(bottom.y + step + margin, value->height) : value->height;
+    return (struct lines){.start = data + value_offset(value, top.image, 0) + top.y * value->width * WIDTH,
+                          .runs = value->channels / WIDTH,
+                          .lines = (images * value->height + end - top.y) * value->width,
+                          .stride = value_block_stride(value)};
+}
+
 BODY void convolve_chunk(enum scheme scheme, bool turned, const struct pass *pass, size_t first, size_t count,
                          float *scratch)
 {
@@ -741,10 +695,19 @@ BODY void convolve_chunk(enum scheme scheme, bool turned, const struct pass *pas
     struct matrix y = {.data = scratch + points * v.point, .tiles = count, .point = point_stride(out * count)};
     for (size_t block = 0; block < in / WIDTH; block++)
         source_tiles(scheme, turned, &pass->grid, pass->way.in, pass->input, block, first, &v);
+    const size_t fetches = product_fetches(in, count) * (out / PANEL), end = first + count;
+    struct wanted wanted = {0};
+    ahead_add(&wanted.later, pixels_under(&pass->grid, pass->way.in, pass->input, end,
+                                          smaller(count, pass->grid.tiles - end), READ_STEP(scheme, turned), 1));
+    ahead_add(&wanted.later,
+              pixels_under(&pass->grid, pass->way.out, pass->output, first, count, WRITE_SIDE(scheme, turned), 0));
+    ahead_pace(&wanted.later, points * fetches);
     for (size_t k = 0; k < points; k++) {
+        const float *u = pass->transformed + weight_of(scheme, k) * stride;
+        ahead_only(&wanted.next, floats_at(pass->transformed + weight_of(scheme, (k + 1) % points) * stride, in * out),
+                   fetches);
         for (size_t o = 0; o < out; o += PANEL)
-            product(in, count, v.data + k * v.point, pass->transformed + weight_of(scheme, k) * stride + o * in, false,
-                    y.data + k * y.point + o * count);
+            product(in, count, v.data + k * v.point, u + o * in, false, y.data + k * y.point + o * count, &wanted);
     }
     for (size_t block = 0; block < out / WIDTH; block++, y.data += count * WIDTH)
         result_tiles(scheme, turned, &pass->grid, pass->way.out, pass->output, block, first, &y);
@@ -775,6 +738,19 @@ TARGET static void transform_source(const struct pass *pass, size_t block, const
         source_tiles(HALF, false, &pass->grid, pass->way.in, pass->input, block, 0, v);
 }
 
+/* The weights that panel() reads for `count` input channels from `first` on. */
+static struct lines panel_weights(const struct pass *pass, size_t number, size_t first, size_t count)
+{
+    if (!PREFETCH || number * PANEL == pass->way.out->channels)
+        return (struct lines){0};
+    const size_t in = pass->way.in->channels, out = pass->way.out->channels;
+    if (pass->way.turned)
+        return (struct lines){pass->weights + weights_offset(WIDTH, out, first / WIDTH, number * HALVES), count / WIDTH,
+                              (size_t)PANEL * TAPS, out * TAPS * WIDTH};
+    return (struct lines){pass->weights + weights_offset(WIDTH, in, number * HALVES, first / WIDTH), HALVES,
+                          count * TAPS, in * TAPS * WIDTH};
+}
+
 /* Compute PANEL output channels for all tiles. Transform only as many weights at a time as fit into L2. */
 BODY void panel_results(enum scheme scheme, bool turned, const struct pass *pass, size_t number, const struct matrix *v,
                         float *scratch)
@@ -786,9 +762,17 @@ BODY void panel_results(enum scheme scheme, bool turned, const struct pass *pass
     for (size_t c = 0; c < in; c += some) {
         const size_t count = smaller(some, in - c);
         panel(scheme, &pass->way, pass->weights, number, c / WIDTH, count / WIDTH, scratch, stride);
-        for (size_t k = 0; k < points_of(scheme); k++)
-            product(count, v->tiles, v->data + k * v->point + c * v->tiles, scratch + weight_of(scheme, k) * stride,
-                    c > 0, y.data + k * y.point);
+        const size_t fetches = product_fetches(count, v->tiles), next = c + count < in ? c + count : 0;
+        struct wanted wanted = {0};
+        ahead_only(&wanted.later, panel_weights(pass, next > 0 ? number : number + 1, next, smaller(some, in - next)),
+                   points_of(scheme) * fetches);
+        for (size_t k = 0; k < points_of(scheme); k++) {
+            const float *from = v->data + k * v->point + c * v->tiles;
+            ahead_only(&wanted.next, floats_at(from + v->point, k + 1 < points_of(scheme) ? count * v->tiles : 0),
+                       fetches);
+            product(count, v->tiles, from, scratch + weight_of(scheme, k) * stride, c > 0, y.data + k * y.point,
+                    &wanted);
+        }
     }
     for (size_t half = 0; half < HALVES; half++, y.data += y.tiles * WIDTH)
         result_tiles(scheme, turned, &pass->grid, pass->way.out, pass->output, number * HALVES + half, 0, &y);
@@ -912,14 +896,31 @@ static void sum_group(const struct chunk *chunk, size_t weight, size_t group)
 {
     const size_t in = chunk->winograd->source->channels, blocks = chunk->winograd->result->channels / WIDTH;
     const size_t o = group * MOST_GROUPS, count = chunk->v.tiles, points = points_of(chunk->grid.scheme);
-    bool add = chunk->first > 0;
+    struct gradient of = {.groups = smaller(MOST_GROUPS, blocks - o),
+                          .in = in,
+                          .count = count,
+                          .add = chunk->first > 0,
+                          .to = chunk->sums + weight * chunk->point + o * in * WIDTH};
+    const size_t fetches = gradient_fetches(in, count), outputs = of.groups * WIDTH;
     for (size_t point = 0; point < points; point++) {
         if (weight_of(chunk->grid.scheme, point) != weight)
             continue;
-        gradient_product(smaller(MOST_GROUPS, blocks - o), in, count, chunk->v.data + point * chunk->v.point,
-                         chunk->d.data + point * chunk->d.point + o * count * WIDTH, add,
-                         chunk->sums + weight * chunk->point + o * in * WIDTH);
-        add = true;
+        struct wanted wanted = {0};
+        of.v = chunk->v.data + point * chunk->v.point;
+        of.d = chunk->d.data + point * chunk->d.point + o * count * WIDTH;
+        if (o + of.groups < blocks) { /* the next group follows */
+            ahead_add(&wanted.next, floats_at(of.d + outputs * count, outputs * count));
+            ahead_add(&wanted.later, floats_at(of.to + outputs * in, outputs * in));
+        } else if (point + 1 < points) { /* the next point follows, except sometimes with stride 2 */
+            const size_t following = weight_of(chunk->grid.scheme, point + 1);
+            ahead_add(&wanted.next, floats_at(chunk->d.data + (point + 1) * chunk->d.point, outputs * count));
+            ahead_add(&wanted.next, floats_at(of.v + chunk->v.point, in * count));
+            ahead_add(&wanted.later, floats_at(chunk->sums + following * chunk->point, outputs * in));
+        }
+        ahead_pace(&wanted.next, fetches);
+        ahead_pace(&wanted.later, fetches);
+        gradient_product(&of, &wanted);
+        of.add = true;
     }
 }
 
@@ -931,9 +932,12 @@ BODY void weights_block(enum scheme scheme, size_t b, size_t count, const float 
         vec tile[MOST_POINTS];
         load_points(sums + c * WIDTH, point, WEIGHTS_SIDE(scheme), tile);
         BOTH(transform_1d_weights_gradient, scheme, tile, WEIGHTS_SIDE(scheme), KERNEL);
-        float *block = to + (c / b * b * TAPS + c % b) * b;
+        const size_t within = c & (b - 1); /* b is 8 or 16 */
+        float *block = to + ((c - within) * TAPS + within) * b;
         UNROLL for (int tap = 0; tap < TAPS; tap++)
         {
+            if (PREFETCH)
+                fetch_soon(block, (size_t)(tap + TAPS) * b * b);
             AT(block + (size_t)tap * b * b) = tile[tap / KERNEL * MOST_SIDE + tap % KERNEL];
         }
     }
@@ -959,11 +963,27 @@ static void finish_part(const struct chunk *chunk, size_t group, size_t first, f
     const size_t count = smaller(PART_INPUTS, in - first), b = chunk->winograd->source->block;
     const enum scheme scheme = chunk->grid.scheme;
     bool begun[MOST_POINTS] = {false};
+    const size_t fetches = gradient_fetches(count, tiles);
+    struct wanted wanted = {0};
+    ahead_add(&wanted.later, (struct lines){to + weights_offset(b, in, o, first / WIDTH), PREFETCH * groups,
+                                            count * TAPS, in * TAPS * WIDTH});
+    ahead_pace(&wanted.later, points_of(scheme) * fetches);
     for (size_t point = 0; point < points_of(scheme); point++) {
         const size_t weight = weight_of(scheme, point);
-        gradient_product(groups, count, tiles, chunk->v.data + point * chunk->v.point + first * tiles,
-                         chunk->d.data + point * chunk->d.point + o * tiles * WIDTH, begun[weight],
-                         sums + weight * part_stride());
+        const struct gradient of = {.groups = groups,
+                                    .in = count,
+                                    .count = tiles,
+                                    .v = chunk->v.data + point * chunk->v.point + first * tiles,
+                                    .d = chunk->d.data + point * chunk->d.point + o * tiles * WIDTH,
+                                    .add = begun[weight],
+                                    .to = sums + weight * part_stride()};
+        wanted.next = (struct ahead){0};
+        if (point + 1 < points_of(scheme)) {
+            ahead_add(&wanted.next, floats_at(of.v + chunk->v.point, count * tiles));
+            ahead_add(&wanted.next, floats_at(of.d + chunk->d.point, groups * WIDTH * tiles));
+        }
+        ahead_pace(&wanted.next, fetches);
+        gradient_product(&of, &wanted);
         begun[weight] = true;
     }
     for (size_t k = 0; k < groups; k++)

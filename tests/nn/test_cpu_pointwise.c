@@ -15,7 +15,7 @@ struct shape {
 /* The shapes cover every partial tile, and several blocks of pixels, of input and of output channels. */
 static const struct shape shapes[] = {
     {1, 64, 64, 1, 1, true},   {2, 64, 128, 2, 2, true},   {3, 128, 64, 1, 3, true},  {1, 64, 64, 2, 5, false},
-    {1, 64, 192, 1, 11, true}, {3, 64, 64, 20, 21, false}, {5, 320, 192, 9, 9, true}, {2, 192, 320, 3, 7, false},
+    {1, 64, 192, 1, 11, true}, {3, 64, 64, 23, 25, false}, {7, 320, 192, 9, 9, true}, {2, 192, 320, 3, 7, false},
 };
 
 enum { X, W, DY, Y, DX, DW, ARRAYS };

@@ -150,7 +150,8 @@ SPECIALISED void sgd_element(enum update_rule rule, const struct coefficients *w
     *w = *w - with->rate * (rule == UPDATE_NESTEROV ? g + with->momentum * *u : *u);
 }
 
-SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
+/* Returns 1 if a gradient is not finite. */
+SPECIALISED int update_piece(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
 {
     const float *g = with->update->gradient;
     float *u = with->update->momentum, *v = with->update->squares, *w = with->update->parameters;
@@ -163,7 +164,23 @@ SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *wi
         else
             sgd_element(rule, with, g[i], &u[i], &w[i]);
     }
-    return bad == 0;
+    return bad;
+}
+
+/* Memory limits the update. Prefetching saves about a tenth of its time on Skylake. */
+SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
+{
+    enum { LINE = 16, PIECE = 4 * LINE, AHEAD = 4 * PIECE };
+    int bad = 0;
+    for (; begin + AHEAD + PIECE <= end; begin += PIECE) {
+        for (size_t k = 0; k < PIECE; k += LINE) {
+            __builtin_prefetch(with->update->gradient + begin + AHEAD + k);
+            __builtin_prefetch(with->update->momentum + begin + AHEAD + k);
+            __builtin_prefetch(with->update->parameters + begin + AHEAD + k);
+        }
+        bad |= update_piece(rule, with, begin, begin + PIECE);
+    }
+    return (bad | update_piece(rule, with, begin, end)) == 0;
 }
 
 SPECIALISED bool update_by_rule(const void *work, size_t begin, size_t end)
