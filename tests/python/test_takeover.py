@@ -1,4 +1,5 @@
 """Unchanged DDP and FSDP2 scripts under chorale.launch and chorale.simulate, and methods in Python."""
+import array
 import contextlib
 import copy
 import functools
@@ -146,6 +147,12 @@ class Checkpoints(unittest.TestCase):
                                         ("synchronous", "diloco", 0, "has no state of diloco")]:
             self.assertEqual(len(re.findall(text, self.resume(spec, 4, then, saver=saver).output)), 1, text)
 
+    def test_residuals_of_buckets_are_lost_aloud(self):
+        with tempfile.TemporaryDirectory() as folder:
+            outputs = [launched(3, functools.partial(script, first=first, last=first + 2, folder=folder), "all-pairs",
+                                "--wire=top-k:ratio=0.5").output for first in (0, 2)]
+        self.assertEqual(["keeps the residuals" in output for output in outputs], [False, True])
+
     def test_a_state_of_other_weights_is_not_used(self):
         def before(model, optimizer):
             model(torch.ones(1)).backward()
@@ -255,6 +262,21 @@ class Time(unittest.TestCase):
         seconds, sent = self.simulate(work, "local:period=100", "--inject=straggler=1:2")
         self.assertTrue(0.020 + 0.003 <= seconds < 0.020 + 0.00601, seconds)
         assert_close(sent, 2 * 3000 / 3, 6)
+
+    def test_calls_of_a_chorale_group_count_once(self):
+        def work(rank, size):
+            def exchange(_):
+                group.mix(array.array("f", [0] * 1000), 0, "one-way-ring")
+                dist.all_reduce(torch.zeros(1500), group=others)
+            group = chorale.open()
+
+            def before(*_):
+                nonlocal others
+                others = dist.new_group(backend="chorale", pg_options=chorale.torch.Options("ring"))
+            others = None
+            return loop(rank, size, before, exchange)
+        seconds, sent = self.simulate(work, "local:period=100")
+        self.assertTrue(4000 + 8000 <= sent <= 4000 + 12000 and seconds >= 0.01 + sent / 1e6 - 1e-6, (seconds, sent))
 
 
 class Refusals(unittest.TestCase):

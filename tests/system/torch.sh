@@ -13,6 +13,7 @@ if ! "$newest" -m pip --version &>/dev/null; then
     done
 fi
 "$newest" -m pip --version &>/dev/null || skip "install python3-venv, which torch needs an environment from"
-timeout 1200 "$newest" -m pip install --quiet --upgrade torch numpy transformers accelerate lightning >output 2>&1 ||
+timeout 1200 "$newest" -m pip install --quiet --no-compile --upgrade torch numpy transformers accelerate lightning \
+    >output 2>&1 ||
     skip "pip cannot install the newest torch: $(tail -n 1 output)"
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState

@@ -11,9 +11,11 @@ from torch import Tensor
 from torch._C import _distributed_c10d as c10d
 from torch.nn.parallel import DistributedDataParallel as DDP
 
+import chorale
+
 from . import Error, _job, _library, _record
 from ._patch import around
-from ._record import ALLGATHER, ALLREDUCE, BROADCAST, REDUCE_SCATTER
+from ._record import ALLGATHER, ALLREDUCE, BROADCAST, MIX, REDUCE_SCATTER
 
 refused_by: Optional[str] = None  # the asynchronous method that is running
 
@@ -36,10 +38,14 @@ def _bytes(value: Any) -> int:
     return sum(map(_bytes, value)) if isinstance(value, (list, tuple)) else 0
 
 
-def _note(name: str, group: Any, arguments: tuple) -> None:
+def _check(name: str) -> None:
     if refused_by:
         raise Error(f"{refused_by}: the script calls {name} in its loop, but asynchronous workers make different numbers "
                     "of steps: remove the call, or use fixed partners")
+
+
+def _note(name: str, group: Any, arguments: tuple) -> None:
+    _check(name)
     collective, index, whole = _CALLS[name]
     if not _record.current.simulates or group.size() == 1:
         return
@@ -53,6 +59,21 @@ def _note(name: str, group: Any, arguments: tuple) -> None:
         ranks = ranks[group.rank()], ranks[arguments[1]]
     length = size if collective in (BROADCAST, ALLGATHER) else (size + 3) // 4
     _record.current.call(_record.Call(collective, None, _library.I32, length, len(ranks), max(1, _job.spacing(ranks))))
+
+
+def _note_library(name: str, size: int, arguments: tuple) -> None:
+    """The arguments are those of chorale.h, after the group."""
+    _check(name)
+    spec = arguments[0].decode() if arguments and arguments[0] else None
+    if name in ("allreduce", "reduce_scatter"):
+        call = _record.Call(ALLREDUCE if name == "allreduce" else REDUCE_SCATTER, spec, arguments[4], arguments[3], size)
+    elif name in ("broadcast", "allgather"):
+        call = _record.Call(BROADCAST if name == "broadcast" else ALLGATHER, spec, 0, arguments[2 + (name == "allgather")], size)
+    elif name == "mix":
+        call = _record.Call(MIX, spec, arguments[5], arguments[4], size, turn=arguments[1])
+    else:
+        call = _record.Call(ALLREDUCE, None, _library.I32, 1, size)
+    _record.current.call(call)
 
 
 def _watch(owner: type, name: str) -> None:
@@ -75,6 +96,13 @@ def watch() -> None:
     for owner in dist.ProcessGroup, backend.ProcessGroup, c10d.Work, backend.Work:
         for name in {*_CALLS, "wait"} & set(vars(owner)):
             _watch(owner, name)
+
+    @around(chorale.Group, "_call")
+    def library(original: Callable, group: chorale.Group, name: str, arguments: tuple, *rest: Any, **named: Any) -> Any:
+        if not _record.current.waits and not _job.is_ours(group):
+            _note_library(name, group.size, arguments)
+        with _record.current.waiting():
+            return original(group, name, arguments, *rest, **named)
 
     @around(DDP, "_distributed_broadcast_coalesced")
     def buffers(original: Callable, model: DDP, tensors: list, *arguments: Any, **named: Any) -> None:

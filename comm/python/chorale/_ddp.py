@@ -59,12 +59,21 @@ class _Buckets:
         self.claim, self.allreduce, self.process_group = claim, allreduce, model.process_group
         self.group = _job.group(claim.ranks)
         self.running: List[tuple] = []
+        self.staging: Dict[int, Tensor] = {}  # Error feedback follows the address, so each GPU bucket keeps one.
         self.overlaps = not getattr(model, "skip_all_reduce_unused_params", False)  # The last bucket may never come.
         self.used_map = len(claim.parameters) if model.find_unused_parameters and not model.static_graph else 0
 
     def _describe(self, spec: Optional[str], dtype: int, length: int) -> _record.Call:
         return _record.Call(_record.ALLREDUCE, spec, dtype, length, self.group.size, _job.spacing(self.claim.ranks),
                             compressed=spec is not None)
+
+    def _on_host(self, index: int, gradients: Tensor) -> Tensor:
+        if gradients.device.type == "cpu":
+            return gradients
+        host = self.staging.get(index)
+        if host is None or (host.shape, host.dtype) != (gradients.shape, gradients.dtype):
+            host = self.staging[index] = torch.empty_like(gradients, device="cpu", pin_memory=gradients.is_cuda)
+        return host.copy_(gradients)
 
     def __call__(self, _: Any, bucket: dist.GradBucket) -> torch.futures.Future:
         if self.claim.hook:
@@ -76,7 +85,7 @@ class _Buckets:
             dist.all_reduce(gradients, group=self.process_group)
             future.set_result(gradients)
         else:
-            dtype, host = _DTYPES[gradients.dtype], gradients.cpu()
+            dtype, host = _DTYPES[gradients.dtype], self._on_host(bucket.index(), gradients)
             _record.current.bucket(self._describe(self.allreduce, dtype, host.numel()), waits)
             with _record.current.waiting():
                 call = _job.allreduce(self.group, self.allreduce, host, dtype, "sum", wait=waits)
@@ -87,12 +96,21 @@ class _Buckets:
             call, host, gradients, earlier = self.running.pop(0)
             if call:
                 call.result()  # Calls end in order, so this one has ended, or a sparse bucket came last.
-            earlier.set_result(gradients.copy_(host) if gradients.is_cuda else gradients)
+            earlier.set_result(gradients if host is gradients else gradients.copy_(host))
         return future
 
 
 def _has_hook(spec: str) -> Error:
     return Error(f"{spec}: the script gives DDP a communication hook of its own: remove it, and compress with a wire format")
+
+
+def _syncs(model: DDP) -> bool:
+    claim = models.get(model)
+    return vars(model)["require_backward_grad_sync"] and (claim is None or claim.averages)
+
+
+def _set_sync(model: DDP, value: bool) -> None:
+    vars(model)["require_backward_grad_sync"] = value
 
 
 def take_over(model: DDP, spec: str) -> None:
@@ -111,6 +129,8 @@ def take_over(model: DDP, spec: str) -> None:
     elif allreduce:
         dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, allreduce))
     if not allreduce:
+        # Scripts and trainers assign this attribute themselves, so only a property keeps it off.
+        DDP.require_backward_grad_sync = property(_syncs, _set_sync)
         model.broadcast_buffers = False
         model.static_graph = False  # Its first backward would average in spite of no_sync().
     models[model] = claim
@@ -120,15 +140,6 @@ def check_no_join() -> None:
     for model, claim in models.items():
         if claim and not claim.averages and model._join_config.enable:
             raise Error(f"{claim.spec}: DDP's join() lets workers make different numbers of steps: give all the same number")
-
-
-def _is_silent(model: DDP) -> bool:
-    claim = models.get(model)
-    return claim is not None and not claim.averages
-
-
-def _set_sync(model: DDP, value: bool) -> None:
-    vars(model)["require_backward_grad_sync"] = value
 
 
 def _refuse_unused_variable(model: DDP) -> None:
@@ -162,8 +173,3 @@ def _register(original: Callable, model: DDP, state: Any, hook: Callable) -> Non
         claim.hook = state, hook
     else:
         raise _has_hook(claim.spec)
-
-
-# Scripts and trainers assign this attribute themselves, so only a property keeps it off.
-DDP.require_backward_grad_sync = property(  # type: ignore[assignment]
-    lambda model: vars(model)["require_backward_grad_sync"] and not _is_silent(model), _set_sync)

@@ -35,7 +35,7 @@ class Engine:
         return True
 
     def average(self) -> Tensor:
-        """Return the flat mean of the workers' models. This is collective."""
+        """Return the flat mean of the workers' models. This is collective, unless the engine is plain."""
         return flatten(self.replica.values, torch.float32)
 
     def save(self) -> Dict[str, Any]:

@@ -143,6 +143,10 @@ def group(ranks: Optional[Sequence[int]] = None) -> chorale.Group:
     return groups[key]
 
 
+def is_ours(other: chorale.Group) -> bool:
+    return other in _groups(os.getpid()).values()
+
+
 def spacing(ranks: Sequence[int]) -> int:
     return abs(ranks[1] - ranks[0]) if len(ranks) > 1 else 1
 

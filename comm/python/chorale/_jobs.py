@@ -134,6 +134,7 @@ class Queue:
 
     def __init__(self, jobs: List[Job], most: int) -> None:
         self.waiting, self.most = list(jobs), most
+        self.later = 0  # jobs that the caller will add
         self.running: List[Job] = []
         self.ended: List[Job] = []
         self.next_report, self.line_is_open = time.monotonic() + 2, False
@@ -145,12 +146,12 @@ class Queue:
             for job in self.running)
 
     def status(self) -> str:
-        text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting)} done"
+        text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting) + self.later} done"
         length = max(job.run.declared or 0 for job in self.running) or max([0] + [job.run.steps for job in self.ended])
         pace = max(job.step_seconds for job in self.running)
         if length and pace:
             lanes = [max(0, length - job.run.steps) for job in self.running]
-            for _ in self.waiting:
+            for _ in range(len(self.waiting) + self.later):
                 lanes[lanes.index(min(lanes))] += length
             text += f", about {duration(max(lanes) * pace)} left"
         elif pace:

@@ -14,7 +14,7 @@ import torch
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.optim import Optimizer
 
-from . import Error, _checkpoint, _ddp, _job, _sharded, _training
+from . import Error, PeerLost, Timeout, _checkpoint, _ddp, _job, _sharded, _training, _turns
 from ._checkpoint import loaded
 from ._patch import around
 from ._replica import Replica, optimized
@@ -39,15 +39,14 @@ class _Taken(Training):
         self.replica.optimize = lambda: _unwatched(optimizer, self.call)
         self.at_next_step.append(_ddp.check_no_join)
 
+    def is_averaged(self) -> bool:
+        return bool(_job.allreduce_of(_spec()))
+
     def step(self, skips: bool = False) -> Any:
-        if self.finished:
-            raise Error(f"step: the script goes on after --steps={self.length}: pass the exact length of its loop")
         gradients = [p.grad for p in self.replica.trained]
         result = super().step(skips)
         for p, gradient in zip(self.replica.trained, gradients) if skips or not self.open().is_plain else ():
             p.grad = gradient
-        if self.steps == self.length and not self.open().asynchronous:
-            self.finish()
         return result
 
     def finish(self) -> bool:
@@ -160,6 +159,10 @@ def _watch_optimizers(keeps_state: bool) -> None:
             loaded[optimizer] = entry
             if _find(optimizer):
                 _resume(optimizer)
+        elif not keeps_state and _job.chosen_wire() and state_dict.get("state"):
+            with _turns.Loop(None, [64], method=_spec(), workers=2, wire=_job.chosen_wire()) as loop:
+                if loop.facts.keeps_vectors:
+                    _job.warn(f"no checkpoint keeps the residuals of {loop.facts.wire} on DDP's buckets: they start at 0")
 
 
 def _created(model: DDP) -> None:
@@ -195,6 +198,16 @@ def _quiet_exit() -> Iterator[None]:
             raise
 
 
+def _finish(training: Training) -> bool:
+    """Return whether a training that was taken over ended with different models."""
+    if not isinstance(training, _Taken):
+        training.finish()
+        return False
+    with contextlib.suppress(PeerLost, Timeout):  # The script's work is done, and rank 0 may go on alone for long.
+        return training.finish()
+    return False
+
+
 def run(command: Sequence[str], module: bool) -> None:
     """Run the script as Python would, and finish its trainings."""
     sys.argv = list(command)
@@ -205,7 +218,7 @@ def run(command: Sequence[str], module: bool) -> None:
             sys.path[0] = os.path.dirname(os.path.realpath(command[0]))
             runpy.run_path(command[0], run_name="__main__")
     for training in list(_training.unfinished):
-        if not training.failed and training.finish() and isinstance(training, _Taken):
+        if not training.failed and _finish(training):
             _job.warn(f"the workers' models differed after step {training.steps}, so a saved model is one worker's own: "
                       f"pass --steps={training.steps} to end with their average")
     if not _training.begun:

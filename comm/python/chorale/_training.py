@@ -58,7 +58,7 @@ class Training:
         if self.spec is None or not _job.allreduce_of(self.spec):
             return self.spec is None
         covered = {key for claim in _ddp.claims(self.replica.trained) for key in claim.parameters}
-        return len(self.ranks) == 1 or all(id(p) in covered or _sharded.is_sharded(p) for p in self.replica.trained)
+        return all(id(p) in covered or _sharded.is_sharded(p) for p in self.replica.trained)
 
     # ---- the beginning ----
 
@@ -132,6 +132,8 @@ class Training:
 
     def step(self, skips: bool = False) -> Any:
         """If it `skips`, the worker takes part in the exchanges, but makes no update of its own."""
+        if self.finished and self.steps == _job.settings.steps:
+            raise Error(f"step: the script goes on after --steps={self.steps}: pass the exact length of its loop")
         if self.finished:
             raise Error("step: finish() has ended the training: call finish() after the last step")
         with self._guarded():
@@ -148,7 +150,9 @@ class Training:
                 self._step_ended(self.steps + 1)
             elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                 self._conclude()
-            return result
+        if self.steps == _job.settings.steps and not engine.asynchronous:
+            self.finish()
+        return result
 
     def skip(self) -> None:
         self.step(skips=True)
@@ -192,7 +196,7 @@ class Training:
         total = torch.cat([flatten(statistics, torch.float64), torch.ones(1, dtype=torch.float64, device="cpu")])
         if statistics:
             total = _job.allreduce(self.group, "ring", total * engine.is_alive(), _library.F64, "sum")
-        parameters = self.replica.values if engine.is_plain else unflatten(engine.average(), self.replica.shapes)
+        parameters = unflatten(engine.average(), self.replica.shapes)
         return parameters + unflatten(total[:-1] / total[-1], [buffer.shape for buffer in statistics])
 
     def _evaluate(self, steps: int, average: List[Tensor]) -> None:

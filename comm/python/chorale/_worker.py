@@ -77,10 +77,12 @@ def _watch_losses(record: _record.Record) -> None:
         return original(loss, *arguments, **named)
 
 
-def _replace_nccl() -> None:
-    """NCCL cannot put two workers on one GPU."""
+def _watch_groups(purpose: str) -> None:
+    """NCCL cannot put two workers on one GPU. The worker that measures the memory has no peers to wait for."""
     @around(dist, "init_process_group")
     def init(original: Callable, backend: Optional[str] = None, *arguments: Any, **named: Any) -> Any:
+        if purpose == "memory" and named.get("world_size", arguments[2] if len(arguments) > 2 else 1) > 1:
+            os._exit(1)
         if "nccl" in str(backend).lower() or (backend is None and torch.cuda.device_count()):
             backend, named = "gloo", {key: named[key] for key in named if key not in ("pg_options", "device_id")}
         return original(backend, *arguments, **named)
@@ -132,7 +134,7 @@ def main(settings: _job.Settings, command: Sequence[str], module: bool, purpose:
         _takeover.install()
         _collectives.watch()
         _watch_losses(record)
-        _replace_nccl()
+        _watch_groups(purpose)
         _seed(rank)
         _takeover.run(command, module)
         record.write("ended")

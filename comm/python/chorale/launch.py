@@ -46,6 +46,9 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         sys.last_value = error  # The groups then tell the other workers the cause.
         print(f"chorale.launch: {error}", file=sys.stderr, flush=True)
         return code
+    except SystemExit as request:
+        sys.last_value = request
+        raise
     return 0
 
 

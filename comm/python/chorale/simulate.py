@@ -230,6 +230,7 @@ class _Study:
         knows = self.timing.pass_seconds and self.length
         queue.waiting += [self._job(task) for task in self.tasks if knows or not task.asynchronous]
         self.tasks = [task for task in self.tasks if task.asynchronous and not knows]
+        queue.later = len(self.tasks)
         if self.tasks and not queue.waiting and not queue.running:
             queue.waiting.append(self._job(_Task("none", self.options.platforms), "trial"))
 
