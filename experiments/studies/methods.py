@@ -80,7 +80,7 @@ def setting(study):
 
 
 def draw(study, results):
-    figure, panels = study.pyplot.subplots(1, len(SHARDS), figsize=(7, 3), sharex=True, layout="constrained")
+    figure, panels = study.pyplot.subplots(1, len(SHARDS), figsize=(7, 3), sharex=True, sharey=True, layout="constrained")
     for axes, data in zip(panels, SHARDS):
         for index, method in enumerate(study.methods):
             scores = column(results[method, data], "averaged")
@@ -93,6 +93,10 @@ def draw(study, results):
                           **{**canvas.curve_style(index), "linestyle": "none"}, elinewidth=0.7, label=method)
         axes.set(title=data, xscale="log", xlabel="MB sent per worker")
         axes.grid(color=canvas.GRID)
+    # A diverged run scores 0, and would flatten the figure. Its bar leaves the panel instead.
+    finished = [row["averaged"] for runs in results.values() for row in runs if row["averaged"] > 0]
+    if finished:
+        panels[0].set_ylim(min(finished) - 0.5, max(finished) + 0.5)
     panels[0].set_ylabel("test accuracy of the averaged model, %")
     panels[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
     figure.suptitle(f"Measured: {setting(study)}; range of {study.seeds} seeds")
