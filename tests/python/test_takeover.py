@@ -9,6 +9,7 @@ import re
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import oracle
 import torch
@@ -18,6 +19,7 @@ from support import Job
 from test_launchers import by_torchrun
 from test_method import ADAMW, SGD, assert_close, batch, needs_cpu_scaler, network, scalar, values
 from torch import nn
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook, fp16_compress_hook
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
@@ -118,6 +120,34 @@ class Equalities(unittest.TestCase):
         self.assertEqual((run.results, run.output.count("pass --steps=4")), ([-4, -8, -12], 1))
         self.assertEqual(launched(3, loop, "local:period=100", "--steps=4").results, [-8] * 3)
 
+    def test_a_method_outlives_optimizers_and_takes_in_unfrozen_layers(self):
+        def work(rank, size, change):
+            dist.init_process_group("gloo")
+            inner = network()
+            inner[0].requires_grad_(change != "unfreeze")
+            model = DDP(inner)
+            optimizer = SGD((inner[2] if change == "add" else inner).parameters(), momentum=0)
+            for step in range(STEPS):
+                if step in (2, 4) and change == "replace":
+                    optimizer = SGD(inner.parameters(), momentum=0)
+                elif step == 3 and change == "unfreeze":
+                    del model
+                    model = DDP(inner.requires_grad_())
+                elif step == 3 and change == "add":
+                    optimizer.add_param_group({"params": inner[0].parameters()})
+                inner.zero_grad()
+                loss_of(model, step, rank).backward()
+                optimizer.step()
+            return values(inner)
+        for change in "unfreeze", "add":  # With this optimizer, a mean of the models in each step is DDP.
+            script = functools.partial(work, change=change)
+            run = simulated(3, script, "local:period=1")
+            assert_close(run.results, Job(3, script).results, 1e-5)
+            self.assertRegex(run.output, r"(?s) 50 parameters.*period=1 +8 ")
+        losses = [[lambda model, at=(step, rank): loss_of(model, *at) for step in range(STEPS)] for rank in range(3)]
+        right = oracle.train("diloco", network(), functools.partial(SGD, momentum=0), losses)
+        assert_close(launched(3, functools.partial(work, change="replace"), oracle.SPECS["diloco"]).results, right, 1e-5)
+
     def test_torchrun_starts_the_example(self):
         output = by_torchrun(2, "-m", "chorale.launch", f"--method={EXAMPLES}/my_diloco.py:momentum=0", EXAMPLES / "ddp.py")
         self.assertRegex(output, r"(?s)method=my_diloco.py:momentum=0.0,period=30,rate=0.7.*step 100: loss 0\.")
@@ -134,6 +164,14 @@ class Checkpoints(unittest.TestCase):
             run = self.resume(spec, first, norm=True)
             self.assertEqual(run.results, launched(3, functools.partial(script, norm=True), spec).results)
             self.assertNotRegex(run.output, "checkpoint|lost")
+
+    def test_a_wrapper_keeps_the_state_of_its_inner_optimizer(self):
+        class Wrapper(torch.optim.Optimizer):
+            def __init__(self, parameters):
+                super().__init__(parameters, {})
+                self.step = SGD(self.param_groups[0]["params"], momentum=0).step
+        run = self.resume("diloco:period=3", 4, rule=Wrapper)
+        assert_close(run.results, expected("diloco", functools.partial(SGD, momentum=0)), 1e-5)
 
     def test_rank_0_alone_keeps_the_outer_optimizer(self):
         plain = functools.partial(SGD, momentum=0)  # After an outer step, these workers have equal states.
@@ -234,6 +272,8 @@ class InPython(unittest.TestCase):
             assert_close(run.results, expected("gossip"), 1e-5)
             self.assertEqual(run.column("bytes_per_worker")[STEPS], STEPS * 50 * 4 + 8)  # The barrier sends 8 bytes.
             self.assertEqual(launched(3, loop, f"{file.name}:median=true").results, [-8] * 3)
+            Path(file.name).write_text("def step(worker, median=False): worker.params = 0")
+            self.assertIn("has no attribute 'params'", simulated(2, loop, file.name, code=1).output)
             for wrong, text in (":mean=1", "mean is unknown: use median"), (":median=2", "is no bool"):
                 self.assertIn(text, launched(1, loop, file.name + wrong, code=2).output)
 
@@ -256,6 +296,9 @@ class Time(unittest.TestCase):
         for options, hidden in (["--ready=0.2,1"], 0.008), (["--ready=1,1"], 0), ([], 0.01 / 3):
             assert_close(self.simulate(functools.partial(loop, build=build), "ring", *options),
                          (0.01 + sent / 1e6 - hidden, sent), 2e-5)
+        hooked = functools.partial(loop, build=build, before=lambda model, _: model.register_comm_hook(None, allreduce_hook))
+        self.assertAlmostEqual(self.simulate(hooked, "synchronous", "--ready=0.2,1")[0] + 0.008,
+                               self.simulate(hooked, "synchronous", "--ready=1,1")[0])
 
     def test_the_scripts_own_collectives_take_time_and_wait_for_stragglers(self):
         work = functools.partial(loop, after=lambda _: dist.broadcast(torch.zeros(750), 0))
@@ -281,8 +324,6 @@ class Time(unittest.TestCase):
 
 class Refusals(unittest.TestCase):
     def test_what_cannot_be_right_is_named(self):
-        from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
-
         def hook(model, _):
             model.register_comm_hook(None, fp16_compress_hook)
 
@@ -290,16 +331,34 @@ class Refusals(unittest.TestCase):
             model = scalar()
             model(torch.ones(1)).backward()
             SGD(model.parameters()).step()
+
+        def by_hand(rank, size):
+            dist.init_process_group("gloo")
+            model = DDP(network())
+            optimizer = SGD(model.module[2].parameters())
+            for step in range(4):
+                loss_of(model, step, rank).backward()
+                model.module[0].weight.data -= 0.01 * model.module[0].weight.grad
+                optimizer.step()
         for work, spec, text in [(functools.partial(loop, before=hook), "gossip", "communication hook of its own"),
                                  (functools.partial(loop, before=lambda model, _: model.join()), "gossip", r"join\(\)"),
                                  (functools.partial(loop, after=lambda _: dist.barrier()), "ad-psgd", "calls barrier"),
                                  (functools.partial(loop, build=lambda: scalar().double()), "gossip", "float64"),
                                  (lambda rank, size: loop(rank, size, steps=2 + rank), "local", "same number of batches"),
                                  (lambda *_: torch.multiprocessing.spawn(print), "gossip", "mp.spawn"),
+                                 (by_hand, "local", "0.weight learns without an optimizer"),
                                  (alone, "synchronous", "no DDP or FSDP2 model")]:
             with self.subTest(text):
                 self.assertRegex(simulated(2, work, spec, code=1).output, text)
         self.assertEqual(launched(2, functools.partial(loop, before=hook)).results, [-6] * 2)
+
+    def test_a_deadlock_between_method_and_script_is_named(self):
+        def work(rank, size):
+            loop(rank, size, steps=2 + rank)
+            dist.barrier()
+        with mock.patch("chorale._jobs.DEADLOCK_SECONDS", 1):
+            output = simulated(2, work, "local:period=1", code=1).output
+        self.assertRegex(output, "worker . waits in the method, and worker . in a collective")
 
     def test_a_variable_that_nothing_applies_is_refused(self):
         def work(rank, size):

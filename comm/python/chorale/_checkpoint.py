@@ -22,13 +22,12 @@ _PREFIX = "chorale "
 _RANK_AT = 24  # the offset of the rank in the library's state
 
 
-def _moments(training: Training) -> int:
-    state = training.replica.optimizer.state
-    return checksum(*(value for p in training.replica.trained for _, value in sorted(state.get(p, {}).items())
+def _moments(training: Training, optimizer: torch.optim.Optimizer) -> int:
+    return checksum(*(value for p in training.replica.trained for _, value in sorted(optimizer.state.get(p, {}).items())
                       if isinstance(value, torch.Tensor) and value.numel() > 1))
 
 
-def entry_of(training: Optional[Training]) -> Entry:
+def entry_of(training: Optional[Training], optimizer: torch.optim.Optimizer) -> Entry:
     """This is not collective."""
     entry: Entry = {"layout": LAYOUT, "steps": 0, "rates": [], "vectors": torch.zeros(0, dtype=torch.uint8, device="cpu")}
     if training is None:
@@ -36,7 +35,8 @@ def entry_of(training: Optional[Training]) -> Entry:
     replica, engine = training.replica, training.engine
     entry.update(steps=training.steps, rates=replica.rates, **(engine.save() if engine else {}))
     if engine and len(entry["vectors"]):
-        entry.update(method=engine.name, ranks=list(training.ranks), rank=_job.place()[0], optimizer=_moments(training),
+        entry.update(method=engine.name, ranks=list(training.ranks), rank=_job.place()[0],
+                     optimizer=_moments(training, optimizer),
                      weights=[checksum(value) for value in replica.values], statistics=clones(replica.statistics()))
     return entry
 
@@ -125,10 +125,11 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
         _start_anew(training, cause)
         return
     training.replica.rates = entry["rates"]
+    moments = _moments(training, training.replica.optimizer)
     if any(foreign) and not (engine.replicated and (engine.wire == "f32" or not engine.keeps_state)):
         _job.warn(f"the checkpoint has only rank {writer}'s state of {engine.name}: the other workers lose their own "
                   "models, optimizer states and residuals, and continue as its copies: save one state per rank to keep them")
-    elif "optimizer" in entry and any(_job.gather(_job.group(), entry["optimizer"] != _moments(training))[0]):
+    elif "optimizer" in entry and any(_job.gather(_job.group(), entry["optimizer"] != moments)[0]):
         _job.warn(f"the checkpoint has merged the workers' optimizer states, which differ under {engine.name}: "
                   "the method's own state is whole: save the optimizer once per rank to keep them")
     if strict or "weights" not in entry or _belongs_to_model(training, entry):

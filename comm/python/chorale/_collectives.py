@@ -82,7 +82,7 @@ def _watch(owner: type, name: str) -> None:
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
         if name in _CALLS and not _record.current.waits:  # One call of a group may make another.
             _note(name, self, arguments)
-        with _record.current.waiting():
+        with _record.current.waiting(_record.IN_SCRIPT):
             return original(self, *arguments, **named)
 
     # pybind11 recognises a call of the base class by the frame's name. Without it, subclasses would recurse.
@@ -101,11 +101,11 @@ def watch() -> None:
     def library(original: Callable, group: chorale.Group, name: str, arguments: tuple, *rest: Any, **named: Any) -> Any:
         if not _record.current.waits and not _job.is_ours(group):
             _note_library(name, group.size, arguments)
-        with _record.current.waiting():
+        with _record.current.waiting(_record.IN_SCRIPT):
             return original(group, name, arguments, *rest, **named)
 
     @around(DDP, "_distributed_broadcast_coalesced")
     def buffers(original: Callable, model: DDP, tensors: list, *arguments: Any, **named: Any) -> None:
         _note("broadcast", model.process_group, (tensors,))
-        with _record.current.waiting():
+        with _record.current.waiting(_record.IN_SCRIPT):
             original(model, tensors, *arguments, **named)

@@ -63,15 +63,18 @@ def _number(value: Optional[float]) -> str:
 def table(curves: Sequence[Curve]) -> str:
     target, sign = _target(curves)
     goal = "target" if math.isnan(target) else _number(target)
-    rows = [("platform", "method", "steps", "final", "simulated s", f"s to {goal}", "MB/worker", "status")]
+    names = logged_names(curves)
+    rows = [("platform", "method", "steps", "final", "simulated s", f"s to {goal}", "MB/worker", *names, "status")]
     for curve in curves:
         values = curve.values()
         final = values[max(values)] if values else None
         reached = next((curve.seconds[step] for step in values if sign * values[step] <= sign * target), None)
-        numbers = map(_number, (final, curve.seconds[-1], reached, curve.bytes[-1] / 1e6))
+        logged = [series[max(series)] if series else None for series in map(curve.values, names)]
+        numbers = map(_number, (final, curve.seconds[-1], reached, curve.bytes[-1] / 1e6, *logged))
         rows.append((curve.platform, curve.method, str(len(curve.seconds) - 1), *numbers, curve.status))
     widths = [max(map(len, column)) for column in zip(*rows)]
-    return "\n".join("  ".join(f"{cell:{side}{width}}" for cell, side, width in zip(row, "<<>>>>><", widths)).rstrip()
+    sides = "<<" + ">" * (len(widths) - 3) + "<"
+    return "\n".join("  ".join(f"{cell:{side}{width}}" for cell, side, width in zip(row, sides, widths)).rstrip()
                      for row in rows)
 
 
@@ -113,6 +116,7 @@ def _panel(axes, curves: Sequence[Curve], methods: List[str], platform: str, by_
         axes.set_xscale("log", nonpositive="mask")
     else:
         axes.set_xlim(left=0)
+        axes.locator_params(axis="x", nbins=5)
     axes.set_xlabel("MB sent per worker" if by_bytes else "simulated seconds")
     axes.set_title(f"traffic on {platform}" if by_bytes else platform, fontsize=10)
     axes.grid(color="0.9")

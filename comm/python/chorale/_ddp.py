@@ -77,7 +77,8 @@ class _Buckets:
 
     def __call__(self, _: Any, bucket: dist.GradBucket) -> torch.futures.Future:
         if self.claim.hook:
-            return self.claim.hook[1](self.claim.hook[0], bucket)
+            with _record.current.bucket(bucket.is_last()):
+                return self.claim.hook[1](self.claim.hook[0], bucket)
         gradients, last = bucket.buffer().div_(self.group.size), bucket.is_last()
         future: torch.futures.Future = torch.futures.Future(devices=[gradients.device] if gradients.is_cuda else [])
         waits = last or not self.overlaps
@@ -86,8 +87,9 @@ class _Buckets:
             future.set_result(gradients)
         else:
             dtype, host = _DTYPES[gradients.dtype], self._on_host(bucket.index(), gradients)
-            _record.current.bucket(self._describe(self.allreduce, dtype, host.numel()), waits)
-            with _record.current.waiting():
+            with _record.current.bucket(waits):
+                _record.current.call(self._describe(self.allreduce, dtype, host.numel()))
+            with _record.current.waiting(_record.IN_METHOD):
                 call = _job.allreduce(self.group, self.allreduce, host, dtype, "sum", wait=waits)
             self.running.append((None if waits else call, host, gradients, future))
         if last and self.used_map:

@@ -88,6 +88,7 @@ class Catalogue(Engine):
                                 meetings=self.meetings or _job.stored_meetings(), **options)
         self._closing = multiprocessing.util.Finalize(self, _close, (self.loop, group), exitpriority=101)
         self._turn: Optional[_turns.Turn] = None
+        self._warned = False
         self._read_facts()
 
     def _read_facts(self) -> None:
@@ -106,11 +107,15 @@ class Catalogue(Engine):
         if not self.over and self.replica.differs(self.loop.parameters(self._rank)):
             changed = flatten(self.replica.values, torch.float32)
             self.loop.assign(changed.data_ptr())
+            if self._passes > 1 and self.keeps_state and not self.replicated and not self._warned:
+                self._warned = True
+                _job.warn(f"the script changes its weights between steps: {self.name} counts that as progress of the "
+                          "training: its momentum or corrections can carry a large change further")
 
     def _run(self, rate: float = 0) -> None:
         """Perform turns until the next pass or the end."""
         while True:
-            with _record.current.waiting():
+            with _record.current.waiting(_record.IN_METHOD):
                 self._turn = turn = self.loop.next(rate)
             if turn.kind == _turns.UPDATE:
                 self.replica.update(self.loop, turn)

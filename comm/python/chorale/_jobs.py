@@ -1,5 +1,6 @@
 """Runs the trainings of chorale.simulate, each on its own forked workers, and prints their progress."""
 import contextlib
+import mmap
 import multiprocessing
 import multiprocessing.connection
 import os
@@ -14,9 +15,10 @@ import time
 from pathlib import Path
 from typing import Any, Callable, Iterator, List, Optional, Tuple
 
-from ._record import WARM_STEPS
+from ._record import IN_METHOD, IN_SCRIPT, WARM_STEPS
 from ._run import Run
 
+DEADLOCK_SECONDS = 30
 GRACE_SECONDS = 1  # After a failure, the worker that caused it has so long to say why.
 LEAST_FREE_BYTES = 64 << 20
 POLL_SECONDS = 0.1
@@ -36,7 +38,7 @@ def duration(seconds: float) -> str:
 
 
 class Job:
-    """Calls work(folder, rank, size, port, launcher, output) in `workers` processes, and collects their events in `run`.
+    """Calls work(folder, rank, size, port, launcher, output, places) in `workers` processes, and collects their events in `run`.
 
     After stop(), `failure` is None, or a chorale.Error's status and a text.
     """
@@ -50,6 +52,8 @@ class Job:
         self._offsets, self._text = [0] * workers, b""
         self._first: Optional[Tuple[float, int]] = None
         self._failed_at: Optional[float] = None
+        self._places = memoryview(mmap.mmap(-1, 8 * workers)).cast("q")
+        self._seen: Tuple[List[int], float] = [], 0.0
 
     def start(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="chorale-simulate-"))
@@ -62,7 +66,7 @@ class Job:
         self._resources.callback(os.close, sender)  # Without a writer the pipe would always be ready.
         os.set_blocking(self.output, False)
         for rank in range(self.run.workers):
-            arguments = str(self._folder), rank, self.run.workers, holder.getsockname()[1], os.getpid(), sender
+            arguments = str(self._folder), rank, self.run.workers, holder.getsockname()[1], os.getpid(), sender, self._places
             process = multiprocessing.get_context("fork").Process(target=self.work, args=arguments)
             process.start()
             self.processes.append(process)
@@ -85,6 +89,16 @@ class Job:
         for line in lines:
             show(f"[{self.name}] {line.decode(errors='replace')}")
 
+    def _deadlock(self, now: float) -> Optional[str]:
+        """The method and the script wait in different libraries, so neither notices that the other's call is missing."""
+        places = self._places.tolist()
+        self._seen = self._seen if places == self._seen[0] else (places, now)
+        kinds = [place & 3 for place in places]
+        if set(kinds) != {IN_METHOD, IN_SCRIPT} or now < self._seen[1] + DEADLOCK_SECONDS:
+            return None
+        return (f"worker {kinds.index(IN_METHOD)} waits in the method, and worker {kinds.index(IN_SCRIPT)} in a collective "
+                "of the script: give all workers the same number of steps and exchanges")
+
     def receive(self, show: Callable[[str], None]) -> bool:
         """Read what the workers have written, and return whether the job has ended."""
         codes, now = [process.exitcode for process in self.processes], time.monotonic()
@@ -95,6 +109,8 @@ class Job:
             self.step_seconds = (now - self._first[0]) / max(1, self.run.steps - self._first[1])
         if any(codes):
             self._failed_at = self._failed_at or now
+        elif deadlock := self._deadlock(now):
+            self.failure = "mismatch", deadlock
         elif None in codes and free_bytes() < LEAST_FREE_BYTES:
             self.failure = "memory", "the workers have filled the memory: use fewer workers, or --jobs=1"
         return (None not in codes or self.run.has_enough or self.failure is not None or

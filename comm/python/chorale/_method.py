@@ -164,7 +164,7 @@ class Method(torch.optim.Optimizer):
 
         In synchronous training without compression, rank 0's state serves all workers. Otherwise save one per rank.
         """
-        entry = _checkpoint.entry_of(self._training)
+        entry = _checkpoint.entry_of(self._training, self.optimizer)
         state = self.optimizer.state_dict()
         return {**(_checkpoint.insert(state, entry) if self._training.spec else state), "chorale": entry}
 

@@ -63,14 +63,20 @@ class Worker:
     state       a dictionary for tensors and numbers, which checkpoints keep
     """
 
+    # A misspelt attribute must raise, or the method would silently do nothing.
+    __slots__ = "rank", "size", "steps", "rate", "state", "_replica", "_group", "_spacing", "_flat", "_means", "_inputs"
+
     def __init__(self, replica: Replica, group: chorale.Group, spacing: int) -> None:
         self.rank, self.size, self.steps, self.rate = group.rank, group.size, 0, 0.0
-        self.optimizer = replica.optimizer
         self.state: Dict[str, Any] = {}
         self._replica, self._group, self._spacing = replica, group, spacing
         self._flat: Optional[Tensor] = None
         self._means = 0
         self._inputs: Dict[Tuple[int, int], Tensor] = {}
+
+    @property
+    def optimizer(self) -> torch.optim.Optimizer:
+        return self._replica.optimizer
 
     @property
     def parameters(self) -> Tensor:
@@ -117,7 +123,7 @@ class Worker:
 
     def _exchange(self, collective: int, spec: Optional[str], length: int, **fields: Any) -> Any:
         _record.current.call(_record.Call(collective, spec, _library.F32, length, self.size, self._spacing, **fields))
-        return _record.current.waiting()
+        return _record.current.waiting(_record.IN_METHOD)
 
     @torch.no_grad()
     def _call(self, function: Optional[Callable], steps: int) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, ContextManager, Iterator, List, NamedTuple, Optional, Set, Tuple
 
 ALLREDUCE, BROADCAST, ALLGATHER, REDUCE_SCATTER, MIX = range(5)
+IN_METHOD, IN_SCRIPT = 1, 2  # where a worker waits for its peers
 TIMED_STEPS = 50
 TRIAL_STEPS = 14
 WARM_STEPS = 3  # After these steps, the optimizers have allocated their state.
@@ -41,7 +42,7 @@ class Silence:
     def opened(self, training: int, **facts: Any) -> None:
         """A training begins, with the fields of _run.Part."""
 
-    def begin_step(self, training: int, steps: int, asynchronous: bool) -> None:
+    def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
         """The training has made `steps` steps, and its next pass is over."""
 
     def end_step(self, steps: Optional[int] = None) -> None:
@@ -50,13 +51,14 @@ class Silence:
     def call(self, call: Call) -> None:
         pass
 
-    def bucket(self, call: Call, last: bool) -> None:
-        """Backward has computed one of DDP's buckets."""
+    def bucket(self, last: bool) -> ContextManager[None]:
+        """The calls in this context send one of DDP's buckets, which backward has just computed."""
+        return contextlib.nullcontext()
 
     def log(self, name: str, value: float) -> None:
         pass
 
-    def waiting(self) -> ContextManager[None]:
+    def waiting(self, place: int = 0) -> ContextManager[None]:
         """The time in this context is no part of a pass."""
         return contextlib.nullcontext()
 
@@ -77,12 +79,13 @@ class Record(Silence):
 
     A step ends when an optimizer steps for the second time, so several optimizers share one step.
     `purpose` is "training", or else "memory" or "trial", which end the process as soon as they know enough.
+    The launcher shares the array `places`. While a worker waits, its element has the place, and 4 times a count.
     """
 
     simulates = True
 
-    def __init__(self, path: Path, rank: int, purpose: str) -> None:
-        self.rank, self.purpose = rank, purpose
+    def __init__(self, path: Path, rank: int, purpose: str, places: Any) -> None:
+        self.rank, self.purpose, self._places, self._entered = rank, purpose, places, 0
         self.steps = 0
         self.losses: List[Any] = []  # the tensors of the current pass
         self.declared: Optional[int] = None
@@ -91,7 +94,8 @@ class Record(Silence):
         self._stepped: Set[int] = set()
         self._calls: List[Call] = []
         self._buckets: List[Tuple[Call, float]] = []
-        self._backward_ended, self._own_steps, self._waited, self.waits = False, 0, 0.0, 0
+        self._in_bucket = self._backward_ended = False
+        self._own_steps, self._waited = 0, 0.0
         self._began = self._busy()
 
     def write(self, kind: str, *values: Any) -> None:
@@ -112,17 +116,20 @@ class Record(Silence):
         return time.perf_counter() - queued / 1e9 - self._waited
 
     @contextlib.contextmanager
-    def _waiting(self) -> Iterator[None]:
+    def _waiting(self, place: int) -> Iterator[None]:
         began = self._busy()
         self.waits += 1
+        self._entered += 1
+        self._places[self.rank] = self._entered << 2 | place
         try:
             yield
         finally:
+            self._places[self.rank] = 0
             self.waits -= 1
             self._waited += self._busy() - began
 
-    def waiting(self) -> ContextManager[None]:
-        return contextlib.nullcontext() if self.waits else self._waiting()
+    def waiting(self, place: int = 0) -> ContextManager[None]:
+        return contextlib.nullcontext() if self.waits else self._waiting(place)
 
     def opened(self, training: int, **facts: Any) -> None:
         self.declared = self.declared or facts["declared"]
@@ -130,31 +137,37 @@ class Record(Silence):
             self.write("opened", training, facts)
 
     def call(self, call: Call) -> None:
-        if self.rank == 0 and (self.losses or not self._stepped):
-            self._calls.append(call)
-        elif self.rank == 0:
-            self.write("call", self.steps, call)
-
-    def bucket(self, call: Call, last: bool) -> None:
         if self.rank:
             return
+        if self._in_bucket:
+            self._buckets.append((call, self._busy()))
+        elif self.losses or not self._stepped:
+            self._calls.append(call)
+        else:
+            self.write("call", self.steps, call)
+
+    @contextlib.contextmanager
+    def bucket(self, last: bool) -> Iterator[None]:
         if self._backward_ended:  # Only the buckets of a step's last backward overlap.
             self._calls += [earlier for earlier, _ in self._buckets]
             self._buckets = []
-        self._buckets.append((call, self._busy()))
-        self._backward_ended = last
+        self._in_bucket = True
+        try:
+            yield
+        finally:
+            self._in_bucket, self._backward_ended = False, last
 
     def log(self, name: str, value: float) -> None:
         self.write("log", self.steps + bool(self.losses), name, value)
 
-    def begin_step(self, training: int, steps: int, asynchronous: bool) -> None:
-        if training in self._stepped or not self._stepped:
+    def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
+        if lane in self._stepped or not self._stepped:
             now = self._busy()
             if self.rank == 0 and self._own_steps <= TIMED_STEPS:
                 self.write("pass", now - self._began, [self._buckets[-1][1] - at for _, at in self._buckets])
             self.steps = (self.steps if self._stepped else steps) + (not asynchronous)
             self._began, self._stepped, self._own_steps = now, set(), self._own_steps + 1
-        self._stepped.add(training)
+        self._stepped.add(lane)
         if self.losses:
             self.write("loss", self.steps + asynchronous, sum(map(float, self.losses)))
         if self._buckets:

@@ -25,6 +25,7 @@ class Part:
     meetings: Optional[str]
     declared: Optional[int]  # the length of the loop
     first_step: int  # more than 0 after a resume
+    counts: Dict[int, int]  # the elements of each whole parameter, by a key that all parts share
     steps: List[int] = dataclasses.field(default_factory=list)  # the steps of the run in which it stepped
 
 
@@ -92,7 +93,7 @@ class Run:
 
     @property
     def parameters(self) -> int:
-        return sum(sum(part.sizes) * (self.workers // part.replicas) for part in self.parts.values())
+        return sum({key: count for part in self.parts.values() for key, count in part.counts.items()}.values())
 
     @property
     def declared(self) -> Optional[int]:

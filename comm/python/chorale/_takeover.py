@@ -1,6 +1,7 @@
 """Trains an unchanged DDP or FSDP2 script by the chosen method. chorale.launch and chorale.simulate use this.
 
 Every optimizer's step() is intercepted. If it updates parameters that DDP would average, the method makes the step.
+A training belongs to a set of parameters, so it continues when the script replaces or wraps its optimizer.
 """
 import contextlib
 import functools
@@ -8,7 +9,7 @@ import os
 import runpy
 import sys
 import weakref
-from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence
+from typing import Any, Callable, Dict, FrozenSet, Iterator, List, Optional, Sequence, Set
 
 import torch
 from torch.nn.parallel import DistributedDataParallel as DDP
@@ -17,12 +18,12 @@ from torch.optim import Optimizer
 from . import Error, PeerLost, Timeout, _checkpoint, _ddp, _job, _sharded, _training, _turns
 from ._checkpoint import loaded
 from ._patch import around
-from ._replica import Replica, optimized
+from ._replica import Replica, checksum, optimized
 from ._training import Training
 
 _optimizers: "weakref.WeakSet[Optimizer]" = weakref.WeakSet()
-_taken: Dict[int, "_Taken"] = {}
-_stepping: List[Optimizer] = []  # An optimizer's step() may call another's.
+_taken: Dict[FrozenSet[int], "_Taken"] = {}  # by the id() of their parameters
+_stepping: List[Callable] = []  # An optimizer's step() may call another's.
 
 
 def _spec() -> str:
@@ -35,14 +36,31 @@ class _Taken(Training):
 
     def __init__(self, optimizer: Optimizer, model: torch.nn.Module, shared: Any, ranks: _job.Ranks) -> None:
         super().__init__(Replica(model, optimizer, None, shared), _spec(), ranks, _job.settings.steps)
-        self.call: Callable[[], Any] = lambda: type(optimizer).step(optimizer)
-        self.replica.optimize = lambda: _unwatched(optimizer, self.call)
+        self.call: Optional[Callable[[], Any]] = None  # the script's call, with its arguments
+        self.replica.optimize = lambda: _unwatched(self.call or self._plain_step)
         self.at_next_step.append(_ddp.check_no_join)
+
+    def _plain_step(self) -> Any:
+        return type(self.replica.optimizer).step(self.replica.optimizer)
+
+    def follow(self, earlier: "_Taken") -> None:
+        """Continue the count of a training with some of the same parameters. It ends if it had this optimizer."""
+        self.lane, self.inherited = earlier.lane, earlier.steps
+        self.steps = max(self.steps, earlier.steps)
+        if earlier.replica.optimizer is self.replica.optimizer and not earlier.finished:
+            if earlier.engine and earlier.engine.asynchronous:
+                raise Error(f"{self.spec}: the trained parameters change after step {self.steps}: use fixed partners")
+            if earlier.engine and earlier.engine.keeps_state:
+                _job.warn(f"the trained parameters change after step {self.steps}: {self.spec} starts anew")
+            earlier.leave()
+            earlier.close()
 
     def is_averaged(self) -> bool:
         return bool(_job.allreduce_of(_spec()))
 
     def step(self, skips: bool = False) -> Any:
+        if self.steps & (self.steps + 1) == 0 and not self.is_averaged():
+            _orphans.check()
         gradients = [p.grad for p in self.replica.trained]
         result = super().step(skips)
         for p, gradient in zip(self.replica.trained, gradients) if skips or not self.open().is_plain else ():
@@ -56,8 +74,31 @@ class _Taken(Training):
         return super().finish()
 
 
-def _unwatched(optimizer: Optimizer, call: Callable[[], Any]) -> Any:
-    _stepping.append(optimizer)
+class _Orphans:
+    """DDP's parameters that no optimizer has. No method exchanges them, so they must not learn."""
+
+    def __init__(self) -> None:
+        self._sums: Dict[int, int] = {}
+        self._with_gradient: Set[int] = set()
+
+    def check(self) -> None:
+        owned = {id(p) for optimizer in _optimizers for p in optimized(optimizer)}.union(*_taken)
+        for claim in filter(None, _ddp.models.values()):
+            for name, p in claim.module.named_parameters():
+                if id(p) in owned or id(p) not in claim.parameters or not p.requires_grad:
+                    continue
+                if id(p) not in self._sums:
+                    p.register_hook(functools.partial(lambda key, _: self._with_gradient.add(key), id(p)))
+                if self._sums.setdefault(id(p), checksum(p)) != checksum(p) and id(p) in self._with_gradient:
+                    raise Error(f"{claim.spec}: {name} learns without an optimizer, so the workers would drift apart: "
+                                "update it by a torch.optim.Optimizer")
+
+
+_orphans = _Orphans()
+
+
+def _unwatched(call: Callable[[], Any]) -> Any:
+    _stepping.append(call)
     try:
         return call()
     finally:
@@ -65,34 +106,49 @@ def _unwatched(optimizer: Optimizer, call: Callable[[], Any]) -> Any:
 
 
 def _has_method(optimizer: Any) -> bool:
-    return id(optimizer) in _training.by_optimizer and id(optimizer) not in _taken
+    training = _training.by_optimizer.get(id(optimizer))
+    return training is not None and not isinstance(training, _Taken)
 
 
-def _find(optimizer: Any) -> Optional[Training]:
-    """Return the optimizer's training, which begins here if DDP or FSDP has its parameters."""
-    if id(optimizer) in _taken or optimizer not in _optimizers or _has_method(optimizer):
-        return _taken.get(id(optimizer))
+def _shared(optimizer: Optimizer) -> FrozenSet[int]:
+    """Return the parameters that DDP or FSDP would average. A single worker needs neither."""
     parameters = optimized(optimizer)
-    claims, sharded = _ddp.claims(parameters), [p for p in parameters if _sharded.is_sharded(p)]
-    model = claims[0].module if len(claims) == 1 else torch.nn.ModuleList(claim.module for claim in claims)
+    claimed = {key for claim in _ddp.claims(parameters) for key in claim.parameters}
+    return frozenset([id(p) for p in parameters if id(p) in claimed] or
+                     [id(p) for p in parameters if _sharded.is_sharded(p) or _job.place()[1] == 1])
+
+
+def _begin(optimizer: Optimizer, shared: FrozenSet[int]) -> _Taken:
+    parameters = [p for p in optimized(optimizer) if id(p) in shared]
+    claims = _ddp.claims(parameters)
     if len({claim.ranks for claim in claims}) > 1 and not _job.allreduce_of(_spec()):
         raise Error(f"{_spec()}: one optimizer has DDP models of different groups: give each its own optimizer")
-    if claims:
-        training = _Taken(optimizer, model, {key for claim in claims for key in claim.parameters}, claims[0].ranks)
-    elif sharded:
-        training = _Taken(optimizer, model, set(map(id, sharded)), _sharded.join(_spec(), sharded, any_mesh=False))
-    elif _job.place()[1] == 1:
-        training = _Taken(optimizer, model, set(map(id, parameters)), (0,))
-    else:
-        return None
-    _taken[id(optimizer)] = training
-    _resume(optimizer)
+    ranks = claims[0].ranks if claims else _sharded.join(_spec(), parameters, False) if _job.place()[1] > 1 else (0,)
+    training = _Taken(optimizer, torch.nn.ModuleList(claim.module for claim in claims) if len(claims) != 1 else
+                      claims[0].module, shared, ranks)
+    for key in [key for key in _taken if not key.isdisjoint(shared)]:
+        training.follow(_taken[key])
+        if _taken[key].engine is None and _taken[key].finished:
+            del _taken[key]
     return training
 
 
-def _resume(optimizer: Optimizer) -> None:
+def _find(optimizer: Any) -> Optional[_Taken]:
+    """Return the optimizer's training, which begins here if DDP or FSDP has its parameters."""
+    shared = _shared(optimizer) if optimizer in _optimizers and not _has_method(optimizer) else None
+    if not shared:
+        return None
+    if shared not in _taken:
+        _taken[shared] = _begin(optimizer, shared)
+    training = _taken[shared]
+    training.replica.optimizer = optimizer
+    _resume(optimizer, training)
+    return training
+
+
+def _resume(optimizer: Optimizer, training: Training) -> None:
     if optimizer in loaded:
-        training, entry = _taken[id(optimizer)], loaded.pop(optimizer)
+        entry = loaded.pop(optimizer)
         if entry:
             _checkpoint.resume(training, entry, strict=False)
         else:
@@ -111,7 +167,7 @@ def _check_takes_effect() -> None:
 
 def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> Any:
     if _stepping or _has_method(optimizer) or _training.only_initialises(optimizer):
-        return _unwatched(optimizer, lambda: original(optimizer, *arguments, **named))
+        return _unwatched(lambda: original(optimizer, *arguments, **named))
     closure, loss = named.get("closure", arguments[0] if arguments else None), None
     training = _find(optimizer)
     if callable(closure) and not (training and training.is_averaged()):  # The pass must come before the method's acts.
@@ -122,13 +178,12 @@ def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: An
     call = functools.partial(original, optimizer, *arguments, **named)
     if training is None:
         _check_takes_effect()
-        return _unwatched(optimizer, call)
-    assert isinstance(training, _Taken)
-    plain, training.call = training.call, call
+        return _unwatched(call)
+    training.call = call
     try:
         result = training.step()
     finally:
-        training.call = plain
+        training.call = None
     return loss if result is None else result
 
 
@@ -147,7 +202,8 @@ def _watch_optimizers(keeps_state: bool) -> None:
         state = original(optimizer)
         if not keeps_state or _has_method(optimizer):
             return state
-        return _checkpoint.insert(state, loaded.get(optimizer) or _checkpoint.entry_of(_taken.get(id(optimizer))))
+        entry = loaded.get(optimizer) or _checkpoint.entry_of(_taken.get(_shared(optimizer)), optimizer)
+        return _checkpoint.insert(state, entry)
 
     @around(Optimizer, "load_state_dict")
     def load(original: Callable, optimizer: Optimizer, state_dict: dict) -> None:
@@ -157,8 +213,7 @@ def _watch_optimizers(keeps_state: bool) -> None:
         entry = _checkpoint.extract(optimizer.param_groups) or state_dict.get("chorale")
         if keeps_state and not (entry and entry["steps"] == 0):
             loaded[optimizer] = entry
-            if _find(optimizer):
-                _resume(optimizer)
+            _find(optimizer)
         elif not keeps_state and _job.chosen_wire() and state_dict.get("state"):
             with _turns.Loop(None, [64], method=_spec(), workers=2, wire=_job.chosen_wire()) as loop:
                 if loop.facts.keeps_vectors:
@@ -217,10 +272,10 @@ def run(command: Sequence[str], module: bool) -> None:
         else:
             sys.path[0] = os.path.dirname(os.path.realpath(command[0]))
             runpy.run_path(command[0], run_name="__main__")
-    for training in list(_training.unfinished):
-        if not training.failed and _finish(training):
-            _job.warn(f"the workers' models differed after step {training.steps}, so a saved model is one worker's own: "
-                      f"pass --steps={training.steps} to end with their average")
+    steps = [training.steps for training in list(_training.unfinished) if not training.failed and _finish(training)]
+    if steps:
+        _job.warn(f"the workers' models differed after step {max(steps)}, so a saved model is one worker's own: "
+                  f"pass --steps={max(steps)} to end with their average")
     if not _training.begun:
         raise Error(f"{_spec()}: {command[0]} made no step with DDP or Method, so the method never took effect: "
                     "check that it trains", "script")

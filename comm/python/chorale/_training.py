@@ -15,7 +15,7 @@ from torch import Tensor
 
 import chorale
 
-from . import Error, Mismatch, _ddp, _exit, _job, _library, _plugin, _record, _sharded, _turns
+from . import Error, Mismatch, Timeout, _ddp, _exit, _job, _library, _plugin, _record, _sharded, _turns
 from ._engines import Catalogue, Engine
 from ._patch import around
 from ._replica import Replica, checksum, clones, flatten, unflatten
@@ -39,6 +39,7 @@ class Training:
         self.engine: Optional[Engine] = None
         self.at_next_step: List[Callable[[], None]] = []
         self.number, self._rates = next(_numbers), 0
+        self.lane, self.inherited = self.number, 0  # Trainings that share a lane follow each other.
         self._followed: List[int] = []
         self._final: Optional[List[Tensor]] = None
         self.remember_start()
@@ -106,8 +107,9 @@ class Training:
         start = checksum(*self.replica.values)
         _record.current.opened(self.number, name=engine.name, wire=engine.wire, clock=engine.clock, start=start,
                                sizes=self.replica.sizes, replicas=len(self.ranks), spacing=_job.spacing(self.ranks),
-                               meetings=engine.meetings, declared=self.length, first_step=self.steps)
-        if len(unfinished) > 1:
+                               meetings=engine.meetings, declared=self.length, first_step=self.steps - self.inherited,
+                               counts={id(p): p.numel() for p in self.replica.trained})
+        if len(unfinished) > 1 or self.inherited:
             return
         if any(p.is_cuda for p in self.replica.trained):
             _job.warn("methods have never been tested with CUDA parameters: each step copies them through host memory: "
@@ -126,8 +128,8 @@ class Training:
             yield
         except BaseException as error:
             self.failed = self.engine is None or not self.engine.is_plain
-            if isinstance(error, Mismatch):
-                raise Mismatch(f"{error}: give all workers the same number of batches", error.status) from None
+            if isinstance(error, (Mismatch, Timeout)):
+                raise type(error)(f"{error}: give all workers the same number of batches and steps", error.status) from None
             raise
 
     def step(self, skips: bool = False) -> Any:
@@ -142,7 +144,7 @@ class Training:
             if not self.began:
                 self._begin()
             engine = self.open()
-            _record.current.begin_step(self.number, self.steps, engine.asynchronous)
+            _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
             if skips:
                 self.replica.drop_gradients()
             result = engine.step(self.steps, skips)
@@ -222,7 +224,7 @@ class Training:
     def _differ(self) -> bool:
         """Return whether the workers' models differ. This is collective."""
         own = checksum(*self.replica.values)
-        with self._guarded():
+        with self._guarded(), _record.current.waiting(_record.IN_METHOD):
             steps, models = _job.gather(self.group, self.steps, own)
             if len(set(steps)) > 1:
                 raise Mismatch(f"the workers left their loops after {min(steps)} to {max(steps)} steps", "mismatch")

@@ -122,14 +122,14 @@ def _flush_files() -> None:
 
 
 def main(settings: _job.Settings, command: Sequence[str], module: bool, purpose: str, rank: int, size: int, port: int,
-         launcher: int, output: int) -> None:
+         launcher: int, output: int, places: Any) -> None:
     """Only rank 0 of a training writes to the launcher's `output` and to the standard error."""
     assert settings.folder
     folder, shown = Path(settings.folder), rank == 0 and purpose == "training"
     _isolate(launcher, output if shown else None, None if shown else folder / f"errors{rank}")
     os.environ.update((name, str(value)) for name, value in _variables(rank, size, port).items())
     _job.settings = settings
-    record = _record.current = _record.Record(folder / f"events{rank}", rank, purpose)
+    record = _record.current = _record.Record(folder / f"events{rank}", rank, purpose, places)
     try:
         _takeover.install()
         _collectives.watch()

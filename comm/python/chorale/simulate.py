@@ -127,7 +127,7 @@ def _plan(options: argparse.Namespace) -> List[_Task]:
     return tasks
 
 
-def _work(settings: Any, options: argparse.Namespace, purpose: str, folder: str, *place: int) -> None:
+def _work(settings: Any, options: argparse.Namespace, purpose: str, folder: str, *place: Any) -> None:
     from . import _worker
     settings.folder = folder
     _worker.main(settings, options.command, options.module, purpose, *place)
