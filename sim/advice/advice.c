@@ -116,7 +116,7 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             if (!wanted || next->tie ||
                 (pass > 0 && events > EVENTS_FREE && next->estimate_s > HOPELESS * best_step_s(done)))
                 continue;
-            if (events <= fmax(left, EVENTS_FREE) || (!quick && done->count == 0)) {
+            if (events <= fmax(left, EVENTS_FREE)) {
                 TRY(simulate(request, *next, done, &left));
                 next->tie = true; /* In this list, the flag marks what has been simulated. */
                 others += rows == 0 && !next->baseline;
@@ -125,6 +125,9 @@ static enum status simulate_promising(const struct sim_train_request *request, b
                 untried = next;
         }
     }
+    /* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
+    for (size_t i = 0; !quick && done->count == 0 && i < all->count; i++)
+        TRY(simulate(request, all->row[i], done, &left));
     note_untried(untried, done, &advice->untried);
     return text_check(&advice->untried);
 }
