@@ -88,4 +88,11 @@ static inline __attribute__((always_inline)) void fetch_soon(const float *base, 
     __builtin_prefetch((const void *)((uintptr_t)base + floats * sizeof *base)); /* NOLINT(performance-no-int-to-ptr) */
 }
 
+/* Likewise, but into L2. */
+static inline __attribute__((always_inline)) void fetch_later(const float *base, size_t floats)
+{
+    const uintptr_t at = (uintptr_t)base + floats * sizeof *base;
+    __builtin_prefetch((const void *)at, 0, 2); /* NOLINT(performance-no-int-to-ptr) */
+}
+
 #endif

@@ -36,6 +36,7 @@ struct norm_gradient {
     const float *gradient, *more; /* the output gradient is `gradient` + `more`; `more` may be NULL */
     const float *scale, *shift;   /* used only with MASK_BY_INPUT */
     const float *mean;
+    size_t next; /* floats from `x` to the next block of channels, which norm_apply() prefetches */
     enum mask_kind mask;
 };
 

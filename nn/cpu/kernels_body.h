@@ -99,7 +99,7 @@ BODY scale_shift_trip(const float *x, const float *add, const float *scale, cons
 BODY scale_shift_runs(const struct runs *runs, const float *x, const float *add, const float *scale, const float *shift,
                       bool relu, float *y)
 {
-    for (size_t r = 0; r < runs->count; r++) {
+    for (size_t r = runs->count; r-- > 0;) { /* the sums have left the last runs in the cache */
         size_t start = r * runs->stride, end = start + runs->length, i = start;
         for (; i + LANES <= end; i += LANES)
             scale_shift_trip(x + i, add ? add + i : NULL, scale, shift, relu, VECTORS, y + i);
@@ -205,7 +205,8 @@ BODY apply_trip(const struct norm_gradient *in, size_t i, enum mask_kind mask, b
     for (int u = 0; u < vectors; u++) {
         vec x, g;
         masked_gradient(in, i, u, mask, more, &x, &g);
-        prefetch(dx + i, u);
+        if (WIDTH == LINE) /* norm_reduce() has cached most operands, so memory is free for the next block */
+            fetch_later(in->x, in->next + i + (size_t)u * WIDTH);
         STORE(dx + i, u) = LOAD(a, u) * g - LOAD(b, u) * (x - LOAD(in->mean, u)) - LOAD(c, u);
     }
 }
@@ -213,7 +214,7 @@ BODY apply_trip(const struct norm_gradient *in, size_t i, enum mask_kind mask, b
 BODY apply_runs(const struct runs *runs, const struct norm_gradient *in, enum mask_kind mask, bool more, const float *a,
                 const float *b, const float *c, float *dx)
 {
-    for (size_t r = 0; r < runs->count; r++) {
+    for (size_t r = runs->count; r-- > 0;) { /* the sums have left the last runs in the cache */
         size_t start = r * runs->stride, end = start + runs->length, i = start;
         for (; i + LANES <= end; i += LANES)
             apply_trip(in, i, mask, more, VECTORS, a, b, c, dx);
@@ -286,6 +287,7 @@ BODY pool_forward_body(const float *x, const ptrdiff_t *offset, int taps, size_t
             if (offset[t] < 0)
                 continue;
             vec v = LOAD(x + offset[t] + lane, 0);
+            prefetch(x + offset[t] + lane, 0);
             /* A NaN counts as the maximum, as in PyTorch. GCC does not vectorise an `or` of two AVX-512 comparisons. */
             const ints number = best <= INFINITY;
             const vec limit = (vec)(((ints)best & number) | ((ints)((vec){0} + INFINITY) & ~number));

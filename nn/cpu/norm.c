@@ -252,6 +252,7 @@ static void block_open(const struct norm *norm, const struct norm_backward *in, 
         .scale = block->scale,
         .shift = block->shift,
         .mean = block->mean,
+        .next = value_block_stride(norm->x),
         .mask = in->relu ? by : MASK_NONE,
     };
     block->masked = in->addend ? in->gradient + offset : NULL;

@@ -10,6 +10,8 @@
 
 enum { WIDTH = 16, SQUARE = WIDTH * WIDTH };           /* a vector of WIDTH floats is one cache line */
 enum { ROWS = 6, GROUPS = 4, PANEL = GROUPS * WIDTH }; /* the registers hold ROWS x PANEL sums */
+/* The B of backward-weights exceeds L1. Tiles of twice the rows and half the columns read it half as often. */
+enum { TALL_ROWS = 2 * ROWS, TALL_GROUPS = GROUPS / 2, QUAD = 4 };
 /* Limits of a block, tuned on Skylake with 1 MiB of L2. The depths affect the rounding. */
 enum { MOST_ROWS = 528, MOST_DEPTH = 128, MOST_WEIGHTS_ROWS = 256, MOST_WEIGHTS_DEPTH = 256 };
 
@@ -131,18 +133,19 @@ static struct block block_at(const struct product *of, struct place place)
 
 /* ---- products ---- */
 
-/* Add the products at depth k, where k < WIDTH. a[p] points to row 2p of A. A tile of channels may span two
- * blocks of channels, but a pair of rows does not. */
+/* Add the products at depth k, where k < WIDTH. a[q] points to row q * QUAD of A. A tile of channels may span two
+ * blocks of channels, but a quad of rows does not. */
 BODY void step(int rows, bool by_weights, size_t k, const float *const *a, const float *b, size_t b_stride,
-               __m512 sum[ROWS][GROUPS])
+               __m512 sum[TALL_ROWS][GROUPS])
 {
+    const size_t groups = by_weights ? TALL_GROUPS : GROUPS;
     __m512 column[GROUPS];
-    UNROLL for (size_t g = 0; g < GROUPS; g++) column[g] = _mm512_loadu_ps(b + g * b_stride + k * WIDTH);
+    UNROLL for (size_t g = 0; g < groups; g++) column[g] = _mm512_loadu_ps(b + g * b_stride + k * WIDTH);
     UNROLL for (int r = 0; r < rows; r++)
     {
         const __m512 factor =
-            _mm512_set1_ps(by_weights ? a[r / 2][k * WIDTH + (size_t)r % 2] : a[0][(size_t)r * WIDTH + k]);
-        UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_fmadd_ps(factor, column[g], sum[r][g]);
+            _mm512_set1_ps(by_weights ? a[r / QUAD][k * WIDTH + (size_t)r % QUAD] : a[0][(size_t)r * WIDTH + k]);
+        UNROLL for (size_t g = 0; g < groups; g++) sum[r][g] = _mm512_fmadd_ps(factor, column[g], sum[r][g]);
     }
 }
 
@@ -150,16 +153,16 @@ BODY void step(int rows, bool by_weights, size_t k, const float *const *a, const
 BODY void tile(int rows, bool by_weights, const struct block *block, size_t first, struct ahead *ahead)
 {
     const size_t depth = block->b.lines, a_stride = block->a.stride, b_stride = block->b.stride;
-    const size_t c_stride = block->c.stride;
-    const float *a[ROWS / 2], *b = block->b.start;
+    const size_t c_stride = block->c.stride, groups = by_weights ? TALL_GROUPS : GROUPS;
+    const float *a[TALL_ROWS / QUAD], *b = block->b.start;
     float *c = (float *)(size_t)block->c.start + first * WIDTH;
-    __m512 sum[ROWS][GROUPS];
+    __m512 sum[TALL_ROWS][GROUPS];
     UNROLL for (int r = 0; r < rows; r++)
     {
         const size_t row = first + (size_t)r;
-        if (r % 2 == 0)
-            a[r / 2] = block->a.start + (by_weights ? row / WIDTH * a_stride + row % WIDTH : row * WIDTH);
-        UNROLL for (int g = 0; g < GROUPS; g++) sum[r][g] = _mm512_setzero_ps();
+        if (r % QUAD == 0)
+            a[r / QUAD] = block->a.start + (by_weights ? row / WIDTH * a_stride + row % WIDTH : row * WIDTH);
+        UNROLL for (size_t g = 0; g < groups; g++) sum[r][g] = _mm512_setzero_ps();
     }
     struct cursor cursor = ahead->cursor;
     size_t left = depth;
@@ -175,13 +178,13 @@ BODY void tile(int rows, bool by_weights, const struct block *block, size_t firs
             step(rows, by_weights, k, a, b, b_stride, sum);
             step(rows, by_weights, k + 1, a, b, b_stride, sum);
         }
-        UNROLL for (int r = 0; r < rows; r += 2) a[r / 2] += by_weights ? SQUARE : a_stride;
+        UNROLL for (int r = 0; r < rows; r += QUAD) a[r / QUAD] += by_weights ? SQUARE : a_stride;
     }
     for (size_t k = 0; by_weights && k < left; k++)
         step(rows, by_weights, k, a, b, b_stride, sum);
     ahead->cursor = cursor;
     const bool add = block->add;
-    UNROLL for (size_t g = 0; g < GROUPS; g++)
+    UNROLL for (size_t g = 0; g < groups; g++)
     {
         UNROLL for (int r = 0; r < rows; r++)
         {
@@ -191,27 +194,32 @@ BODY void tile(int rows, bool by_weights, const struct block *block, size_t firs
     }
 }
 
-/* Rows that are channels come in multiples of WIDTH. */
-BODY void tiles(bool by_weights, const struct block *block, struct ahead *ahead)
+TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
 {
     const size_t rows = block->c.lines;
     size_t first = 0;
     for (; first + ROWS <= rows && first + 8 != rows; first += ROWS) /* 4 + 4 rows are faster than 6 + 2 */
-        tile(ROWS, by_weights, block, first, ahead);
+        tile(ROWS, false, block, first, ahead);
     for (; first + 4 <= rows; first += 4)
-        tile(4, by_weights, block, first, ahead);
-    for (; !by_weights && first < rows; first++)
-        tile(1, by_weights, block, first, ahead);
+        tile(4, false, block, first, ahead);
+    for (; first < rows; first++)
+        tile(1, false, block, first, ahead);
 }
 
-TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
-{
-    tiles(false, block, ahead);
-}
-
+/* The rows are a multiple of WIDTH, so tiles of 12 leave 8 or 16 of them, or none. */
 TARGET static void multiply_channels(const struct block *block, struct ahead *ahead)
 {
-    tiles(true, block, ahead);
+    const size_t rows = block->c.lines;
+    for (size_t g = 0; g < GROUPS; g += TALL_GROUPS) {
+        struct block half = *block;
+        half.b.start += g * half.b.stride;
+        half.c.start += g * half.c.stride;
+        size_t first = 0;
+        for (; first + TALL_ROWS <= rows && first + 16 != rows; first += TALL_ROWS)
+            tile(TALL_ROWS, true, &half, first, ahead);
+        for (; first < rows; first += 8)
+            tile(8, true, &half, first, ahead);
+    }
 }
 
 /* Transpose 16x16 floats by interleaving rows k and k + 8 four times. */
@@ -302,7 +310,8 @@ static void multiply_share(const struct product *of, struct share share, float *
 static void multiply(struct product of, int threads, float *scratch)
 {
     const bool by_weights = of.pass == BACKWARD_WEIGHTS;
-    of.rows = by_weights ? axis_of(1, of.in->channels, MOST_WEIGHTS_ROWS, WIDTH) : pixel_axis(of.in, MOST_ROWS, ROWS);
+    const size_t pixels = of.pass == FORWARD ? MOST_ROWS / 2 : MOST_ROWS; /* backward-data turns B for each block */
+    of.rows = by_weights ? axis_of(1, of.in->channels, MOST_WEIGHTS_ROWS, WIDTH) : pixel_axis(of.in, pixels, ROWS);
     of.depth =
         by_weights ? pixel_axis(of.in, MOST_WEIGHTS_DEPTH, WIDTH) : axis_of(1, of.in->channels, MOST_DEPTH, WIDTH);
     of.panels = of.out->channels / PANEL;

@@ -20,6 +20,18 @@ static int window(const struct pool *pool, size_t oy, size_t ox, ptrdiff_t offse
     return taps;
 }
 
+/* Like window(), but quicker. If ox > 0, `offset` must hold the window of pixel (oy, ox - 1). */
+static int next_window(const struct pool *pool, size_t oy, size_t ox, ptrdiff_t offset[POOL_TAPS])
+{
+    if (ox * STRIDE < STRIDE + pool->padding || ox * STRIDE + pool->kernel > pool->x->width + pool->padding)
+        return window(pool, oy, ox, offset);
+    const int taps = (int)(pool->kernel * pool->kernel);
+    const ptrdiff_t step = (ptrdiff_t)(STRIDE * pool->x->block);
+    for (int t = 0; t < taps; t++)
+        offset[t] += offset[t] < 0 ? 0 : step;
+    return taps;
+}
+
 void max_pool_forward(const struct pool *pool, const float *x, float *y)
 {
     size_t blocks = pool->x->channels / pool->x->block, block = pool->x->block;
@@ -29,10 +41,10 @@ void max_pool_forward(const struct pool *pool, const float *x, float *y)
         size_t n = (size_t)task / blocks, c = (size_t)task % blocks;
         const float *from = x + value_offset(pool->x, n, c);
         size_t to = value_offset(pool->y, n, c);
+        ptrdiff_t offset[POOL_TAPS] = {0};
         for (size_t oy = 0; oy < pool->y->height; oy++) {
             for (size_t ox = 0; ox < pool->y->width; ox++, to += block) {
-                ptrdiff_t offset[POOL_TAPS];
-                const int taps = window(pool, oy, ox, offset);
+                const int taps = next_window(pool, oy, ox, offset);
                 pool->kernels->pool_forward(from, offset, taps, block, y + to, pool->which + to);
             }
         }
@@ -49,10 +61,10 @@ void max_pool_backward(const struct pool *pool, const float *gradient, float *in
         float *into = input_gradient + value_offset(pool->x, n, c);
         size_t from = value_offset(pool->y, n, c);
         memset(into, 0, value_pixels(pool->x) * block * sizeof *into);
+        ptrdiff_t offset[POOL_TAPS] = {0};
         for (size_t oy = 0; oy < pool->y->height; oy++) {
             for (size_t ox = 0; ox < pool->y->width; ox++, from += block) {
-                ptrdiff_t offset[POOL_TAPS];
-                const int taps = window(pool, oy, ox, offset);
+                const int taps = next_window(pool, oy, ox, offset);
                 pool->kernels->pool_backward(gradient + from, pool->which + from, offset, taps, block, into);
             }
         }

@@ -3,6 +3,10 @@
 
 #include <string.h>
 
+#include "nn/cpu/ahead.h"
+
+enum { PIECE = 8 }; /* divides every block; compilers inline copies and sums of a constant length */
+
 /* The range [first, end) of output pixels for which one filter position reads real pixels rather than padding. */
 struct span {
     size_t first, end;
@@ -28,8 +32,12 @@ static void gather_row(const float *row, struct span span, size_t out, size_t st
         memcpy(column + span.first * block, row + (span.first + shift) * block,
                (span.end - span.first) * block * sizeof *column);
     } else {
-        for (size_t x = span.first; x < span.end; x++)
-            memcpy(column + x * block, row + (x * stride + shift) * block, block * sizeof *column);
+        for (size_t x = span.first; x < span.end; x++) {
+            const float *pixel = row + (x * stride + shift) * block;
+            fetch_soon(pixel, 2 * stride * stride * out * block); /* two rows of `column` later */
+            for (size_t k = 0; k < block; k += PIECE)
+                memcpy(column + x * block + k, pixel + k, PIECE * sizeof *column);
+        }
     }
     memset(column + span.end * block, 0, (out - span.end) * block * sizeof *column);
 }
@@ -65,10 +73,12 @@ void windows_gather(const struct windows *windows, const float *source, float *c
     }
 }
 
-static void add(const float *from, float *to, size_t count)
+static void add(const float *restrict from, float *restrict to, size_t count)
 {
-    for (size_t k = 0; k < count; k++)
-        to[k] += from[k];
+    for (size_t first = 0; first < count; first += PIECE) {
+        for (size_t k = 0; k < PIECE; k++)
+            to[first + k] += from[first + k];
+    }
 }
 
 static void scatter_row(const float *column, struct span span, size_t stride, size_t shift, size_t block, float *row)

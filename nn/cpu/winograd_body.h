@@ -309,6 +309,8 @@ BODY void read_tile(const struct value *value, const float *block, const struct 
         {
             const size_t x = spot->x + (size_t)j - before;
             tile[i * MOST_SIDE + j] = x < end ? READ(block + (y * width + x) * b) : (vec){0};
+            if (PREFETCH && i >= side - 4 && j >= side - 4) /* the tile's new pixels, in the next channels */
+                fetch_later(block, (y * width + x) * b + value_block_stride(value));
         }
     }
 }
@@ -397,6 +399,8 @@ BODY void write_tile(const struct value *value, float *block, const struct spot 
         UNROLL for (int j = 0; j < side; j++)
         {
             const size_t x = spot->x + (size_t)j;
+            if (PREFETCH)
+                fetch_later(block, (y * width + x) * b + value_block_stride(value));
             if (x < end)
                 AT(block + (y * width + x) * b) = tile[i * MOST_SIDE + j];
         }
