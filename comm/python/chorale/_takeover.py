@@ -15,7 +15,7 @@ import torch
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.optim import Optimizer
 
-from . import Error, PeerLost, Timeout, _checkpoint, _ddp, _job, _sharded, _training, _turns
+from . import Error, PeerLost, Timeout, _backend, _checkpoint, _ddp, _job, _sharded, _training, _turns
 from ._checkpoint import loaded
 from ._patch import around
 from ._replica import Replica, checksum, optimized
@@ -231,6 +231,7 @@ def install() -> None:
     """Call this once, after filling in _job.settings."""
     synchronous = bool(_job.allreduce_of(_spec()))
     _training.begun, _training.unfinished = 0, []  # A forked worker has its parent's.
+    _backend.register()
     _ddp.on_creation.append(_created)
     _training.finders.append(_find)
     _training.watch_scalers()
