@@ -9,7 +9,8 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 6e6 /* the work of all simulations of exact candidates */
+#define EVENTS_MOST 4.6e6   /* the work of the simulations of exact candidates */
+#define EVENTS_OTHERS 1.6e6 /* besides, for the first bucket of other algorithms than the baselines */
 #define EVENTS_QUICK 4e6
 #define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
 #define EVENTS_VARIANT 1e6 /* A method that needs more is not simulated again with bf16. */
@@ -54,7 +55,8 @@ static enum status simulate(const struct sim_train_request *base, struct candida
     request.bucket = candidate.bucket;
     request.overlap = candidate.overlap;
     request.network.wire = &wire;
-    request.network.events_most = isfinite(*left) && list->count > 0 ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
+    /* The first baseline always finishes, so that the ranking has a sound choice. */
+    request.network.events_most = *left < EVENTS_MOST ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
     status = sim_train(&request, &candidate.result);
     *left -= (double)candidate.result.totals.events;
     TRY_TO(done, status);
@@ -103,7 +105,7 @@ static enum status simulate_promising(const struct sim_train_request *request, b
 {
     struct candidates *done = &advice->exact;
     const struct candidate *untried = NULL;
-    double left = quick ? EVENTS_QUICK : EVENTS_MOST;
+    double left = quick ? EVENTS_QUICK : EVENTS_MOST, others_left = EVENTS_OTHERS;
     int others = 0;
     for (int pass = 0; pass < 2; pass++) {
         for (size_t i = 0; i < all->count && !(quick && done->count == 2); i++) {
@@ -116,8 +118,10 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             if (!wanted || next->tie ||
                 (pass > 0 && events > EVENTS_FREE && next->estimate_s > HOPELESS * best_step_s(done)))
                 continue;
-            if (events <= fmax(left, EVENTS_FREE)) {
-                TRY(simulate(request, *next, done, &left));
+            /* Some schedules never repeat an exchange, and would use up the work of the baselines. */
+            double *work = !quick && pass == 0 && !next->baseline ? &others_left : &left;
+            if (events <= fmax(*work, EVENTS_FREE)) {
+                TRY(simulate(request, *next, done, work));
                 next->tie = true; /* In this list, the flag marks what has been simulated. */
                 others += rows == 0 && !next->baseline;
             }
@@ -127,7 +131,7 @@ static enum status simulate_promising(const struct sim_train_request *request, b
     }
     /* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
     for (size_t i = 0; !quick && done->count == 0 && i < all->count; i++)
-        TRY(simulate(request, all->row[i], done, &left));
+        TRY(simulate(request, all->row[i], done, &(double){INFINITY}));
     note_untried(untried, done, &advice->untried);
     return text_check(&advice->untried);
 }
