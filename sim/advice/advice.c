@@ -55,8 +55,7 @@ static enum status simulate(const struct sim_train_request *base, struct candida
     request.bucket = candidate.bucket;
     request.overlap = candidate.overlap;
     request.network.wire = &wire;
-    /* The first baseline always finishes, so that the ranking has a sound choice. */
-    request.network.events_most = *left < EVENTS_MOST ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
+    request.network.events_most = isfinite(*left) ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
     status = sim_train(&request, &candidate.result);
     *left -= (double)candidate.result.totals.events;
     TRY_TO(done, status);
