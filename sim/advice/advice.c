@@ -11,6 +11,7 @@
 
 #define EVENTS_MOST 4.6e6   /* the work of the simulations of exact candidates */
 #define EVENTS_OTHERS 1.6e6 /* besides, for the first bucket of other algorithms than the baselines */
+#define EVENTS_RESCUE 1.4e7 /* besides, for one baseline that would otherwise be missed */
 #define EVENTS_QUICK 4e6
 #define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
 #define EVENTS_VARIANT 1e6 /* A method that needs more is not simulated again with bf16. */
@@ -21,6 +22,7 @@
 #define MODEL_ERROR 0.07     /* between two schedules on the same links */
 #define SCALE_MOST 1024.0
 #define CLEAR_LEAD 0.95
+#define FAR_LEAD 0.8
 #define HOPELESS 2.0 /* A further bucket size is not simulated if its estimate is this multiple of the best step. */
 enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
 
@@ -98,6 +100,18 @@ static void note_untried(const struct candidate *untried, const struct candidate
               lround(100 * (1 - untried->estimate_s / best_step_s(done))));
 }
 
+/* A wrong winner costs more than a wait. So a baseline that the budget left out, but whose closed form is far ahead,
+ * gets work of its own, with the default bucket. */
+static enum status rescue_baseline(const struct sim_train_request *request, const struct candidates *all,
+                                   struct candidates *done)
+{
+    for (const struct candidate *next = all->row; next < all->row + all->count; next++)
+        if (next->baseline && next->bucket == BUCKET_OVERLAP && next->overlap && rows_of(done, next->spec) == 0 &&
+            next->estimate_s < FAR_LEAD * best_step_s(done))
+            return simulate(request, *next, done, &(double){EVENTS_RESCUE});
+    return STATUS_OK;
+}
+
 /* First give each chosen algorithm its best bucket, then spend the rest of the work on their other buckets. */
 static enum status simulate_promising(const struct sim_train_request *request, bool quick, struct candidates *all,
                                       struct advice *advice)
@@ -128,6 +142,8 @@ static enum status simulate_promising(const struct sim_train_request *request, b
                 untried = next;
         }
     }
+    if (!quick && done->count > 0)
+        TRY(rescue_baseline(request, all, done));
     /* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
     for (size_t i = 0; !quick && done->count == 0 && i < all->count; i++)
         TRY(simulate(request, all->row[i], done, &(double){INFINITY}));
