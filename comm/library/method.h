@@ -92,8 +92,8 @@ enum status method_check_rest(const chorale_method *method, const char *what) MU
 /* Return `status`. A failure ends the method and its group. */
 enum status method_record(chorale_method *method, enum status status) MUST_CHECK;
 
-/* For real workers: allocate a vector in the group's memory, fail unless all pass the same `value`, and report a vector
- * that is not finite. */
+/* Real workers use these three. They allocate a vector in the group's memory, check that all workers pass the same
+ * `value`, and report a vector that is not finite. */
 enum status method_allocate(const chorale_method *method, float **vector) MUST_CHECK;
 enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint) MUST_CHECK;
 enum status method_not_finite(const chorale_method *method, int vector) MUST_CHECK;

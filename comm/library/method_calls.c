@@ -5,7 +5,7 @@
 #include "comm/library/method.h"
 #include "comm/library/runner.h"
 
-/* What a call costs if all its workers start together. */
+/* A call has this cost if all its workers start together. */
 struct cost {
     const chorale_call *call;
     double seconds, bytes; /* the bytes are the mean over the call's workers */

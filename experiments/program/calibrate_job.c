@@ -18,7 +18,7 @@
 #define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache, and quick even on 1 Gbit/s */
 enum { WORDS_MOST = 32 };
 
-/* One word per line. A ring tells latency from bandwidth, rd adds reductions, and hierarchical the link within nodes.
+/* One word per line. ring separates latency and bandwidth, rd adds reductions, and hierarchical the link within nodes.
  * circulant sends to several nodes, and is balanced for every worker count.
  * The volume outlasts the burst that a rate limiter lets pass. */
 static void add_command(const struct option_values *options, const char *path, struct text *command)
