@@ -1,4 +1,5 @@
 /* channel.c - a worker's end of the control channel. */
+#define _GNU_SOURCE /* POLLRDHUP */
 #include "comm/bootstrap/channel.h"
 
 #include <errno.h>
@@ -18,9 +19,10 @@
 #include "comm/control/process.h"
 #include "comm/machine/host.h"
 
-#define CHANNEL_GRACE 3.0 /* seconds added to a worker's timeout, so that the server times out first */
-#define WAIT_PARTS 8      /* number of checks per timeout period that the server is still alive */
-#define ABORT_SECONDS 3.0 /* timeout for rank 0 to acknowledge ABORT */
+#define CHANNEL_GRACE 3.0   /* seconds added to a worker's timeout, so that the server times out first */
+#define WAIT_PARTS 8        /* number of checks per timeout period that the server is still alive */
+#define ABORT_SECONDS 3.0   /* timeout for rank 0 to acknowledge ABORT */
+#define PRINT_NS 200000000u /* time for rank 0 to print why joining failed; it closes its server first */
 #define BEAT_MS_MOST 60000000
 #define RETRY_FIRST_NS 1000000u
 #define RETRY_LAST_NS 200000000u
@@ -143,6 +145,18 @@ static void note_failure(struct channel *channel, enum status status, const char
     pthread_mutex_unlock(&channel->lock);
 }
 
+/* After STOP, wait until rank 0 has printed the error and closed the connection. Launchers such as mpirun kill all
+ * workers when the first one exits, so an earlier exit could lose the error. This worker may then be killed itself.
+ * Returns true if it has waited. */
+static bool let_rank_0_print(struct channel *channel)
+{
+    if (!channel->hosted || channel->rank == 0 || !atomic_load(&channel->stopped))
+        return false;
+    job_remove_leftovers((long)getpid());
+    (void)address_wait(channel->fd, POLLRDHUP, deadline_after(ABORT_SECONDS));
+    return true;
+}
+
 /* Handle a failure that the channel's thread has detected. The thread exits after this call. */
 static void channel_fail(struct channel *channel, enum status status, const char *text, bool report)
 {
@@ -152,8 +166,10 @@ static void channel_fail(struct channel *channel, enum status status, const char
     pthread_mutex_unlock(&channel->lock);
     if (channel->tolerant && control_is_loss(status))
         return;
-    if (notify && channel_claim_report(channel)) /* during the handshake, channel_open() returns the error instead */
+    if (notify && channel_claim_report(channel)) { /* during the handshake, channel_open() returns the error instead */
+        (void)let_rank_0_print(channel);
         channel->failed(channel->context, status, text, report);
+    }
 }
 
 static void raise_flag(struct channel *channel, bool *flag)
@@ -565,6 +581,7 @@ bool channel_abort(struct channel *channel, enum status status, const char *text
     const bool sent = send_frame(channel, CONTROL_ABORT, payload, length, NULL, 0) == STATUS_OK;
     /* Wait even if the send failed: rank 0 may have sent STOP and exited after another worker's abort. */
     const bool heard = awaits ? await_stop(channel) : sent;
+    (void)let_rank_0_print(channel);
     if (!heard && awaits && status == STATUS_TIMEOUT)
         blame_server(channel, copy);
     else if (!heard)
@@ -701,6 +718,8 @@ enum status channel_open(const struct channel_request *request, struct channel *
     if (status != STATUS_OK) {
         if (request->reported != NULL)
             *request->reported = atomic_load(&channel->stopped);
+        if (request->reported != NULL && let_rank_0_print(channel))
+            clock_sleep_ns(PRINT_NS);
         channel_close(channel);
         return status;
     }

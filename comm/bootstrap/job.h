@@ -24,6 +24,7 @@ struct job;
  * returns. `report` is true on the workers that should print the message:
  *   local launcher     rank 0, and only if the launcher itself has died
  *   external launcher  rank 0; if rank 0 has died, rank 1 and the lowest rank on each remaining host
+ * While rank 0 prints, the other workers' calls wait for it, for up to 3 seconds.
  * The callback should call job_remove_leftovers() and _exit(), and must not call job_destroy(). If it returns,
  * job_check() fails from then on, and the local launcher kills the process (launch.h). */
 typedef void job_failed_fn(void *context, enum status status, const char *message, bool report);
@@ -128,8 +129,8 @@ void job_send_pending(struct job *job, const char *text);
 
 /* Abort the job. `message` must be one line that starts with "rank R on HOST: ". The caller must exit within a second.
  * Returns true if the launcher or rank 0 prints the error; if false, the caller must print status_message(). The call
- * waits up to 3 seconds for rank 0. For STATUS_PEER_LOST and STATUS_TIMEOUT, the printed error names any dead or
- * unresponsive workers that the control server finds. */
+ * waits up to 3 seconds for rank 0 to answer, and 3 more for it to print. For STATUS_PEER_LOST and STATUS_TIMEOUT, the
+ * printed error names any dead or unresponsive workers that the control server finds. */
 bool job_abort(struct job *job, enum status status, const char *message);
 /* Like job_abort(), for a worker that keeps running and has no `failed` callback. Waits up to 3 seconds for the cause
  * that the server sends to all workers, and returns that error. Thread-safe. */

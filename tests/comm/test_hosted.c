@@ -560,6 +560,22 @@ Test(hosted, prints_an_abort_message_once)
     expect_lines(2, 0);
 }
 
+/* mpirun kills all workers when the first one exits. Here rank 0 takes 0.3 s to print. */
+Test(hosted, no_worker_exits_before_the_error_is_printed)
+{
+    static const char *const cases[][2] = {{"abort", "open data: no such file"}, {"mismatch", "the same calls"}};
+    for (int k = 0; k < 2; k++) {
+        const int first = started;
+        siginfo_t info;
+        for (int rank = 0; rank < 3; rank++)
+            (void)start(cases[k][0], rank, 3, "127.0.0.1", "TEST_SLOW_REPORT=1");
+        cr_assert_eq(waitid(P_ALL, 0, &info, WEXITED | WNOWAIT), 0);
+        expect_printed(first, cases[k][1]);
+        for (int rank = 0; rank < 3; rank++)
+            cr_expect_neq(end_of(first + rank), 0);
+    }
+}
+
 Test(hosted, different_calls_are_noticed)
 {
     for (int rank = 0; rank < 3; rank++)

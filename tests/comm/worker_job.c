@@ -29,6 +29,8 @@ static void job_failed(void *context, enum status status, const char *message, b
     if (strcmp(mode, "stubborn") == 0)
         return;
     job_remove_leftovers(getpid());
+    if (report && getenv("TEST_SLOW_REPORT") != NULL)
+        clock_sleep_ns(300000000);
     if (report)
         (void)fprintf(stderr, "chorale: %s (%s)\n", message, status_name(status));
     _exit(1);
@@ -252,8 +254,11 @@ int main(int argc, char **argv)
     enum status status = work(argv[1], &worker);
     if (status != STATUS_OK) {
         job_remove_leftovers(getpid());
-        if (worker.job == NULL || !job_abort(worker.job, status, status_message()))
+        if (worker.job == NULL || !job_abort(worker.job, status, status_message())) {
+            if (getenv("TEST_SLOW_REPORT") != NULL)
+                clock_sleep_ns(300000000);
             (void)fprintf(stderr, "worker: %s\n", status_message());
+        }
     }
     job_destroy(worker.job);
     return status_exit_code(status);
