@@ -21,12 +21,12 @@ struct cursor {
     uintptr_t at, step; /* bytes */
 };
 
-/* A stack of up to three ranges to prefetch. Initialise it with {0}, add ranges, and then call ahead_pace(). */
+/* A stack of up to four ranges to prefetch. Initialise it with {0}, add ranges, and then call ahead_pace(). */
 struct ahead {
     struct cursor cursor;
     uintptr_t end; /* of the current run */
     size_t ranges;
-    struct lines range[3];
+    struct lines range[4];
 };
 
 static inline void ahead_add(struct ahead *ahead, struct lines range)

@@ -28,6 +28,10 @@ struct work {
     struct norm norm;
     struct pool pool;
     size_t complete_from; /* after this node's backward pass, gradients[complete_from..] are final */
+    /* The buffers for the gradients of the output (`gradient` + `more`) and of the input; the last two may be NULL. */
+    float *gradient, *more, *into;
+    bool joins;  /* this convolution uses pointwise_backward_join() */
+    bool joined; /* `gradient` comes from there, so it is complete and has passed this batch norm's ReLU */
 };
 
 struct net {
@@ -180,17 +184,20 @@ static enum status make_winograd(struct net *net, const struct node *node, struc
     return STATUS_OK;
 }
 
+/* With stride 2 and many channels, Winograd saves less than the transform of its weights costs (measured on Skylake). */
 static bool uses_pointwise(const struct net *net, const struct node *node)
 {
+    enum { MANY = 512 };
     const struct layer *layer = layer_of(net, node);
-    return !net->onednn_pointwise && layer->kernel == 1 && layer->padding == 0 &&
+    const bool wide = layer->kernel == 3 && layer->stride == 2 && layer->in_channels >= MANY;
+    return !net->onednn_pointwise && (wide || (layer->kernel == 1 && layer->padding == 0)) &&
            pointwise_supported(input_of(net, node), output_of(net, node));
 }
 
 static enum status make_pointwise(struct net *net, const struct node *node, struct work *work)
 {
     const struct value *in = input_of(net, node), *out = output_of(net, node);
-    work->im2col = layer_of(net, node)->stride != 1 || in->folded != out->folded;
+    work->im2col = layer_of(net, node)->kernel != 1 || layer_of(net, node)->stride != 1 || in->folded != out->folded;
     if (work->im2col)
         TRY(set_windows(net, node, work));
     work->pointwise = (struct pointwise){
@@ -205,10 +212,10 @@ static enum status make_conv(struct net *net, const struct node *node, struct wo
     const bool padded_3x3 = layer->kernel == 3 && layer->padding == 1;
     const int tile =
         padded_3x3 ? winograd_tile(input_of(net, node), output_of(net, node), layer->stride, net->narrow_winograd) : 0;
-    if (tile > 0)
-        return make_winograd(net, node, work, tile);
     if (uses_pointwise(net, node))
         return make_pointwise(net, node, work);
+    if (tile > 0)
+        return make_winograd(net, node, work, tile);
     bool middle = layer->out_height <= COLUMN_SIDE && layer->out_width <= COLUMN_SIDE;
     struct conv_shape shape = shape_of(net, node);
     if (output_of(net, node)->folded) {
@@ -304,6 +311,45 @@ static void carve_all(struct net *net, struct carver *carver)
     net->scratch = carve(carver, net->scratch_bytes, 1);
 }
 
+static int producer_of(const struct plan *plan, int value)
+{
+    int k = plan->nodes - 1;
+    while (k >= 0 && plan->node[k].output != value)
+        k--;
+    return k;
+}
+
+/* Memory limits the backward pass of the batch norm that ends a residual block. If node k is the 1x1 convolution that
+ * computes the second gradient of such a block's output, let it add the first and apply the ReLU. The batch norm then
+ * overwrites its input with that input's gradient, so it touches two tensors instead of four. */
+static void join_gradients(struct net *net, int k)
+{
+    const struct plan *plan = net->plan;
+    const int end = producer_of(plan, plan->node[k].input);
+    if (net->work[k].pointwise.source == NULL || net->work[k].im2col || end < 0)
+        return;
+    const struct node *norm = &plan->node[end];
+    if (norm->second < 0 || !norm->relu || norm->more != plan->node[k].input_gradient)
+        return;
+    net->work[k].joins = net->work[end].joined = true;
+    net->work[k].into = net->work[end].gradient;
+    net->work[end].more = NULL;
+    const int before = producer_of(plan, norm->input);
+    if (before >= 0 && plan->node[before].kind == LAYER_CONV && !plan->node[before].relu && plan->node[before].more < 0)
+        net->work[end].into = net->work[before].gradient = input_of(net, norm)->data;
+}
+
+static void assign_gradients(struct net *net)
+{
+    for (int k = 0; k < net->plan->nodes; k++) {
+        const struct node *node = &net->plan->node[k];
+        net->work[k].gradient = net->gradient[node->gradient];
+        net->work[k].more = node->more < 0 ? NULL : net->gradient[node->more];
+        net->work[k].into = node->input_gradient < 0 ? NULL : net->gradient[node->input_gradient];
+        join_gradients(net, k);
+    }
+}
+
 static enum status prepare(struct net *net, const struct net_request *request)
 {
     const size_t layers = (size_t)net->model->layers;
@@ -322,6 +368,7 @@ static enum status prepare(struct net *net, const struct net_request *request)
     net->memory_bytes = carver.used;
     TRY(memory_pages(&net->memory, net->memory_bytes));
     carve_all(net, &(struct carver){.base = net->memory});
+    assign_gradients(net);
     return STATUS_OK;
 }
 
@@ -591,11 +638,11 @@ enum status net_evaluate(struct net *net, const float *parameters, const float *
 /* ---- backward ---- */
 
 static enum status backward_conv(struct net *net, const struct node *node, struct work *work, const float *weights,
-                                 float *weights_gradient, float *into)
+                                 float *weights_gradient)
 {
     const struct layer *layer = layer_of(net, node);
     const struct bias bias = bias_of(net, node);
-    float *gradient = net->gradient[node->gradient];
+    float *gradient = work->gradient, *into = work->into;
     if (layer->bias || node->relu)
         bias_backward(&bias, output_of(net, node)->data, gradient,
                       layer->bias ? weights_gradient + weights_of(net, layer) : NULL);
@@ -618,7 +665,9 @@ static enum status backward_conv(struct net *net, const struct node *node, struc
     if (!into)
         return STATUS_OK;
     float *source_gradient = work->im2col ? net->columns : into;
-    if (work->pointwise.source != NULL)
+    if (work->joins)
+        pointwise_backward_join(&work->pointwise, gradient, weights, source, into, net->rearranged);
+    else if (work->pointwise.source != NULL)
         pointwise_backward_data(&work->pointwise, gradient, weights, source_gradient, net->rearranged);
     else
         TRY(conv_backward_data(work->conv, gradient, weights, source_gradient, net->scratch, net->rearranged));
@@ -632,12 +681,12 @@ static enum status backward_norm(struct net *net, const struct node *node, struc
 {
     const struct norm_backward in = {.parameters = parameters,
                                      .result = output_of(net, node)->data,
-                                     .relu = node->relu,
-                                     .gradient = net->gradient[node->gradient],
-                                     .more = node->more < 0 ? NULL : net->gradient[node->more],
+                                     .relu = node->relu && !work->joined,
+                                     .gradient = work->gradient,
+                                     .more = work->more,
                                      .parameter_gradient = parameter_gradient,
-                                     .input_gradient = net->gradient[node->input_gradient],
-                                     .addend = node->second >= 0};
+                                     .input_gradient = work->into,
+                                     .addend = node->second >= 0 && !work->joined};
     return norm_backward(&work->norm, &in);
 }
 
@@ -664,22 +713,22 @@ static enum status backward_node(struct net *net, int k, const float *parameters
     const struct layer *layer = layer_of(net, node);
     struct work *work = &net->work[k];
     size_t offset = parameter_offset(net, layer);
-    float *into = node->input_gradient < 0 ? NULL : net->gradient[node->input_gradient];
+    float *into = work->into;
     /* Sum the two output gradients; batch norm does so itself. */
     if (node->more >= 0 && node->kind != LAYER_BATCH_NORM)
-        net->kernels->add(net->gradient[node->more], net->gradient[node->gradient], output_of(net, node)->count);
+        net->kernels->add(work->more, work->gradient, output_of(net, node)->count);
     switch (node->kind) {
     case LAYER_CONV:
-        return backward_conv(net, node, work, parameters + offset, gradients + offset, into);
+        return backward_conv(net, node, work, parameters + offset, gradients + offset);
     case LAYER_BATCH_NORM:
         return backward_norm(net, node, work, parameters + offset, gradients + offset);
     case LAYER_MAX_POOL:
         if (into)
-            max_pool_backward(&work->pool, net->gradient[node->gradient], into);
+            max_pool_backward(&work->pool, work->gradient, into);
         return STATUS_OK;
     case LAYER_AVERAGE_POOL:
         if (into)
-            average_pool_backward(&work->pool, net->gradient[node->gradient], into);
+            average_pool_backward(&work->pool, work->gradient, into);
         return STATUS_OK;
     default:
         return backward_linear(net, node, parameters + offset, gradients + offset);

@@ -41,7 +41,7 @@ void net_set_images(struct net *net, int images, double divisor);
 enum status net_train(struct net *net, const float *parameters, float *state, const float *images,
                       const struct gradient_watch *watch) MUST_CHECK;
 enum status net_evaluate(struct net *net, const float *parameters, const float *state, const float *images) MUST_CHECK;
-/* Run the backward pass and overwrite `gradients`. First call net_train() and write the loss gradient to
+/* Run the backward pass and overwrite `gradients`. Before each call, run net_train() and write the loss gradient to
  * net_last_gradient(). If `watch` is not NULL, watch->ready() is called after each layer. */
 enum status net_backward(struct net *net, const float *parameters, float *gradients,
                          const struct gradient_watch *watch) MUST_CHECK;
@@ -71,7 +71,7 @@ enum conv_way {
     CONV_COLUMNS_OF_BLOCKED, /* im2col on an input in the blocked layout (value.h) */
     CONV_WEIGHTS_BY_COLUMNS, /* im2col for the weight gradient only */
     CONV_DIRECT,
-    CONV_POINTWISE, /* pointwise.h, after im2col if the stride is above 1 */
+    CONV_POINTWISE, /* pointwise.h, after im2col unless the layer is 1x1 with stride 1 */
     CONV_WAYS
 };
 

@@ -82,6 +82,7 @@ struct product {
     const struct value *in, *out; /* the tensors whose channels index A and the columns of C */
     const float *a, *b;
     float *c;
+    const float *relu; /* if not NULL: add to C, and then clear C where this tensor of the same shape is not positive */
     struct axis rows, depth;
     size_t panels;
 };
@@ -107,7 +108,8 @@ static struct lines weights_region(size_t inputs, const float *weights, struct r
 /* The operands of one block product. */
 struct block {
     struct lines a, b, c;
-    bool add; /* C holds the sum of earlier blocks */
+    struct lines relu; /* empty, except in the last block of a product that has this tensor */
+    bool add;          /* C holds the sum of earlier blocks */
 };
 
 /* The numbers of a block along each dimension. */
@@ -124,11 +126,13 @@ static struct block block_at(const struct product *of, struct place place)
                               .b = tensor_region(of->out, of->b, panel, depth),
                               .c = weights_region(of->in->channels, of->c, panel, rows),
                               .add = place.depth > 0};
+    const bool masks = of->relu != NULL && place.depth + 1 == of->depth.parts;
     return (struct block){.a = tensor_region(of->in, of->a, depth, rows),
                           .b = of->pass == FORWARD ? weights_region(of->in->channels, of->b, panel, depth)
                                                    : weights_region(of->out->channels, of->b, depth, panel),
                           .c = tensor_region(of->out, of->c, panel, rows),
-                          .add = place.depth > 0};
+                          .relu = masks ? tensor_region(of->out, of->relu, panel, rows) : (struct lines){0},
+                          .add = place.depth > 0 || of->relu != NULL};
 }
 
 /* ---- products ---- */
@@ -146,6 +150,24 @@ BODY void step(int rows, bool by_weights, size_t k, const float *const *a, const
         const __m512 factor =
             _mm512_set1_ps(by_weights ? a[r / QUAD][k * WIDTH + (size_t)r % QUAD] : a[0][(size_t)r * WIDTH + k]);
         UNROLL for (size_t g = 0; g < groups; g++) sum[r][g] = _mm512_fmadd_ps(factor, column[g], sum[r][g]);
+    }
+}
+
+/* A NaN in `relu` counts as positive, as in kernels_body.h. */
+BODY void store(int rows, size_t groups, __m512 sum[TALL_ROWS][GROUPS], bool add, const float *relu, float *c,
+                size_t stride)
+{
+    UNROLL for (size_t g = 0; g < groups; g++)
+    {
+        UNROLL for (int r = 0; r < rows; r++)
+        {
+            const size_t at = g * stride + (size_t)r * WIDTH;
+            __m512 value = add ? _mm512_add_ps(sum[r][g], _mm512_loadu_ps(c + at)) : sum[r][g];
+            if (relu != NULL)
+                value = _mm512_maskz_mov_ps(
+                    _mm512_cmp_ps_mask(_mm512_setzero_ps(), _mm512_loadu_ps(relu + at), _CMP_NGE_UQ), value);
+            _mm512_storeu_ps(c + at, value);
+        }
     }
 }
 
@@ -183,15 +205,12 @@ BODY void tile(int rows, bool by_weights, const struct block *block, size_t firs
     for (size_t k = 0; by_weights && k < left; k++)
         step(rows, by_weights, k, a, b, b_stride, sum);
     ahead->cursor = cursor;
-    const bool add = block->add;
-    UNROLL for (size_t g = 0; g < groups; g++)
-    {
-        UNROLL for (int r = 0; r < rows; r++)
-        {
-            float *to = c + g * c_stride + r * WIDTH;
-            _mm512_storeu_ps(to, add ? _mm512_add_ps(sum[r][g], _mm512_loadu_ps(to)) : sum[r][g]);
-        }
-    }
+    if (!by_weights && block->relu.start != NULL)
+        store(rows, groups, sum, true, block->relu.start + first * WIDTH, c, c_stride);
+    else if (block->add)
+        store(rows, groups, sum, true, NULL, c, c_stride);
+    else
+        store(rows, groups, sum, false, NULL, c, c_stride);
 }
 
 TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
@@ -281,6 +300,7 @@ static void multiply_panels(const struct product *of, struct place place, size_t
         if (from < to)
             ahead_add(&ahead,
                       (struct lines){later.a.start + from * later.a.stride, to - from, later.a.lines, later.a.stride});
+        ahead_add(&ahead, following.relu);
         ahead_add(&ahead, following.c);
         ahead_add(&ahead, following.b);
         ahead_pace(&ahead, block.a.runs * block.a.lines / ROWS * AHEAD_ROUND);
@@ -332,15 +352,16 @@ void pointwise_forward(const struct pointwise *pointwise, const float *source, c
         pointwise->threads, NULL);
 }
 
-void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
-                             float *source_gradient, float *scratch)
+void pointwise_backward_join(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             const float *source, float *source_gradient, float *scratch)
 {
     multiply((struct product){.pass = BACKWARD_DATA,
                               .in = pointwise->result,
                               .out = pointwise->source,
                               .a = result_gradient,
                               .b = weights,
-                              .c = source_gradient},
+                              .c = source_gradient,
+                              .relu = source},
              pointwise->threads, scratch);
 }
 
@@ -369,10 +390,10 @@ void pointwise_forward(const struct pointwise *pointwise, const float *source, c
     (void)pointwise, (void)source, (void)weights, (void)result;
 }
 
-void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
-                             float *source_gradient, float *scratch)
+void pointwise_backward_join(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             const float *source, float *source_gradient, float *scratch)
 {
-    (void)pointwise, (void)result_gradient, (void)weights, (void)source_gradient, (void)scratch;
+    (void)pointwise, (void)result_gradient, (void)weights, (void)source, (void)source_gradient, (void)scratch;
 }
 
 void pointwise_backward_weights(const struct pointwise *pointwise, const float *source, const float *result_gradient,
@@ -382,3 +403,9 @@ void pointwise_backward_weights(const struct pointwise *pointwise, const float *
 }
 
 #endif
+
+void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             float *source_gradient, float *scratch)
+{
+    pointwise_backward_join(pointwise, result_gradient, weights, NULL, source_gradient, scratch);
+}

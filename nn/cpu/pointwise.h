@@ -32,4 +32,9 @@ void pointwise_backward_data(const struct pointwise *pointwise, const float *res
 void pointwise_backward_weights(const struct pointwise *pointwise, const float *source, const float *result_gradient,
                                 float *weights_gradient);
 
+/* Backward-data for a source that is the output of a ReLU and has a second reader. `source_gradient` holds that
+ * reader's gradient. It receives the sum of both, or 0 where the source is 0. This hides two passes over memory. */
+void pointwise_backward_join(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
+                             const float *source, float *source_gradient, float *scratch);
+
 #endif

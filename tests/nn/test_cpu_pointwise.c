@@ -1,9 +1,16 @@
 /* test_cpu_pointwise.c - compares the 1x1 kernels with the definition. Small integer inputs give exact results. */
 #include <criterion/criterion.h>
+#include <math.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "nn/cpu/net.h"
 #include "nn/cpu/pointwise.h"
+#include "nn/models/build.h"
+#include "support_golden.h"
+
+#define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 
 enum { BLOCK = 16 };
 
@@ -18,7 +25,7 @@ static const struct shape shapes[] = {
     {1, 64, 192, 1, 11, true}, {3, 64, 64, 23, 25, false}, {7, 320, 192, 9, 9, true}, {2, 192, 320, 3, 7, false},
 };
 
-enum { X, W, DY, Y, DX, DW, ARRAYS };
+enum { X, W, DY, JOINED, Y, DX, DW, ARRAYS }; /* JOINED is an input, and is overwritten */
 
 struct tensors {
     struct value source, result;
@@ -42,7 +49,7 @@ static struct tensors make(const struct shape *shape, float unit)
     struct tensors t = {
         .source = {shape->images, shape->in, shape->height, shape->width, BLOCK, shape->folded, x, NULL},
         .result = {shape->images, shape->out, shape->height, shape->width, BLOCK, shape->folded, y, NULL},
-        .count = {[X] = x, [W] = w, [DY] = y, [Y] = y, [DX] = x, [DW] = w}};
+        .count = {[X] = x, [W] = w, [DY] = y, [JOINED] = x, [Y] = y, [DX] = x, [DW] = w}};
     if (!pointwise_supported(&t.source, &t.result))
         cr_skip_test("the processor has no AVX-512");
     for (size_t a = 0; a < ARRAYS; a++) {
@@ -62,6 +69,7 @@ static void run(struct tensors *t, int threads)
     pointwise_forward(&pointwise, t->array[X], t->array[W], t->array[Y]);
     pointwise_backward_data(&pointwise, t->array[DY], t->array[W], t->array[DX], scratch);
     pointwise_backward_weights(&pointwise, t->array[X], t->array[DY], t->array[DW]);
+    pointwise_backward_join(&pointwise, t->array[DY], t->array[W], t->array[X], t->array[JOINED], scratch);
     free(scratch);
 }
 
@@ -88,6 +96,7 @@ static void run_definition(struct tensors *t)
                 array[DX][x] += array[DY][y] * array[W][w];
                 array[DW][w] += array[DY][y] * array[X][x];
             }
+            array[JOINED][x] = array[X][x] > 0 ? array[JOINED][x] + array[DX][x] : 0;
         }
     }
 }
@@ -125,4 +134,93 @@ Test(cpu_pointwise, rounding_does_not_depend_on_the_threads)
             expect_equal(&one, &several, k);
         }
     }
+}
+
+static int conv_norm(struct build *build, int x, int block, int number, int channels, int kernel, int stride)
+{
+    char name[32];
+    (void)snprintf(name, sizeof name, "%d.conv%d", block, number);
+    x = build_conv(build, x, name, channels, kernel, stride);
+    (void)snprintf(name, sizeof name, "%d.bn%d", block, number);
+    return build_batch_norm(build, x, name, false);
+}
+
+/* Bottleneck blocks in both layouts, with and without a projection. The last has a wide 3x3 layer with stride 2. */
+static struct model *bottlenecks(void)
+{
+    static const struct {
+        int width, stride;
+        const char *relu[3];
+    } blocks[] = {{64, 1, {"0a", "0b", "0c"}},
+                  {64, 2, {"1a", "1b", "1c"}},
+                  {192, 1, {"2a", "2b", "2c"}},
+                  {512, 2, {"3a", "3b", "3c"}}};
+    struct model *model = NULL;
+    struct build build;
+    build_begin(&build, "bottlenecks", 3, 15, 3);
+    int x = build_relu(&build, conv_norm(&build, BUILD_IMAGES, 9, 1, 128, 3, 1), "stem");
+    for (int k = 0; k < 4; k++) {
+        int y = build_relu(&build, conv_norm(&build, x, k, 1, blocks[k].width, 1, 1), blocks[k].relu[0]);
+        y = build_relu(&build, conv_norm(&build, y, k, 2, blocks[k].width, 3, blocks[k].stride), blocks[k].relu[1]);
+        y = conv_norm(&build, y, k, 3, 128, 1, 1);
+        x = build_add_relu(&build, y, blocks[k].stride > 1 ? conv_norm(&build, x, k, 4, 128, 1, 2) : x,
+                           blocks[k].relu[2]);
+    }
+    build_linear(&build, build_average_pool(&build, x, "pool"), "fc", 3);
+    OK(build_end(&build, &model));
+    return model;
+}
+
+/* The gradients of the second of two steps, in which `trained` of 3 images count. */
+static float *gradients_of(const struct model *model, bool onednn, int trained)
+{
+    enum { BATCH = 3, PIXELS = BATCH * 3 * 15 * 15 };
+    float *canonical = floats(model->parameters), *native = floats(model->parameters), *state = floats(model->state);
+    float *gradients = floats(model->parameters), images[PIXELS];
+    struct net *net = NULL;
+    OK(net_create(&(struct net_request){.model = model, .batch = BATCH, .threads = 1, .onednn_pointwise = onednn},
+                  &net));
+    model_initialise(model, 5, canonical, state);
+    for (int k = 0; k < model->layers; k++) { /* large betas, so that rounding cannot switch a ReLU */
+        const struct layer *layer = &model->layer[k];
+        for (int c = 0; layer->kind == LAYER_BATCH_NORM && c < layer->out_channels; c++)
+            canonical[model->tensor[layer->first_tensor + 1].offset + (size_t)c] = c % 3 == 0 ? -8.0F : 8.0F;
+    }
+    formula_fill(SEED_INPUT, 1, 0, images, PIXELS);
+    OK(net_to_native(net, canonical, native));
+    for (int step = 0; step < 2; step++) {
+        const int count = step == 0 ? BATCH : trained;
+        net_set_images(net, count, count);
+        OK(net_train(net, native, state, images, NULL));
+        for (int k = 0; k < BATCH * 3; k++)
+            net_last_gradient(net)[k] = k / 3 < count ? (float)(k * 5 % 7) - 3 : 0;
+        OK(net_backward(net, native, gradients, NULL));
+    }
+    OK(net_to_canonical(net, gradients, canonical));
+    net_destroy(net);
+    free(native), free(state), free(gradients);
+    return canonical;
+}
+
+/* oneDNN's path joins no gradients. Only weights are compared, because most betas have a gradient of 0 here. */
+Test(cpu_pointwise, residual_blocks_have_the_gradients_of_onednn)
+{
+    const struct value wide = {.channels = 64, .block = BLOCK};
+    if (!pointwise_supported(&wide, &wide))
+        cr_skip_test("the processor has no AVX-512");
+    struct model *model = bottlenecks();
+    for (int trained = 2; trained <= 3; trained++) {
+        float *ours = gradients_of(model, false, trained), *theirs = gradients_of(model, true, trained);
+        for (const struct tensor *tensor = model->tensor; tensor < model->tensor + model->tensors; tensor++) {
+            double off = 0, size = 0;
+            for (size_t k = tensor->offset; k < tensor->offset + tensor->count; k++) {
+                off += pow((double)ours[k] - (double)theirs[k], 2);
+                size += pow((double)theirs[k], 2);
+            }
+            if (tensor->decays)
+                cr_expect_lt(sqrt(off / size), 2e-4, "%d images, %s: %g", trained, tensor->name, sqrt(off / size));
+        }
+        free(ours), free(theirs);
+    }
+    model_destroy(model);
 }
