@@ -29,7 +29,9 @@ bool checked_add(size_t a, size_t b, size_t *out)
 
 /* The header of one allocation in a region. Blocks are allocated separately, so that sanitizers detect overruns. */
 union region_block {
-    union region_block *older;
+    struct {
+        union region_block *older, *newer;
+    };
     max_align_t alignment;
 };
 
@@ -39,6 +41,15 @@ static enum status block_bytes(const struct region *region, size_t count, size_t
         !checked_add(*bytes, region != NULL ? sizeof(union region_block) : 0, bytes))
         return fail(STATUS_NO_MEMORY, "out of memory: %zu x %zu bytes exceed the address space", count, size);
     return STATUS_OK;
+}
+
+/* Make the neighbours of a new or moved block point to it, and return its memory. */
+static void *link_block(struct region *region, union region_block *block)
+{
+    if (block->older != NULL)
+        block->older->newer = block;
+    *(block->newer != NULL ? &block->newer->older : &region->newest) = block;
+    return block + 1;
 }
 
 void *region_new(struct region *region, size_t count, size_t size)
@@ -53,8 +64,7 @@ void *region_new(struct region *region, size_t count, size_t size)
         return memory;
     union region_block *block = memory;
     block->older = region->newest;
-    region->newest = block;
-    return block + 1;
+    return link_block(region, block);
 }
 
 void region_release(struct region *region)
@@ -68,16 +78,12 @@ void region_release(struct region *region)
 
 static void *region_resize(struct region *region, void *array, size_t bytes)
 {
-    union region_block **link = &region->newest;
-    while (array != NULL && *link + 1 != array)
-        link = &(*link)->older;
-    union region_block *block = realloc(array != NULL ? *link : NULL, bytes);
+    union region_block *block = realloc(array != NULL ? (union region_block *)array - 1 : NULL, bytes);
     if (block == NULL)
         return NULL;
     if (array == NULL)
-        block->older = *link;
-    *link = block;
-    return block + 1;
+        *block = (union region_block){.older = region->newest, .newer = NULL};
+    return link_block(region, block);
 }
 
 /* Double the capacity, so that appending takes amortised constant time. On overflow, use `needed` instead. */
