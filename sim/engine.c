@@ -531,6 +531,11 @@ static void engine_release(struct engine *engine)
     free(engine->table);
 }
 
+enum status engine_refuse(void)
+{
+    return fail(STATUS_REFUSED, "the simulation has reached its limit of events: use a larger --segment");
+}
+
 static enum status engine_run(struct engine *engine, const double *start_s)
 {
     TRY(engine_create(engine));
@@ -542,6 +547,8 @@ static enum status engine_run(struct engine *engine, const double *start_s)
     }
     struct event event;
     while (event_queue_pop(&engine->events, &event)) {
+        if (engine->result->events == engine->request->events_most && engine->request->events_most > 0)
+            return engine_refuse();
         TRY(handle(engine, &event));
         if (++engine->result->events % PROGRESS_EVENTS == 0)
             exchange_report(engine->exchange, engine->delivered_bytes);

@@ -6,5 +6,7 @@
 
 /* *result must be zeroed. A deadlock is STATUS_INTERNAL. */
 enum status engine_events(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
+/* The STATUS_REFUSED of a simulation that has reached request.events_most. */
+enum status engine_refuse(void) MUST_CHECK;
 
 #endif

@@ -5,6 +5,7 @@
 #include <math.h>
 
 #include "algos/plan/traffic.h"
+#include "sim/engine.h"
 #include "sim/library.h"
 #include "sim/sweep.h"
 
@@ -86,9 +87,9 @@ static enum status simulate(struct network *network, const struct act *act, stru
     struct shape *shape = NULL;
     size_t count = outcome->pattern.count;
     enum status status;
-    if (request.events_most > 0 && network->totals.events > request.events_most)
-        return fail(STATUS_REFUSED, "the simulation needs more than %llu events: use a larger --bucket",
-                    (unsigned long long)request.events_most);
+    if (request.events_most > 0 && network->totals.events >= request.events_most)
+        return engine_refuse();
+    request.events_most -= request.events_most > 0 ? network->totals.events : 0;
     if (outcome->sent == NULL) {
         TRY(NEW_IN(network->region, outcome->before_s, network->times));
         TRY(NEW_IN(network->region, outcome->after_s, network->times));
@@ -102,10 +103,10 @@ static enum status simulate(struct network *network, const struct act *act, stru
     TRY_TO(done, traffic_check_exchange(network->plan, act, shape, request.wire));
     if (is_evened(shape, count))
         count += (shape->chunks - count % shape->chunks) % shape->chunks;
-    TRY_TO(done,
-           sim_schedule(&request, shape, count, sizeof(float), outcome->before_s, outcome->after_s, &outcome->result));
-    TRY_TO(done, count_bytes(network, shape, outcome));
+    status = sim_schedule(&request, shape, count, sizeof(float), outcome->before_s, outcome->after_s, &outcome->result);
     network->totals.events += outcome->result.events;
+    TRY_TO(done, status);
+    TRY_TO(done, count_bytes(network, shape, outcome));
     network->totals.engines |= outcome->result.engines;
     outcome->duration_s = INFINITY;
     for (size_t r = 0; r < network->workers; r++)

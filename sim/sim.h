@@ -41,7 +41,7 @@ struct sim_request {
     const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
     bool events_only;               /* never use the sweep */
-    uint64_t events_most;           /* sim_train() refuses to begin an exchange after so many events; 0 = no limit */
+    uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
     const int *site_of; /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
     /* The times when the sim_ports() ports become free, which a simulation reads and advances. NULL = all are free. */
     double *port_free_s;

@@ -164,6 +164,8 @@ static json_t *row_json(const struct planning *planning, const struct candidate 
     request.network.wire = &wire;
     request.bucket = row->bucket;
     request.overlap = row->overlap;
+    request.steps = row->steps;
+    request.network.segment = row->segment > 0 ? row->segment : request.network.segment;
     add_command(planning, row, &command);
     json_t *made = JSON_EXTEND(training_json(&request, row->spec, &row->result), {"inject", json_null()},
                                {"bandwidth", json_array()}, {"tie", json_boolean(row->tie)},
@@ -248,6 +250,8 @@ static void add_verdict(const struct planning *planning, struct text *text)
     text_add(text, advice->changes.length > 0
                        ? text_string(&advice->changes)
                        : "4 times more or less bandwidth or latency would not change the winner by 5 %\n");
+    if (best->steps > 0)
+        text_add(text, "costly candidates, like the winner, were simulated for one step only (sim train --steps=1)\n");
     text_add(text, text_string(&advice->untried));
 }
 

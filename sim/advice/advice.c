@@ -9,22 +9,24 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 4.6e6   /* the work of the simulations of exact candidates */
-#define EVENTS_OTHERS 1.6e6 /* besides, for the first bucket of other algorithms than the baselines */
-#define EVENTS_RESCUE 1.4e7 /* besides, for one baseline that would otherwise be missed */
+#define EVENTS_MOST 4.6e6 /* the work of the simulations of exact candidates */
+#define EVENTS_OTHERS 2e6 /* besides, for the first bucket of other algorithms than the baselines */
+#define EVENTS_ONE 2.5e6  /* the most that is planned for one candidate */
+#define EVENTS_METHOD 3e6 /* for each inexact method, on many workers */
 #define EVENTS_QUICK 4e6
-#define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
-#define EVENTS_VARIANT 1e6 /* A method that needs more is not simulated again with bf16. */
+#define EVENTS_FREE 1e5 /* Such small work is done even when the budget is spent. */
+#define EVENTS_COSTLY 1e6
 #define EVENTS_PER_SEGMENT 3.5
-#define DISTINCT_EXCHANGES 3 /* about so many buckets of a step are simulated, and the others reused */
-#define SMALL_WORK 2e4       /* up to this work, an algorithm is simulated with every bucket size */
-#define LEAST_TIE 0.01       /* of a step */
-#define MODEL_ERROR 0.07     /* between two schedules on the same links */
+#define DISTINCT_EXCHANGES 12 /* about so many buckets of a step are simulated, and the others reused */
+#define STEADY_STEPS 6        /* that sim_train() simulates of exact training */
+#define SMALL_WORK 2e4        /* up to this work, an algorithm is simulated with every bucket size */
+#define LEAST_TIE 0.01        /* of a step */
+#define MODEL_ERROR 0.07      /* between two schedules on the same links */
 #define SCALE_MOST 1024.0
 #define CLEAR_LEAD 0.95
-#define FAR_LEAD 0.8
-#define HOPELESS 2.0 /* A further bucket size is not simulated if its estimate is this multiple of the best step. */
+#define HOPELESS 2.0           /* an estimate, as a multiple of the best step */
 enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
+enum { MANY_WORKERS = 512 };   /* From here on, the engine's records exceed the cache, and events take twice as long. */
 
 /* A stable sort, in which times that differ only by rounding are equal. */
 static void sort_by(struct candidates *list, bool simulated)
@@ -56,8 +58,10 @@ static enum status simulate(const struct sim_train_request *base, struct candida
     request.spec = &spec;
     request.bucket = candidate.bucket;
     request.overlap = candidate.overlap;
+    request.steps = candidate.steps;
+    request.network.segment = candidate.segment > 0 ? candidate.segment : request.network.segment;
     request.network.wire = &wire;
-    request.network.events_most = isfinite(*left) ? (uint64_t)fmax(*left, 10 * EVENTS_FREE) : 0;
+    request.network.events_most = isfinite(*left) ? (uint64_t)fmax(*left, EVENTS_COSTLY) : 0;
     status = sim_train(&request, &candidate.result);
     *left -= (double)candidate.result.totals.events;
     TRY_TO(done, status);
@@ -72,6 +76,32 @@ done:
 }
 
 /* ---- exact training ---- */
+
+static double buckets_of(const struct sim_train_request *request, const struct candidate *candidate)
+{
+    const double bytes = (double)(request->profile->parameters * sizeof(float));
+    return candidate->overlap ? bytes / (double)candidate->bucket : 1;
+}
+
+/* Like simulate(). If the steady state could be too much work, the first step comes first, and may stand for it. */
+static enum status simulate_exact(const struct sim_train_request *request, struct candidate candidate,
+                                  struct candidates *list, double *left)
+{
+    const double most = fmax(fmin(*left, EVENTS_ONE), EVENTS_COSTLY);
+    const size_t before = list->count;
+    if (STEADY_STEPS * candidate.segments * EVENTS_PER_SEGMENT * buckets_of(request, &candidate) > most) {
+        struct candidate first = candidate;
+        first.steps = 1;
+        TRY(simulate(request, first, list, left));
+        if (list->count == before || request->workers >= MANY_WORKERS ||
+            STEADY_STEPS * (double)list->row[before].result.totals.events > most)
+            return STATUS_OK;
+    }
+    TRY(simulate(request, candidate, list, left));
+    if (list->count == before + 2)
+        list->row[before] = list->row[--list->count];
+    return STATUS_OK;
+}
 
 static size_t rows_of(const struct candidates *list, const char *spec)
 {
@@ -100,16 +130,12 @@ static void note_untried(const struct candidate *untried, const struct candidate
               lround(100 * (1 - untried->estimate_s / best_step_s(done))));
 }
 
-/* A wrong winner costs more than a wait. So a baseline that the budget left out, but whose closed form is far ahead,
- * gets work of its own, with the default bucket. */
-static enum status rescue_baseline(const struct sim_train_request *request, const struct candidates *all,
-                                   struct candidates *done)
+/* The more events a candidate needs, the better its estimate must be. */
+static bool deserves(const struct candidate *candidate, int workers, int pass, double events, double best_s)
 {
-    for (const struct candidate *next = all->row; next < all->row + all->count; next++)
-        if (next->baseline && next->bucket == BUCKET_OVERLAP && next->overlap && rows_of(done, next->spec) == 0 &&
-            next->estimate_s < FAR_LEAD * best_step_s(done))
-            return simulate(request, *next, done, &(double){EVENTS_RESCUE});
-    return STATUS_OK;
+    if (events > EVENTS_COSTLY && workers >= MANY_WORKERS)
+        return candidate->estimate_s < best_s;
+    return events <= EVENTS_FREE || (pass == 0 && candidate->baseline) || candidate->estimate_s <= HOPELESS * best_s;
 }
 
 /* First give each chosen algorithm its best bucket, then spend the rest of the work on their other buckets. */
@@ -126,15 +152,15 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             const size_t rows = rows_of(done, next->spec);
             const bool wanted = pass == 0 ? rows == 0 && (next->baseline || others < OTHER_ALGORITHMS)
                                           : rows > 0 && (rows < 3 || next->segments <= SMALL_WORK);
-            const double events = next->segments * EVENTS_PER_SEGMENT * (next->overlap ? DISTINCT_EXCHANGES : 1);
+            const double events =
+                next->segments * EVENTS_PER_SEGMENT * fmin(buckets_of(request, next), DISTINCT_EXCHANGES);
             const size_t before = done->count;
-            if (!wanted || next->tie ||
-                (pass > 0 && events > EVENTS_FREE && next->estimate_s > HOPELESS * best_step_s(done)))
+            if (!wanted || next->tie || !deserves(next, request->workers, pass, events, best_step_s(done)))
                 continue;
             /* Some schedules never repeat an exchange, and would use up the work of the baselines. */
             double *work = !quick && pass == 0 && !next->baseline ? &others_left : &left;
-            if (events <= fmax(*work, EVENTS_FREE)) {
-                TRY(simulate(request, *next, done, work));
+            if (events <= fmax(fmin(*work, EVENTS_ONE), EVENTS_FREE)) {
+                TRY(simulate_exact(request, *next, done, work));
                 next->tie = true; /* In this list, the flag marks what has been simulated. */
                 others += rows == 0 && !next->baseline;
             }
@@ -142,11 +168,9 @@ static enum status simulate_promising(const struct sim_train_request *request, b
                 untried = next;
         }
     }
-    if (!quick && done->count > 0)
-        TRY(rescue_baseline(request, all, done));
     /* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
     for (size_t i = 0; !quick && done->count == 0 && i < all->count; i++)
-        TRY(simulate(request, all->row[i], done, &(double){INFINITY}));
+        TRY(simulate_exact(request, all->row[i], done, &(double){INFINITY}));
     note_untried(untried, done, &advice->untried);
     return text_check(&advice->untried);
 }
@@ -243,37 +267,86 @@ enum status advice_exact(const struct sim_train_request *request, bool quick, st
 
 /* ---- methods that change what is learnt ---- */
 
+/* A method, or the winner with another wire format. */
+struct way {
+    const char *method; /* NULL for the winner itself */
+    bool inner;
+    const char *wire;
+    int steps; /* if the algorithm is costly: one period, and the 2 steps that do not count; 0 for the steady state */
+};
+
+/* The best exact candidate that is not too costly for a method, which simulates several of its steps. */
+static const struct candidate *affordable(const struct candidates *exact, double events)
+{
+    for (const struct candidate *row = exact->row; row < exact->row + exact->count; row++)
+        if (row->steps == 0 || (double)row->result.totals.events <= events)
+            return row;
+    return exact->row;
+}
+
+static struct candidate candidate_of(const struct sim_train_request *request, const struct way *way,
+                                     const struct candidate *inner)
+{
+    enum { MIXING_SEGMENTS = 16, MEBIBYTE = 1 << 20 };
+    const size_t segment = request->profile->parameters * sizeof(float) / MIXING_SEGMENTS / MEBIBYTE * MEBIBYTE;
+    struct candidate made = *inner;
+    made.wire = way->wire;
+    made.steps = inner->steps > 0 ? way->steps : 0;
+    if (way->method == NULL)
+        return made;
+    if (made.overlap && made.bucket < BUCKET_OVERLAP)
+        made.bucket = BUCKET_OVERLAP; /* These methods gain nothing from small buckets. */
+    if (!way->inner && request->workers >= MANY_WORKERS && segment > request->network.segment &&
+        request->network.segment > 0)
+        made.segment = segment; /* Long segments hardly change the time of a mixing. */
+    (void)snprintf(made.spec, sizeof made.spec,
+                   !way->inner                        ? "%.32s%.0s"
+                   : strchr(inner->spec, ':') != NULL ? "%.32sinner=[%.100s]"
+                                                      : "%.32sinner=%.100s",
+                   way->method, inner->spec);
+    return made;
+}
+
+/* On many workers, the work is limited. A method that exceeds it gets a second try with a cheaper algorithm. */
+static enum status simulate_way(const struct sim_train_request *request, const struct way *way, struct advice *advice)
+{
+    const struct candidate *best = advice->exact.row, *cheap = affordable(&advice->exact, EVENTS_COSTLY / 4);
+    const struct candidate *inner = way->method != NULL ? affordable(&advice->exact, EVENTS_ONE / 2) : best;
+    const double most =
+        request->workers >= MANY_WORKERS ? fmax(EVENTS_METHOD, (double)best->result.totals.events) : (double)INFINITY;
+    const struct candidate made = candidate_of(request, way, inner);
+    const size_t before = advice->inexact.count;
+    double left = most;
+    TRY(simulate(request, made, &advice->inexact, &left));
+    if (advice->inexact.count > before || left > 0)
+        return STATUS_OK;
+    if (way->inner && cheap != inner)
+        TRY(simulate(request, candidate_of(request, way, cheap), &advice->inexact, &(double){most}));
+    if (advice->inexact.count == before)
+        text_addf(&advice->untried, "too long to simulate here: %s --wire=%s; use chorale sim train\n", made.spec,
+                  made.wire);
+    return text_check(&advice->untried);
+}
+
 enum status advice_inexact(const struct sim_train_request *request, struct advice *advice)
 {
-    static const struct {
-        const char *method; /* NULL for the winner itself */
-        bool inner;
-        const char *wire;
-    } ways[] = {{NULL, false, "bf16"},
-                {"double-buffered:", true, "f32"},
-                {"double-buffered:", true, "bf16"},
-                {"local:period=8,", true, "f32"},
-                {"diloco:period=50,", true, "f32"},
-                {"gossip", false, "f32"},
-                {"gossip", false, "bf16"}};
+    static const struct way ways[] = {{NULL, false, "bf16", 1},
+                                      {"double-buffered:", true, "f32", 0},
+                                      {"double-buffered:", true, "bf16", 0},
+                                      {"local:period=8,", true, "f32", 10},
+                                      {"diloco:period=50,", true, "f32", 52},
+                                      {"gossip", false, "f32", 0},
+                                      {"gossip", false, "bf16", 0}};
     const struct candidate *best = &advice->exact.row[0];
+    /* A method that needs more events is not simulated again with bf16. */
+    const double variant_most = request->workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
     for (size_t k = 0; request->workers > 1 && k < sizeof ways / sizeof *ways; k++) {
         const struct candidates *done = &advice->inexact;
-        struct candidate made = *best;
         const struct candidate *plain = done->count > 0 ? &done->row[done->count - 1] : best;
-        if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > EVENTS_VARIANT &&
+        if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > variant_most &&
             (ways[k].method != NULL || best->result.efficiency >= ADVICE_NEAR_IDEAL))
             continue;
-        made.wire = ways[k].wire;
-        if (ways[k].method != NULL && made.overlap && made.bucket < BUCKET_OVERLAP)
-            made.bucket = BUCKET_OVERLAP; /* These methods gain nothing from small buckets. */
-        if (ways[k].method != NULL)
-            (void)snprintf(made.spec, sizeof made.spec,
-                           !ways[k].inner                    ? "%.32s%.0s"
-                           : strchr(best->spec, ':') != NULL ? "%.32sinner=[%.100s]"
-                                                             : "%.32sinner=%.100s",
-                           ways[k].method, best->spec);
-        TRY(simulate(request, made, &advice->inexact, &(double){INFINITY}));
+        TRY(simulate_way(request, &ways[k], advice));
     }
     const double reach_s = fmax(MODEL_ERROR * best->result.exposed_s, LEAST_TIE * best->result.step_s);
     for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {

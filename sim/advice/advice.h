@@ -17,6 +17,8 @@ struct candidate {
     const char *wire;
     size_t bucket; /* bytes; BUCKET_WHOLE goes without overlap */
     bool overlap;
+    size_t segment;               /* bytes; 0 for the request's */
+    int steps;                    /* 0 for the steady state; else only so many were affordable */
     double latency_s, s_per_byte; /* the closed form of one exchange */
     double segments;              /* the work of simulating one exchange */
     uint64_t schedule;            /* a hash of the ops of a few workers; 0 for a library */
@@ -38,7 +40,7 @@ struct candidates {
 struct advice {
     struct candidates exact, inexact;
     size_t estimated;    /* all exact candidates, simulated or not */
-    struct text untried; /* a line on a candidate that may win, but takes too long to simulate; or empty */
+    struct text untried; /* lines on candidates that may win, but take too long to simulate; or empty */
     const char *limit;   /* of the winner: "latency", "bandwidth" or "nothing" */
     struct text changes; /* one line for each change that would bring another algorithm to the top */
 };
@@ -46,7 +48,7 @@ struct advice {
 /* The request's spec, bucket, overlap and wire format are ignored; it needs a layout. With `quick`, only the two best
  * estimates are simulated. Call advice_release() even after a failure. */
 enum status advice_exact(const struct sim_train_request *request, bool quick, struct advice *advice) MUST_CHECK;
-/* Add the wire formats and methods that change what is learnt. They use the winner's algorithm where they need one. */
+/* Add the wire formats and methods that change what is learnt. They use the best affordable algorithm where they need one. */
 enum status advice_inexact(const struct sim_train_request *request, struct advice *advice) MUST_CHECK;
 void advice_release(struct advice *advice);
 

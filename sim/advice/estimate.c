@@ -12,6 +12,7 @@
 #include "sim/work.h"
 
 enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
+#define SWEEP_WORK 0.25 /* of a segment in the sweep, as a share of its work in the event engine */
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
                                       100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
 /* Among equal times the first wins, so these precede the rest of the catalogue. */
@@ -127,8 +128,8 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
         made.bucket = bucket_sizes[k];
         made.overlap = made.bucket != BUCKET_WHOLE;
         made.segments = work.segments;
-        if (shape != NULL && sweep_is_possible(network, shape))
-            made.segments *= (double)fold_period(network, network->layout, shape) / shape->workers;
+        if (shape != NULL && sweep_is_possible(network, shape) && fold_rotates(shape))
+            made.segments *= SWEEP_WORK * fold_period(network, network->layout, shape) / shape->workers;
         made.estimate_s = candidate_estimate(request, &made, 1, 1);
         TRY(GROW(list->row, list->capacity, list->count + 1));
         list->row[list->count++] = made;

@@ -118,6 +118,31 @@ Test(plan, the_winner_is_what_sim_train_confirms)
     json_decref(plan);
 }
 
+/* Tiny segments make the steady state too costly. Such rows must be what sim train gives for the first step. */
+Test(plan, costly_candidates_are_simulated_for_one_step)
+{
+    static const char setting[] = "-n 16 --platform=ethernet-10g --profile=p100-fp32 --segment=16K --json";
+    char words[400];
+    size_t index, checked = 0;
+    json_t *row;
+    (void)snprintf(words, sizeof words, "plan %s", setting);
+    json_t *plan = program_json(words);
+    json_array_foreach(json_object_get(plan, "exact"), index, row)
+    {
+        if (integer_of(row, "counted_steps") != 1 || checked > 0 ||
+            strcmp(string_of(row, "allreduce"), "recursive-halving-doubling") != 0)
+            continue;
+        (void)snprintf(words, sizeof words, "sim train --allreduce=rhd --steps=1 --bucket=%lld --overlap=%s %s",
+                       integer_of(row, "bucket_bytes"), string_of(row, "overlap"), setting);
+        json_t *again = program_json(words);
+        cr_expect_eq(number_of(row, "step_ms"), number_of(again, "step_ms"));
+        json_decref(again);
+        checked++;
+    }
+    cr_expect_eq(checked, 1, "rhd is missing");
+    json_decref(plan);
+}
+
 /* On 8 workers, bcube and binary-blocks send exactly what rhd does. */
 Test(plan, ranks_each_schedule_once)
 {
