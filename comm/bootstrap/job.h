@@ -24,6 +24,7 @@ struct job;
  * returns. `report` is true on the workers that should print the message:
  *   local launcher     rank 0, and only if the launcher itself has died
  *   external launcher  rank 0; if rank 0 has died, rank 1 and the lowest rank on each remaining host
+ *
  * While rank 0 prints, the other workers' calls wait for it, for up to 3 seconds.
  * The callback should call job_remove_leftovers() and _exit(), and must not call job_destroy(). If it returns,
  * job_check() fails from then on, and the local launcher kills the process (launch.h). */

@@ -319,9 +319,9 @@ static int producer_of(const struct plan *plan, int value)
     return k;
 }
 
-/* Memory limits the backward pass of the batch norm that ends a residual block. If node k is the 1x1 convolution that
- * computes the second gradient of such a block's output, let it add the first and apply the ReLU. The batch norm then
- * overwrites its input with that input's gradient, so it touches two tensors instead of four. */
+/* Memory limits the backward pass of the batch norm that ends a residual block. Node k may be the 1x1 convolution that
+ * computes the second gradient of such a block's output. It then also adds the first gradient and applies the ReLU. The
+ * batch norm overwrites its input with that input's gradient, so it touches two tensors instead of four. */
 static void join_gradients(struct net *net, int k)
 {
     const struct plan *plan = net->plan;

@@ -48,7 +48,7 @@ struct advice {
 /* The request's spec, bucket, overlap and wire format are ignored; it needs a layout. With `quick`, only the two best
  * estimates are simulated. Call advice_release() even after a failure. */
 enum status advice_exact(const struct sim_train_request *request, bool quick, struct advice *advice) MUST_CHECK;
-/* Add the wire formats and methods that change what is learnt. They use the best affordable algorithm where they need one. */
+/* Add the inexact wire formats and methods. A method uses the best exact algorithm that is cheap enough to simulate. */
 enum status advice_inexact(const struct sim_train_request *request, struct advice *advice) MUST_CHECK;
 void advice_release(struct advice *advice);
 

@@ -12,7 +12,7 @@
 #include "sim/work.h"
 
 enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
-#define SWEEP_WORK 0.25 /* of a segment in the sweep, as a share of its work in the event engine */
+#define SWEEP_WORK 0.25 /* A segment costs the sweep this share of the work that it costs the event engine. */
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
                                       100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
 /* Among equal times the first wins, so these precede the rest of the catalogue. */
