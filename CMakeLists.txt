@@ -54,6 +54,7 @@ add_subdirectory(algos)
 add_subdirectory(comm)
 add_subdirectory(nn)
 add_subdirectory(sim)
+add_subdirectory(cli)
 add_subdirectory(experiments)
 
 enable_testing()

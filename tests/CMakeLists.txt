@@ -162,9 +162,9 @@ foreach(source ${fuzzers})
     target_compile_definitions(${stem} PRIVATE CHORALE_SOURCE_DIR="${CMAKE_SOURCE_DIR}")
     chorale_test(${layer}.${stem} ${stem})
 endforeach()
-target_sources(fuzz_values PRIVATE ${CMAKE_SOURCE_DIR}/experiments/program/train/recipe.c
-               ${CMAKE_SOURCE_DIR}/experiments/program/common/spelling.c)
-target_sources(fuzz_data PRIVATE ${CMAKE_SOURCE_DIR}/experiments/program/train/recipe.c nn/support_tar.c)
+target_sources(fuzz_values PRIVATE ${CMAKE_SOURCE_DIR}/cli/train/recipe.c
+               ${CMAKE_SOURCE_DIR}/cli/common/spelling.c)
+target_sources(fuzz_data PRIVATE ${CMAKE_SOURCE_DIR}/cli/train/recipe.c nn/support_tar.c)
 target_link_libraries(fuzz_stored PRIVATE chorale_library)
 
 # test_device_bench.c runs the program on these emulated devices.

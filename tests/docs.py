@@ -21,7 +21,7 @@ import sys
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-FOLDERS = ("base", "algos", "comm", "nn", "sim", "experiments", "plots", "tests", "docs")
+FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots", "tests", "docs")
 READS = r"\b(?:getenv|environment_variable|environment_number)\("
 BLOCK = re.compile(r"(?:<!-- needs: (.*?) -->\s*)?^ *```(\w*)\n((?s:.*?))^ *```$", re.M)
 

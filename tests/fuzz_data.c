@@ -19,7 +19,7 @@
 #include "base/hash.h"
 #include "base/option.h"
 #include "base/rng.h"
-#include "experiments/program/train/recipe.h"
+#include "cli/train/recipe.h"
 #include "nn/data/data.h"
 #include "nn/data/formats/pack.h"
 #include "nn/data/formats/tar_index.h"

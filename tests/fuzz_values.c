@@ -21,8 +21,8 @@
 #include "base/names.h"
 #include "base/rng.h"
 #include "base/units.h"
-#include "experiments/program/common/spelling.h"
-#include "experiments/program/train/recipe.h"
+#include "cli/common/spelling.h"
+#include "cli/train/recipe.h"
 #include "sim/library.h"
 
 #define COUNT(array) (sizeof(array) / sizeof(array)[0])

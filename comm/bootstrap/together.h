@@ -1,6 +1,6 @@
 /* together.h - small collectives over the job's control channel. They have the limits and errors of job_allgather(). */
-#ifndef CHORALE_NN_TRAIN_TOGETHER_H
-#define CHORALE_NN_TRAIN_TOGETHER_H
+#ifndef CHORALE_COMM_BOOTSTRAP_TOGETHER_H
+#define CHORALE_COMM_BOOTSTRAP_TOGETHER_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -5,8 +5,8 @@
  *
  * An external library (MPI, NCCL) computes the mean in a blocking call, or in the GPU's compute queue. The bytes that
  * it sends are not counted, and it does not support --wire. */
-#ifndef CHORALE_NN_TRAIN_EXCHANGE_H
-#define CHORALE_NN_TRAIN_EXCHANGE_H
+#ifndef CHORALE_COMM_TRAINING_EXCHANGE_H
+#define CHORALE_COMM_TRAINING_EXCHANGE_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -18,7 +18,7 @@ warn_when_busy
 python=$("$experiments/python.sh" torch) || die "no python3 has torch: install python3-torch, or set PYTHON"
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
-export PYTHONPATH=$root/comm/python CHORALE_LIBRARY=${program%/*}/libchorale.so.0 OMP_NUM_THREADS=1
+export PYTHONPATH=$root/python CHORALE_LIBRARY=${program%/*}/libchorale.so.0 OMP_NUM_THREADS=1
 read -ra specs <<<"$methods"
 script=$experiments/pytorch/paced.py platforms=()
 

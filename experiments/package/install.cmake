@@ -44,7 +44,7 @@ foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
         set_property(TARGET ${target} APPEND PROPERTY INSTALL_RPATH ${own_folders})
     endif()
 endforeach()
-set(package ${CMAKE_SOURCE_DIR}/comm/python/)
+set(package ${CMAKE_SOURCE_DIR}/python/)
 
 # ---- the wheel ----
 
@@ -73,7 +73,7 @@ add_custom_target(wheel sh -c "CMAKE_ARGS=\"$1 $CMAKE_ARGS\" SKBUILD_BUILD_DIR=\
 set(generated ${CMAKE_CURRENT_BINARY_DIR}/install)
 file(MAKE_DIRECTORY ${generated})
 file(CREATE_LINK ../lib/chorale/chorale ${generated}/chorale SYMBOLIC)
-install(CODE "execute_process(COMMAND python3 \"${CMAKE_CURRENT_SOURCE_DIR}/program/manual.py\" \"$<TARGET_FILE:chorale>\"
+install(CODE "execute_process(COMMAND python3 \"${CMAKE_SOURCE_DIR}/cli/manual.py\" \"$<TARGET_FILE:chorale>\"
                               \"${generated}\" COMMAND_ERROR_IS_FATAL ANY)")
 install(FILES ${generated}/chorale DESTINATION bin)
 install(FILES ${generated}/chorale.1 DESTINATION share/man/man1)

@@ -162,7 +162,7 @@ set_command() {
     mpich) command=("${start[@]}" "${hydra[@]}" -n "$3" "${bench[@]}" --allreduce=mpi --memory=ordinary) ;;
     bare) command=("$bare" "$2" "$4" "$5" "$warmup") ;;
     gloo | torch-*)
-        command=(env PYTHONPATH="$root/comm/python" CHORALE_LIBRARY="${program%/*}/libchorale.so.0" "$python"
+        command=(env PYTHONPATH="$root/python" CHORALE_LIBRARY="${program%/*}/libchorale.so.0" "$python"
                  "$peers/torch_allreduce.py" --system="$1" --workers="$3" --sizes="$4" --calls="$5" --warmup="$warmup"
                  --seconds=0.2)
         [[ -z $pytorch ]] || command+=(--ddp)

@@ -38,7 +38,7 @@ for link in ${links//,/ }; do
         title="on two emulated hosts, $link"
         launcher=("$root/experiments/hosts.sh" once 2 --rate="$link" -- env GLOO_SOCKET_IFNAME=eth0)
     fi
-    "${launcher[@]}" env "${keep_freed_memory[@]}" PYTHONPATH="$root/comm/python" \
+    "${launcher[@]}" env "${keep_freed_memory[@]}" PYTHONPATH="$root/python" \
         CHORALE_LIBRARY="${program%/*}/libchorale.so.0" "$python" -B "$peers/torch_ddp.py" --rounds="$rounds" \
         --steps="$steps" --title="$title" 2>>"$log" </dev/null | grep -o '| .*|$' >>"$results/ddp.md" ||
         die "the run $title failed: see the end of $log"

@@ -277,7 +277,7 @@ class Library(Case):
         library = Path(PROGRAM).with_name("libchorale.so.0")
         if re.search(b"__[at]san_init", library.read_bytes()):
             self.skipTest("Python cannot load a sanitized library")
-        before = f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/comm/python" PYTHONDONTWRITEBYTECODE=1'
+        before = f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/python" PYTHONDONTWRITEBYTECODE=1'
         for transport, version, described in (("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"), ("efa", "2.6", "adapters efa0")):
             command = [sys.executable, "-c", IN_THE_LIBRARY, transport, tempfile.mkdtemp(dir=self.folder)]
             self.assertIn(described, self.job("aab", command, before, adapters="verbs0 efa0", late=1, version=version))

@@ -1,5 +1,5 @@
 /* test_links.c - doctor's order of host pairs and its rule for slow and unreachable hosts, on made-up measurements. */
-#include "experiments/program/doctor/links_judge.c" /* NOLINT(bugprone-suspicious-include): it is in no library */
+#include "cli/doctor/links_judge.c" /* NOLINT(bugprone-suspicious-include): it is in no library */
 
 #include <criterion/criterion.h>
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests comm/python with the interpreter that runs this file. Exits with 77 if that interpreter has no torch."""
+"""Tests the Python package with the interpreter that runs this file. Exits with 77 if that interpreter has no torch."""
 import argparse
 import importlib.util
 import os
@@ -22,7 +22,7 @@ def main():
         return 77
     for name in [name for name in os.environ if name.startswith("CHORALE_")]:
         del os.environ[name]
-    build, package = options.build.resolve(), str(HERE.parents[1] / "comm/python")
+    build, package = options.build.resolve(), str(HERE.parents[1] / "python")
     os.environ.update(CHORALE_LIBRARY=f"{build}/libchorale.so.0", PATH=f"{build}:{os.environ['PATH']}",
                       PYTHONPATH=package, OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1")
     sys.path.insert(0, package)

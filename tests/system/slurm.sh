@@ -51,7 +51,7 @@ counts() {
 }
 
 # Python loads libchorale, and all workers sum one bit each.
-library=(env "CHORALE_LIBRARY=$(dirname "$program")/libchorale.so.0" "PYTHONPATH=$root/comm/python" "${PYTHON:-python3}" -Bc '
+library=(env "CHORALE_LIBRARY=$(dirname "$program")/libchorale.so.0" "PYTHONPATH=$root/python" "${PYTHON:-python3}" -Bc '
 import array, chorale
 with chorale.open(deadline=60) as group:
     print("sum", *set(group.allreduce(array.array("i", [1 << group.rank] * 70001))))')

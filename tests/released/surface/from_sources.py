@@ -13,7 +13,7 @@ PROGRAMS = ("experiments/*/*.py", "plots/*.py", "tests/system/*.py", "comm/pytho
             "comm/python/chorale/__main__.py")
 BUNDLED = ("experiments/platforms/*.txt", "experiments/profiles/*.txt", "experiments/recipes/*.txt", "experiments/peers/*.csv",
            "experiments/peers/*.c", "experiments/pytorch/*.py")
-LAYERS = ("base", "algos", "comm", "nn", "sim", "experiments", "plots")
+LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
 # Each of these prints {table: columns}.
 TABLES = ("import rows; tables = {'runs.csv': rows.COLUMNS}",

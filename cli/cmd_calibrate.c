@@ -1,0 +1,300 @@
+/* cmd_calibrate.c - chorale calibrate: fits a platform to benchmark logs, or one link to chorale bench's JSON. */
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/file.h"
+#include "base/memory.h"
+#include "base/names.h"
+#include "cli/calibrate_job.h"
+#include "cli/calibrate_logs.h"
+#include "cli/common/program.h"
+#include "cli/common/progress.h"
+#include "cli/worker/worker.h"
+#include "comm/bootstrap/job.h"
+#include "sim/calibrate.h"
+#include "sim/platform.h"
+#include "sim/work.h"
+
+static const char head[] = "usage: chorale calibrate --from=FILE... [--node-rate=800Gbit/s] [--out=FILE]\n"
+                           "       chorale calibrate --bench=FILE [--out=FILE]\n"
+                           "       mpirun ... chorale calibrate [--out=FILE]\n"
+                           "Fits a platform file to measured allreduce times (see docs/planning.md).\n"
+                           "Under a launcher and without files, it measures the job's own network.\n";
+
+static const struct option options_table[] = {
+    {.key = "from",
+     .repeats = true,
+     .type = OPTION_STRING,
+     .help = "logs of nccl-tests, rccl-tests, OSU, IMB or chorale bench, or a CSV with bytes and time_us"},
+    {.key = "node-rate", .type = OPTION_STRING, .help = "nominal rate of all interfaces of a node, such as 800Gbit/s"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_STRING,
+     .help = "worker counts of the logs that do not state theirs, in order"},
+    {.key = "node-workers",
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 1 << 20,
+     .help = "workers per node, if the logs do not state it"},
+    {.key = "select", .type = OPTION_STRING, .help = "COLUMN=VALUE: read only such rows of a table"},
+    {.key = "keep-wrong", .type = OPTION_FLAG, .help = "use a log even if its check found wrong sums"},
+    {.key = "rows", .type = OPTION_FLAG, .help = "write the rows that were read as CSV, and fit nothing"},
+    {.key = "bench",
+     .type = OPTION_STRING,
+     .help = "instead of --from: fit one latency, bandwidth and reduction cost to chorale bench --json"},
+    {.key = "out", .type = OPTION_STRING, .help = "platform file to write (default: stdout)"},
+    {.key = "name", .type = OPTION_STRING, .default_text = "calibrated", .help = "name of the platform"},
+    {.key = "smallest",
+     .type = OPTION_SIZE,
+     .default_text = "0",
+     .unit = "B",
+     .help = "ignore measurements of vectors smaller than this"},
+    {.key = "largest",
+     .type = OPTION_SIZE,
+     .default_text = "1T",
+     .unit = "B",
+     .help = "ignore measurements of vectors larger than this"},
+    {.key = NULL},
+};
+
+enum { FILE_MOST = 1 << 28 }; /* bytes */
+
+struct rows {
+    struct calibration_row *row;
+    size_t count, capacity;
+    const char *inject; /* the --inject value that all rows share, or NULL */
+};
+
+/* True if the row has no wrong results and used no compression. */
+static bool is_plain(const json_t *row)
+{
+    const char *wire = json_string_value(json_object_get(row, "wire"));
+    const char *dtype = json_string_value(json_object_get(row, "dtype"));
+    return (wire == NULL || dtype == NULL || strcmp(wire, dtype) == 0) &&
+           !(json_number_value(json_object_get(row, "wrong")) > 0);
+}
+
+/* --inject can slow the network artificially, so all rows of one fit must have the same --inject value. */
+static enum status check_inject(const json_t *row, struct rows *rows)
+{
+    const char *inject = json_string_value(json_object_get(row, "inject"));
+    if (rows->count == 0)
+        rows->inject = inject;
+    if ((inject == NULL) == (rows->inject == NULL) && (inject == NULL || strcmp(inject, rows->inject) == 0))
+        return STATUS_OK;
+    return fail(STATUS_REFUSED, "some rows were measured with --inject=%s, others %s%s: fit them separately",
+                inject != NULL ? inject : rows->inject, inject != NULL && rows->inject != NULL ? "with " : "without",
+                inject != NULL && rows->inject != NULL ? rows->inject : "");
+}
+
+/* Tools that rewrite JSON turn 2 into 2.0 or "2". Returns NaN if the row has no such number. */
+static double number_of(const json_t *row, const char *key)
+{
+    const json_t *value = json_object_get(row, key);
+    double number = NAN;
+    if (json_is_string(value) && parse_real(json_string_value(value), &number) == STATUS_OK)
+        return number;
+    return json_is_number(value) ? json_number_value(value) : (double)NAN;
+}
+
+static enum status check_whole(double number, const char *key, double most, size_t row)
+{
+    if (number >= 0 && number <= most && floor(number) == number)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT, "row %zu: \"%s\" is missing, or is not a whole number up to %.0f: remove the row",
+                row + 1, key, most);
+}
+
+/* Collect the valid measurements within the size range. */
+static enum status collect_rows(const json_t *document, size_t smallest, size_t largest, struct rows *rows)
+{
+    const json_t *all = json_is_array(document) ? document : json_object_get(document, "rows");
+    size_t timed = 0;
+    for (size_t i = 0; i < json_array_size(all); i++) {
+        const json_t *row = json_array_get(all, i);
+        const char *name = json_string_value(json_object_get(row, "allreduce"));
+        const double time_us = number_of(row, "time_us"), bytes = number_of(row, "bytes");
+        if (name == NULL || isnan(time_us))
+            continue;
+        timed++;
+        TRY(check_whole(bytes, "bytes", (double)SIM_BYTES_MOST, i));
+        if ((size_t)bytes < smallest || (size_t)bytes > largest || bytes == 0 || !is_plain(row))
+            continue;
+        TRY(check_whole(number_of(row, "workers"), "workers", SIM_WORKERS_MOST, i));
+        TRY(check_inject(row, rows));
+        TRY(GROW(rows->row, rows->capacity, rows->count + 1));
+        rows->row[rows->count++] = (struct calibration_row){.allreduce = name,
+                                                            .workers = (int)number_of(row, "workers"),
+                                                            .bytes = (size_t)bytes,
+                                                            .time_s = time_us * 1e-6};
+    }
+    if (timed == 0)
+        return fail(STATUS_REFUSED,
+                    "no row has \"allreduce\" and \"time_us\": pass the output of chorale bench --json");
+    if (rows->count == 0)
+        return fail(STATUS_REFUSED,
+                    "all %zu rows are compressed, wrong, or outside --smallest and --largest: widen the range, or "
+                    "measure again",
+                    timed);
+    return STATUS_OK;
+}
+
+/* Round to four significant digits. Further digits of a fitted parameter are noise. */
+static double rounded(double value)
+{
+    char text[32];
+    double result = value;
+    snprintf(text, sizeof text, "%.3e", value);
+    return parse_real(text, &result) == STATUS_OK ? result : value;
+}
+
+static enum status write_text(const struct option_values *options, struct text *text)
+{
+    const char *out = option_text(options, "out");
+    if (out == NULL)
+        return program_print(text);
+    enum status status = text_check(text);
+    if (status >= 0)
+        status = file_write_atomic(out, text_string(text), text->length);
+    text_release(text);
+    return status;
+}
+
+/* Write the comments in `text`, and then the platform. Releases the text. */
+static enum status write_platform(const struct option_values *options, struct platform *platform, struct text *text)
+{
+    (void)snprintf(platform->name, sizeof platform->name, "%s", option_text(options, "name"));
+    platform_text(platform, text);
+    return write_text(options, text);
+}
+
+static enum status write_link(const struct option_values *options, const struct cost_model *model,
+                              const struct fit_record *record, const struct rows *rows)
+{
+    const struct link link = {.latency_s = rounded(model->latency_s),
+                              .seconds_per_byte = rounded(model->seconds_per_byte)};
+    struct platform platform = {
+        .node_workers = 1, .intra = link, .inter = link, .reduce_s_per_byte = rounded(model->reduce_s_per_byte)};
+    struct text text = {0};
+    platform.measured.schedules = *record;
+    text_addf(&text, "# fitted to %zu rows of %s; median error of the closed forms ", rows->count,
+              option_text(options, "bench"));
+    text_add_fixed(&text, record->median * 100, 1);
+    text_add(&text, " %\n");
+    if (rows->inject != NULL)
+        text_addf(&text, "# measured with --inject=%s: the network was artificially impaired\n", rows->inject);
+    return write_platform(options, &platform, &text);
+}
+
+static enum status read_bench(const char *path, json_t **document)
+{
+    char *text = NULL;
+    size_t length = 0;
+    json_error_t where;
+    TRY(file_read(path, FILE_MOST, &text, &length));
+    *document = json_loadb(text, length, 0, &where);
+    free(text);
+    return *document != NULL ? STATUS_OK
+                             : fail(STATUS_FORMAT, "%s:%d: %s: pass the output of chorale bench --json", path,
+                                    where.line, where.text);
+}
+
+static enum status fit_bench(const struct option_values *options)
+{
+    enum status status = STATUS_OK;
+    struct rows rows = {0};
+    struct cost_model model = {0};
+    struct fit_record record = {0};
+    json_t *document = NULL;
+    const char *path = option_text(options, "bench");
+    TRY(read_bench(path, &document));
+    status = collect_rows(document, option_size(options, "smallest"), option_size(options, "largest"), &rows);
+    if (status >= 0)
+        status = calibrate_record(rows.row, rows.count, &model, &record);
+    if (status < 0)
+        TRY_TO(done, fail_context(status, "calibrate: %s", path));
+    status = write_link(options, &model, &record, &rows);
+done:
+    free(rows.row);
+    json_decref(document);
+    return status;
+}
+
+/* Read the files in the order of the command line, where --from may repeat. `rest` holds its other words. */
+static enum status read_logs(const struct option_values *options, char **argv, char **rest, struct measurements *list)
+{
+    size_t used = 0;
+    for (char **word = argv + 1; *word != NULL; word++) {
+        const bool positional = *word == *rest, follows = strcmp(word[-1], "--from") == 0;
+        rest += positional;
+        if (positional || follows || name_begins(*word, "--from="))
+            TRY(calibrate_read(positional || follows ? *word : *word + strlen("--from="), options, &used, list));
+    }
+    return STATUS_OK;
+}
+
+static enum status fit_logs(const struct option_values *options, const struct measurements *list)
+{
+    struct platform platform;
+    struct text report = {0}, text = {0};
+    if (option_flag(options, "rows")) {
+        calibrate_rows(list, &text);
+        return write_text(options, &text);
+    }
+    progress_begin(PROGRESS_REUSING, "calibrate: fitting %zu rows", list->count);
+    enum status status = calibrate_platform(list, options, &platform, &report);
+    progress_end();
+    if (status >= 0) {
+        for (struct link *link = &platform.intra; link != NULL;
+             link = link == &platform.intra ? &platform.inter : NULL) {
+            link->latency_s = rounded(link->latency_s);
+            link->seconds_per_byte = 1 / rounded(1 / link->seconds_per_byte);
+        }
+        text_addf(&text, "# fitted to %zu rows by chorale calibrate\n", list->count);
+        for (const char *line = text_string(&report); *line != '\0'; line += strcspn(line, "\n") + 1)
+            text_addf(&text, "# %.*s\n", (int)strcspn(line, "\n"), line);
+        status = write_platform(options, &platform, &text);
+    }
+    if (status >= 0 && option_given(options, "out"))
+        status = program_print(&report);
+    text_release(&report);
+    return status;
+}
+
+static enum status calibrate(const struct option_values *options, char **argv, char **rest, int *exit_code)
+{
+    const char *name = option_text(options, "name");
+    const size_t length = strcspn(name, " \t\r\n#"), most = sizeof((struct platform *)NULL)->name - 1;
+    const bool logs = option_given(options, "from") || rest[0] != NULL;
+    const bool measures = !logs && !option_given(options, "bench") && job_is_worker();
+    struct measurements list = {0};
+    if (logs == option_given(options, "bench") && !measures)
+        return fail(STATUS_USAGE,
+                    "calibrate needs measurements of one kind: pass --from=FILE with a benchmark's log, "
+                    "or --bench=FILE with the output of chorale bench --json, or start it under a launcher");
+    if (length == 0 || name[length] != '\0' || length > most)
+        return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
+    if (!logs && !measures)
+        return fit_bench(options);
+    enum status status =
+        measures ? calibrate_measure(options, &list, exit_code) : read_logs(options, argv, rest, &list);
+    if (status >= 0 && (logs || list.count > 0))
+        status = fit_logs(options, &list);
+    measurements_release(&list);
+    return status;
+}
+
+int cmd_calibrate(int argc, char **argv)
+{
+    struct option_values options;
+    char **rest = NULL;
+    int exit_code = 0;
+    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, &rest, &exit_code))
+        return exit_code;
+    const enum status status = calibrate(&options, argv, rest, &exit_code);
+    free(rest);
+    option_values_release(&options);
+    return status < 0 ? program_error(status) : exit_code;
+}

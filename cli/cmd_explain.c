@@ -1,0 +1,221 @@
+/* cmd_explain.c - chorale explain: prints an algorithm's costs and draws its rounds. */
+#include <stdlib.h>
+
+#include "algos/explain/explain.h"
+#include "algos/plan/plan.h"
+#include "algos/plan/traffic.h"
+#include "cli/common/counts.h"
+#include "cli/common/program.h"
+#include "cli/common/progress.h"
+#include "cli/common/tensors.h"
+#include "sim/platform.h"
+#include "sim/work.h"
+
+static const char head[] =
+    "usage: chorale explain --allreduce=SPEC -n N [options]\n"
+    "Prints an algorithm's rounds, messages, bytes and cost formula. For up to 8 workers it also draws\n"
+    "the rounds. For a training method, it first prints the memory, the acts of each step, and the\n"
+    "computation that hides each exchange.\n";
+
+#define OPS_PER_S 2e7              /* the order of magnitude at which one core counts messages */
+enum { ESTIMATED_WORKERS = 1024 }; /* smaller teams are quick */
+
+static const struct option options_table[] = {
+    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithms (see chorale list)"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_STRING,
+     .default_text = "4",
+     .help = "worker counts: 8 or 2,3,5 or 4..64:x2"},
+    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
+    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
+    {.key = "collective",
+     .type = OPTION_SPEC,
+     .help = "explain this instead of an allreduce, e.g. broadcast:root=2 (see chorale list)"},
+    {.key = "platform",
+     .type = OPTION_STRING,
+     .help = "cluster descriptions (names or files), used to estimate the algorithm's time in seconds"},
+    {.key = NULL},
+};
+
+static const struct option traffic_options[] = {
+    {.key = "profile",
+     .type = OPTION_STRING,
+     .help = "use the model of this profile (name or file) instead of --bytes"},
+    {.key = "bucket", .type = OPTION_STRING, .default_text = "4M", .help = "bucket size in bytes, tensor, or all"},
+    {.key = "segment",
+     .type = OPTION_SIZE,
+     .default_text = DEFAULT_SEGMENT_TEXT,
+     .unit = "B",
+     .help = "size of the segments that are encoded separately; chorale train prints its own"},
+    {.key = "wire", .type = OPTION_STRING, .help = "wire format (default f32, or the method's own)"},
+    {.key = "steps",
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 1e6,
+     .help = "count the bytes of a run of this length (default: one period of the method and its graph)"},
+    {.key = "seed",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 0,
+     .max = 9007199254740992.0,
+     .help = "seed of random graphs, for the byte counts only"},
+    {.key = NULL},
+};
+
+static bool wants_traffic(const struct option_values *options, const struct spec *spec)
+{
+    for (const struct option *option = traffic_options; option->key != NULL; option++)
+        if (option_given(options, option->key))
+            return true;
+    return spec->kind == SPEC_METHOD && !spec_gathers(spec);
+}
+
+static enum status add_bytes(const struct traffic_request *request, uint64_t run_steps, struct text *text)
+{
+    const uint64_t first = run_steps > 0 ? 0 : request->plan->cycle.start;
+    uint64_t steps = run_steps;
+    struct run_traffic traffic;
+    if (run_steps == 0)
+        TRY(traffic_period(request->plan, first, &steps));
+    TRY(traffic_of_run(request, first, steps, &traffic));
+    text_add(text, "\nwire         ");
+    wire_format_canonical(request->encoding.wire, text);
+    text_addf(text, " in %zu bucket%s, segments of %zu B\n", request->buckets, plural(request->buckets),
+              request->encoding.segment);
+    text_addf(text, "step sends   %zu B (busiest worker, mean of %llu step%s from step %llu)\n", traffic.per_step,
+              (unsigned long long)steps, plural(steps), (unsigned long long)first);
+    if (run_steps > 0)
+        text_addf(text, "run sends    %zu B (mean over the workers)\n", traffic.total);
+    return STATUS_OK;
+}
+
+/* Append the bytes that `chorale train` would send with the same options. */
+static enum status add_traffic(const struct option_values *options, const struct spec *spec,
+                               const struct layout *layout, const struct tensors *tensors, struct text *text)
+{
+    enum status status;
+    struct method_plan *plan = NULL;
+    struct wire_format wire = {0};
+    struct bucket *bucket = NULL;
+    size_t bytes, buckets = 0;
+    TRY(bucket_parse(option_text(options, "bucket"), true, &bytes));
+    TRY(plan_create(spec, layout, (uint64_t)option_int(options, "seed"), &plan));
+    TRY_TO(done, wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &wire));
+    if (tensors->count > 0)
+        TRY_TO(done, buckets_cut(tensors->size, tensors->count, bytes, plan->facts.fragments, &bucket, &buckets));
+    else
+        TRY_TO(done, buckets_cut_anywhere(tensors->parameters, bytes, plan->facts.fragments, &bucket, &buckets));
+    const struct traffic_request request = {plan, bucket, buckets, {&wire, option_size(options, "segment")}};
+    status = add_bytes(&request, (uint64_t)option_int(options, "steps"), text);
+done:
+    free(bucket);
+    wire_format_release(&wire);
+    plan_destroy(plan);
+    return status;
+}
+
+static enum status read_model(const struct option_values *options, struct tensors *tensors)
+{
+    tensors->parameters = option_size(options, "bytes") / sizeof(float);
+    if (!option_given(options, "profile"))
+        return STATUS_OK;
+    if (option_given(options, "bytes"))
+        return fail(STATUS_USAGE, "--bytes: --profile already sets the size: remove one of them");
+    return tensors_read(option_text(options, "profile"), tensors);
+}
+
+/* A blank separates the specs of a list, but the path in a single spec may contain one. */
+static enum status read_algorithms(const char *text, struct spec **specs, size_t *count)
+{
+    struct spec one;
+    if (spec_parse(text, &one) < 0)
+        return program_specs(text, specs, count);
+    spec_release(&one);
+    TRY(NEW(*specs, 1));
+    TRY(program_spec(text, *specs));
+    *count = 1;
+    return STATUS_OK;
+}
+
+static enum status read_specs(const struct option_values *options, struct spec **specs, size_t *count)
+{
+    if (!option_given(options, "collective"))
+        return read_algorithms(option_text(options, "allreduce"), specs, count);
+    if (option_given(options, "allreduce"))
+        return fail(STATUS_USAGE, "--collective: it replaces --allreduce: remove one of them");
+    for (const struct option *option = traffic_options; option->key != NULL; option++)
+        if (option_given(options, option->key))
+            return fail(STATUS_USAGE, "--%s: it applies only to --allreduce: remove it", option->key);
+    return spec_list_parse_collectives(option_text(options, "collective"), specs, count);
+}
+
+/* A spec without a schedule gets no estimate; explain_spec() reports any error. */
+static void print_estimate(const struct spec *spec, const struct layout *layout, size_t count)
+{
+    struct shape *shape = NULL;
+    struct sim_work work;
+    if (layout->workers >= ESTIMATED_WORKERS && spec_shape(spec, layout, 0, count, &shape) == STATUS_OK &&
+        sim_work_estimate(shape, count, sizeof(float), 0, &work) == STATUS_OK)
+        progress_estimate(work.messages, "messages", OPS_PER_S);
+    shape_destroy(shape);
+}
+
+/* `platform` may be NULL. */
+static enum status explain_one(const struct option_values *options, const struct spec *spec, int workers,
+                               const struct platform *platform, const struct tensors *tensors, struct text *text)
+{
+    enum status status = STATUS_OK;
+    struct layout layout = {0};
+    struct cost_model model;
+    if (platform != NULL)
+        platform_cost_model(platform, workers, &model);
+    TRY(program_layout(options, platform, workers, &layout));
+    progress_begin(PROGRESS_STEADY, "explain: %d workers", workers);
+    print_estimate(spec, &layout, tensors->parameters);
+    TRY_TO(done, explain_spec(spec, &layout, tensors->parameters, 4, platform != NULL ? &model : NULL, text));
+    if (wants_traffic(options, spec))
+        status = add_traffic(options, spec, &layout, tensors, text);
+done:
+    progress_end();
+    layout_release(&layout);
+    return status;
+}
+
+static enum status explain(const struct option_values *options)
+{
+    enum status status = STATUS_OK;
+    struct spec *specs = NULL;
+    struct platform *platforms = NULL;
+    int *counts = NULL;
+    size_t spec_count = 0, platform_count = 1, count = 0;
+    struct text text = {0};
+    struct tensors tensors = {0};
+    TRY_TO(done, counts_parse(option_text(options, "workers"), SIM_WORKERS_MOST, &counts, &count));
+    TRY_TO(done, read_specs(options, &specs, &spec_count));
+    TRY_TO(done, read_model(options, &tensors));
+    if (option_given(options, "platform"))
+        TRY_TO(done, program_platforms(option_text(options, "platform"), &platforms, &platform_count));
+    program_warn(options);
+    for (size_t i = 0; i < platform_count * spec_count * count; i++) {
+        const struct platform *platform = platforms != NULL ? &platforms[i / count / spec_count] : NULL;
+        text_add(&text, i > 0 ? "\n" : "");
+        if (platform != NULL && platform_count > 1)
+            text_addf(&text, "platform     %s\n", platform->name);
+        TRY_TO(done,
+               explain_one(options, &specs[i / count % spec_count], counts[i % count], platform, &tensors, &text));
+        TRY_TO(done, program_print(&text));
+    }
+done:
+    free(tensors.size);
+    free(platforms);
+    free(counts);
+    text_release(&text);
+    spec_list_release(specs, spec_count);
+    return status;
+}
+
+int cmd_explain(int argc, char **argv)
+{
+    return program_main(head, OPTION_TABLES(options_table, traffic_options), argc, argv, explain);
+}

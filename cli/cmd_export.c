@@ -1,0 +1,115 @@
+/* cmd_export.c - chorale export: writes a schedule in another program's format. */
+#include <stdio.h>
+
+#include "algos/formats/export.h"
+#include "base/file.h"
+#include "cli/common/program.h"
+#include "sim/platform.h"
+
+static const char head[] =
+    "usage: chorale export --allreduce=SPEC -n N --format=FORMAT --out=FILE [options]\n"
+    "Writes a schedule for another program. Formats:\n"
+    "  msccl    MSCCL XML for RCCL or --allreduce=msccl:file=FILE; any vector size, at most 64 workers\n"
+    "  simgrid  input for SimGrid's smpirun -replay, for size --bytes; an addition costs 1 flop\n"
+    "  goal     GOAL text for LogGOPSim and ATLAHS, for size --bytes\n"
+    "  chakra   Chakra execution traces for ASTRA-sim, for size --bytes; one FILE.RANK.et per worker\n";
+
+static const struct option options_table[] = {
+    {.key = "format",
+     .type = OPTION_CHOICE,
+     .default_text = "msccl",
+     .choices = "msccl|goal|simgrid|chakra", /* in the order of enum export_format */
+     .help = "output format"},
+    {.key = "out", .type = OPTION_STRING, .help = "output file"},
+    {.key = "platform",
+     .type = OPTION_STRING,
+     .help = "platform file that defines the node layout, and the reduction times in goal and chakra"},
+    {.key = NULL},
+};
+
+static void print_summary(const struct exporter *exporter, const char *path, size_t bytes)
+{
+    size_t messages = 0, sent = 0, computed = 0;
+    for (int r = 0; r < exporter->request.shape->workers; r++)
+        for (size_t i = 0; i < exporter->graph.worker[r].events; i++) {
+            const struct graph_event *event = &exporter->graph.worker[r].event[i];
+            messages += event->kind == EVENT_SEND;
+            sent += event->kind == EVENT_SEND ? event->elements * exporter->request.element_bytes : 0;
+            computed += event->kind == EVENT_REDUCE;
+        }
+    printf("%s%s: %zu bytes; %s on %d workers: %zu messages", path, exporter->format == EXPORT_CHAKRA ? ".*.et" : "",
+           bytes, exporter->request.name, exporter->request.shape->workers, messages);
+    if (exporter->format != EXPORT_MSCCL)
+        printf(", %zu bytes sent", sent);
+    printf(", %zu reductions and copies\n", computed);
+}
+
+static enum status write_files(const struct exporter *exporter, const char *out)
+{
+    enum status status = STATUS_OK;
+    struct text file = {0}, path = {0};
+    size_t bytes = 0;
+    for (int i = 0; i < export_files(exporter); i++) {
+        text_clear(&file);
+        text_clear(&path);
+        text_add(&path, out);
+        if (exporter->format == EXPORT_CHAKRA)
+            text_addf(&path, ".%d.et", i);
+        TRY_TO(done, text_check(&path));
+        TRY_TO(done, export_file(exporter, i, &file));
+        TRY_TO(done, file_write_atomic(text_string(&path), text_string(&file), file.length));
+        bytes += file.length;
+    }
+    print_summary(exporter, out, bytes);
+    status = program_flush();
+done:
+    text_release(&file);
+    text_release(&path);
+    return status;
+}
+
+static enum status export_schedule(const struct option_values *options)
+{
+    enum status status = STATUS_OK;
+    struct spec spec = {0};
+    struct layout layout = {0};
+    struct platform platform = {0};
+    struct shape *shape = NULL;
+    struct exporter exporter = {0};
+    struct text name = {0};
+    const char *out = option_text(options, "out"), *path = option_text(options, "platform");
+    const size_t count = option_size(options, "bytes") / sizeof(float);
+    const enum export_format format =
+        (enum export_format)choice_index(option_find(options_table, "format")->choices, option_text(options, "format"));
+    if (out == NULL || out[0] == '\0')
+        return fail(STATUS_USAGE, "no file to write: use --out=FILE");
+    if (format != EXPORT_CHAKRA) /* `out` is only a prefix there, and may name a folder */
+        TRY(file_writable(out));
+    TRY_TO(done, program_spec(option_text(options, "allreduce"), &spec));
+    spec_canonical(&spec, &name);
+    TRY_TO(done, text_check(&name));
+    if (path != NULL)
+        TRY_TO(done, program_platform(path, &platform));
+    TRY_TO(done,
+           program_layout(options, path != NULL ? &platform : NULL, (int)option_int(options, "workers"), &layout));
+    TRY_TO(done, spec_shape(&spec, &layout, 0, count, &shape));
+    const struct export_request request = {.shape = shape,
+                                           .name = text_string(&name),
+                                           .count = count,
+                                           .element_bytes = sizeof(float),
+                                           .reduce_s_per_byte = platform.reduce_s_per_byte};
+    TRY_TO(done, export_begin(&request, format, &exporter));
+    status = write_files(&exporter, out);
+    export_end(&exporter);
+done:
+    shape_destroy(shape);
+    layout_release(&layout);
+    text_release(&name);
+    spec_release(&spec);
+    return status;
+}
+
+int cmd_export(int argc, char **argv)
+{
+    return program_main(head, OPTION_TABLES(schedule_options, options_table), argc, argv, export_schedule);
+}

@@ -1,0 +1,348 @@
+/* cmd_list.c - chorale list: builds the catalogue as JSON and renders the text from that document. */
+#include <stdio.h>
+#include <string.h>
+
+#include "algos/codec.h"
+#include "algos/explain/explain_method.h"
+#include "cli/common/program.h"
+
+static const char head[] =
+    "usage: chorale list [--long | --json | --canonical=SPECS | --identity=SPECS]\n"
+    "Lists the values of --allreduce and --wire. A spec is a name with optional settings after a colon,\n"
+    "e.g. gossip:graph=ring. A nested spec that has settings needs brackets, e.g.\n"
+    "double-buffered:inner=[hierarchical:intra=ring,inter=rhd].\n";
+
+static const struct option options_table[] = {
+    {.key = "long",
+     .letter = 'l',
+     .type = OPTION_FLAG,
+     .help = "also print aliases, literature references, properties and options"},
+    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
+    {.key = "canonical",
+     .repeats = true,
+     .type = OPTION_SPEC,
+     .help = "print these --allreduce values in canonical form (full names, sorted keys, no defaults), one per line"},
+    {.key = "identity",
+     .repeats = true,
+     .type = OPTION_SPEC,
+     .help = "like --canonical, but append a hash of any input files named in the algorithm's options"},
+    {.key = NULL},
+};
+
+static const struct {
+    unsigned trait;
+    const char *name;
+} trait_names[] = {
+    {TRAIT_ANY_SIZE, "any-size"},
+    {TRAIT_POWER_OF_TWO, "power-of-two"},
+    {TRAIT_EVEN, "even"},
+    {TRAIT_SIZE_DEPENDENT, "size-dependent"},
+    {TRAIT_PERIOD, "period"},
+    {TRAIT_INEXACT, "inexact"},
+    {TRAIT_HALVES, "halves"},
+    {TRAIT_MIXING, "mixing"},
+    {TRAIT_EQUAL_BITS, "equal-bits"},
+    {TRAIT_SAME_ORDER, "same-order"},
+    {TRAIT_WHOLE_INPUTS, "whole-inputs"},
+    {TRAIT_NEEDS_FILE, "needs-file"},
+};
+
+static json_t *options_json(const struct option *table)
+{
+    json_t *list = json_array();
+    for (; table != NULL && table->key != NULL; table++)
+        json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s}", "key", table->key, "type",
+                                              option_type_name(table), "default", table->default_text, "unit",
+                                              table->unit, "help", table->help));
+    return list;
+}
+
+static json_t *traits_json(unsigned traits)
+{
+    json_t *list = json_array();
+    for (size_t i = 0; i < sizeof trait_names / sizeof *trait_names; i++)
+        if (traits & trait_names[i].trait)
+            json_array_append_new(list, json_string(trait_names[i].name));
+    return list;
+}
+
+static json_t *entry_json(const char *name, const char *aliases, const char *kind, const char *summary,
+                          const char *source, bool exact, unsigned traits, const struct option *options)
+{
+    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:b, s:o, s:o}", "name", name, "aliases", aliases, "kind", kind,
+                     "summary", summary, "source", source, "exact", (int)exact, "traits", traits_json(traits),
+                     "options", options_json(options));
+}
+
+/* The facts are those of the default options and four workers. A method that is refused there is listed without any. */
+static json_t *method_json(const struct method *method)
+{
+    struct spec spec = {0};
+    struct layout layout = {0};
+    struct method_plan *plan = NULL;
+    const bool known = spec_parse(method->name, &spec) >= 0 && layout_flat(4, &layout) >= 0 &&
+                       plan_create(&spec, &layout, 0, &plan) >= 0;
+    const struct method_facts facts = known ? plan->facts : (struct method_facts){0};
+    const char *const traits[] = {known && !facts.exact ? "inexact" : NULL,
+                                  facts.averages ? "allreduce" : NULL,
+                                  facts.mixes ? "mixing" : NULL,
+                                  facts.weighted ? "push-sum" : NULL,
+                                  known && !method->needs_equal_starts ? "conserves-mean" : NULL,
+                                  method->needs_sgd ? "needs-sgd" : NULL};
+    json_t *entry = entry_json(method->name, method->aliases, "method", method->summary, method->source, facts.exact, 0,
+                               method->options);
+    for (size_t i = 0; i < sizeof traits / sizeof *traits; i++)
+        if (traits[i] != NULL)
+            json_array_append_new(json_object_get(entry, "traits"), json_string(traits[i]));
+    if (known)
+        json_object_set_new(entry, "vectors", json_integer(explain_memory(plan)));
+    if (method->wire != NULL)
+        json_object_set_new(entry, "wire", json_string(method->wire));
+    plan_destroy(plan);
+    layout_release(&layout);
+    spec_release(&spec);
+    return entry;
+}
+
+static json_t *schedules_json(const struct algorithm *const *(*catalogue)(size_t *count), const char *kind)
+{
+    json_t *list = json_array();
+    size_t count = 0;
+    const struct algorithm *const *algorithms = catalogue(&count);
+    for (size_t i = 0; i < count; i++) {
+        const struct algorithm *a = algorithms[i];
+        json_array_append_new(list, entry_json(a->name, a->aliases, kind, a->summary, a->source,
+                                               !(a->traits & TRAIT_INEXACT), a->traits, a->options));
+    }
+    return list;
+}
+
+static json_t *algorithms_json(void)
+{
+    json_t *list = schedules_json(catalogue_algorithms, "schedule");
+    size_t count = 0;
+    const struct method *const *methods = catalogue_methods(&count);
+    for (size_t i = 0; i < count; i++)
+        json_array_append_new(list, method_json(methods[i]));
+    const struct external *externals = catalogue_externals(&count);
+    for (size_t i = 0; i < count; i++) {
+        const struct external *e = &externals[i];
+        json_array_append_new(list, entry_json(e->name, "", "external", e->summary, e->source, true, 0, NULL));
+    }
+    return list;
+}
+
+static json_t *presets_json(void)
+{
+    size_t count = 0;
+    json_t *list = json_array();
+    const struct preset *presets = catalogue_presets(&count);
+    for (size_t i = 0; i < count; i++)
+        json_array_append_new(list,
+                              json_pack("{s:s, s:s, s:s, s:s}", "name", presets[i].name, "aliases", presets[i].aliases,
+                                        "spec", presets[i].spec, "summary", presets[i].summary));
+    return list;
+}
+
+static json_t *graph_traits_json(unsigned traits)
+{
+    json_t *list = json_pack("[s]", traits & GRAPH_ROW_STOCHASTIC ? "doubly-stochastic" : "column-stochastic");
+    if (traits & GRAPH_SYMMETRIC)
+        json_array_append_new(list, json_string("symmetric"));
+    if (traits & GRAPH_STATIC)
+        json_array_append_new(list, json_string("static"));
+    return list;
+}
+
+static json_t *graphs_json(void)
+{
+    size_t count = 0;
+    json_t *list = json_array();
+    const struct graph *const *graphs = catalogue_graphs(&count);
+    for (size_t i = 0; i < count; i++) {
+        const struct graph *g = graphs[i];
+        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "name", g->name, "aliases", g->aliases,
+                                              "summary", g->summary, "source", g->source, "traits",
+                                              graph_traits_json(g->traits), "options", options_json(g->options)));
+    }
+    return list;
+}
+
+static json_t *gathering_json(const struct gathering *g)
+{
+    size_t count = 0;
+    struct text names = {0};
+    const struct method *const *methods = catalogue_methods(&count);
+    for (size_t i = 0; i < count; i++)
+        if ((methods[i]->gatherings & g->style) != 0)
+            text_addf(&names, "%s%s", names.length > 0 ? " " : "", methods[i]->name);
+    json_t *entry = json_pack("{s:s, s:s, s:s, s:s, s:o}", "name", g->name, "summary", g->summary, "source", g->source,
+                              "methods", text_string(&names), "options", options_json(g->options));
+    text_release(&names);
+    return entry;
+}
+
+static json_t *gatherings_json(void)
+{
+    size_t count = 0;
+    json_t *list = json_array();
+    const struct gathering *const *gatherings = catalogue_gatherings(&count);
+    for (size_t i = 0; i < count; i++)
+        json_array_append_new(list, gathering_json(gatherings[i]));
+    return list;
+}
+
+static json_t *wire_formats_json(void)
+{
+    size_t count = 0;
+    json_t *list = json_array();
+    const struct codec *const *codecs = codec_catalogue(&count);
+    for (size_t i = 0; i < count; i++) {
+        const unsigned traits = codecs[i]->traits;
+        json_array_append_new(
+            list, json_pack("{s:s, s:s, s:s, s:b, s:b, s:o}", "name", codecs[i]->name, "summary", codecs[i]->summary,
+                            "source", codecs[i]->source, "lossless", (traits & CODEC_LOSSLESS) != 0, "closed_under_sum",
+                            (traits & CODEC_CLOSED_UNDER_SUM) != 0, "options", options_json(codecs[i]->options)));
+    }
+    return list;
+}
+
+static json_t *catalogue_json(void)
+{
+    return json_pack("{s:o, s:o, s:o, s:o, s:o, s:o, s:o, s:o}", "algorithms", algorithms_json(), "presets",
+                     presets_json(), "graphs", graphs_json(), "gatherings", gatherings_json(), "common_options",
+                     options_json(spec_common), "common_graph_options", options_json(graph_common), "wire_formats",
+                     wire_formats_json(), "collectives", schedules_json(catalogue_collectives, "collective"));
+}
+
+enum { SUMMARY_COLUMN = 32 };
+
+static const struct section {
+    const char *key, *kind, *title;
+} sections[] = {
+    {"algorithms", "schedule",
+     "Allreduce algorithms (--allreduce=NAME; `all` selects the exact ones that need no file)"},
+    {"algorithms", "method", "Training methods (--allreduce=NAME; `methods` selects all of them)"},
+    {"graphs", "", "Gossip graphs (--allreduce=gossip:graph=NAME, or graph=[NAME:key=value])"},
+    {"gatherings", "", "Gatherings, which choose partners by time (a method's inner=NAME or graph=NAME)"},
+    {"presets", "", "Presets for common specs (--allreduce=NAME)"},
+    {"algorithms", "external", "External libraries, for comparison (--allreduce=NAME)"},
+    {"wire_formats", "", "Wire formats, which compress f32 vectors (--wire=NAME)"},
+    {"collectives", "collective", "Other collectives of libchorale (--collective=NAME in verify and explain)"},
+};
+
+/* A missing or null field reads as "". */
+static const char *field(const json_t *object, const char *key)
+{
+    const char *value = json_string_value(json_object_get(object, key));
+    return value != NULL ? value : "";
+}
+
+/* Append a line of two columns, unless `right` is empty. */
+static void add_line(struct text *text, int indent, const char *left, const char *right)
+{
+    if (right[0] == '\0')
+        return;
+    text_addf(text, "%*s%-*s ", indent, "", SUMMARY_COLUMN - 1 - indent, left);
+    option_wrap(text, SUMMARY_COLUMN, right);
+    text_add(text, "\n");
+}
+
+static void add_options(struct text *text, const json_t *options)
+{
+    for (size_t i = 0; i < json_array_size(options); i++) {
+        const json_t *option = json_array_get(options, i);
+        char left[100];
+        (void)snprintf(left, sizeof left, "%s=%s", field(option, "key"), field(option, "default"));
+        add_line(text, 6, left, field(option, "help"));
+    }
+}
+
+static void add_details(struct text *text, const json_t *entry)
+{
+    struct text traits = {0};
+    const json_t *list = json_object_get(entry, "traits");
+    for (size_t i = 0; i < json_array_size(list); i++)
+        text_addf(&traits, "%s%s", i > 0 ? ", " : "", json_string_value(json_array_get(list, i)));
+    if (json_is_false(json_object_get(entry, "closed_under_sum")))
+        text_add(&traits, "needs an algorithm with whole-inputs");
+    add_line(text, 6, "aliases", field(entry, "aliases"));
+    add_line(text, 6, "spec", field(entry, "spec"));
+    add_line(text, 6, "source", field(entry, "source"));
+    add_line(text, 6, "methods", field(entry, "methods"));
+    add_line(text, 6, "traits", text_string(&traits));
+    add_line(text, 6, "default --wire", field(entry, "wire"));
+    if (json_object_get(entry, "vectors") != NULL)
+        text_addf(text, "      %-*s %d vectors of the model's size, with SGD\n", SUMMARY_COLUMN - 7, "memory",
+                  (int)json_integer_value(json_object_get(entry, "vectors")));
+    add_options(text, json_object_get(entry, "options"));
+    text_release(&traits);
+}
+
+static void add_section(struct text *text, const struct section *section, const json_t *entries, bool details)
+{
+    text_addf(text, "%s\n", section->title);
+    for (size_t i = 0; i < json_array_size(entries); i++) {
+        const json_t *entry = json_array_get(entries, i);
+        const char *alias = field(entry, "aliases");
+        const int length = (int)strcspn(alias, " ");
+        char name[100]; /* includes the first alias if that is an abbreviation, such as rhd */
+        if (strcmp(field(entry, "kind"), section->kind) != 0)
+            continue;
+        (void)snprintf(name, sizeof name, length > 0 && length <= 3 ? "%s (%.*s)" : "%s", field(entry, "name"), length,
+                       alias);
+        add_line(text, 2, name, field(entry, "summary"));
+        if (details)
+            add_details(text, entry);
+    }
+    text_add(text, "\n");
+}
+
+static enum status list_text(bool details)
+{
+    struct text text = {0};
+    json_t *document = catalogue_json();
+    if (document == NULL)
+        return fail(STATUS_NO_MEMORY, "list: out of memory");
+    for (size_t i = 0; i < sizeof sections / sizeof *sections; i++)
+        add_section(&text, &sections[i], json_object_get(document, sections[i].key), details);
+    text_add(&text, details ? "Options of every allreduce algorithm\n"
+                            : "chorale list --long adds options, sources and traits.\n");
+    if (details) {
+        add_options(&text, json_object_get(document, "common_options"));
+        text_add(&text, "Options of every gossip graph\n");
+        add_options(&text, json_object_get(document, "common_graph_options"));
+    }
+    json_decref(document);
+    return program_print(&text);
+}
+
+/* Print each algorithm in `words` in canonical form. With `identity`, append a hash of the algorithm's input files. */
+static enum status list_specs(const char *words, bool identity)
+{
+    struct spec *specs = NULL;
+    struct text text = {0};
+    size_t count = 0;
+    TRY(identity ? program_specs(words, &specs, &count) : spec_list_parse(words, &specs, &count));
+    for (size_t i = 0; i < count; i++) {
+        (identity ? spec_identity : spec_canonical)(&specs[i], &text);
+        text_add(&text, "\n");
+    }
+    spec_list_release(specs, count);
+    return program_print(&text);
+}
+
+static enum status list_catalogue(const struct option_values *options)
+{
+    if (option_given(options, "canonical"))
+        return list_specs(option_text(options, "canonical"), false);
+    if (option_given(options, "identity"))
+        return list_specs(option_text(options, "identity"), true);
+    return option_flag(options, "json") ? program_print_json(catalogue_json())
+                                        : list_text(option_flag(options, "long"));
+}
+
+int cmd_list(int argc, char **argv)
+{
+    return program_main(head, OPTION_TABLES(options_table), argc, argv, list_catalogue);
+}

@@ -1,0 +1,646 @@
+/* cmd_sim.c - chorale sim: predicts one collective, or a training run, on a simulated platform. */
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/plan/traffic.h"
+#include "base/file.h"
+#include "base/formats/csv.h"
+#include "base/list.h"
+#include "base/memory.h"
+#include "base/names.h"
+#include "base/units.h"
+#include "cli/common/counts.h"
+#include "cli/common/predictions.h"
+#include "cli/common/program.h"
+#include "cli/common/progress.h"
+#include "cli/common/tensors.h"
+#include "cli/train/times.h"
+#include "sim/advice/advice.h"
+#include "sim/library.h"
+#include "sim/work.h"
+
+static const char head[] =
+    "usage: chorale sim allreduce|train --allreduce=SPECS -n COUNTS --platform=FILE [options]\n"
+    "Predicts the time of an allreduce or a training step on a simulated platform (docs/simulation.md).\n"
+    "Training uses the compute times of a profile. Nothing is measured.\n";
+
+static const struct option options_table[] = {
+    {.key = "allreduce",
+     .repeats = true,
+     .type = OPTION_SPEC,
+     .default_text = "ring",
+     .help = "algorithms to simulate (see chorale list)"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_STRING,
+     .default_text = "4",
+     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2"},
+    {.key = "platform",
+     .type = OPTION_STRING,
+     .help = "clusters to simulate: platform files, or names in experiments/platforms/"},
+    {.key = "bytes",
+     .type = OPTION_STRING,
+     .default_text = "1M",
+     .help = "sizes of the f32 vector for chorale sim allreduce: 1M or 1K,1M or 1K..1G:x4"},
+    {.key = "profile",
+     .type = OPTION_STRING,
+     .help = "compute times for chorale sim train: a profile file, or a name in experiments/profiles/"},
+    {.key = "batch",
+     .type = OPTION_INT,
+     .default_text = "32",
+     .unit = "images",
+     .min = 1,
+     .max = 65536,
+     .help = "batch size per worker, for chorale sim train"},
+    {.key = "accumulate",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 1,
+     .max = 4096,
+     .help = "batches per worker and step, for chorale sim train"},
+    {.key = "steps",
+     .type = OPTION_INT,
+     .default_text = "0",
+     .min = 0,
+     .max = 100000,
+     .help = "training steps to simulate; 0 = the steady state, over whole periods of the method and its graph"},
+    {.key = "efficiency",
+     .type = OPTION_STRING,
+     .help = "target efficiencies in percent, e.g. 50,90,99; chorale sim train prints the bandwidth that each needs"},
+    {.key = "seed",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 0,
+     .max = 9007199254740992.0,
+     .help = "seed of random graphs and of vary=, for chorale sim train"},
+    {.key = "inject",
+     .type = OPTION_STRING,
+     .help = "faults for chorale sim train, separated by commas: straggler=RANK:FACTOR, vary=SHARE, die=RANK@TIME, "
+             "join=RANK@TIME, restart=TIME:STEPS"},
+    {.key = "bucket",
+     .type = OPTION_STRING,
+     .help = "gradient bucket size in bytes, tensor, or all (default 4M with overlap, else all)"},
+    {.key = "whole-tensors",
+     .type = OPTION_FLAG,
+     .help = "cut buckets as chorale train does, even if the profile lists no layers; up to 10 times slower"},
+    {.key = "overlap",
+     .type = OPTION_CHOICE,
+     .default_text = "bucket",
+     .choices = "none|bucket",
+     .help = "none = exchange after the backward pass; bucket = exchange each bucket when it is ready"},
+    {.key = "segment",
+     .type = OPTION_SIZE,
+     .default_text = DEFAULT_SEGMENT_TEXT,
+     .unit = "B",
+     .help = "size of the segments that a message is split into; 0 = no splitting"},
+    {.key = "window",
+     .type = OPTION_INT,
+     .default_text = "4",
+     .min = 1,
+     .max = 64,
+     .help = "pre-posted receives per peer and lane (a lane is like an NCCL channel)"},
+    {.key = "wire",
+     .type = OPTION_STRING,
+     .help =
+         "wire format (see chorale list); the platform states what encoding costs (default f32, or the method's own)"},
+    {.key = "nodes",
+     .type = OPTION_STRING,
+     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: from --platform)"},
+    {.key = "overlap-reduction",
+     .type = OPTION_CHOICE,
+     .default_text = "yes",
+     .choices = "yes|no",
+     .help = "overlap reductions with transfers; use `no` to match the textbook cost formulas"},
+    {.key = "engine",
+     .type = OPTION_CHOICE,
+     .default_text = "auto",
+     .choices = "auto|event",
+     .help = "simulation engine; auto uses a faster one wherever it gives the same times"},
+    {.key = "costs-out",
+     .type = OPTION_STRING,
+     .help = "write the times of chorale sim allreduce to this file, for auto:costs=FILE"},
+    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
+    {.key = NULL},
+};
+
+enum { TARGETS_MOST = 32 };
+#define MUCH_BETTER 0.9
+
+struct run {
+    const struct option_values *options;
+    struct platform *platforms, platform; /* all of --platform, and the current one */
+    size_t platform_count;
+    struct profile profile;
+    struct tensors tensors;
+    size_t bucket;
+    struct wire_format wire;
+    struct inject inject;
+    struct text injected; /* --inject in canonical form */
+    bool train, json;
+    double target[TARGETS_MOST]; /* --efficiency, as fractions */
+    int targets;
+    json_t *rows;
+    struct text notes; /* the lines below the current platform's table */
+    double hinted_s;   /* the fastest exact step of the current platform on `hinted` workers, or 0 */
+    double compute_s;
+    int hinted;
+    struct text costs; /* for --costs-out */
+    size_t count;      /* f32 elements in the vector, or in the whole gradient */
+    size_t simulated;
+    struct text refused; /* error message of the first unsupported combination of algorithm and worker count */
+};
+
+/* Return the compressed size of a message segment divided by its f32 size. If messages are not split into segments
+ * (--segment=0), compute the ratio for 2^20 elements. */
+static double wire_ratio(const struct run *run)
+{
+    const size_t segment = option_size(run->options, "segment") / 4;
+    return wire_format_ratio(&run->wire, segment > 0 ? segment : 1 << 20);
+}
+
+static struct sim_request network_of(const struct run *run, const struct layout *layout)
+{
+    return (struct sim_request){.platform = &run->platform,
+                                .layout = layout,
+                                .segment = option_size(run->options, "segment"),
+                                .window = (unsigned)option_int(run->options, "window"),
+                                .overlap_reduction = strcmp(option_text(run->options, "overlap-reduction"), "yes") == 0,
+                                .wire = &run->wire,
+                                .events_only = strcmp(option_text(run->options, "engine"), "event") == 0,
+                                .progress = progress_of_simulator()};
+}
+
+/* ---- notes ---- */
+
+/* Each kind of trust is noted once. */
+static void note_trust(struct run *run, const char *library, const struct trust *trust)
+{
+    struct text line = {0};
+    text_addf(&line, "# %s: ", library != NULL ? library : "chorale's schedules");
+    trust_describe(trust, &line);
+    if (strstr(text_string(&run->notes), text_string(&line)) == NULL)
+        text_addf(&run->notes, "%s\n", text_string(&line));
+    text_release(&line);
+}
+
+/* Name a much faster way of exact training than the fastest row on the most workers. */
+static enum status note_better(struct run *run, const struct sim_train_request *request)
+{
+    struct advice advice;
+    const enum status status = advice_exact(request, true, &advice);
+    const struct candidate *best = advice.exact.row;
+    if (status >= 0 && best->result.step_s < MUCH_BETTER * run->hinted_s) {
+        text_addf(&run->notes, "# on %d workers, --allreduce=%s --bucket=", request->workers, best->spec);
+        bucket_describe(best->bucket, &run->notes);
+        text_addf(&run->notes, " is exact too and takes %.2f ms (efficiency %.2f): chorale plan ranks all choices\n",
+                  best->result.step_s * 1e3, best->result.efficiency);
+    }
+    advice_release(&advice);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+/* ---- rows ---- */
+
+/* Simulate each schedule of the algorithm once; gossip can have several. In *result, the simulated time is the mean
+ * over the schedules, while the event count and wall time are sums. Append a description of the first schedule to
+ * *decided. */
+static enum status sim_period(const struct run *run, const struct spec *spec, const struct layout *layout,
+                              struct sim_result *result, struct text *decided)
+{
+    struct shape *shape = NULL;
+    const struct sim_request request = network_of(run, layout);
+    struct sim_result call = {0};
+    uint64_t period = 1;
+    *result = call;
+    TRY(spec_period(spec, layout, &period));
+    const uint64_t turns = graph_turns(period);
+    for (uint64_t step = 0; step < turns; step++) {
+        const struct sim_request one = sim_part(&request, (double)step / (double)turns, 1 / (double)turns);
+        TRY(spec_shape(spec, layout, step, run->count, &shape));
+        const enum status status = sim_time(&one, shape, run->count, 4, &call);
+        if (step == 0)
+            (void)shape_describe(shape, decided);
+        shape_destroy(shape);
+        TRY(status);
+        result->time_s += call.time_s;
+        result->wall_s += call.wall_s;
+        result->events += call.events;
+        result->engines |= call.engines;
+    }
+    result->time_s /= (double)turns;
+    if (period == 0)
+        text_addf(decided, "; never repeats, so the time is the mean of the first %llu steps",
+                  (unsigned long long)turns);
+    return STATUS_OK;
+}
+
+static enum status sim_collective(struct run *run, const struct spec *spec, const char *name,
+                                  const struct layout *layout)
+{
+    struct sim_result result = {.time_s = 0};
+    struct text decided = {0};
+    const struct sim_request request = network_of(run, layout);
+    const char *library = spec->kind == SPEC_EXTERNAL ? spec->external->name : NULL;
+    size_t sent;
+    const enum status status = library != NULL ? library_exchange(&run->platform, library, layout, &run->wire,
+                                                                  run->count, &result.time_s, &sent)
+                                               : sim_period(run, spec, layout, &result, &decided);
+    const struct trust trust = trust_of(&run->platform, library, layout, run->count * 4);
+    if (status >= 0)
+        note_trust(run, library, &trust);
+    const char *words = decided.length > 0 ? text_string(&decided) : NULL;
+    if (status >= 0 && spec->kind == SPEC_SCHEDULE &&
+        !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
+        csv_add(&run->costs, name);
+        text_addf(&run->costs, ",%d,%zu,%.17g\n", layout->workers, run->count * 4, fmax(result.time_s * 1e6, 1e-9));
+    }
+    if (status >= 0 && run->json) {
+        json_t *row = prediction_json(&request, name, layout->workers, run->count, &result);
+        json_object_set_new(row, "trust", trust_json(&trust));
+        json_object_set_new(row, "decided", json_name(words));
+        json_array_append_new(run->rows, row);
+    } else if (status >= 0) {
+        if (words != NULL)
+            printf("# %s decided: %s\n", name, words);
+        printf("%-36s %6d %12zu %14.2f %12llu %8.2f\n", name, layout->workers, run->count * 4, result.time_s * 1e6,
+               (unsigned long long)result.events, result.wall_s);
+    }
+    text_release(&decided);
+    return status;
+}
+
+static bool overlaps(const struct run *run)
+{
+    return strcmp(option_text(run->options, "overlap"), "bucket") == 0;
+}
+
+static struct sim_train_request training_of(const struct run *run, const struct spec *spec, const struct layout *layout)
+{
+    return (struct sim_train_request){.network = network_of(run, layout),
+                                      .spec = spec,
+                                      .profile = &run->profile,
+                                      .workers = layout->workers,
+                                      .batch = (int)option_int(run->options, "batch"),
+                                      .accumulate = (int)option_int(run->options, "accumulate"),
+                                      .steps = (int)option_int(run->options, "steps"),
+                                      .seed = (uint64_t)option_int(run->options, "seed"),
+                                      .tensor = run->tensors.size,
+                                      .tensors = run->tensors.count,
+                                      .bucket = run->bucket,
+                                      .overlap = overlaps(run),
+                                      .inject = &run->inject};
+}
+
+static enum status find_bandwidths(const struct run *run, const struct sim_train_request *request, double *gbit_per_s)
+{
+    for (int i = 0; i < run->targets; i++) {
+        TRY(sim_bandwidth(request, run->target[i], &gbit_per_s[i]));
+        gbit_per_s[i] *= 8e-9;
+    }
+    return STATUS_OK;
+}
+
+static json_t *bandwidths_json(const struct run *run, const double *gbit_per_s)
+{
+    json_t *list = json_array();
+    for (int i = 0; i < run->targets; i++)
+        json_array_append_new(
+            list, json_pack("{s:f, s:o}", "efficiency", run->target[i], "gbit_per_s", json_number(gbit_per_s[i])));
+    return list;
+}
+
+static bool prints_rates(const struct run *run)
+{
+    return run->injected.length > 0 && run->targets == 0;
+}
+
+static void print_training(const struct run *run, const struct sim_train_result *result, const double *gbit_per_s)
+{
+    if (run->targets == 0)
+        printf(" %10.2f %10.2f %10.2f %12.1f %10.4f", result->step_s * 1e3, result->compute_s * 1e3,
+               result->exposed_s * 1e3, result->images_per_s, result->efficiency);
+    if (prints_rates(run))
+        printf(" %10.4g %10.4g", result->slowest_steps_per_s, result->others_steps_per_s);
+    for (int i = 0; i < run->targets; i++)
+        printf(" %10.4g", gbit_per_s[i]);
+    printf("\n");
+}
+
+static bool is_synchronous(const struct spec *spec)
+{
+    return spec_is_exact(spec) && (spec->kind != SPEC_METHOD || spec->method == method_find("synchronous"));
+}
+
+static enum status sim_training(struct run *run, const struct spec *spec, const char *name, const struct layout *layout)
+{
+    struct sim_train_result result = {.step_s = 0};
+    const struct sim_train_request request = training_of(run, spec, layout);
+    double gbit_per_s[TARGETS_MOST] = {0};
+    TRY(find_bandwidths(run, &request, gbit_per_s));
+    TRY(sim_train(&request, &result));
+    if (result.asynchronous && run->inject.checkpoint_steps > 0)
+        program_note(NULL, TIMES_NO_RESTART);
+    if (!run->json) {
+        const struct trust trust = trust_of(&run->platform, result.library, layout, result.bucket_bytes);
+        note_trust(run, result.library, &trust);
+        if (is_synchronous(spec) && layout->workers >= run->hinted) {
+            run->hinted_s = layout->workers > run->hinted ? result.step_s : fmin(run->hinted_s, result.step_s);
+            run->hinted = layout->workers;
+            run->compute_s = result.compute_s;
+        }
+        printf("%-36s %6d", name, layout->workers);
+        print_training(run, &result, gbit_per_s);
+        return STATUS_OK;
+    }
+    json_t *row = JSON_EXTEND(training_json(&request, name, &result),
+                              {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : NULL)},
+                              {"bandwidth", bandwidths_json(run, gbit_per_s)});
+    json_array_append_new(run->rows, row);
+    return STATUS_OK;
+}
+
+/* Report an unsupported algorithm in a result row instead of failing, so that the remaining algorithms still run. */
+static void add_refusal(struct run *run, const char *name, int workers)
+{
+    const struct sim_result none = {.time_s = NAN};
+    if (run->json) {
+        const struct sim_request request = network_of(run, NULL);
+        json_t *row = prediction_json(&request, name, workers, run->count, &none);
+        json_object_set_new(row, "refused", json_string(status_message()));
+        json_array_append_new(run->rows, row);
+    } else {
+        printf("%-36s %6d refused: %s\n", name, workers, status_message());
+    }
+    if (run->refused.length == 0)
+        text_add(&run->refused, status_message());
+}
+
+/* Check that the algorithm supports --wire. This examines only the schedule of the first training step. */
+static enum status check_wire(const struct run *run, const struct spec *spec, const struct layout *layout)
+{
+    struct shape *shape = NULL;
+    TRY(spec_shape(spec, layout, 0, run->count, &shape));
+    const enum status status = wire_format_check(&run->wire, DTYPE_F32, REDUCE_SUM, shape);
+    shape_destroy(shape);
+    return status;
+}
+
+static enum status sim_one(struct run *run, const struct spec *spec, int workers)
+{
+    struct layout layout = {0};
+    struct text name = {0};
+    spec_canonical(spec, &name);
+    progress_begin(run->train ? PROGRESS_REUSING : PROGRESS_STEADY, "sim: %s on %d workers", text_string(&name),
+                   workers);
+    enum status status = program_layout(run->options, &run->platform, workers, &layout);
+    if (status >= 0 && !run->train && spec->kind != SPEC_EXTERNAL)
+        status = check_wire(run, spec, &layout);
+    if (status >= 0)
+        status = (run->train ? sim_training : sim_collective)(run, spec, text_string(&name), &layout);
+    if (status == STATUS_OK)
+        run->simulated++;
+    if (status == STATUS_REFUSED) {
+        add_refusal(run, text_string(&name), workers);
+        status = STATUS_OK;
+    }
+    if (status == STATUS_OK)
+        status = program_flush(); /* show this row now, because simulating the next one can be slow */
+    progress_end();
+    layout_release(&layout);
+    text_release(&name);
+    return status;
+}
+
+static void print_training_columns(const struct run *run)
+{
+    if (run->injected.length > 0)
+        printf(" --inject=%s", text_string(&run->injected));
+    printf("; %s%s\n# %-34s %6s",
+           run->targets > 0 ? "Gbit/s per node for each efficiency (inf = unreachable)" : "ms per step",
+           prints_rates(run) ? ", and steps/s of the slowest worker and of the others" : "", "allreduce", "n");
+    if (run->targets == 0)
+        printf(" %10s %10s %10s %12s %10s", "step", "compute", "exposed", "images/s", "efficiency");
+    if (prints_rates(run))
+        printf(" %10s %10s", "slowest", "others");
+    for (int i = 0; i < run->targets; i++)
+        printf(" %8g %%", 100 * run->target[i]);
+    printf("\n");
+}
+
+static void print_head(const struct run *run)
+{
+    if (run->json)
+        return;
+    printf("# simulated on platform %s", run->platform.name);
+    if (wire_format_changes(&run->wire, DTYPE_F32))
+        printf(", %s on the wire (%.3g of the bytes)", option_text(run->options, "wire"), wire_ratio(run));
+    if (run->train) {
+        printf(", %s with the profile of %s, batch %lld per worker", run->profile.model, run->profile.device,
+               (long long)option_int(run->options, "batch"));
+        if (option_int(run->options, "accumulate") > 1)
+            printf(", %lld batches per step", (long long)option_int(run->options, "accumulate"));
+        if (run->bucket == BUCKET_TENSOR)
+            printf(", --bucket=tensor");
+        else
+            printf(", --bucket=%zu", run->bucket);
+        printf(" --overlap=%s --seed=%lld", option_text(run->options, "overlap"),
+               (long long)option_int(run->options, "seed"));
+        print_training_columns(run);
+    } else {
+        printf("\n# %-34s %6s %12s %14s %12s %8s\n", "allreduce", "n", "bytes", "time us", "events", "wall s");
+    }
+}
+
+static enum status parse_targets(struct run *run)
+{
+    const char *text = option_text(run->options, "efficiency");
+    if (text != NULL && !run->train)
+        return fail(STATUS_USAGE, "--efficiency: an allreduce alone has no efficiency: use chorale sim train");
+    if (text == NULL)
+        return STATUS_OK;
+    struct text_list list;
+    bool valid = list_split_numbers(text, &list) == STATUS_OK && list.count <= TARGETS_MOST;
+    for (size_t i = 0; valid && i < list.count; i++) {
+        double percent = 0;
+        valid = units_percent(list.item[i], &percent) == STATUS_OK && percent >= 1 && percent < 100;
+        run->target[run->targets++] = percent / 100;
+    }
+    list_release(&list);
+    if (!valid)
+        return fail(STATUS_USAGE,
+                    "--efficiency=%s: invalid list: use up to %d percentages from 1 to below 100, as in 50,90,99.5",
+                    text, TARGETS_MOST);
+    return STATUS_OK;
+}
+
+static enum status parse_inject(struct run *run)
+{
+    if (!option_given(run->options, "inject"))
+        return STATUS_OK;
+    if (!run->train)
+        return fail(STATUS_USAGE, "--inject: simulated faults apply to training steps: use chorale sim train");
+    TRY(inject_parse(option_text(run->options, "inject"), &run->inject));
+    inject_describe(&run->inject, &run->injected);
+    return text_check(&run->injected);
+}
+
+static enum status read_files(struct run *run)
+{
+    const char *platform = option_text(run->options, "platform"), *profile = option_text(run->options, "profile");
+    if (platform == NULL)
+        return fail(
+            STATUS_USAGE,
+            "--platform is missing: pass --platform=FILE, or a name in experiments/platforms/ such as fdr-4gpu");
+    if (run->train && profile == NULL)
+        return fail(STATUS_USAGE,
+                    "--profile is missing: pass --profile=FILE, or a name in experiments/profiles/ such as p100-fp32");
+    TRY(bucket_parse(option_text(run->options, "bucket"), overlaps(run), &run->bucket));
+    if (option_given(run->options, "wire"))
+        TRY(wire_format_parse(option_text(run->options, "wire"), &run->wire));
+    TRY(program_platforms(platform, &run->platforms, &run->platform_count));
+    if (!run->train)
+        return STATUS_OK;
+    char path[4096];
+    TRY(program_find("profiles", profile, path));
+    TRY(profile_read(path, &run->profile));
+    /* Buckets of equal size let the simulator reuse most of its work, so they are the default without layers. */
+    if (run->profile.layers == 0 && run->bucket != BUCKET_TENSOR && !option_flag(run->options, "whole-tensors"))
+        return STATUS_OK;
+    return tensors_read(path, &run->tensors);
+}
+
+/* Without --wire, each training method uses its own default. */
+static enum status choose_wire(struct run *run, const struct spec *spec)
+{
+    const char *wire = run->train ? traffic_wire(spec, NULL) : "f32";
+    if (option_given(run->options, "wire"))
+        return STATUS_OK;
+    wire_format_release(&run->wire);
+    TRY(wire_format_parse(wire, &run->wire));
+    if (!run->json && wire_format_changes(&run->wire, DTYPE_F32))
+        printf("# %s uses --wire=%s\n", spec->method->name, wire);
+    return STATUS_OK;
+}
+
+/* The combinations to simulate on each platform. */
+struct grid {
+    struct spec *specs;
+    int *counts;
+    size_t *sizes; /* bytes */
+    size_t spec_count, count, size_count;
+};
+
+static enum status read_grid(const struct run *run, struct grid *grid)
+{
+    const char *bytes = option_text(run->options, "bytes");
+    const enum status status = list_sizes(bytes, &grid->sizes, &grid->size_count);
+    if (status < 0)
+        return fail_context(status, "--bytes=%s", bytes);
+    for (size_t i = 0; i < grid->size_count; i++)
+        if (grid->sizes[i] > SIM_BYTES_MOST)
+            return fail(STATUS_USAGE, "--bytes=%s: the limit is %zuT", bytes, SIM_BYTES_MOST >> 40);
+    if (run->train) {
+        grid->sizes[0] = run->profile.parameters * 4;
+        grid->size_count = 1;
+    }
+    TRY(program_specs(option_text(run->options, "allreduce"), &grid->specs, &grid->spec_count));
+    TRY(counts_parse(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
+    for (size_t i = 0; i < grid->count; i++)
+        TRY(inject_check_simulated(&run->inject, grid->counts[i]));
+    return STATUS_OK;
+}
+
+static enum status print_notes(struct run *run)
+{
+    struct layout layout = {0};
+    enum status status = STATUS_OK;
+    if (run->hinted > 1 && run->compute_s < MUCH_BETTER * run->hinted_s && run->injected.length == 0 &&
+        run->targets == 0 && !option_given(run->options, "wire")) {
+        TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
+        struct sim_train_request request = training_of(run, NULL, &layout);
+        request.network.progress = (struct sim_progress){0};
+        status = note_better(run, &request);
+        layout_release(&layout);
+    }
+    run->hinted = 0;
+    return status < 0 ? status : program_print(&run->notes);
+}
+
+static enum status sim_grid(struct run *run, const struct grid *grid)
+{
+    if (!option_given(run->options, "wire")) /* the previous platform's last method may have chosen one */
+        wire_format_release(&run->wire);
+    print_head(run);
+    for (size_t s = 0; s < grid->spec_count; s++) {
+        TRY(choose_wire(run, &grid->specs[s]));
+        for (size_t i = 0; i < grid->count * grid->size_count; i++) {
+            run->count = grid->sizes[i % grid->size_count] / 4;
+            TRY(sim_one(run, &grid->specs[s], grid->counts[i / grid->size_count]));
+        }
+    }
+    return run->json ? STATUS_OK : print_notes(run);
+}
+
+static enum status simulate(struct run *run)
+{
+    enum status status = STATUS_OK;
+    struct grid grid = {0};
+    TRY(parse_targets(run));
+    TRY(parse_inject(run));
+    TRY_TO(done, read_files(run));
+    TRY_TO(done, read_grid(run, &grid));
+    const char *costs = option_text(run->options, "costs-out");
+    if (costs != NULL && (run->train || run->platform_count > 1))
+        TRY_TO(done,
+               fail(STATUS_USAGE, "--costs-out holds allreduce times: use chorale sim allreduce, with one platform"));
+    text_add(&run->costs, "allreduce,workers,bytes,time_us\n");
+    program_warn(run->options);
+    for (size_t p = 0; p < run->platform_count; p++) {
+        run->platform = run->platforms[p];
+        TRY_TO(done, sim_grid(run, &grid));
+    }
+    TRY_TO(done, text_check(&run->costs));
+    if (costs != NULL && run->simulated > 0)
+        TRY_TO(done, file_write_atomic(costs, run->costs.data, run->costs.length));
+    if (run->simulated == 0)
+        status = fail(STATUS_REFUSED, "%s", text_string(&run->refused));
+    else if (run->json && json_array_size(run->rows) == 1)
+        status = json_print(stdout, json_array_get(run->rows, 0));
+    else if (run->json)
+        status = program_print_json(json_pack("{s:O}", "rows", run->rows));
+done:
+    free(grid.counts);
+    free(grid.sizes);
+    free(run->platforms);
+    free(run->tensors.size);
+    spec_list_release(grid.specs, grid.spec_count);
+    profile_release(&run->profile);
+    wire_format_release(&run->wire);
+    return status;
+}
+
+int cmd_sim(int argc, char **argv)
+{
+    struct option_values options;
+    int exit_code = 0;
+    const char *what = argc > 1 ? argv[1] : "";
+    const bool train = name_same(what, "train"), help = option_help_topic(argc, argv) != NULL;
+    if (!train && !help && !name_same(what, "allreduce"))
+        return program_error(fail(STATUS_USAGE,
+                                  "sim%s%s: unknown or missing subcommand: use sim allreduce or sim train",
+                                  what[0] != '\0' ? " " : "", what));
+    if (!program_options(head, OPTION_TABLES(options_table), help ? argc : argc - 1, help ? argv : argv + 1, &options,
+                         NULL, &exit_code))
+        return exit_code;
+    struct run run = {.options = &options, .train = train, .json = option_flag(&options, "json"), .rows = json_array()};
+    const enum status status = simulate(&run);
+    text_release(&run.refused);
+    text_release(&run.costs);
+    text_release(&run.notes);
+    text_release(&run.injected);
+    json_decref(run.rows);
+    option_values_release(&options);
+    return status < 0 ? program_error(status) : 0;
+}

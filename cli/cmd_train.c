@@ -1,0 +1,233 @@
+/* cmd_train.c - chorale train. The options are in nn/train/settings.c, and the output is in train_print.c. */
+#include <string.h>
+
+#include "base/clock.h"
+#include "cli/common/program.h"
+#include "cli/common/spelling.h"
+#include "cli/train/recipe.h"
+#include "cli/train/train_print.h"
+#include "cli/train/train_simulated.h"
+#include "cli/worker/library.h"
+#include "comm/machine/host.h"
+#include "nn/train/files/inherit.h"
+
+static const char head[] =
+    "usage: chorale train --allreduce=SPEC -n N [options]\n"
+    "Trains a network on N workers, and writes metrics.jsonl and summary.json to a folder.\n"
+    "With --platform, the workers share one process and time is simulated; see --help=simulated.\n";
+
+/* The parsed command line. It is checked before workers start, so that a usage error is printed only once. */
+struct plan {
+    struct train_settings settings;
+    struct accelerator accelerator;
+    struct text recipe;    /* "--recipe=PATH" for the workers; set only if the recipe was copied from a pipe to PATH */
+    struct text inherited; /* owns settings.inherited */
+};
+
+static const struct recipe_instead instead[] = {{"steps", "epochs"}, {"warmup-steps", "warmup-epochs"}};
+enum { INSTEAD = sizeof instead / sizeof instead[0] };
+
+/* If --lr is lower than the recipe file's warmup-lr or lr-end, reduce those rates to --lr. */
+static enum status cap_recipe_rates(struct option_values *options, bool warmup_given, bool end_given)
+{
+    if (!warmup_given && option_real(options, "warmup-lr") > option_real(options, "lr"))
+        TRY(option_set(options, "warmup-lr", option_text(options, "lr")));
+    if (!end_given && option_real(options, "lr-end") > option_real(options, "lr"))
+        TRY(option_set(options, "lr-end", option_text(options, "lr")));
+    return STATUS_OK;
+}
+
+/* Read the recipe. If the command line changes --lr-schedule or disables the warm-up, drop the recipe options that no
+ * longer apply. */
+static enum status apply_recipe(struct option_values *options, struct text *copy)
+{
+    const bool schedule = option_given(options, "lr-schedule"), warmup_lr = option_given(options, "warmup-lr");
+    const bool no_warmup = (option_given(options, "warmup-steps") || option_given(options, "warmup-epochs")) &&
+                           option_int(options, "warmup-steps") == 0 && option_real(options, "warmup-epochs") == 0;
+    if (schedule && settings_unused_by_schedule(options) != NULL)
+        return STATUS_OK; /* an option conflicts with --lr-schedule; settings_parse() reports that later */
+    char path[4096];
+    TRY(program_find("recipes", option_text(options, "recipe"), path));
+    TRY(recipe_read(path, instead, INSTEAD, options, copy));
+    TRY(spelling_rewrite(options));
+    for (const char *key; schedule && (key = settings_unused_by_schedule(options)) != NULL;)
+        option_unset(options, key);
+    if (no_warmup && !warmup_lr)
+        option_unset(options, "warmup-lr");
+    return STATUS_OK;
+}
+
+static enum status read_recipe(struct option_values *options, struct text *copy)
+{
+    if (option_given(options, "recipe"))
+        TRY(apply_recipe(options, copy));
+    for (size_t k = 0; k < INSTEAD; k++)
+        if (option_given(options, instead[k].one) && option_given(options, instead[k].other))
+            return fail(STATUS_USAGE, "--%s and --%s: use only one of them", instead[k].one, instead[k].other);
+    return STATUS_OK;
+}
+
+/* Complete the command line from the recipe and from the checkpoint to resume. */
+static enum status complete_options(struct option_values *options, struct plan *plan)
+{
+    const bool lr = option_given(options, "lr");
+    const bool warmup_lr = option_given(options, "warmup-lr"), lr_end = option_given(options, "lr-end");
+    TRY(read_recipe(options, &plan->recipe));
+    TRY(inherit_options(options, &plan->settings.first_version, &plan->inherited));
+    plan->settings.inherited = plan->inherited.length > 0 ? plan->inherited.data : NULL;
+    const bool caps = lr && option_given(options, "recipe") && strcmp(option_text(options, "lr-cap"), "yes") == 0;
+    return caps ? cap_recipe_rates(options, warmup_lr, lr_end) : STATUS_OK;
+}
+
+static enum status read_plan(struct option_values *options, struct plan *plan)
+{
+    struct train_settings *settings = &plan->settings;
+    struct inject inject;
+    TRY(complete_options(options, plan));
+    TRY(program_spec(option_text(options, "allreduce"), &settings->spec));
+    if (option_given(options, "inject"))
+        TRY(inject_parse(option_text(options, "inject"), &inject));
+    TRY(train_simulated_check(options));
+    if (option_given(options, "meetings") && !option_given(options, "platform") && !option_given(options, "threads"))
+        TRY(option_set(options, "threads", "1")); /* more threads would round differently than the simulated run */
+    TRY(accelerator_parse(option_text(options, "device"), &plan->accelerator));
+    settings->backend = plan->accelerator.backend;
+    settings->profile = plan->accelerator.profile;
+    settings->on_device = plan->accelerator.module != NULL;
+    if (settings->backend == NULL)
+        return fail(STATUS_REFUSED, "--device=%s: the module for this device does not support training",
+                    option_text(options, "device"));
+    if (settings->spec.kind == SPEC_EXTERNAL)
+        TRY(library_possible(settings->spec.external, settings->on_device ? plan->accelerator.name : NULL));
+    TRY(settings_parse(options, settings));
+    if (worker_count(options) > 0 && settings->tolerate >= worker_count(options))
+        return fail(STATUS_USAGE, "--tolerate=%d: no worker would be left: use -n %d or more", settings->tolerate,
+                    settings->tolerate + 1);
+    if (settings->max_restarts > 0 && worker_count(options) == 0)
+        return fail(STATUS_USAGE, "--max-restarts: chorale restarts only workers that it has started: add -n");
+    return STATUS_OK;
+}
+
+/* Fill in the settings that depend on the job. */
+static enum status complete_settings(struct train_settings *settings, const struct worker *worker)
+{
+    settings->layout = &worker->layout;
+    settings->inject = worker->inject;
+    settings->threads = worker->placement.threads;
+    if (worker->device == NULL)
+        return STATUS_OK;
+    if (!option_given(settings->options, "loaders"))
+        settings->loaders =
+            settings_loaders(worker->placement.cpus, job_layout(worker->job), job_rank(worker->job), host_cpu_quota());
+    return settings_use_device(settings, worker->device);
+}
+
+static enum status train(struct train_settings *settings, const struct worker *worker, const struct library *library,
+                         struct tolerance *tolerance)
+{
+    TRY(complete_settings(settings, worker));
+    struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
+    const struct train_request request = {.settings = settings,
+                                          .job = worker->job,
+                                          .comm = worker->comm,
+                                          .device = worker->device,
+                                          .library = library->external,
+                                          .placement = placement_json(&worker->placement, worker->job),
+                                          .tolerance = tolerance,
+                                          .note = program_note,
+                                          .started = settings->json ? NULL : train_print_start,
+                                          .progress = settings->json ? NULL : train_print_progress,
+                                          .context = &printer};
+    json_t *summary;
+    struct text folder;
+    if (job_rank(worker->job) == 0)
+        program_warn(settings->options);
+    enum status status = train_run(&request, &summary, &folder);
+    if (status >= 0 && job_rank(worker->job) == 0) {
+        job_enter(worker->job, JOB_PRINTS);
+        status = train_print_summary(settings, summary, text_string(&folder));
+        job_enter(worker->job, JOB_COMPUTES);
+    }
+    json_decref(request.placement);
+    json_decref(summary);
+    text_release(&folder);
+    return status;
+}
+
+/* Workers cannot reread a recipe that came from a pipe. Point --recipe in `argv` at a saved copy of the recipe. */
+static void pass_recipe(const struct plan *plan, int argc, char **argv)
+{
+    static const char key[] = "--recipe";
+    const size_t length = sizeof key - 1;
+    for (int i = 1; plan->recipe.length > 0 && i < argc; i++) {
+        if (strncmp(argv[i], key, length) != 0)
+            continue;
+        if (argv[i][length] == '=')
+            argv[i] = plan->recipe.data;
+        else if (argv[i][length] == '\0' && i + 1 < argc)
+            argv[++i] = plan->recipe.data + length + 1;
+    }
+}
+
+/* Train in one generation of the job after another. `status` is the result of worker_open(). */
+static enum status train_tolerantly(struct plan *plan, unsigned wants, struct worker *worker, enum status status)
+{
+    const struct library none = {.external = NULL};
+    struct tolerance *tolerance = NULL;
+    TRY(tolerance_create(worker->job, &tolerance));
+    for (;;) {
+        if (status == STATUS_OK)
+            status = train(&plan->settings, worker, &none, tolerance);
+        if (worker->job == NULL || !job_can_regroup(worker->job, status))
+            break;
+        status = worker_regroup(plan->settings.options, wants, &plan->accelerator, worker);
+    }
+    tolerance_destroy(tolerance);
+    return status;
+}
+
+static int run(struct plan *plan, int argc, char **argv)
+{
+    const struct option_values *options = plan->settings.options;
+    struct worker worker;
+    if (plan->settings.platform != NULL) {
+        program_warn(options);
+        const enum status status =
+            plan->settings.add_times != NULL ? train_add_times(options) : train_simulated(&plan->settings);
+        return status < 0 ? program_error(status) : 0;
+    }
+    pass_recipe(plan, argc, argv);
+    if (worker_count(options) > 1 && !job_is_worker())
+        return worker_launch(options, worker_count(options), argc, argv);
+    struct library library = {.external = NULL};
+    const struct external *external = plan->settings.spec.external;
+    const unsigned wants =
+        WORKER_PROGRESS | WORKER_COMPUTES | (external != NULL && library_is_mpi(external) ? WORKER_EXTERNAL : 0);
+    enum status status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
+    if (plan->settings.tolerate > 0 && worker.job != NULL)
+        return worker_close(&worker, train_tolerantly(plan, wants, &worker, status));
+    if (status == STATUS_OK && external != NULL)
+        status = library_find(external, &worker, &library);
+    if (status == STATUS_OK)
+        status = train(&plan->settings, &worker, &library, NULL);
+    library_release(&library, status >= 0);
+    return worker_close(&worker, status);
+}
+
+int cmd_train(int argc, char **argv)
+{
+    struct option_values options;
+    struct plan plan = {0};
+    int exit_code = 0;
+    if (!program_options(head, OPTION_TABLES(worker_count_option, settings_options(), worker_options), argc, argv,
+                         &options, NULL, &exit_code))
+        return exit_code;
+    placement_unset_invalid_threads();
+    enum status status = read_plan(&options, &plan);
+    exit_code = status < 0 ? program_refuse(status) : run(&plan, argc, argv);
+    settings_release(&plan.settings);
+    text_release(&plan.recipe);
+    text_release(&plan.inherited);
+    option_values_release(&options);
+    return exit_code;
+}

@@ -1,0 +1,135 @@
+/* foreign.c - maps other tools' options to chorale's. */
+#include "cli/common/foreign.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define ANY "*"
+
+static const struct foreign {
+    const char *names;    /* option names, each with a space on both sides; '-' also matches '_' */
+    const char *key;      /* this entry applies only to chorale commands that have the option `key` */
+    const char *accepted; /* ignore the option if it has this value; ANY = always ignore, NULL = always reject */
+    const char *advice;
+} foreign[] = {
+    /* nccl-tests and OSU */
+    {" --minbytes ", "begin", NULL, "did you mean -b?"},
+    {" --maxbytes -M --mem-limit ", "end", NULL, "set the largest size with -e"},
+    {" -i --stepbytes ", "iters", NULL, "use -f for the factor between sizes, or --iters=N for iterations"},
+    {" --stepfactor ", "factor", NULL, "did you mean -f?"},
+    {" --iterations ", "iters", NULL, "did you mean --iters=N?"},
+    {" -x --skip --warmup-iters -u --validation-warmup ", "warmup", NULL, "did you mean --warmup=N?"},
+    {" -m --message-size --agg-iters ", "sizes", "1", "use --sizes=FROM..TO for sizes; calls cannot be aggregated"},
+    {" --datatype --type ", "dtype", NULL, "did you mean --dtype?"},
+    {" -T --timeout ", "dtype", NULL, "use --dtype for the element type, or --deadline=SECONDS for a timeout"},
+    {" -t --nthreads ", "iters", "1", "each worker is a process; set their number with -n"},
+    {" -z --blocking ", "iters", "0", "every call is blocking; leave it out"},
+    {" -a --average ", "iters", "1", "times are always averaged over the workers; leave it out"},
+    {" -N --run-cycles ", "repeats", "1", "did you mean --repeats=N?"},
+    {" -p --parallel-init -r --root ", "iters", ANY, "it has no effect; leave it out"},
+    {" -G --cudagraph -C --report-cputime -R --local-register -y --stream-null ", "iters", "0", "it is not supported"},
+    {" -J --output-file ", "rows", NULL, "did you mean --json --rows=FILE?"},
+    {" --full --tail-lat ", "extended", NULL, "did you mean --extended?"},
+    {" --validation ", "check", NULL, "did you mean --check?"},
+    {" -l ", "in-place", NULL, "did you mean --in-place=only?"},
+    {" --accelerator --cuda ", "device", NULL, "did you mean --device=cuda?"},
+    {" -g --ngpus ", "workers", "1", "each worker uses one GPU; set their number with -n"},
+    /* torchrun, mpirun and srun */
+    {" --gpus --gpu --nproc-per-node --nproc --world-size -np --np --ntasks ", "workers", NULL, "did you mean -n?"},
+    {" --nnodes ", "deadline", "1", "for several hosts, start chorale under mpirun, srun or torchrun --no-python"},
+    {" --node-rank --rdzv-endpoint --rdzv-backend --rdzv-id --max-restarts -H --host --hostfile ", "deadline", NULL,
+     "pass it to torchrun or mpirun, and start chorale under that launcher"},
+    {" --master-addr --master-port --dist-url --rank --local-rank ", "deadline", NULL,
+     "set MASTER_ADDR, MASTER_PORT, RANK and WORLD_SIZE in the environment"},
+    {" --standalone ", "deadline", NULL, "-n already starts all workers on this host; leave it out"},
+    {" --bind-to --cpu-bind ", "bind", NULL, "did you mean --bind?"},
+    {" --tag-output --tee ", "label", NULL, "did you mean --label?"},
+    /* PyTorch, ChainerMN and Horovod */
+    {" -b --batch-size --batchsize --train-batch-size --per-device-train-batch-size ", "batch", NULL,
+     "did you mean --batch=N?"},
+    {" --learning-rate --base-lr ", "lr", NULL, "did you mean --lr=RATE?"},
+    {" --epoch --num-epochs --max-epochs -E ", "epochs", NULL, "did you mean --epochs=N?"},
+    {" --max-steps --num-steps --iterations --iters --num-iters ", "steps", NULL, "did you mean --steps=N?"},
+    {" -a --arch --model-name ", "model", NULL, "did you mean --model=NAME?"},
+    {" --dataset --data-path --data-dir --train-dir ", "data", NULL, "did you mean --data=PATH?"},
+    {" -j --num-workers ", "loaders", NULL, "did you mean --loaders=N?"},
+    {" --gradient-accumulation-steps --accumulate-grad-batches --batches-per-allreduce ", "accumulate", NULL,
+     "did you mean --accumulate=N?"},
+    {" --model-ema --model-ema-decay ", "ema", NULL, "did you mean --ema=DECAY?"},
+    {" --wd ", "weight-decay", NULL, "did you mean --weight-decay=RATE?"},
+    {" --algorithm --algo --communicator --dist-backend ", "allreduce", NULL, "did you mean --allreduce=SPEC?"},
+    {" --output --output-dir --save-dir ", "out", NULL, "did you mean --out=PATH?"},
+};
+
+static bool has_letter(const struct option *table, char letter)
+{
+    while (table->key != NULL && table->letter != letter)
+        table++;
+    return table->key != NULL;
+}
+
+/* Look up `name` among other tools' options. Returns NULL if `name` is unknown or is one of this command's own
+ * options. */
+static const struct foreign *find_foreign(const struct option *table, const char *name)
+{
+    char padded[64];
+    if (name[1] == '-' ? option_find(table, name + 2) != NULL : name[2] == '\0' && has_letter(table, name[1]))
+        return NULL;
+    (void)snprintf(padded, sizeof padded, " %s ", name);
+    for (size_t i = 0; i < sizeof foreign / sizeof *foreign; i++)
+        if (strstr(foreign[i].names, padded) != NULL && option_find(table, foreign[i].key) != NULL)
+            return &foreign[i];
+    return NULL;
+}
+
+/* Detect nccl-tests' syntax "-c COUNT". In chorale, -c is a flag without a value. */
+static bool is_counted_check(const struct option *table, const char *text, const char *next)
+{
+    const struct option *check = option_find(table, "check");
+    return check != NULL && check->type == OPTION_FLAG && (strcmp(text, "-c") == 0 || strcmp(text, "--check") == 0) &&
+           next != NULL && next[0] != '\0' && next[strspn(next, "0123456789")] == '\0';
+}
+
+/* Check whether `text` is another tool's option. If the option is harmless, set *dropped to the number of arguments to
+ * skip: 1 for "-g1", 2 for "-g 1". */
+static enum status check_argument(const struct option *table, const char *text, const char *next, int *dropped)
+{
+    char name[48] = "";
+    if (text[0] != '-' || text[1] == '\0')
+        return STATUS_OK;
+    const size_t length = text[1] == '-' || strncmp(text, "-np", 3) == 0 ? strcspn(text, "=") : 2;
+    for (size_t i = 0; i < length && i < sizeof name - 1; i++)
+        name[i] = text[i] == '_' ? '-' : text[i];
+    const struct foreign *row = find_foreign(table, name);
+    if (row == NULL)
+        return STATUS_OK;
+    const char *value = text[length] == '\0' ? next : text + length + (text[length] == '=');
+    if (row->accepted == NULL || value == NULL ||
+        (strcmp(row->accepted, ANY) != 0 && strcmp(row->accepted, value) != 0))
+        return fail(STATUS_USAGE, "unknown option %s: %s", name, row->advice);
+    *dropped = text[length] == '\0' ? 2 : 1;
+    return STATUS_OK;
+}
+
+enum status foreign_options(const struct option *table, int *argc, char **argv)
+{
+    int kept = 1, dropped = 0;
+    bool ended = false;
+    for (int i = 1; i < *argc; i += dropped != 0 ? dropped : 1) {
+        const char *next = i + 1 < *argc ? argv[i + 1] : NULL;
+        ended = ended || strcmp(argv[i], "--") == 0;
+        dropped = 0;
+        if (!ended && is_counted_check(table, argv[i], next)) {
+            dropped = 2;
+            if (next[strspn(next, "0")] != '\0')
+                argv[kept++] = argv[i];
+            continue;
+        }
+        if (!ended)
+            TRY(check_argument(table, argv[i], next, &dropped));
+        if (dropped == 0)
+            argv[kept++] = argv[i];
+    }
+    *argc = kept;
+    return STATUS_OK;
+}

@@ -1,0 +1,46 @@
+/* predictions.c - see predictions.h. */
+#include "cli/common/predictions.h"
+
+#include "algos/plan/bucket.h"
+
+json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,
+                        const struct sim_result *result)
+{
+    struct text wire = {0};
+    wire_format_canonical(request->wire, &wire);
+    json_t *row = json_pack("{s:s, s:s, s:i, s:s, s:I, s:o, s:s, s:I, s:o, s:n}", "mode", "simulated", "allreduce",
+                            name, "workers", workers, "wire", text_string(&wire), "bytes", (json_int_t)count * 4,
+                            "time_us", json_number(result->time_s * 1e6), "engine", sim_engine_name(result), "events",
+                            (json_int_t)result->events, "wall_s", json_number(result->wall_s), "refused");
+    text_release(&wire);
+    return JSON_EXTEND(row, {"platform", json_name(request->platform->name)});
+}
+
+json_t *trust_json(const struct trust *trust)
+{
+    return JSON_EXTEND(json_object(), {"basis", json_string(trust->basis)},
+                       {"within_range", json_boolean(trust->within)}, {"error", json_number(trust->error)});
+}
+
+json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result)
+{
+    const struct trust trust =
+        trust_of(request->network.platform, result->library, request->network.layout, result->bucket_bytes);
+    struct sim_result totals = result->totals;
+    totals.time_s = result->step_s; /* The field time_us covers one step, not the whole run. */
+    json_t *row = prediction_json(&request->network, name, request->workers, request->profile->parameters, &totals);
+    return JSON_EXTEND(
+        row, {"step_ms", json_number(result->step_s * 1e3)}, {"compute_ms", json_number(result->compute_s * 1e3)},
+        {"exposed_ms", json_number(result->exposed_s * 1e3)}, {"images_per_s", json_number(result->images_per_s)},
+        {"efficiency", json_number(result->efficiency)},
+        {"slowest_steps_per_s", json_number(result->slowest_steps_per_s)},
+        {"others_steps_per_s", json_number(result->others_steps_per_s)},
+
+        {"bytes_sent_per_step", json_count((uint64_t)result->bytes_sent_per_step)},
+        {"counted_steps", json_count(result->counted_steps)}, {"cycle_start", json_count(result->cycle.start)},
+        {"cycle_period", json_count(result->cycle.period)}, {"accumulate", json_integer(request->accumulate)},
+        {"whole_tensors", json_boolean(request->tensors > 0)}, {"seed", json_count(request->seed)},
+        {"batch", json_integer(request->batch)},
+        {"bucket_bytes", request->bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(request->bucket)},
+        {"overlap", json_string(request->overlap ? "bucket" : "none")}, {"trust", trust_json(&trust)});
+}

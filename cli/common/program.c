@@ -1,0 +1,313 @@
+/* program.c - errors, output, help and file lookup for all commands. */
+#include "cli/common/program.h"
+
+#include <dirent.h>
+#include <libgen.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/file.h"
+#include "base/list.h"
+#include "base/memory.h"
+#include "base/names.h"
+#include "base/text.h"
+#include "cli/common/foreign.h"
+#include "cli/common/spelling.h"
+#include "comm/bootstrap/job.h"
+#include "sim/platform.h"
+
+#define REFUSAL_SECONDS 3.0
+#define NOTE_MS 100 /* how long a warning waits for stderr to become writable */
+
+int program_error(enum status status)
+{
+    fprintf(stderr, "chorale: %s\n", status_message());
+    return status_exit_code(status);
+}
+
+int program_refuse(enum status status)
+{
+    char why[1024];
+    struct job *job = NULL;
+    bool reported = false;
+    const struct job_options options = {.deadline = REFUSAL_SECONDS, .reported = &reported};
+    (void)snprintf(why, sizeof why, "%s", status_message());
+    if (!job_is_worker() || (job_join(&options, &job) != STATUS_OK && !reported))
+        return program_error(fail(status, "%s", why));
+    if (job == NULL) /* the job has already failed, and another process prints the error */
+        return status_exit_code(status);
+    (void)fail(status, "rank %d on %s: %s", job_rank(job), job_host(job), why);
+    if (!job_abort(job, status, status_message()))
+        (void)program_error(status);
+    job_destroy(job);
+    return status_exit_code(status);
+}
+
+void program_note(void *context, const char *line)
+{
+    char text[2048];
+    struct pollfd output = {.fd = STDERR_FILENO, .events = POLLOUT};
+    (void)context;
+    const int length = snprintf(text, sizeof text - 1, "chorale: %s", line);
+    const size_t bytes = length < (int)sizeof text - 1 ? (size_t)length : sizeof text - 2;
+    text[bytes] = '\n';
+    if (length > 0 && poll(&output, 1, NOTE_MS) > 0)
+        (void)!write(STDERR_FILENO, text, bytes + 1); /* avoid stdio: a blocked thread could hold stderr's lock */
+}
+
+enum status program_flush(void)
+{
+    return fflush(stdout) == 0 && !ferror(stdout) ? STATUS_OK : fail(STATUS_IO, "standard output could not be written");
+}
+
+enum status program_print_json(json_t *document)
+{
+    const enum status status = json_print(stdout, document);
+    json_decref(document);
+    return status;
+}
+
+enum status program_print(struct text *text)
+{
+    const enum status status = text_check(text);
+    if (status == STATUS_OK)
+        fputs(text_string(text), stdout);
+    text_release(text);
+    return status < 0 ? status : program_flush();
+}
+
+static enum status print_help_json(const char *head, const struct option *table)
+{
+    json_t *rows = json_array();
+    for (const struct option *row = table; row->key != NULL; row++) {
+        const char letter[] = {row->letter, '\0'};
+        json_array_append_new(rows, json_pack("{ss ss? ss ss ss? ss? ss? ss?}", "key", row->key, "letter",
+                                              row->letter != '\0' ? letter : NULL, "type", option_type_name(row),
+                                              "group", option_group(row), "default", row->default_text, "bare",
+                                              row->bare, "choices", row->choices, "help", row->help));
+    }
+    return program_print_json(json_pack("{ss so}", "usage", head, "options", rows));
+}
+
+static enum status print_help(const char *head, const struct option *table, const char *topic)
+{
+    struct text text = {0};
+    TRY(option_table_check(table));
+    if (strcmp(topic, "json") == 0)
+        return print_help_json(head, table);
+    text_add(&text, head);
+    const enum status status = option_help(table, topic, &text);
+    if (status == STATUS_OK)
+        return program_print(&text);
+    text_release(&text);
+    return status;
+}
+
+/* Parse a copy of argv, because parsing can remove arguments and the workers need the original list. */
+static enum status parse(struct option_values *values, int argc, char **argv, char **rest)
+{
+    char **words = NULL;
+    TRY(NEW(words, (size_t)argc + 1));
+    memcpy(words, argv, (size_t)argc * sizeof *words);
+    enum status status = foreign_options(values->table, &argc, words);
+    if (status == STATUS_OK)
+        status = option_parse(values, argc, words, rest);
+    free(words);
+    return status < 0 ? status : spelling_rewrite(values);
+}
+
+void program_warn(const struct option_values *values)
+{
+    struct text warning = {0};
+    if (spelling_warning(values, &warning) != NULL)
+        program_note(NULL, text_string(&warning));
+    text_release(&warning);
+}
+
+static enum status (*diverted)(const struct option_values *values);
+
+void program_divert(enum status (*instead)(const struct option_values *values))
+{
+    diverted = instead;
+}
+
+bool program_options(const char *head, const struct option *const *tables, int argc, char **argv,
+                     struct option_values *values, char ***rest, int *exit_code)
+{
+    char **words = NULL;
+    const char *topic = option_help_topic(argc, argv);
+    enum status status = option_values_join(values, tables);
+    if (status == STATUS_OK && rest != NULL)
+        status = NEW(words, (size_t)argc);
+    if (status == STATUS_OK)
+        status = topic != NULL ? print_help(head, values->table, topic) : parse(values, argc, argv, words);
+    if (status == STATUS_OK && topic == NULL && diverted != NULL) {
+        status = diverted(values);
+    } else if (status == STATUS_OK && topic == NULL) {
+        if (rest != NULL)
+            *rest = words;
+        return true;
+    }
+    *exit_code = status < 0 ? program_refuse(status) : 0;
+    free(words);
+    option_values_release(values);
+    return false;
+}
+
+int program_main(const char *head, const struct option *const *tables, int argc, char **argv,
+                 enum status (*run)(const struct option_values *options))
+{
+    struct option_values options;
+    int exit_code = 0;
+    if (!program_options(head, tables, argc, argv, &options, NULL, &exit_code))
+        return exit_code;
+    const enum status status = run(&options);
+    option_values_release(&options);
+    return status < 0 ? program_error(status) : 0;
+}
+
+const struct option schedule_options[] = {
+    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithm (see chorale list)"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_INT,
+     .default_text = "4",
+     .min = 1,
+     .max = 16384,
+     .help = "number of workers"},
+    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
+    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
+    {.key = NULL},
+};
+
+enum status program_layout(const struct option_values *options, const struct platform *platform, int workers,
+                           struct layout *layout)
+{
+    const char *nodes = option_text(options, "nodes");
+    if (nodes != NULL)
+        return layout_parse(nodes, workers, layout);
+    return platform != NULL ? platform_layout(platform, workers, layout) : layout_flat(workers, layout);
+}
+
+static int is_text(const struct dirent *entry)
+{
+    const char *end = strrchr(entry->d_name, '.');
+    return end != NULL && strcmp(end, ".txt") == 0;
+}
+
+/* Find the .txt file in `folder` that `text` means. `kind` names the folder in messages. */
+static enum status find_bundled(const char *folder, const char *kind, const char *text, char path[4096])
+{
+    struct dirent **entry = NULL;
+    struct text all = {0};
+    const char **names = NULL;
+    char typed[256];
+    int index = -1;
+    const int found = scandir(folder, &entry, is_text, alphasort);
+    const size_t count = found > 0 ? (size_t)found : 0;
+    enum status status;
+    TRY_TO(done, NEW(names, count));
+    for (size_t i = 0; i < count; i++) {
+        entry[i]->d_name[strlen(entry[i]->d_name) - strlen(".txt")] = '\0';
+        names[i] = entry[i]->d_name;
+        text_addf(&all, "%s%s", i > 0 ? ", " : "", names[i]);
+    }
+    (void)snprintf(typed, sizeof typed, "%s", text);
+    if (strcmp(kind, "recipes") == 0) /* A part such as resnet18 says too little about a recipe. */
+        index = name_find(name_unquote(typed), names, count);
+    else
+        TRY_TO(done, name_find_part(name_unquote(typed), names, count, &index));
+    if (index >= 0)
+        (void)snprintf(path, 4096, "%s/%s.txt", folder, names[index]);
+    else
+        status = fail(STATUS_IO, "%s: No such file; the bundled %s are %s", text, kind,
+                      count > 0 ? text_string(&all) : "missing");
+done:
+    for (size_t i = 0; i < count; i++)
+        free(entry[i]);
+    free(entry);
+    free(names);
+    text_release(&all);
+    return status;
+}
+
+void program_path(char path[4096])
+{
+    const ssize_t length = readlink("/proc/self/exe", path, 4095);
+    path[length > 0 ? length : 0] = '\0';
+    if (access(path, X_OK) != 0)
+        (void)snprintf(path, 4096, "/proc/self/exe");
+}
+
+enum status program_find(const char *folder, const char *text, char path[4096])
+{
+    char bundled[2048];
+    struct text expanded = {0};
+    path_expand(&expanded, text);
+    (void)snprintf(path, 4096, "%s", text_string(&expanded));
+    text_release(&expanded);
+    if (strchr(text, '/') != NULL || file_exists(text))
+        return STATUS_OK;
+    if (strchr(text, ',') != NULL)
+        return fail(STATUS_USAGE, "%s: this command takes only one of the %s: run it once for each", text, folder);
+    program_path(path); /* the installed program is in PREFIX/lib/chorale, and its data in PREFIX/share/chorale */
+    (void)snprintf(bundled, sizeof bundled, "%s/../../share/chorale/%s", dirname(path), folder);
+    if (access(bundled, X_OK) != 0)
+        (void)snprintf(bundled, sizeof bundled, "%s/%s", CHORALE_EXPERIMENTS, folder);
+    return find_bundled(bundled, folder, text, path);
+}
+
+enum status program_platform(const char *text, struct platform *platform)
+{
+    char path[4096];
+    TRY(program_find("platforms", text, path));
+    return platform_read(path, platform);
+}
+
+enum status program_platforms(const char *text, struct platform **platforms, size_t *count)
+{
+    struct text_list list = {0};
+    const bool several = strchr(text, ',') != NULL && !file_exists(text);
+    enum status status = several ? list_split(text, &list) : STATUS_OK;
+    *platforms = NULL;
+    *count = several ? list.count : 1;
+    if (status < 0)
+        return fail_context(status, "--platform=%s", text);
+    status = NEW(*platforms, *count);
+    for (size_t i = 0; status >= 0 && i < *count; i++)
+        status = program_platform(several ? list.item[i] : text, &(*platforms)[i]);
+    list_release(&list);
+    return status;
+}
+
+static enum status read_whole(void *context, const char *path, char **text, size_t *length)
+{
+    (void)context;
+    return file_read(path, PROGRAM_FILE_MOST, text, length);
+}
+
+enum status program_spec(const char *text, struct spec *spec)
+{
+    TRY(spec_parse(text, spec));
+    enum status status = spec_read_files(spec, read_whole, NULL);
+    if (status < 0)
+        spec_release(spec);
+    return status;
+}
+
+enum status program_specs(const char *text, struct spec **specs, size_t *count)
+{
+    enum status status = STATUS_OK;
+    TRY(spec_list_parse(text, specs, count));
+    for (size_t i = 0; i < *count && status >= 0; i++)
+        status = spec_read_files(&(*specs)[i], read_whole, NULL);
+    if (status < 0) {
+        spec_list_release(*specs, *count);
+        *specs = NULL;
+        *count = 0;
+    }
+    return status;
+}

@@ -1,0 +1,84 @@
+/* program.h - the commands of `chorale` and their shared helpers. */
+#ifndef CHORALE_CLI_PROGRAM_H
+#define CHORALE_CLI_PROGRAM_H
+
+#include <stdbool.h>
+
+#include "algos/spec.h"
+#include "base/formats/json.h"
+#include "base/option.h"
+#include "base/status.h"
+
+struct platform;
+
+/* argv[0] is the command's name. The result is the exit code: 0 success, 1 failure, 2 usage error. */
+int cmd_list(int argc, char **argv);
+int cmd_bench(int argc, char **argv);
+int cmd_train(int argc, char **argv);
+int cmd_sim(int argc, char **argv);
+int cmd_plan(int argc, char **argv);
+int cmd_verify(int argc, char **argv);
+int cmd_explain(int argc, char **argv);
+int cmd_export(int argc, char **argv);
+int cmd_run(int argc, char **argv);
+int cmd_data(int argc, char **argv);
+int cmd_calibrate(int argc, char **argv);
+int cmd_doctor(int argc, char **argv);
+int cmd_parse(int argc, char **argv);
+
+/* Print this thread's last error on stderr and return the exit code for `status`. */
+int program_error(enum status status);
+
+/* Like program_error(), for errors found before joining the job. Under a launcher, every worker would print the same
+ * error. This function joins the job and aborts it, so that the error is printed only once. */
+int program_refuse(enum status status);
+
+/* Print a warning on stderr (a job_note_fn). The warning is dropped if stderr would block. */
+void program_note(void *context, const char *line);
+
+/* Parse a command's arguments, or print its help, which starts with `head`. Returns true if the command should run;
+ * release *values afterwards. Returns false if the program should exit with *exit_code. On success, *rest receives a
+ * NULL-terminated array of the positional arguments, which the caller must free. Pass NULL for `rest` to reject
+ * positional arguments. */
+bool program_options(const char *head, const struct option *const *tables, int argc, char **argv,
+                     struct option_values *values, char ***rest, int *exit_code);
+/* Make program_options() pass the parsed options to instead(), and then end the command without running it. */
+void program_divert(enum status (*instead)(const struct option_values *values));
+/* Print a warning on stderr if an option is valid but probably a mistake. */
+void program_warn(const struct option_values *values);
+/* Run a simple command: parse the options, call run(), print its error and return the exit code. */
+int program_main(const char *head, const struct option *const *tables, int argc, char **argv,
+                 enum status (*run)(const struct option_values *options));
+
+/* Flush stdout. Returns STATUS_IO if any write to it has failed. */
+enum status program_flush(void) MUST_CHECK;
+/* Write `document` to stdout, then release `document`. NULL is reported as an out-of-memory error. */
+enum status program_print_json(json_t *document) MUST_CHECK;
+/* Write `text` to stdout, flush, and release the text. */
+enum status program_print(struct text *text) MUST_CHECK;
+
+/* Options that select one schedule, for `chorale export`. */
+extern const struct option schedule_options[];
+
+/* Assign the workers to nodes. Use --nodes if it is set, or else the simulated cluster `platform`. With neither, all
+ * workers share one node. Release with layout_release(). */
+enum status program_layout(const struct option_values *options, const struct platform *platform, int workers,
+                           struct layout *layout) MUST_CHECK;
+
+/* Get a path that starts this same program, even if a rebuild has replaced the executable. */
+void program_path(char path[4096]);
+/* Find the file that `text` names. `text` is a path, or the name (without ".txt") of a file shipped in `folder`.
+ * `folder` is "platforms", "profiles" or "recipes". An unknown name fails with STATUS_IO and a list of valid names. */
+enum status program_find(const char *folder, const char *text, char path[4096]) MUST_CHECK;
+/* Read a platform file, which describes a simulated cluster. `text` is a path or the name of a bundled file. */
+enum status program_platform(const char *text, struct platform *platform) MUST_CHECK;
+/* Like program_platform(), for a list with commas. The caller frees *platforms, even after a failure. */
+enum status program_platforms(const char *text, struct platform **platforms, size_t *count) MUST_CHECK;
+
+/* Parse algorithm specs (the values of --allreduce), and read any files that their parameters name. Release the result
+ * with spec_release() or spec_list_release(). */
+#define PROGRAM_FILE_MOST ((size_t)64 << 20)
+enum status program_spec(const char *text, struct spec *spec) MUST_CHECK;
+enum status program_specs(const char *text, struct spec **specs, size_t *count) MUST_CHECK;
+
+#endif

@@ -1,0 +1,197 @@
+/* doctor_transport.c - checks of the transports: two local workers exchange 1 MiB over each provider and adapter. */
+#define _GNU_SOURCE /* pipe2 */
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/file.h"
+#include "cli/common/program.h"
+#include "cli/doctor/doctor.h"
+#include "comm/bootstrap/launch.h"
+#include "comm/transport/transport.h"
+
+/* These names are also choices of --transport. */
+static bool has_own_check(const char *name)
+{
+    const struct check *check = doctor_checks;
+    while (check->name != NULL && strcmp(check->name, name) != 0)
+        check++;
+    return check->name != NULL;
+}
+
+/* ---- the exchange ---- */
+
+/* Run `chorale bench --check` with its stdout in `output`. The size makes RDMA providers register and read vectors. */
+static enum status run_bench(const char *name, const char *adapter, double seconds, int output)
+{
+    char program[4096] = "", transport[96], interface[160], deadline[48];
+    char rest[][24] = {"bench",   "--allreduce=ring", "--sizes=1M",    "--iters=1",    "--warmup=0",
+                       "--check", "--bind=none",      "--in-place=no", "--format=json"};
+    enum { REST = sizeof rest / sizeof rest[0] };
+    char *words[REST + 5] = {program, [REST + 1] = transport, deadline, adapter != NULL ? interface : NULL};
+    struct launch_result result;
+    for (int i = 0; i < REST; i++)
+        words[i + 1] = rest[i];
+    program_path(program);
+    (void)snprintf(transport, sizeof transport, "--%s=%s", has_own_check(name) ? "transport" : "provider", name);
+    (void)snprintf(interface, sizeof interface, "--interface=%s", adapter != NULL ? adapter : "");
+    (void)snprintf(deadline, sizeof deadline, "--deadline=%g", seconds);
+    const int nowhere = open("/dev/null", O_WRONLY | O_CLOEXEC);
+    if (nowhere < 0 || dup2(output, STDOUT_FILENO) < 0 || dup2(nowhere, STDERR_FILENO) < 0)
+        return fail(STATUS_IO, "cannot start the two workers of the transport test: %s", strerror(errno));
+    (void)close(nowhere);
+    const struct launch_request request = {.workers = 2, .argv = words, .deadline = seconds, .must_join = true};
+    TRY(launch_local(&request, &result));
+    return result.exit_code == 0 ? STATUS_OK : fail(STATUS_UNAVAILABLE, "%s", result.message);
+}
+
+/* Trust the result instead of the request: the workers must have used the transport `name`. */
+static enum status read_result(int input, const char *name, struct text *network)
+{
+    json_t *document = json_loadfd(input, JSON_DISABLE_EOF_CHECK, NULL);
+    const char *used = NULL, *described = NULL;
+    json_int_t wrong = 0;
+    enum status status = STATUS_OK;
+    if (json_unpack(document, "{s[{ss ss sI}]}", "rows", "transport", &used, "network", &described, "wrong", &wrong) !=
+        0)
+        status = fail(STATUS_FORMAT, "the two workers printed no result");
+    else if (strcmp(used, name) != 0 || wrong != 0)
+        status = fail(STATUS_MISMATCH, "the two workers used %s, and %lld sums were wrong", used, (long long)wrong);
+    else
+        text_add(network, described);
+    json_decref(document);
+    return status;
+}
+
+static void check_exchange(struct report *report, const char *name, const char *adapter)
+{
+    struct text network = {0};
+    int ends[2] = {-1, -1}; /* The pipe holds the short result until the workers have ended. */
+    enum status status = pipe2(ends, O_CLOEXEC | O_NONBLOCK) == 0
+                             ? run_bench(name, adapter, report->deadline / 2, ends[1])
+                             : fail(STATUS_IO, "pipe: %s", strerror(errno));
+    if (status == STATUS_OK)
+        status = read_result(ends[0], name, &network);
+    if (status == STATUS_OK)
+        report_add(report, DOCTOR_OK, name, NULL, "two workers exchanged vectors of 1 MiB (%s)", text_string(&network));
+    else
+        report_add(report, DOCTOR_NOTE, name, "check the notes above and ulimit -a", "%s%s%s",
+                   adapter != NULL ? adapter : "", adapter != NULL ? ": " : "", status_message());
+    text_release(&network);
+    for (int i = 0; i < 2 && ends[i] >= 0; i++)
+        (void)close(ends[i]);
+}
+
+void doctor_transport(const struct check *check, struct report *report)
+{
+    check_exchange(report, check->name, NULL);
+}
+
+/* ---- adapters ---- */
+
+/* List the folders of the kernel's adapters for a provider. Omni-Path adapters count as verbs. Call globfree(). */
+static void find_devices(const char *provider, glob_t *found)
+{
+    const bool cxi = strcmp(provider, "cxi") == 0, efa = strcmp(provider, "efa") == 0;
+    *found = (glob_t){.gl_pathc = 0};
+    if (cxi || efa || strcmp(provider, "verbs") == 0)
+        (void)glob(cxi ? "/sys/class/cxi/*" : "/sys/class/infiniband/*", 0, NULL, found);
+}
+
+static bool is_efa(const char *folder)
+{
+    char path[512], driver[512] = "";
+    (void)snprintf(path, sizeof path, "%s/device/driver", folder);
+    const ssize_t length = readlink(path, driver, sizeof driver - 1);
+    return length >= 4 && strcmp(driver + length - 4, "/efa") == 0;
+}
+
+bool doctor_host_has_adapter(void)
+{
+    glob_t verbs, cxi;
+    find_devices("verbs", &verbs);
+    find_devices("cxi", &cxi);
+    const bool has = verbs.gl_pathc + cxi.gl_pathc > 0;
+    globfree(&verbs);
+    globfree(&cxi);
+    return has;
+}
+
+/* libfabric names a domain after its device, sometimes with a suffix such as "-rdm". */
+static bool is_offered(const char *device, const char *domains)
+{
+    const size_t length = strlen(device);
+    for (const char *at = domains; (at = strstr(at, device)) != NULL; at++)
+        if ((at == domains || at[-1] == '\n') && strchr("\n-", at[length]) != NULL)
+            return true;
+    return false;
+}
+
+static void report_unusable(struct report *report, const char *provider, const char *folder, const char *device)
+{
+    char path[512], *state = NULL;
+    size_t length = 0;
+    (void)snprintf(path, sizeof path, "%s/ports/1/state", folder);
+    if (file_read(path, 1 << 16, &state, &length) == STATUS_OK && strstr(state, "ACTIVE") == NULL)
+        report_add(report, DOCTOR_NOTE, provider, "if it is in use, check its cable and the subnet manager",
+                   "the port of %s is not active (state %.*s)", device, (int)strcspn(state, "\n"), state);
+    else
+        report_add(report, DOCTOR_NOTE, provider,
+                   "install its user-space driver (Debian: ibverbs-providers), give its interface an IP address, pass "
+                   "its device files to the container, or unset FI_PROVIDER; FI_LOG_LEVEL=warn prints the cause",
+                   "the kernel has the adapter %s, but libfabric does not offer it", device);
+    free(state);
+}
+
+/* Add one finding for each adapter that libfabric offers or the kernel has. */
+static void check_provider(struct report *report, const char *provider)
+{
+    struct text domains = {0};
+    glob_t devices;
+    char *rest = NULL;
+    if (fabric_adapters(NULL, provider, &domains) != STATUS_OK) {
+        report_add(report, DOCTOR_NOTE, provider, "FI_LOG_LEVEL=warn prints the cause", "%s", status_message());
+        text_release(&domains);
+        return;
+    }
+    find_devices(provider, &devices);
+    for (size_t d = 0; d < devices.gl_pathc; d++) {
+        const char *folder = devices.gl_pathv[d], *device = strrchr(folder, '/') + 1;
+        if (is_efa(folder) == (strcmp(provider, "efa") == 0) && !is_offered(device, text_string(&domains)))
+            report_unusable(report, provider, folder, device);
+    }
+    globfree(&devices);
+    for (char *at = domains.data; domains.length > 0 && (at = strtok_r(at, "\n", &rest)) != NULL; at = NULL)
+        check_exchange(report, provider, at);
+    text_release(&domains);
+}
+
+static bool has_libfabric(void)
+{
+    struct text version = {0};
+    const bool has = fabric_version(&version) == STATUS_OK;
+    text_release(&version);
+    return has;
+}
+
+void doctor_adapters(const struct check *check, struct report *report)
+{
+    const int before = report->count;
+    if (!has_libfabric())
+        report_add(report, DOCTOR_NOTE, check->name, NULL, "not checked, because libfabric is missing");
+    else
+        check_provider(report, check->name);
+    if (report->count == before)
+        report_add(report, DOCTOR_OK, check->name, NULL, DOCTOR_NO_ADAPTER);
+}
+
+void doctor_other_adapters(const struct check *check, struct report *report)
+{
+    (void)check;
+    for (size_t i = 0; fabric_candidate(i) != NULL && has_libfabric(); i++)
+        if (!has_own_check(fabric_candidate(i)))
+            check_provider(report, fabric_candidate(i));
+}

@@ -1,0 +1,128 @@
+/* links_judge.c - the table of links, the order of their measurement, and the rule for slow and unreachable hosts. */
+#include <math.h>
+#include <stdlib.h>
+
+#include "cli/doctor/links.h"
+
+#define SLOW_BANDWIDTH 0.6 /* an adapter at half of its rate or of its PCIe lanes must count as slow */
+#define SLOW_LATENCY 3.0
+#define LATENCY_MARGIN 20e-6 /* more switches on the way cost less than this */
+
+enum status links_create(int hosts, struct links *links)
+{
+    *links = (struct links){.hosts = hosts};
+    TRY(NEW_IN(&links->memory, links->link, (size_t)hosts * (size_t)(hosts - 1) / 2));
+    return NEW_IN(&links->memory, links->host, (size_t)hosts);
+}
+
+struct link *links_between(const struct links *links, int one, int other)
+{
+    const size_t low = (size_t)(one < other ? one : other), high = (size_t)(one < other ? other : one);
+    return &links->link[high * (high - 1) / 2 + low];
+}
+
+int links_rounds(int hosts)
+{
+    return hosts < 2 ? 0 : hosts - 1 + hosts % 2;
+}
+
+/* This is the circle method for round-robin tournaments. With an even number of hosts, the last one stays in place. */
+int links_partner(int hosts, int round, int host)
+{
+    const int circle = links_rounds(hosts);
+    if (circle == 0)
+        return host;
+    if (host == circle)
+        return round;
+    return host == round && hosts > circle ? circle : (2 * round + circle - host) % circle;
+}
+
+struct speeds {
+    double *latency, *bandwidth;
+    size_t count;
+};
+
+static void speeds_add(struct speeds *speeds, struct link_speed speed)
+{
+    speeds->latency[speeds->count] = speed.latency;
+    speeds->bandwidth[speeds->count++] = speed.bandwidth;
+}
+
+static int by_value(const void *a, const void *b)
+{
+    const double x = *(const double *)a, y = *(const double *)b;
+    return (x > y) - (x < y);
+}
+
+/* Return the medians, and empty the list. The better of two middle values counts, so that half may be slow. */
+static struct link_speed speeds_take_median(struct speeds *speeds)
+{
+    const size_t count = speeds->count;
+    if (count == 0)
+        return (struct link_speed){NAN, NAN};
+    qsort(speeds->latency, count, sizeof(double), by_value);
+    qsort(speeds->bandwidth, count, sizeof(double), by_value);
+    speeds->count = 0;
+    return (struct link_speed){speeds->latency[(count - 1) / 2], speeds->bandwidth[count / 2]};
+}
+
+static bool is_slow(struct link_speed speed, struct link_speed usual)
+{
+    return speed.bandwidth < SLOW_BANDWIDTH * usual.bandwidth ||
+           speed.latency > fmax(SLOW_LATENCY * usual.latency, usual.latency + LATENCY_MARGIN);
+}
+
+static struct link_host summarise(const struct links *links, int host)
+{
+    struct link_host summary = {.best = {.latency = INFINITY}};
+    for (int other = 0; other < links->hosts; other++) {
+        const struct link *link = other != host ? links_between(links, host, other) : NULL;
+        summary.tested += link != NULL && link->state != LINK_UNTESTED;
+        if (link == NULL || link->state != LINK_WORKS)
+            continue;
+        summary.working++;
+        summary.best.latency = fmin(summary.best.latency, link->speed.latency);
+        summary.best.bandwidth = fmax(summary.best.bandwidth, link->speed.bandwidth);
+    }
+    return summary;
+}
+
+static void judge_hosts(struct links *links, struct speeds *speeds)
+{
+    for (int h = 0; h < links->hosts; h++) {
+        links->host[h] = summarise(links, h);
+        if (links->host[h].working > 0)
+            speeds_add(speeds, links->host[h].best);
+    }
+    const bool any_works = speeds->count > 0;
+    links->usual_best = speeds_take_median(speeds);
+    for (struct link_host *host = links->host; host < links->host + links->hosts; host++) {
+        host->unreachable = any_works && host->tested > 0 && host->working == 0;
+        host->slow = host->working > 0 && is_slow(host->best, links->usual_best);
+    }
+}
+
+static bool is_comparable(const struct links *links, int one, int other)
+{
+    return links_between(links, one, other)->state == LINK_WORKS && !links->host[one].slow && !links->host[other].slow;
+}
+
+enum status links_judge(struct links *links)
+{
+    const size_t most = (size_t)links->hosts * (size_t)(links->hosts + 1) / 2;
+    struct speeds speeds = {.count = 0};
+    TRY(NEW_IN(&links->memory, speeds.latency, most));
+    TRY(NEW_IN(&links->memory, speeds.bandwidth, most));
+    judge_hosts(links, &speeds);
+    for (int a = 0; a < links->hosts; a++)
+        for (int b = a + 1; b < links->hosts; b++)
+            if (is_comparable(links, a, b))
+                speeds_add(&speeds, links_between(links, a, b)->speed);
+    links->usual = speeds_take_median(&speeds);
+    for (int a = 0; a < links->hosts; a++)
+        for (int b = a + 1; b < links->hosts; b++) {
+            struct link *link = links_between(links, a, b);
+            link->slow = is_comparable(links, a, b) && is_slow(link->speed, links->usual);
+        }
+    return STATUS_OK;
+}

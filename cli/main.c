@@ -1,0 +1,107 @@
+/* main.c - sets up signals and dispatches to the commands in cmd_*.c. */
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/cmd_script.h"
+#include "cli/common/program.h"
+
+static const struct {
+    const char *name;
+    int (*run)(int argc, char **argv);
+    const char *help;
+} commands[] = {
+    {"list", cmd_list, "list the algorithms, methods, gossip graphs and wire formats"},
+    {"bench", cmd_bench, "time and check allreduce algorithms, like nccl-tests"},
+    {"train", cmd_train, "train a neural network with any algorithm"},
+    {"sim", cmd_sim, "predict allreduce and training times on a simulated cluster"},
+    {"plan", cmd_plan, "rank the ways to train a model on a simulated cluster"},
+    {"sweep", cmd_sweep, "compare algorithms over worker counts, and rank them"},
+    {"plot", cmd_plot, "draw a sweep, a benchmark or training runs"},
+    {"verify", cmd_verify, "prove that an algorithm is correct and free of deadlocks"},
+    {"explain", cmd_explain, "show an algorithm's rounds, messages and bytes"},
+    {"export", cmd_export, "write an algorithm's schedule for MSCCL, SimGrid, GOAL or Chakra"},
+    {"run", cmd_run, "start any command as several local workers"},
+    {"data", cmd_data, "index, pack and inspect data sets"},
+    {"calibrate", cmd_calibrate, "fit a platform file to the logs of nccl-tests, OSU or chorale bench"},
+    {"parse", cmd_parse, "print the plain form of a value such as 10Gbps, for scripts"},
+    {"doctor", cmd_doctor, "check this host and this build, and suggest fixes"},
+};
+enum { COMMANDS = sizeof commands / sizeof *commands };
+
+static int end_output(void)
+{
+    return program_flush() < 0 ? program_error(STATUS_IO) : 0;
+}
+
+static int print_commands(void)
+{
+    puts("usage: chorale COMMAND [options]\n\ncommands:");
+    for (int i = 0; i < COMMANDS; i++)
+        printf("  %-10s %s\n", commands[i].name, commands[i].help);
+    puts("\nexamples:\n"
+         "  chorale bench --allreduce=ring,rhd -n 2 -e 1M --check\n"
+         "  chorale train --allreduce=ring -n 2 --model=cnn --steps=20 --eval=never\n"
+         "  chorale sim allreduce --allreduce=ring,rhd -n 64 --platform=dgx-a100\n"
+         "\nRun chorale COMMAND --help for the options of a command.\n"
+         "The manual is docs/ in the source tree, and share/chorale/docs/ in an installation.");
+    return end_output();
+}
+
+static int unknown(const char *word)
+{
+    const char *names[COMMANDS];
+    for (int i = 0; i < COMMANDS; i++)
+        names[i] = commands[i].name;
+    const char *near = nearest_spelling(word, names, COMMANDS);
+    if (near != NULL)
+        fprintf(stderr, "chorale: unknown command %s: did you mean %s?\n", word, near);
+    else
+        fprintf(stderr, "chorale: unknown command %s: chorale --help lists them\n", word);
+    return 2;
+}
+
+static void end_by_signal(int number)
+{
+    _exit(128 + number);
+}
+
+/* PID 1 ignores signals that have no handler. Without these handlers a container could not be stopped. */
+static void handle_signals_as_pid_1(void)
+{
+    static const int deadly[] = {SIGHUP, SIGINT, SIGQUIT, SIGPIPE, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU};
+    const struct sigaction end = {.sa_handler = end_by_signal};
+    struct sigaction action;
+    for (size_t i = 0; getpid() == 1 && i < sizeof deadly / sizeof *deadly; i++)
+        if (sigaction(deadly[i], NULL, &action) == 0 && action.sa_handler == SIG_DFL)
+            (void)sigaction(deadly[i], &end, NULL);
+}
+
+/* Re-raise SIGINT. A shell aborts its script on Ctrl-C only if the command died of the signal. */
+static int end(int exit_code)
+{
+    if (exit_code == 128 + SIGINT) {
+        (void)fflush(NULL);
+        (void)signal(SIGINT, SIG_DFL);
+        (void)raise(SIGINT); /* if we are PID 1, the signal is ignored and we return normally */
+    }
+    return exit_code;
+}
+
+int main(int argc, char **argv)
+{
+    handle_signals_as_pid_1();
+    (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then yields a normal write error */
+    if (argc < 2 || option_help_topic(2, argv) != NULL || strcmp(argv[1], "help") == 0)
+        return print_commands();
+    if (strcmp(argv[1], "--version") == 0) {
+        puts("chorale " CHORALE_VERSION);
+        return end_output();
+    }
+    for (int i = 0; i < COMMANDS; i++)
+        if (strcmp(argv[1], commands[i].name) == 0)
+            return end(commands[i].run(argc - 1, argv + 1));
+    return unknown(argv[1]);
+}

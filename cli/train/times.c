@@ -1,0 +1,214 @@
+/* times.c - see times.h. */
+#include "cli/train/times.h"
+
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/plan/bucket.h"
+#include "algos/plan/plan_hash.h"
+#include "base/file.h"
+#include "base/hash.h"
+#include "cli/common/program.h"
+#include "cli/common/progress.h"
+#include "sim/clock.h"
+
+/* ---- platforms ---- */
+
+static enum status add_column(struct times *times, const struct option_values *options, const char *name, int workers)
+{
+    if (times->columns == TIMES_PLATFORMS || name[0] == '\0')
+        return fail(STATUS_USAGE, "--platform: invalid list: use 1 to %d files or names, separated by commas",
+                    TIMES_PLATFORMS);
+    struct time_column *column = &times->column[times->columns++];
+    struct text inject = {0};
+    TRY(program_platform(name, &column->platform));
+    for (const struct time_column *other = times->column; other < column; other++)
+        if (strcmp(other->platform.name, column->platform.name) == 0)
+            return fail(STATUS_USAGE, "--platform: two platforms are called %s: rename or remove one",
+                        column->platform.name);
+    inject_describe(&times->inject, &inject);
+    text_addf(&column->key, "%s%s%s", column->platform.name, inject.length > 0 ? "+" : "", text_string(&inject));
+    text_release(&inject);
+    TRY(text_check(&column->key));
+    return program_layout(options, &column->platform, workers, &column->layout);
+}
+
+enum status times_open(struct times *times, const struct option_values *options, int workers)
+{
+    if (option_given(options, "inject"))
+        TRY(inject_parse(option_text(options, "inject"), &times->inject));
+    TRY(inject_check_simulated(&times->inject, workers));
+    for (const char *at = option_text(options, "platform"); at != NULL;) {
+        char name[PATH_MAX];
+        const size_t length = strcspn(at, ",");
+        (void)snprintf(name, sizeof name, "%.*s", (int)length, at);
+        TRY(add_column(times, options, name, workers));
+        at = at[length] == ',' ? at + length + 1 : NULL;
+    }
+    return STATUS_OK;
+}
+
+void times_release(struct times *times)
+{
+    for (int c = 0; c < times->columns; c++) {
+        text_release(&times->column[c].key);
+        layout_release(&times->column[c].layout);
+    }
+    meetings_destroy(times->meetings);
+    json_decref(times->timed);
+    profile_release(&times->profile);
+    free(times->tensors.size);
+    region_release(&times->memory);
+}
+
+/* ---- nodes ---- */
+
+static enum status compare_schedules(const struct method_plan *plan, const struct layout *layout, bool *equal)
+{
+    struct method_plan *other;
+    uint64_t ours = HASH_START, theirs = HASH_START;
+    *equal = memcmp(plan->layout.node_of, layout->node_of, (size_t)layout->workers * sizeof(int)) == 0;
+    if (*equal || spec_is_size_dependent(&plan->spec))
+        return STATUS_OK;
+    TRY(plan_hash(plan, 1, &ours));
+    TRY(plan_create(&plan->spec, layout, plan->seed, &other));
+    const enum status status = plan_hash(other, 1, &theirs);
+    plan_destroy(other);
+    *equal = ours == theirs;
+    return status;
+}
+
+enum status times_check_nodes(const struct times *times, const struct method_plan *plan)
+{
+    for (const struct time_column *column = times->column; column < times->column + times->columns; column++) {
+        struct text ours = {0}, theirs = {0};
+        bool equal;
+        TRY(compare_schedules(plan, &column->layout, &equal));
+        if (equal)
+            continue;
+        layout_describe(&plan->layout, &ours);
+        layout_describe(&column->layout, &theirs);
+        const enum status status =
+            fail(STATUS_REFUSED,
+                 "--platform=%s: this --allreduce can compute other bits on its nodes %s than on %s: use --nodes=%s, "
+                 "or train for this platform alone",
+                 column->platform.name, text_string(&theirs), text_string(&ours), text_string(&ours));
+        text_release(&ours);
+        text_release(&theirs);
+        return status;
+    }
+    return STATUS_OK;
+}
+
+/* ---- simulating ---- */
+
+enum status times_read_profile(struct times *times, const char *name, bool measured)
+{
+    const struct profile *profile = &times->profile;
+    char path[4096], *text;
+    size_t length;
+    TRY(program_find("profiles", name, path));
+    TRY(profile_read(path, &times->profile));
+    TRY(tensors_read(path, &times->tensors));
+    TRY(file_read(path, PROGRAM_FILE_MOST, &text, &length));
+    times->timed = JSON_EXTEND(
+        json_object(), {"model", json_name(profile->model)}, {"parameters", json_count(profile->parameters)},
+        {"device", json_name(profile->device)}, {"profile", json_name(measured ? NULL : name)},
+        {"hash", json_sprintf("%016llx", (unsigned long long)hash_bytes(HASH_START, text, length))});
+    free(text);
+    return times->timed != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the profile");
+}
+
+static enum status allocate_columns(struct times *times, uint64_t steps)
+{
+    if (steps > INT_MAX)
+        return fail(STATUS_REFUSED, "--platform: %llu steps are too many to simulate: shorten the run",
+                    (unsigned long long)steps);
+    times->steps = steps;
+    for (int c = 0; c < times->columns; c++) {
+        TRY(NEW_IN(&times->memory, times->column[c].seconds, steps));
+        TRY(NEW_IN(&times->memory, times->column[c].bytes, steps));
+    }
+    return STATUS_OK;
+}
+
+static void fill_column(const struct sim_clock *clock, struct time_column *column)
+{
+    for (uint64_t step = 0; step < clock->steps; step++) {
+        const uint64_t row = step + 1 < clock->steps ? step : clock->steps;
+        column->seconds[step] = sim_clock_time(clock, row);
+        column->bytes[step] = (double)clock->bytes[row] / clock->workers;
+    }
+    column->restarts = clock->restarts;
+}
+
+/* The column's key names all entries of --inject, so report those that changed nothing. */
+static void note_unused(const struct inject *inject, const struct sim_clock *clock, const char *platform)
+{
+    const struct meetings *list = clock->meetings;
+    const double end_s = sim_clock_time(clock, clock->steps);
+    int used = 0;
+    char line[256];
+    if (list != NULL && inject->checkpoint_steps > 0)
+        program_note(NULL, TIMES_NO_RESTART);
+    for (size_t i = 0; list != NULL && i < list->entries; i++)
+        used += list->entry[i].kind == ENTRY_DEATH || list->entry[i].kind == ENTRY_JOIN;
+    while (list == NULL && used < inject->events && inject->event[used].time_s < end_s)
+        used++;
+    for (const struct inject_event *event = inject->event + used; event < inject->event + inject->events; event++) {
+        (void)snprintf(line, sizeof line,
+                       "--inject: %s=%d@%gs comes too late to have an effect: the run on %.64s ends at %g s",
+                       event->joins ? "join" : "die", event->rank, event->time_s, platform, end_s);
+        program_note(NULL, line);
+    }
+}
+
+static enum status time_steps(const struct sim_train_request *request, struct time_column *column,
+                              struct meetings **meetings)
+{
+    struct sim_clock clock;
+    struct sim_train_request watched = *request;
+    watched.network.progress = progress_of_simulator();
+    progress_begin(PROGRESS_REUSING, "sim: %s on %d workers", request->network.platform->name, request->workers);
+    const enum status status = sim_clock_run(&watched, &clock);
+    progress_end();
+    TRY(status);
+    fill_column(&clock, column);
+    note_unused(request->inject, &clock, column->platform.name);
+    *meetings = clock.meetings;
+    clock.meetings = NULL;
+    sim_clock_release(&clock);
+    return STATUS_OK;
+}
+
+enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps)
+{
+    TRY(allocate_columns(times, steps));
+    request.steps = (int)steps;
+    request.inject = &times->inject;
+    request.profile = &times->profile;
+    request.network.overlap_reduction = true;
+    if (times->profile.layers > 0 || request.bucket == BUCKET_TENSOR) { /* as in chorale sim train */
+        request.tensor = times->tensors.size;
+        request.tensors = times->tensors.count;
+    }
+    for (struct time_column *column = times->column; column < times->column + times->columns; column++) {
+        request.network.platform = &column->platform;
+        request.network.layout = &column->layout;
+        TRY(time_steps(&request, column, &times->meetings));
+    }
+    return STATUS_OK;
+}
+
+enum status times_recall(struct times *times, const struct meetings *list)
+{
+    struct sim_clock clock;
+    TRY(allocate_columns(times, list->steps));
+    TRY(sim_clock_recall(list, &clock));
+    fill_column(&clock, times->column);
+    sim_clock_release(&clock);
+    text_clear(&times->column->key);
+    text_add(&times->column->key, "meetings");
+    return text_check(&times->column->key);
+}

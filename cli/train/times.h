@@ -1,0 +1,70 @@
+/* times.h - the simulated time of each step of a training run, on several platforms.
+ *
+ * Times never depend on data. They are added to a finished run's files, whether replicas or processes have trained. */
+#ifndef CHORALE_CLI_TIMES_H
+#define CHORALE_CLI_TIMES_H
+
+#include "algos/plan/meetings.h"
+#include "base/formats/json.h"
+#include "cli/common/tensors.h"
+#include "sim/sim.h"
+
+enum { TIMES_PLATFORMS = 32 };
+#define TIMES_NO_RESTART "--inject: restart= has no effect on an asynchronous method: its survivors continue"
+
+struct time_column {
+    struct text key; /* the platform's name, then "+" and the injection if there is one */
+    struct platform platform;
+    struct layout layout;
+    double *seconds, *bytes; /* until the end of each step; the last step includes the method's final acts */
+    int restarts;
+};
+
+/* Start with {0}, and call times_release() even after a failure. */
+struct times {
+    int columns;
+    struct time_column column[TIMES_PLATFORMS];
+    struct inject inject;
+    uint64_t steps;
+    struct meetings *meetings; /* the simulator's list; NULL for fixed partners */
+
+    json_t *timed; /* describes the timed model; NULL if the times come from a stored list */
+    struct profile profile;
+    struct tensors tensors;
+    struct region memory;
+};
+
+/* ---- times.c ---- */
+
+/* Read --platform, --nodes and --inject. */
+enum status times_open(struct times *times, const struct option_values *options, int workers) MUST_CHECK;
+void times_release(struct times *times);
+/* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. */
+enum status times_check_nodes(const struct times *times, const struct method_plan *plan) MUST_CHECK;
+/* `name` is a path or a bundled profile. `measured` means that it is the profile.txt of the run's folder. */
+enum status times_read_profile(struct times *times, const char *name, bool measured) MUST_CHECK;
+/* Fill all columns. This function sets the request's platform, layout, profile, tensors, steps and injection. */
+enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps) MUST_CHECK;
+/* Fill the only column with the times that a stored list has recorded. Its key becomes "meetings". */
+enum status times_recall(struct times *times, const struct meetings *list) MUST_CHECK;
+
+/* ---- times_output.c ---- */
+
+/* The caller holds the folder's lock (run_folder()) from reading the summary until storing it. */
+enum status times_read_summary(const char *folder, json_t **summary) MUST_CHECK;
+/* Add the columns to `summary`, and replace summary.json and metrics.jsonl atomically. The times of another timed model
+ * are dropped. If `prints` is set, print the table's rows. */
+enum status times_store(const struct times *times, const char *folder, json_t *summary, bool prints) MUST_CHECK;
+
+/* The sum of the losses since the table's last row. */
+struct loss_sum {
+    double sum, steps;
+};
+
+void times_print_models(const struct times *times, const char *learnt, size_t parameters);
+void times_print_columns(const struct times *times);
+/* Print the row after `steps` steps, and reset *loss. `top1` may be NAN. */
+void times_print_row(const struct times *times, uint64_t steps, struct loss_sum *loss, double top1);
+void times_print_totals(const struct times *times, const json_t *summary); /* call times_store() first */
+
+#endif

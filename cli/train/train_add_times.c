@@ -1,0 +1,146 @@
+/* train_add_times.c - chorale train --add-times. The run's summary.json supplies the settings to simulate. */
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/plan/bucket.h"
+#include "cli/common/program.h"
+#include "cli/train/times.h"
+#include "cli/train/train_simulated.h"
+#include "nn/train/files/metrics.h"
+#include "nn/train/files/summary_upgrade.h"
+
+struct finished_run {
+    struct text folder;
+    FILE *lock;
+    json_t *summary;  /* as it is stored */
+    json_t *settings; /* the summary in this version's terms */
+    const char *model;
+    json_int_t parameters, steps;
+    struct spec spec;
+    struct wire_format wire;
+    struct layout layout;
+    struct method_plan *plan;
+    struct sim_train_request request;
+    struct times times;
+};
+
+static enum status read_settings(struct finished_run *run)
+{
+    struct sim_train_request *request = &run->request;
+    const char *spec, *wire, *nodes, *overlap;
+    json_int_t seed, segment;
+    json_t *bucket;
+    int window;
+    if (json_unpack(run->settings, "{ss sI sI ss ss ss ss si si si sI so sI si}", "model", &run->model, "parameters",
+                    &run->parameters, "steps", &run->steps, "allreduce", &spec, "wire", &wire, "nodes", &nodes,
+                    "overlap", &overlap, "workers", &request->workers, "batch", &request->batch, "accumulate",
+                    &request->accumulate, "seed", &seed, "bucket_bytes", &bucket, "segment", &segment, "window",
+                    &window) != 0 ||
+        run->steps < 1 || request->workers < 1 || request->batch < 1 || request->accumulate < 1 || segment < 64 ||
+        window < 1 || window > 64 ||
+        !(json_is_string(bucket) || (json_is_integer(bucket) && json_integer_value(bucket) >= 0)))
+        return fail(STATUS_FORMAT, "%s/summary.json: a setting is missing or invalid: train again",
+                    text_string(&run->folder));
+    request->network = (struct sim_request){.segment = (size_t)segment, .window = (unsigned)window, .wire = &run->wire};
+    request->spec = &run->spec;
+    request->seed = (uint64_t)seed;
+    request->bucket = json_is_string(bucket) ? BUCKET_TENSOR : (size_t)json_integer_value(bucket);
+    request->overlap = strcmp(overlap, "bucket") == 0;
+    TRY(program_spec(spec, &run->spec));
+    TRY(wire_format_parse(wire, &run->wire));
+    TRY(layout_parse(nodes, request->workers, &run->layout));
+    return plan_create(&run->spec, &run->layout, request->seed, &run->plan);
+}
+
+static enum status check_repeatable(const struct finished_run *run)
+{
+    const char *files = json_string_value(json_object_get(run->summary, "files_hash"));
+    uint64_t hash;
+    if (run->plan->gathering != NULL)
+        return fail(STATUS_REFUSED,
+                    "--add-times: the partners of this run depend on time: train again with this --platform");
+    if (json_is_integer(json_object_get(run->summary, "workers_changed_at")))
+        return fail(STATUS_REFUSED, "--add-times: the workers changed during the run: use an undisturbed run");
+    if (run->spec.kind == SPEC_EXTERNAL)
+        return fail(STATUS_REFUSED, "--add-times: MPI and NCCL cannot be simulated: train with another --allreduce");
+    if (spec_files_hash(&run->spec, &hash) && (files == NULL || strtoull(files, NULL, 16) != hash))
+        return fail(STATUS_REFUSED, "--add-times: the files of the run's --allreduce have changed: restore them");
+    return STATUS_OK;
+}
+
+/* The default is the profile that timed the run before. */
+static enum status read_profile(struct finished_run *run, const char *name)
+{
+    char path[PATH_MAX];
+    if (name == NULL)
+        name = json_string_value(json_object_get(json_object_get(run->summary, "timed"), "profile"));
+    if (name != NULL)
+        return times_read_profile(&run->times, name, false);
+    if (!run_folder_has(text_string(&run->folder), "profile.txt"))
+        return fail(STATUS_USAGE, "--add-times: the run has no profile: pass --profile with a file from --profile-out, "
+                                  "or with a name such as p100-fp32");
+    (void)snprintf(path, sizeof path, "%s/profile.txt", text_string(&run->folder));
+    return times_read_profile(&run->times, path, true);
+}
+
+/* Another profile drops the earlier times, so the user must ask for it. */
+static enum status check_same_profile(const struct finished_run *run)
+{
+    const json_t *earlier = json_object_get(json_object_get(run->summary, "timed"), "hash");
+    if (earlier == NULL || json_equal(earlier, json_object_get(run->times.timed, "hash")))
+        return STATUS_OK;
+    return fail(
+        STATUS_REFUSED,
+        "--add-times: the run's profile has changed: restore it, or pass --profile to replace all earlier times");
+}
+
+static enum status add_times(const struct option_values *options, struct finished_run *run)
+{
+    const char *folder = option_text(options, "add-times");
+    const bool prints = !option_flag(options, "json");
+    if (!run_folder_has(folder, "summary.json") || !run_folder_has(folder, "metrics.jsonl"))
+        return fail(STATUS_USAGE,
+                    "--add-times=%s: summary.json or metrics.jsonl is missing: pass the folder of a finished run",
+                    folder);
+    TRY(run_folder(folder, true, &run->folder, &run->lock));
+    TRY(times_read_summary(folder, &run->summary));
+    const enum status status = summary_upgrade(run->summary, &run->settings);
+    if (status < 0)
+        return fail_context(status, "%s/summary.json", folder);
+    TRY(read_settings(run));
+    TRY(check_repeatable(run));
+    TRY(times_open(&run->times, options, run->request.workers));
+    TRY(times_check_nodes(&run->times, run->plan));
+    TRY(read_profile(run, option_text(options, "profile")));
+    if (!option_given(options, "profile"))
+        TRY(check_same_profile(run));
+    TRY(times_simulate(&run->times, run->request, (uint64_t)run->steps));
+    if (prints) {
+        times_print_models(&run->times, run->model, (size_t)run->parameters);
+        times_print_columns(&run->times);
+    }
+    TRY(times_store(&run->times, folder, run->summary, prints));
+    if (!prints)
+        return json_print(stdout, run->summary);
+    times_print_totals(&run->times, run->summary);
+    printf("%s/summary.json\n", folder);
+    return program_flush();
+}
+
+enum status train_add_times(const struct option_values *options)
+{
+    struct finished_run run = {.lock = NULL};
+    const enum status status = add_times(options, &run);
+    times_release(&run.times);
+    plan_destroy(run.plan);
+    layout_release(&run.layout);
+    wire_format_release(&run.wire);
+    spec_release(&run.spec);
+    json_decref(run.summary);
+    json_decref(run.settings);
+    if (run.lock != NULL)
+        (void)fclose(run.lock);
+    text_release(&run.folder);
+    return status;
+}

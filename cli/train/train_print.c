@@ -1,0 +1,347 @@
+/* train_print.c - see train_print.h. */
+#include "cli/train/train_print.h"
+
+#include <math.h>
+#include <stdio.h>
+
+#include "base/clock.h"
+#include "cli/common/program.h"
+#include "comm/training/exchange.h"
+
+#define PRINT_EVERY_NS 1000000000U
+
+static void print_device(const struct train_settings *settings, const struct train_start *start)
+{
+    if (!settings->on_device)
+        return;
+    printf("rank 0 computes on %s", start->device);
+    if (start->workers_per_gpu > 1)
+        printf(", a GPU that %d workers share", start->workers_per_gpu);
+    printf("; %s", precision_name(settings->precision));
+    if (settings->precision == PRECISION_F16)
+        printf(", %sloss scale %.0f", settings->dynamic_scale ? "dynamic " : "", settings->loss_scale);
+    printf("%s\n", settings->deterministic ? ", deterministic" : "");
+}
+
+static void print_data(const struct train_settings *settings, const struct train_start *start)
+{
+    struct data_facts facts;
+    if (start->data == NULL)
+        return;
+    data_facts(start->data, &facts);
+    printf("data: %s %s: %zu + %zu images in %d classes, augmentation %s, shards %s, %d loader%s%s%s\n", facts.format,
+           facts.path, data_train_count(start->data), data_test_count(start->data), data_classes(start->data),
+           facts.augment, option_text(settings->options, "shard"), settings->loaders, plural((size_t)settings->loaders),
+           facts.notes[0] != '\0' ? "; " : "", facts.notes);
+    if (settings->eval_images > 0 && (size_t)settings->eval_images < data_test_count(start->data))
+        printf("evaluations use only the first %d test images, rounded up to whole batches\n", settings->eval_images);
+    if (isfinite(start->skew))
+        printf("label skew %.3f (0 = equal class proportions on all workers, %.3f = no class in common)\n", start->skew,
+               1 - 1.0 / start->order->workers);
+    if (data_order_rest(start->order) > 0 && settings->keep_last)
+        printf("the last batch of each epoch has %zu images on all workers together\n", data_order_rest(start->order));
+    else if (data_order_rest(start->order) > 0)
+        printf("each epoch leaves out %zu images that do not fill a global batch; --last=keep trains on them\n",
+               data_order_rest(start->order));
+}
+
+static void print_setup(const struct worker *worker)
+{
+    struct text text = {0};
+    text_add(&text, "network: ");
+    comm_describe(worker->comm, &text);
+    text_add(&text, "; ");
+    placement_describe(&worker->placement, worker->job, &text);
+    printf("%s\n", text_string(&text));
+    text_release(&text);
+}
+
+/* Print the format in which gradients are sent, and its compression ratio for a message of --segment bytes. */
+static void print_wire(const struct wire_format *wire, const struct comm *comm)
+{
+    struct text name = {0};
+    if (!wire_format_changes(wire, DTYPE_F32)) {
+        printf(", wire f32");
+        return;
+    }
+    wire_format_canonical(wire, &name);
+    printf(", wire %s (%.3g of the bytes of f32)", text_string(&name),
+           wire_format_ratio(wire, comm_segment(comm) / sizeof(float)));
+    text_release(&name);
+}
+
+static void print_exchange(const struct train_settings *settings, const struct comm *comm)
+{
+    if (settings->layout->workers == 1)
+        return;
+    if (settings->bucket == BUCKET_WHOLE)
+        printf("exchanged all at once");
+    else if (settings->bucket == BUCKET_TENSOR)
+        printf("exchanged tensor by tensor");
+    else
+        printf("exchanged in buckets of up to %zu B", settings->bucket);
+    printf(", overlap %s", settings->overlap ? "bucket" : "none");
+    if (settings->platform == NULL)
+        printf(", progress %s", comm_has_thread(comm) ? "in a separate thread" : "between layers");
+    print_wire(&settings->wire, comm);
+    if (settings->bn == BN_SYNC)
+        printf("; batch norms over all workers");
+    printf("\n");
+}
+
+/* Print how the learning rate changes during the run. Step numbers start at 0, as in metrics.jsonl. */
+static void print_schedule(const struct learning_rate *rate, uint64_t steps)
+{
+    int within = 0;
+    if (rate->schedule == RATE_COSINE || rate->schedule == RATE_POLYNOMIAL)
+        printf(" from %g to %g at step %llu", learning_rate_scaled(rate), learning_rate_last(rate),
+               (unsigned long long)rate->steps);
+    if (rate->schedule != RATE_STEP)
+        return;
+    if (rate->milestones > 0)
+        printf(" x%g at step%s", rate->factor, plural((size_t)rate->milestones));
+    for (int k = 0; k < rate->milestones; k++) {
+        within += rate->milestone[k] < steps;
+        printf("%s %llu", k > 0 ? "," : "", (unsigned long long)rate->milestone[k]);
+    }
+    if (within == 0)
+        printf(" (%s: the rate stays constant)", rate->milestones > 0 ? "beyond this run" : "no milestones");
+}
+
+/* Warn if the run is too short, or the batch too small, for the learning-rate schedule. */
+static void print_odd_schedule(const struct learning_rate *rate, uint64_t steps)
+{
+    const double warm = rate->warmup_began + (double)rate->warmup, scaled = learning_rate_scaled(rate);
+    const bool smooth = rate->schedule == RATE_COSINE || rate->schedule == RATE_POLYNOMIAL;
+    if (smooth && learning_rate_last(rate) != rate->end)
+        printf("--lr-end=%g exceeds the scaled rate for %zu images: the rate stays at %g\n", rate->end,
+               rate->global_batch, scaled);
+    if (rate->warmup == 0)
+        return;
+    if (learning_rate_first(rate) != rate->warmup_from)
+        printf("--warmup-lr=%g exceeds the scaled rate for %zu images: no warm-up\n", rate->warmup_from,
+               rate->global_batch);
+    if (warm > (double)steps)
+        printf("the warm-up ends at step %.0f, after the run: the rate of %g is not reached\n", warm, scaled);
+    for (int k = 0; rate->schedule == RATE_STEP && k < rate->milestones && rate->milestone[k] < steps; k++)
+        if (rate->milestone[k] > 0 && (double)rate->milestone[k] < warm) { /* 0 can mean "passed before resuming" */
+            printf("the rate falls at step %llu already, within the warm-up\n", (unsigned long long)rate->milestone[k]);
+            break;
+        }
+}
+
+static void print_rate(const struct train_settings *settings, const struct train_start *start)
+{
+    const struct learning_rate *rate = start->rate;
+    const struct optimizer_settings *optimizer = &settings->optimizer;
+    printf("%llu step%s, global batch %zu, lr %g", (unsigned long long)start->steps, plural((size_t)start->steps),
+           rate->global_batch, rate->rate);
+    if (rate->images > 0)
+        printf(" for %zu images, scaled to %g for %zu", rate->images, learning_rate_scaled(rate), rate->global_batch);
+    printf(", %s", option_text(settings->options, "lr-schedule"));
+    print_schedule(rate, start->steps);
+    printf(", warm-up %llu step%s", (unsigned long long)rate->warmup, plural((size_t)rate->warmup));
+    if (rate->warmup > 0)
+        printf(" from %g to %g", learning_rate_first(rate), learning_rate_scaled(rate));
+    printf("\n");
+    print_odd_schedule(rate, start->steps);
+    if (optimizer->rule == UPDATE_ADAMW)
+        printf("adamw, betas %g and %g, epsilon %g, decoupled ", optimizer->momentum, optimizer->beta2,
+               (double)ADAMW_EPSILON);
+    else
+        printf("%s, momentum %g, ", option_text(settings->options, "optimizer"), optimizer->momentum);
+    printf("weight decay %g for weights, %g for norms, %g for biases, ", optimizer->weight_decay, optimizer->norm_decay,
+           optimizer->bias_decay);
+    if (optimizer->clip > 0)
+        printf("gradient norm clipped to %g, ", optimizer->clip);
+    if (settings->ema > 0)
+        printf("moving average with decay %g, ", settings->ema);
+    printf("seed %llu%s%s\n", (unsigned long long)settings->seed, settings->recipe != NULL ? ", recipe " : "",
+           settings->recipe != NULL ? settings->recipe : "");
+}
+
+void train_print_start(void *context, const struct train_start *start)
+{
+    const struct train_printer *printer = context;
+    const struct train_settings *settings = printer->settings;
+    const struct model *model = start->model;
+    struct text spec = {0};
+    spec_canonical(&settings->spec, &spec);
+    printf("%s on %d worker%s: %s (%zu parameters), %d x %d pixels, batch %d per worker, device %s%s%s, %d thread%s\n",
+           text_string(&spec), start->order->workers, plural((size_t)start->order->workers), model->name,
+           model->parameters, model->image_size, model->image_size, settings->batch, settings->backend->name,
+           settings->profile != NULL ? " of " : "", settings->profile != NULL ? settings->profile : "",
+           settings->threads, plural((size_t)settings->threads));
+    if (settings->accumulate > 1)
+        printf("each worker accumulates the gradients of %d batches in a step\n", settings->accumulate);
+    print_rate(settings, start);
+    print_exchange(settings, printer->worker->comm);
+    if (settings->platform == NULL)
+        print_setup(printer->worker);
+    print_data(settings, start);
+    print_device(settings, start);
+    if (settings->meetings != NULL && settings->platform == NULL)
+        printf("repeating %s: workers wait for their listed partners, so the times do not show the method's speed\n",
+               settings->meetings);
+    if (start->decided[0] != '\0')
+        printf("decided: %s\n", start->decided);
+    if (start->steps < start->period)
+        printf("warning: the run is shorter than the method's first round of %llu steps; lower its period\n",
+               (unsigned long long)start->period);
+    if (start->unused_steps > 0)
+        printf("the run ends within a round: all or part of the final model will omit the last %llu step%s\n",
+               (unsigned long long)start->unused_steps, plural((size_t)start->unused_steps));
+    if (start->first > 0)
+        printf("resuming at step %llu\n", (unsigned long long)start->first);
+    printf("results in %s\n", start->folder);
+    (void)fflush(stdout);
+    text_release(&spec);
+}
+
+void train_print_progress(void *context, const struct train_progress *progress)
+{
+    struct train_printer *printer = context;
+    const uint64_t now = clock_ns();
+    if (progress->event == PROGRESS_EVALUATING) {
+        if (progress->left_s * 1e9 < PRINT_EVERY_NS)
+            return;
+        printf("testing on %zu images, about %.0f s\n", progress->images, progress->left_s);
+    } else if (progress->event == PROGRESS_EVALUATED && isnan(progress->accuracy.top1)) {
+        printf("epoch %.2f: no test image could be decoded; chorale data inspect lists the files\n", progress->epoch);
+    } else if (progress->event == PROGRESS_EVALUATED) {
+        printf("epoch %.2f: top-1 %.4f, top-5 %.4f, test loss %.4f", progress->epoch, progress->accuracy.top1,
+               progress->accuracy.top5, progress->accuracy.loss);
+        if (isfinite(progress->ema.top1))
+            printf("; moving average: top-1 %.4f", progress->ema.top1);
+        printf("\n");
+    } else {
+        if (now - printer->printed_ns < PRINT_EVERY_NS && progress->step < progress->steps)
+            return;
+        printer->printed_ns = now;
+        printf("step %llu of %llu", (unsigned long long)progress->step, (unsigned long long)progress->steps);
+        if (progress->loss > 0) /* --device=replay computes no loss */
+            printf(", loss %.4f on rank 0, lr %.4g for %zu images", progress->loss, progress->rate, progress->images);
+        if (progress->images_per_s > 0)
+            printf(", %.1f images/s, %.0f s left", progress->images_per_s, progress->left_s);
+        printf("\n");
+    }
+    (void)fflush(stdout);
+}
+
+/* Return a numeric JSON field, or NAN if it is null or missing. */
+static double number(const json_t *object, const char *key)
+{
+    const json_t *value = json_object_get(object, key);
+    return json_is_number(value) ? json_number_value(value) : (double)NAN;
+}
+
+/* Return the largest ratio of CPU wait time to wall time among the workers. The wait time is summed over a worker's
+ * threads, so the ratio can exceed 1. */
+static double processor_wait(const json_t *processor)
+{
+    const json_t *wait = json_object_get(processor, "wait_s"), *wall = json_object_get(processor, "wall_s");
+    double max = 0;
+    for (size_t r = 0; r < json_array_size(wait); r++)
+        max = fmax(max, json_number_value(json_array_get(wait, r)) / json_number_value(json_array_get(wall, r)));
+    return max;
+}
+
+static void print_warnings(const json_t *summary)
+{
+    const json_t *data = json_object_get(summary, "data");
+    const double infinite = number(summary, "wire_infinite"), nans = number(summary, "wire_nan");
+    const double waiting = processor_wait(json_object_get(summary, "processor"));
+    if (number(summary, "skipped_steps") > 0)
+        printf("steps skipped because f16 overflowed: %.0f; the last loss scale is %.0f\n",
+               number(summary, "skipped_steps"), number(summary, "loss_scale_last"));
+    if (infinite > 0 || nans > 0)
+        printf("on the wire %.0f values became infinite and %.0f were NaN\n", infinite, nans);
+    if (number(data, "skipped_images") > 0)
+        printf("skipped an image %.0f times because it could not be decoded; chorale data inspect lists the files\n",
+               number(data, "skipped_images"));
+    if (number(data, "wait_ms") > 0.05 * number(summary, "step_ms"))
+        printf("waited %.2f ms per step for images: more --loaders may help\n", number(data, "wait_ms"));
+    if (waiting > 0.1 && number(summary, "steps_timed") > 0)
+        printf("a worker waited %.0f %% of the time for a core: the machine is busy, or workers share cores\n",
+               100 * waiting);
+}
+
+static void print_times(const json_t *summary, bool replayed)
+{
+    printf("\n%s; step times in ms, mean over workers:\n",
+           replayed ? "replayed (compute is emulated by sleeping)" : "measured");
+    printf("%-12s %10s %10s %10s %10s %10s %10s\n", "images/s", "step", "p50", "p99", "compute", "comm", "exposed");
+    printf("%-12.2f %10.2f %10.2f %10.2f %10.2f %10.2f %10.2f\n", number(summary, "images_per_s"),
+           number(summary, "step_ms"), number(summary, "step_ms_p50"), number(summary, "step_ms_p99"),
+           number(summary, "compute_ms"), number(summary, "comm_ms"), number(summary, "exposed_ms"));
+    if (isfinite(number(summary, "bytes_sent_per_step")))
+        printf("sent by the busiest worker: %.0f bytes per step\nsent in the whole run: %.0f bytes per worker\n",
+               number(summary, "bytes_sent_per_step"), number(summary, "bytes_sent"));
+    else
+        printf("bytes sent by an external library are not counted\n");
+}
+
+static void print_results(const json_t *summary, bool replayed)
+{
+    if (!replayed)
+        printf("mean loss of the first and the last steps: %.4f -> %.4f\n", number(summary, "loss_first"),
+               number(summary, "loss_last"));
+    if (isfinite(number(summary, "top1")))
+        printf("test accuracy: top-1 %.4f, top-5 %.4f\n", number(summary, "top1"), number(summary, "top5"));
+    if (isfinite(number(summary, "top1_average")) && isfinite(number(summary, "top1_worst")))
+        printf("test accuracy of the averaged model: top-1 %.4f; of the worst worker: %.4f\n",
+               number(summary, "top1_average"), number(summary, "top1_worst"));
+    if (isfinite(number(summary, "top1_ema")))
+        printf("test accuracy of the moving average: top-1 %.4f, top-5 %.4f\n", number(summary, "top1_ema"),
+               number(summary, "top5_ema"));
+    if (number(summary, "consensus") > 0)
+        printf("consensus distance %.3g; of the farthest worker: %.3g\n", number(summary, "consensus"),
+               number(summary, "consensus_worst"));
+}
+
+static void print_changes(const json_t *tolerance)
+{
+    const json_t *changes = json_object_get(tolerance, "changes");
+    const double kept = number(tolerance, "throughput_kept");
+    if (json_array_size(changes) == 0)
+        return;
+    for (size_t i = 0; i < json_array_size(changes); i++) {
+        const json_t *change = json_array_get(changes, i);
+        printf("worker %.0f %s at step %.0f\n", number(change, "worker"),
+               json_string_value(json_object_get(change, "event")), number(change, "step"));
+    }
+    printf("the step times above begin at the last change\n");
+    if (isfinite(kept))
+        printf("throughput kept: %.1f %% of an undisturbed run, estimated from the steps before the first change\n",
+               100 * kept);
+    else
+        printf("throughput kept: unknown, because too few steps ran before the first change\n");
+}
+
+static void warn_if_unreached(const struct inject_crash *crash, const json_t *summary)
+{
+    const bool regroups = json_is_object(json_object_get(summary, "tolerance")); /* that moves `resumed_at` */
+    const double first = regroups ? 0 : json_number_value(json_object_get(summary, "resumed_at"));
+    char line[128];
+    if ((double)crash->step >= first && (double)crash->step < number(summary, "steps"))
+        return;
+    (void)snprintf(line, sizeof line,
+                   "--inject: die=%d@%llu had no effect: the run had no such step (steps count from 0)", crash->rank,
+                   (unsigned long long)crash->step);
+    program_note(NULL, line);
+}
+
+enum status train_print_summary(const struct train_settings *settings, const json_t *summary, const char *folder)
+{
+    for (int i = 0; settings->inject != NULL && i < settings->inject->crashes; i++)
+        warn_if_unreached(&settings->inject->crash[i], summary);
+    if (settings->json)
+        return json_print(stdout, summary);
+    if (settings->platform == NULL)
+        print_times(summary, settings->profile != NULL);
+    print_results(summary, settings->profile != NULL);
+    print_changes(json_object_get(summary, "tolerance"));
+    print_warnings(summary);
+    printf("%s/summary.json\n", folder);
+    return program_flush();
+}

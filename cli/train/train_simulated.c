@@ -1,0 +1,252 @@
+/* train_simulated.c - see train_simulated.h. */
+#include "cli/train/train_simulated.h"
+
+#include <limits.h>
+#include <math.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/file.h"
+#include "cli/common/program.h"
+#include "cli/train/times.h"
+#include "cli/train/train_print.h"
+#include "comm/transport/transport.h"
+#include "nn/train/replicas/replicas.h"
+
+#define ROW_EVERY_NS UINT64_C(10000000000) /* between evaluations, rows show that the run is alive */
+
+/* ---- options ---- */
+
+static const struct {
+    const char *keys;
+    const char *accepted; /* the one value that works, or NULL */
+    const char *reason;
+} unsupported[] = {
+    {"device", "cpu", "compute on the CPU, and --profile sets the timed device"},
+    {"checkpoint", "never", "have no checkpoints"},
+    {"resume", NULL, "have no checkpoints"},
+    {"tolerate|max-restarts", "0", "die and return by --inject=die=RANK@TIME,join=RANK@TIME"},
+    {"ema", "0", "keep no moving average"},
+    {"loaders", "0", "load their images in the compute threads"},
+    {"trace|timing-skip", NULL, "measure no step times"},
+    {"profile-out", NULL, "write profile.txt to the run's folder unless --profile is given"},
+    {"transport|provider|interface|deadline|bind", NULL, "share one process"},
+};
+
+static enum status check_given(const struct option_values *options, const char *key)
+{
+    if (!option_given(options, "platform"))
+        return choice_index("profile|eval-workers|add-times", key) >= 0
+                   ? fail(STATUS_USAGE, "--%s: this option is for simulated time: add --platform", key)
+                   : STATUS_OK;
+    if (option_given(options, "add-times") && choice_index("add-times|platform|profile|inject|nodes|json", key) < 0)
+        return fail(STATUS_USAGE, "--%s: --add-times uses the settings of the finished run: remove the option", key);
+    for (size_t k = 0; k < sizeof unsupported / sizeof unsupported[0]; k++)
+        if (choice_index(unsupported[k].keys, key) >= 0 &&
+            (unsupported[k].accepted == NULL || strcmp(option_text(options, key), unsupported[k].accepted) != 0))
+            return fail(STATUS_REFUSED, "--%s: the workers of --platform %s: remove the option", key,
+                        unsupported[k].reason);
+    return STATUS_OK;
+}
+
+enum status train_simulated_check(const struct option_values *options)
+{
+    for (const struct option *option = options->table; option->key != NULL; option++)
+        if (option_given(options, option->key))
+            TRY(check_given(options, option->key));
+    if (!option_given(options, "platform"))
+        return STATUS_OK;
+    if (strcmp(option_text(options, "bn"), "sync") == 0)
+        return fail(STATUS_REFUSED,
+                    "--bn=sync: the workers of --platform compute one after the other: use --bn=averaged or local");
+    if (job_is_worker())
+        return fail(STATUS_REFUSED, "--platform: all workers share one process: start chorale without a launcher");
+    return STATUS_OK;
+}
+
+/* ---- printing ---- */
+
+struct simulated_run {
+    struct train_settings settings;
+    struct worker process; /* has only a job and a comm */
+    struct train_request request;
+    struct replicas *replicas;
+    struct method_plan *plan;
+    struct times times;
+    json_t *summary;
+    struct train_printer printer;
+    struct loss_sum loss;
+};
+
+static void print_start(void *context, const struct train_start *start)
+{
+    struct simulated_run *run = context;
+    printf("%d worker%s in this process. ", start->order->workers, plural((size_t)start->order->workers));
+    times_print_models(&run->times, start->model->name, start->model->parameters);
+    run->printer =
+        (struct train_printer){.settings = &run->settings, .worker = &run->process, .printed_ns = clock_ns()};
+    train_print_start(&run->printer, start);
+    if (run->times.timed != NULL) {
+        double forward_s, backward_s;
+        profile_times(&run->times.profile, run->settings.batch, &forward_s, &backward_s, NULL);
+        printf("the timed model needs %.4g ms for a batch; segment %zu B, window %u\n", (forward_s + backward_s) * 1e3,
+               comm_segment(run->process.comm), comm_window(run->process.comm));
+    }
+    times_print_columns(&run->times);
+}
+
+static void print_row(struct simulated_run *run, uint64_t steps, double top1)
+{
+    if (run->loss.steps > 0)
+        times_print_row(&run->times, steps, &run->loss, top1);
+    run->printer.printed_ns = clock_ns();
+}
+
+static void print_progress(void *context, const struct train_progress *progress)
+{
+    struct simulated_run *run = context;
+    if (progress->event == PROGRESS_EVALUATED) {
+        print_row(run, progress->step, progress->accuracy.top1);
+        return;
+    }
+    if (clock_ns() - run->printer.printed_ns > ROW_EVERY_NS) /* an evaluation might still follow the present step */
+        print_row(run, progress->step - 1, NAN);
+    run->loss.sum += progress->loss;
+    run->loss.steps++;
+}
+
+static void print_end(struct simulated_run *run)
+{
+    const json_t *top1 = json_object_get(run->summary, "top1_of_workers");
+    size_t tested = 0;
+    print_row(run, run->times.steps, NAN);
+    times_print_totals(&run->times, run->summary);
+    for (size_t rank = 0; rank < json_array_size(top1); rank++)
+        tested += json_is_number(json_array_get(top1, rank));
+    if (tested < json_array_size(top1))
+        printf("the workers' mean and worst accuracy cover %zu of %zu workers; see --eval-workers\n", tested,
+               json_array_size(top1));
+}
+
+/* ---- running ---- */
+
+/* Read the small files first, so that a mistake is reported before any slow work. */
+static enum status open_times(struct simulated_run *run)
+{
+    struct train_settings *settings = &run->settings;
+    const int workers = worker_count(settings->options);
+    if (settings->spec.kind == SPEC_EXTERNAL)
+        return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
+    TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
+    settings->layout = &run->times.column->layout;
+    settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
+    TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));
+    if (run->plan->gathering != NULL && run->times.columns > 1)
+        return fail(STATUS_REFUSED,
+                    "--platform=%s: the partners of this method depend on time: train once for each platform",
+                    settings->platform);
+    TRY(times_check_nodes(&run->times, run->plan));
+    if (settings->timed_profile == NULL || settings->meetings != NULL)
+        return STATUS_OK;
+    return times_read_profile(&run->times, settings->timed_profile, false);
+}
+
+static enum status open_replicas(struct simulated_run *run)
+{
+    struct train_settings *settings = &run->settings;
+    struct comm_request comm = {.segment = option_size(settings->options, "segment"),
+                                .window = (unsigned)option_int(settings->options, "window")};
+    const int threads = settings->threads > 0 ? settings->threads : placement_lone_threads();
+    settings->threads = threads < settings->layout->workers ? threads : settings->layout->workers;
+    TRY(job_join(NULL, &run->process.job));
+    TRY(solo_open(&comm.transport));
+    TRY(comm_open(&comm, &run->process.comm));
+    run->request = (struct train_request){.settings = settings,
+                                          .job = run->process.job,
+                                          .comm = run->process.comm,
+                                          .placement = json_null(),
+                                          .note = program_note,
+                                          .started = settings->json ? NULL : print_start,
+                                          .progress = settings->json ? NULL : print_progress,
+                                          .context = run};
+    return replicas_open(&run->request, &run->replicas);
+}
+
+static enum status store(const struct simulated_run *run, const char *name, const struct text *text,
+                         char path[PATH_MAX])
+{
+    TRY(text_check(text));
+    (void)snprintf(path, PATH_MAX, "%s/%s", replicas_folder(run->replicas), name);
+    return file_write_atomic(path, text->data, text->length);
+}
+
+/* The times come from the rounded figures in the file, so that --profile can repeat them. */
+static enum status measure_profile(struct simulated_run *run)
+{
+    char path[PATH_MAX];
+    struct text profile = {0};
+    enum status status;
+    TRY_TO(done, replicas_measure(run->replicas, &profile));
+    TRY_TO(done, store(run, "profile.txt", &profile, path));
+    status = times_read_profile(&run->times, path, true);
+done:
+    text_release(&profile);
+    return status;
+}
+
+static enum status store_meetings(const struct simulated_run *run)
+{
+    char path[PATH_MAX];
+    struct text text = {0};
+    meetings_text(run->times.meetings, &text);
+    const enum status status = store(run, "meetings.txt", &text, path);
+    text_release(&text);
+    return status;
+}
+
+static enum status simulate(struct simulated_run *run)
+{
+    const struct train_settings *settings = &run->settings;
+    const struct sim_train_request request = {.network = {.segment = comm_segment(run->process.comm),
+                                                          .window = comm_window(run->process.comm),
+                                                          .wire = &settings->wire},
+                                              .spec = &settings->spec,
+                                              .workers = settings->layout->workers,
+                                              .batch = settings->batch,
+                                              .accumulate = settings->accumulate,
+                                              .seed = settings->seed,
+                                              .bucket = settings->bucket,
+                                              .overlap = settings->overlap};
+    if (settings->timed_profile == NULL)
+        TRY(measure_profile(run));
+    TRY(times_simulate(&run->times, request, replicas_steps(run->replicas)));
+    return run->times.meetings != NULL ? store_meetings(run) : STATUS_OK;
+}
+
+static enum status train(struct simulated_run *run)
+{
+    TRY(open_times(run));
+    TRY(open_replicas(run));
+    const char *folder = replicas_folder(run->replicas);
+    const struct meetings *stored = replicas_stored_meetings(run->replicas);
+    TRY(stored != NULL ? times_recall(&run->times, stored) : simulate(run));
+    TRY(replicas_train(run->replicas, stored != NULL ? stored : run->times.meetings));
+    TRY(times_read_summary(folder, &run->summary));
+    TRY(times_store(&run->times, folder, run->summary, false));
+    if (!run->settings.json)
+        print_end(run);
+    return train_print_summary(&run->settings, run->summary, folder);
+}
+
+enum status train_simulated(const struct train_settings *settings)
+{
+    struct simulated_run run = {.settings = *settings};
+    const enum status status = train(&run);
+    json_decref(run.summary);
+    replicas_close(run.replicas);
+    comm_close(run.process.comm);
+    job_destroy(run.process.job);
+    plan_destroy(run.plan);
+    times_release(&run.times);
+    return status;
+}

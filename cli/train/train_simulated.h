@@ -1,0 +1,13 @@
+/* train_simulated.h - chorale train --platform. Replicas train, and times.h adds the simulated times to their results. */
+#ifndef CHORALE_CLI_TRAIN_SIMULATED_H
+#define CHORALE_CLI_TRAIN_SIMULATED_H
+
+#include "nn/train/settings.h"
+
+/* Refuse the options that need --platform if it is missing, and those that need real workers if it is given. */
+enum status train_simulated_check(const struct option_values *options) MUST_CHECK;
+
+enum status train_simulated(const struct train_settings *settings) MUST_CHECK;
+enum status train_add_times(const struct option_values *options) MUST_CHECK; /* --add-times */
+
+#endif

@@ -1,0 +1,69 @@
+/* library.c - finds the MPI or NCCL library behind --allreduce=mpi or nccl. */
+#include "cli/worker/library.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+bool library_is_mpi(const struct external *external)
+{
+    return strcmp(external->stem, "mpi") == 0;
+}
+
+static enum status no_mpi(const struct external *external)
+{
+    return fail(STATUS_REFUSED,
+                "the external collective %s needs an MPI launcher: use mpiexec -n 2 chorale ... --allreduce=%s",
+                external->name, external->name);
+}
+
+enum status library_possible(const struct external *external, const char *device)
+{
+    if (library_is_mpi(external) && device != NULL)
+        return fail(STATUS_REFUSED,
+                    "chorale uses %s only with host memory, because not every MPI supports GPUs: leave out --device=%s",
+                    external->name, device);
+    if (library_is_mpi(external) && external_manager() == NULL)
+        return no_mpi(external);
+    if (!library_is_mpi(external) && device == NULL)
+        return fail(STATUS_REFUSED, "the external collective %s needs GPU memory: use --device=cuda", external->name);
+    return STATUS_OK;
+}
+
+/* The end of the process also ends NCCL's kernel. */
+static void report_and_exit(struct job *job, enum status status)
+{
+    fail_context(status, "rank %d on %s", job_rank(job), job_host(job));
+    (void)fflush(stdout);
+    if (!job_abort(job, status, status_message()))
+        fprintf(stderr, "chorale: %s\n", status_message());
+    job_remove_leftovers((long)getpid());
+    _exit(status_exit_code(status));
+}
+
+enum status library_find(const struct external *external, const struct worker *worker, struct library *library)
+{
+    if (worker->inject != NULL)
+        return fail(
+            STATUS_REFUSED,
+            "--inject works only with chorale's own algorithms, not with the external collective %s: omit --inject",
+            external->name);
+    if (library->external != NULL)
+        return STATUS_OK;
+    if (!library_is_mpi(external)) {
+        TRY(external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external));
+        library->joined = true;
+        return STATUS_OK;
+    }
+    library->external = worker->library;
+    return library->external != NULL ? STATUS_OK : no_mpi(external);
+}
+
+void library_release(struct library *library, bool succeeded)
+{
+    if (library->joined && succeeded)
+        external_close(library->external);
+    else if (library->joined)
+        external_abandon(library->external);
+    *library = (struct library){.external = NULL};
+}

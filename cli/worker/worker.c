@@ -1,0 +1,394 @@
+/* worker.c - launches workers, joins the job and leaves it. */
+#include "cli/worker/worker.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "algos/plan/traffic.h"
+#include "base/clock.h"
+#include "base/memory.h"
+#include "cli/common/program.h"
+#include "comm/transport/transport.h"
+
+#define STAGGER_NS UINT64_C(200000000) /* under MPI, rank r waits r times this long before it prints an error */
+#define DRAIN_NS UINT64_C(100000000)   /* pause before aborting, or MPICH's mpiexec loses our output */
+
+const struct option worker_count_option[] = {
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_INT,
+     .min = 1,
+     .max = WORKERS_MOST,
+     .help = "number of workers to start on this host; omit it under mpirun, srun or torchrun (default 1)"},
+    {.key = NULL},
+};
+
+const struct option worker_options[] = {
+    {.key = "seed", .type = OPTION_INT, .default_text = "1", .max = 9007199254740991.0, .help = "random seed"},
+    {.key = "bind",
+     .group = "device",
+     .type = OPTION_CHOICE,
+     .default_text = "auto",
+     .choices = "auto|none|core|socket",
+     .help = "CPU binding of each worker. `auto` binds workers to cores if they use more than half of the host's "
+             "cores, but keeps any binding set by the launcher"},
+    {.key = "transport",
+     .group = "network",
+     .type = OPTION_CHOICE,
+     .default_text = "auto",
+     .choices = "auto|shm|tcp|net|verbs|efa|shm+tcp|shm+verbs|shm+efa|loopback",
+     .help = "how workers exchange data; `shm+` adds shared memory within a host. `auto` uses that, and between hosts "
+             "the best provider that works"},
+    {.key = "provider",
+     .group = "network",
+     .type = OPTION_STRING,
+     .help = "any libfabric provider, such as cxi or shm+cxi; overrides --transport"},
+    {.key = "interface",
+     .group = "network",
+     .type = OPTION_STRING,
+     .help = "network interfaces or RDMA adapters, such as eth0 or mlx5_0,mlx5_1 (default: the fastest adapters; for "
+             "tcp, lo on one host and else the interface that reaches rank 0)"},
+    {.key = "segment",
+     .group = "network",
+     .type = OPTION_SIZE,
+     .min = 64,
+     .max = 1 << 30,
+     .help = "size of the segments into which messages are split (default " DEFAULT_SEGMENT_TEXT
+             ", with a GPU " DEVICE_SEGMENT_TEXT "; with --transport=tcp or net, "
+             "1M on one host and 128K between hosts)"},
+    {.key = "window",
+     .group = "network",
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 64,
+     .help = "number of receive operations posted in advance, per peer and lane, which is like an NCCL channel "
+             "(default 4; with --transport=tcp or net, 8 on one host and 32 between hosts)"},
+    {.key = "nodes",
+     .group = "network",
+     .type = OPTION_STRING,
+     .help = "use this node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: the real one)"},
+    {.key = "inject",
+     .group = "network",
+     .type = OPTION_STRING,
+     .help = "faults to inject, separated by commas: delay=50us, jitter=20us, bandwidth=1GB/s, "
+             "straggler=RANK:FACTOR, vary=SHARE, die=RANK@STEP[:kill|stop|exit0]. Append @FROM-TO to limit delay, "
+             "jitter or bandwidth to one pair of ranks. Simulated training also has die=RANK@TIME, "
+             "join=RANK@TIME and restart=TIME:STEPS"},
+    {.key = "deadline",
+     .group = "network",
+     .type = OPTION_SECONDS,
+     .default_text = "30",
+     .min = 0.1,
+     .max = 86400,
+     .help = "fail after waiting this long without progress"},
+    {.key = NULL},
+};
+
+int worker_count(const struct option_values *options)
+{
+    return (int)option_int(options, "workers");
+}
+
+/* Return 0 for an option that this command does not have. */
+static int optional_int(const struct option_values *options, const char *key)
+{
+    return option_find(options->table, key) != NULL ? (int)option_int(options, key) : 0;
+}
+
+/* ---- the launcher ---- */
+
+/* --deadline overrides CHORALE_DEADLINE, which overrides the default. */
+static enum status worker_deadline(const struct option_values *options, double *seconds)
+{
+    *seconds = 0;
+    if (!option_given(options, "deadline"))
+        TRY(job_environment_deadline(seconds));
+    if (*seconds == 0)
+        *seconds = option_real(options, "deadline");
+    return STATUS_OK;
+}
+
+int worker_launch_request(const struct option_values *options, struct launch_request request)
+{
+    struct launch_result result;
+    request.note = program_note;
+    request.tolerate = optional_int(options, "tolerate");
+    request.restarts = optional_int(options, "max-restarts");
+    enum status status = worker_deadline(options, &request.deadline);
+    if (status >= 0)
+        status = launch_local(&request, &result);
+    if (status < 0)
+        return program_error(status);
+    if (result.message[0] != '\0')
+        fprintf(stderr, "chorale: %s\n", result.message);
+    return result.exit_code;
+}
+
+int worker_launch(const struct option_values *options, int workers, int argc, char **argv)
+{
+    char program[4096], **command = NULL;
+    if (NEW(command, (size_t)argc + 2) < 0)
+        return program_error(STATUS_NO_MEMORY);
+    program_path(program);
+    command[0] = program;
+    memcpy(command + 1, argv, (size_t)argc * sizeof *argv);
+    const int exit_code =
+        worker_launch_request(options, (struct launch_request){.workers = workers, .argv = command, .must_join = true});
+    free(command);
+    return exit_code;
+}
+
+/* ---- a worker ---- */
+
+/* Exit because another process of the job has failed. A background thread calls this while the main thread still runs.
+ * This function must therefore not take locks or run exit handlers. */
+static void job_failed(void *context, enum status status, const char *message, bool print)
+{
+    (void)context;
+    if (print)
+        program_note(NULL, message);
+    job_remove_leftovers((long)getpid());
+    _exit(status_exit_code(status)); /* all workers exit with the code of the original failure */
+}
+
+enum { NETWORK_OPTIONS = 5, NETWORK_BYTES = 64 };
+
+static const char *const network_options[NETWORK_OPTIONS] = {"transport", "provider", "segment", "window", "nodes"};
+
+static void network_value(const struct option_values *options, const char *key, char value[NETWORK_BYTES])
+{
+    const char *text = option_text(options, key);
+    if (strcmp(key, "segment") == 0 && option_given(options, key))
+        (void)snprintf(value, NETWORK_BYTES, "%zu", option_size(options, key));
+    else
+        (void)snprintf(value, NETWORK_BYTES, "%s", text != NULL ? text : "(default)");
+}
+
+/* Check that all workers have the same network options. Every worker must call this before opening the transport. */
+static enum status agree_on_network(const struct option_values *options, struct job *job)
+{
+    typedef char values[NETWORK_OPTIONS][NETWORK_BYTES];
+    enum status status = STATUS_OK;
+    const int size = job_size(job);
+    values mine = {{0}}, *all = NULL;
+    for (size_t k = 0; k < NETWORK_OPTIONS; k++)
+        network_value(options, network_options[k], mine[k]);
+    TRY(NEW(all, (size_t)size));
+    TRY_TO(done, job_allgather(job, mine, sizeof mine, all));
+    for (size_t k = 0; k < NETWORK_OPTIONS; k++)
+        for (int rank = 1; status >= 0 && rank < size; rank++)
+            if (memcmp(all[0][k], all[rank][k], NETWORK_BYTES) != 0)
+                status = fail(STATUS_MISMATCH,
+                              "workers disagree: --%s is %.*s on rank 0 but %.*s on rank %d: start all workers with "
+                              "the same options",
+                              network_options[k], NETWORK_BYTES, all[0][k], NETWORK_BYTES, all[rank][k], rank);
+done:
+    free(all);
+    return status;
+}
+
+static enum status open_transport(const struct option_values *options, struct job *job, bool impaired,
+                                  struct transport **transport)
+{
+    const char *name = option_text(options, "transport");
+    const char *provider = option_text(options, "provider");
+    int size = job_size(job);
+    bool alone = size == 1 && provider == NULL && strcmp(name, "auto") == 0;
+    if (alone || strcmp(name, "loopback") == 0) {
+        if (size > 1)
+            return fail(
+                STATUS_REFUSED,
+                "--transport=loopback supports only one worker, but this job has %d workers: use the transport auto",
+                size);
+        return solo_open(transport);
+    }
+    struct fabric_request request = {.job = job,
+                                     .name = name,
+                                     .provider = provider,
+                                     .interface = option_text(options, "interface"),
+                                     .bypasses_node = impaired};
+    return fabric_open(&request, transport);
+}
+
+/* Wrap the transport as --inject asks. On failure the transport is closed. */
+static enum status impair(const struct option_values *options, struct worker *worker, struct transport **transport)
+{
+    TRY(inject_open(worker->inject, (uint64_t)option_int(options, "seed"), *transport, transport));
+    const enum status status = inject_limit_nodes(*transport, worker->job);
+    if (status < 0)
+        (*transport)->ops->close(*transport);
+    return status;
+}
+
+static enum status open_comm(const struct option_values *options, double deadline, bool progress_thread,
+                             struct worker *worker)
+{
+    struct transport *transport = NULL;
+    const char *inject = option_text(options, "inject");
+    if (inject != NULL && inject[0] != '\0') {
+        TRY(NEW(worker->inject, 1));
+        TRY(inject_parse(inject, worker->inject));
+        TRY(inject_check_real(worker->inject, job_full_size(worker->job)));
+        worker->inject->restarted = worker->restarted;
+        if (job_generation(worker->job) > 0)
+            inject_regroup(worker->inject, worker->job);
+    }
+    TRY(agree_on_network(options, worker->job));
+    TRY(open_transport(options, worker->job, worker->inject != NULL && !inject_spares_nodes(worker->inject),
+                       &transport));
+    if (worker->inject != NULL)
+        TRY(impair(options, worker, &transport));
+    struct comm_request request = {.transport = transport,
+                                   .note = program_note,
+                                   .job = worker->job,
+                                   .device = worker->device,
+                                   .segment = option_size(options, "segment"),
+                                   .window = (unsigned)option_int(options, "window"),
+                                   .deadline = deadline,
+                                   .progress_thread = progress_thread};
+    return comm_open(&request, &worker->comm);
+}
+
+/* Join the job. Use MPI if WORKER_EXTERNAL is set and mpiexec started this process directly. Workers started by
+ * `chorale -n` never use MPI. */
+static enum status join(const struct job_options *options, unsigned wants, struct worker *worker)
+{
+    const bool external = (wants & WORKER_EXTERNAL) != 0 && !job_is_launched_here();
+    const char *manager = external ? external_manager() : NULL;
+    if (manager == NULL)
+        return job_join(options, &worker->job);
+    fabric_set_environment(); /* set libfabric's variables now, because MPI_Init may initialize libfabric */
+    TRY(external_open(manager, &worker->library));
+    return external_job(worker->library, options, &worker->job);
+}
+
+/* --nodes describes the full job, whose nodes hold consecutive workers. Remove the workers that are missing. */
+static enum status parse_nodes(const char *nodes, const struct job *job, struct layout *layout)
+{
+    TRY(layout_parse(nodes, job_full_size(job), layout));
+    layout->workers = job_size(job);
+    layout->nodes = 0;
+    for (int rank = 0, previous = -1; rank < layout->workers; rank++) {
+        const int node = layout->node_of[job_worker(job, rank)];
+        layout->nodes += node != previous;
+        layout->node_of[rank] = layout->nodes - 1;
+        previous = node;
+    }
+    return STATUS_OK;
+}
+
+/* A worker keeps its cores and its device for all generations of the job. */
+static enum status open_generation(const struct option_values *options, unsigned wants,
+                                   const struct accelerator *accelerator, struct worker *worker)
+{
+    const char *nodes = option_text(options, "nodes");
+    double deadline = 0;
+    TRY(worker_deadline(options, &deadline));
+    if (nodes != NULL)
+        TRY(parse_nodes(nodes, worker->job, &worker->layout));
+    else
+        TRY(layout_copy(job_layout(worker->job), &worker->layout));
+    if (worker->placement.cpus == NULL)
+        TRY(placement_make(options, worker->job, (wants & WORKER_COMPUTES) != 0, &worker->placement));
+    else
+        TRY(placement_gather(worker->job, &worker->placement));
+    const struct device_request gpu = {.number = accelerator->number, .local_rank = job_local_rank(worker->job)};
+    if (accelerator->module != NULL && worker->device == NULL)
+        TRY(accelerator->module->open(&gpu, &worker->device));
+    const bool spare = worker->placement.spare || worker->device != NULL || accelerator->profile != NULL;
+    return open_comm(options, deadline, (wants & WORKER_PROGRESS) != 0 && spare, worker);
+}
+
+static void close_generation(struct worker *worker)
+{
+    comm_close(worker->comm);
+    layout_release(&worker->layout);
+    free(worker->inject);
+    worker->comm = NULL;
+    worker->inject = NULL;
+}
+
+enum status worker_open(const struct option_values *options, int workers, unsigned wants,
+                        const struct accelerator *accelerator, struct worker *worker)
+{
+    *worker = (struct worker){.job = NULL};
+    double deadline = 0;
+    TRY(worker_deadline(options, &deadline));
+    struct job_options job = {.deadline = deadline,
+                              .failed = job_failed,
+                              .note = program_note,
+                              .interface = option_text(options, "interface"),
+                              .reported = &worker->reported,
+                              .tolerate = optional_int(options, "tolerate")};
+    if (workers == 0 && !job_is_worker())
+        TRY(job_check_alone());
+    TRY(join(&job, wants, worker));
+    worker->restarted = job_generation(worker->job) > 0;
+    int size = job_full_size(worker->job);
+    if (workers > 0 && workers != size)
+        return fail(STATUS_USAGE, "-n %d: the job that started this program has %d worker%s: use -n %d or omit -n",
+                    workers, size, plural((size_t)size), size);
+    return open_generation(options, wants, accelerator, worker);
+}
+
+enum status worker_regroup(const struct option_values *options, unsigned wants, const struct accelerator *accelerator,
+                           struct worker *worker)
+{
+    close_generation(worker);
+    const enum status status = job_regroup(worker->job);
+    if (status == STATUS_OK)
+        return open_generation(options, wants, accelerator, worker);
+    job_destroy(worker->job);
+    worker->job = NULL;
+    return status;
+}
+
+/* The barrier ensures that all transfers finish before any endpoint closes. */
+static enum status leave(struct worker *worker)
+{
+    TRY(job_barrier(worker->job));
+    comm_close(worker->comm);
+    worker->comm = NULL;
+    return job_leave(worker->job);
+}
+
+static void report_failure(struct worker *worker, enum status status)
+{
+    fail_context(status, "rank %d on %s", job_rank(worker->job), job_host(worker->job));
+    if (job_abort(worker->job, status, status_message()))
+        return;
+    if (worker->library != NULL) /* Delay by rank, so that one rank prints and aborts before the others can print. */
+        clock_sleep_ns((uint64_t)job_rank(worker->job) * STAGGER_NS);
+    fprintf(stderr, "chorale: %s\n", status_message());
+    if (worker->library != NULL) {
+        clock_sleep_ns(DRAIN_NS);
+        job_remove_leftovers((long)getpid());
+        external_abort(worker->library, status_exit_code(status));
+    }
+}
+
+int worker_close(struct worker *worker, enum status status)
+{
+    if (worker->job != NULL && status >= 0) {
+        status = leave(worker);
+        if (job_can_regroup(worker->job, status)) /* the work is done, so a tolerated loss no longer matters */
+            status = STATUS_OK;
+    }
+    if (worker->job != NULL && status < 0)
+        report_failure(worker, status);
+    else if (status < 0 && !worker->reported)
+        (void)program_error(status);
+    close_generation(worker);
+    if (worker->device != NULL)
+        worker->device->ops->close(worker->device);
+    job_destroy(worker->job);
+    if (worker->job != NULL) /* MPI_Finalize would wait for the workers that have joined */
+        external_close(worker->library);
+    placement_release(&worker->placement);
+    if (status < 0)
+        job_remove_leftovers((long)getpid());
+    *worker = (struct worker){.job = NULL};
+    return status_exit_code(status);
+}
