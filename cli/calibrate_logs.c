@@ -13,7 +13,7 @@
 #include "base/formats/csv.h"
 #include "base/list.h"
 #include "sim/fit/schedules.h"
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 
 enum { FILE_MOST = 1 << 28 /* bytes */, NODES_ENOUGH = 4 };
 
@@ -173,22 +173,22 @@ static enum status judge_library(const struct measured *measured, struct text *r
 {
     const double rate = measured->node_bytes_per_s;
     for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
-        if (rate > 0 && curve->nodes >= NODES_ENOUGH && library_bandwidth(curve) > 2 * rate)
+        if (rate > 0 && curve->nodes >= NODES_ENOUGH && nccl_mpi_bandwidth(curve) > 2 * rate)
             return fail(STATUS_USAGE,
                         "--node-rate: %d nodes reached %.0f Gbit/s, far more than this rate: give the sum over all "
                         "interfaces of a node",
-                        curve->nodes, library_bandwidth(curve) * 8e-9);
+                        curve->nodes, nccl_mpi_bandwidth(curve) * 8e-9);
     if (measured->library.nodes == 1 && rate == 0)
         return fail(STATUS_USAGE, "the logs are of one node, so they say nothing about the network: add a log of 4 "
                                   "nodes, or pass --node-rate=800Gbit/s");
     for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
         const double largest = curve->bytes[curve->points - 1];
-        if (largest < LIBRARY_SIZE_LEAST)
+        if (largest < NCCL_MPI_SIZE_LEAST)
             return fail(STATUS_REFUSED,
                         "the log of %d workers ends at %.0f B, so the bandwidth is unknown: measure up to 1 GiB (-e "
                         "1G, or OSU's -m)",
                         curve->workers, largest);
-        if (largest < LIBRARY_SIZE_ENOUGH)
+        if (largest < NCCL_MPI_SIZE_ENOUGH)
             text_addf(report,
                       "the log of %d workers ends at %.0f MiB, so larger vectors may come out several times too slow: "
                       "measure up to 1 GiB\n",
@@ -214,7 +214,7 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     set_conditions(list, &platform->measured);
     if (list->failed)
         text_add(report, "a log has wrong sums, so this cluster may also train wrongly\n");
-    TRY(library_fit(list->row, list->count, platform, report));
+    TRY(nccl_mpi_fit(list->row, list->count, platform, report));
     if (platform->measured.curves > 0)
         TRY(judge_library(&platform->measured, report));
     platform->fair = strstr(list->conditions, "tcp") != NULL;

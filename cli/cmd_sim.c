@@ -18,7 +18,7 @@
 #include "cli/common/tensors.h"
 #include "cli/train/times.h"
 #include "sim/advice/advice.h"
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 #include "sim/work.h"
 
 static const char head[] =
@@ -244,8 +244,8 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
     const struct sim_request request = network_of(run, layout);
     const char *library = spec->kind == SPEC_EXTERNAL ? spec->external->name : NULL;
     size_t sent;
-    const enum status status = library != NULL ? library_exchange(&run->platform, library, layout, &run->wire,
-                                                                  run->count, &result.time_s, &sent)
+    const enum status status = library != NULL ? nccl_mpi_exchange(&run->platform, library, layout, &run->wire,
+                                                                   run->count, &result.time_s, &sent)
                                                : sim_period(run, spec, layout, &result, &decided);
     const struct trust trust = trust_of(&run->platform, library, layout, run->count * 4);
     if (status >= 0)

@@ -1,8 +1,8 @@
-/* fold.c - finds the symmetry with which the sweep follows only the first node or site (sweep.h). */
+/* fold.c - finds the symmetry with which the fast engine follows only the first node or site (rounds.h). */
 #include "algos/spec.h"
-#include "sim/sweep.h"
+#include "sim/rounds.h"
 
-/* Checking this would cost as much as the simulation, so tests/sim/test_sweep.c does it for small teams. */
+/* Checking this would cost as much as the simulation, so tests/sim/test_rounds.c does it for small teams. */
 bool fold_rotates(const struct shape *shape)
 {
     return shape->algorithm == algorithm_find("ring");

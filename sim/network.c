@@ -6,8 +6,8 @@
 
 #include "algos/plan/traffic.h"
 #include "sim/engine.h"
-#include "sim/library.h"
-#include "sim/sweep.h"
+#include "sim/nccl_mpi.h"
+#include "sim/rounds.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
@@ -16,7 +16,7 @@ enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
 /* The grain also grows by this share of the exchange's duration. Chunks that differ by one element shift workers by
  * nanoseconds. In a ring, such shifts would add up and hardly ever repeat. */
 #define DURATION_GRAIN 1e-3
-/* From this many workers on, a ring's chunks all count as long as the longest, so that the sweep can fold it. */
+/* From this many workers on, a ring's chunks all count as long as the longest, so that the fast engine can fold it. */
 enum { EVEN_FROM = 512 };
 
 /* Exchanges with equal patterns run the same operations. */
@@ -136,8 +136,8 @@ static enum status call_library(struct network *network, const char *library, si
 {
     double seconds = 0, start_s = 0;
     size_t sent = 0;
-    TRY(library_exchange(network->request.platform, library, &network->plan->layout, network->request.wire, count,
-                         &seconds, &sent));
+    TRY(nccl_mpi_exchange(network->request.platform, library, &network->plan->layout, network->request.wire, count,
+                          &seconds, &sent));
     for (size_t i = 0; i < network->times; i++)
         start_s = fmax(start_s, fmax(network->free_s[i], i < network->workers ? ready_s[i] : 0));
     for (size_t i = 0; i < network->times; i++)

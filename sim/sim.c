@@ -3,7 +3,7 @@
 
 #include "base/clock.h"
 #include "sim/engine.h"
-#include "sim/sweep.h"
+#include "sim/rounds.h"
 #include "sim/work.h"
 
 #define DEFAULT_WINDOW 4
@@ -51,7 +51,7 @@ static struct progression_params params_of(const struct sim_request *request, si
 static enum status run(const struct exchange *exchange, const struct sim_work *work, struct sim_result *result)
 {
     const struct sim_request *request = exchange->request;
-    const enum status status = sweep_run(exchange, result);
+    const enum status status = rounds_run(exchange, result);
     if (status != STATUS_AGAIN)
         return status;
     if (request->progress.expect != NULL)

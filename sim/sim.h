@@ -1,7 +1,7 @@
 /* sim.h - simulation of schedules.
  *
  * An event queue drives one schedule interpreter (algos/interpreter/progression.h) per worker. A
- * faster sweep (sweep.h) replaces it wherever both give the same times. Results are bitwise repeatable. */
+ * fast engine (rounds.h) replaces it wherever both give the same times. Results are bitwise repeatable. */
 #ifndef CHORALE_SIM_SIM_H
 #define CHORALE_SIM_SIM_H
 
@@ -40,7 +40,7 @@ struct sim_request {
     bool overlap_reduction;         /* see above                                         */
     const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
-    bool events_only;               /* never use the sweep */
+    bool events_only;               /* never use the fast engine */
     uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
     const int *site_of; /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
     /* The times when the sim_ports() ports become free, which a simulation reads and advances. NULL = all are free. */
@@ -61,7 +61,7 @@ enum sim_engine { SIM_EVENT = 1, SIM_SWEEP = 2, SIM_FOLDED = 4 };
 struct sim_result {
     double time_s;          /* until the last worker is done */
     double first_s;         /* until the first worker is done */
-    uint64_t events;        /* the sweep counts one for each segment that it follows */
+    uint64_t events;        /* the fast engine counts one for each segment that it follows */
     unsigned engines;       /* the enum sim_engine of all that ran */
     size_t messages, bytes; /* totals over all workers */
     double wall_s;          /* how long simulating took */

@@ -23,7 +23,7 @@
 #include "base/units.h"
 #include "cli/common/spelling.h"
 #include "cli/train/recipe.h"
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 
 #define COUNT(array) (sizeof(array) / sizeof(array)[0])
 enum { MOST_BYTES = 2048 };
@@ -129,7 +129,7 @@ static void try_log(const char *text)
     bool whole = taken(measurements_parse(text, "fuzzed", &list), text);
     for (size_t i = 0; i < list.count; i++)
         whole = whole && list.row[i].nodes > 0 && list.row[i].nodes <= list.row[i].workers;
-    if (whole && taken(library_fit(list.row, list.count, &platform, &report), text) && platform.measured.curves > 0) {
+    if (whole && taken(nccl_mpi_fit(list.row, list.count, &platform, &report), text) && platform.measured.curves > 0) {
         platform_text(&platform, &written);
         require(platform_parse(text_string(&written), "fitted", &platform) >= 0, "a fit does not read back", text);
     }

@@ -7,12 +7,12 @@
 #include "algos/plan/bucket.h"
 #include "base/hash.h"
 #include "sim/advice/advice.h"
-#include "sim/library.h"
-#include "sim/sweep.h"
+#include "sim/nccl_mpi.h"
+#include "sim/rounds.h"
 #include "sim/work.h"
 
 enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
-#define SWEEP_WORK 0.25 /* A segment costs the sweep this share of the work that it costs the event engine. */
+#define ROUNDS_WORK 0.25 /* A segment costs the fast engine this share of the work that it costs the event engine. */
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
                                       100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
 /* Among equal times the first wins, so these precede the rest of the catalogue. */
@@ -114,13 +114,13 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
     const size_t total = request->profile->parameters * sizeof(float);
     for (size_t k = 0; k < COUNT(bucket_sizes); k++) {
         const size_t bytes = bucket_sizes[k] == BUCKET_WHOLE ? total : bucket_sizes[k];
-        struct library_time time = {0};
+        struct nccl_mpi_time time = {0};
         struct sim_work work = {0};
         if (bucket_sizes[k] >= total || total / bytes > BUCKETS_TRIED)
             continue;
         TRY(shape != NULL ? sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), sim_segment(network), &work)
-                          : library_predict(network->platform, made.spec, network->layout->nodes, request->workers,
-                                            (double)bytes, &time));
+                          : nccl_mpi_predict(network->platform, made.spec, network->layout->nodes, request->workers,
+                                             (double)bytes, &time));
         if (shape == NULL) {
             made.latency_s = time.overhead_s;
             made.s_per_byte = time.transfer_s / (double)bytes;
@@ -128,8 +128,8 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
         made.bucket = bucket_sizes[k];
         made.overlap = made.bucket != BUCKET_WHOLE;
         made.segments = work.segments;
-        if (shape != NULL && sweep_is_possible(network, shape) && fold_rotates(shape))
-            made.segments *= SWEEP_WORK * fold_period(network, network->layout, shape) / shape->workers;
+        if (shape != NULL && rounds_is_possible(network, shape) && fold_rotates(shape))
+            made.segments *= ROUNDS_WORK * fold_period(network, network->layout, shape) / shape->workers;
         made.estimate_s = candidate_estimate(request, &made, 1, 1);
         TRY(GROW(list->row, list->capacity, list->count + 1));
         list->row[list->count++] = made;
@@ -200,7 +200,7 @@ enum status candidates_list(const struct sim_train_request *request, struct cand
     for (size_t i = 0; i < count; i++) {
         struct candidate made = {.wire = "f32", .baseline = true};
         (void)snprintf(made.spec, sizeof made.spec, "%s", library[i].name);
-        if (library_is_known(request->network.platform, made.spec))
+        if (nccl_mpi_is_known(request->network.platform, made.spec))
             TRY(add_buckets(request, made, NULL, list));
     }
     for (size_t i = 0; i < COUNT(usual); i++)

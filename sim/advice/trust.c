@@ -4,7 +4,7 @@
 #include <math.h>
 #include <string.h>
 
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 
 #define ERROR_WITHIN 0.1
 #define ERROR_BEYOND 0.2
@@ -25,7 +25,7 @@ struct trust trust_of(const struct platform *platform, const char *library, cons
                         (double)bytes >= fit->smallest && (double)bytes <= fit->largest;
     double error = within ? ERROR_WITHIN : layout->nodes > FAR * fit->nodes ? ERROR_FAR_BEYOND : ERROR_BEYOND;
     if ((fit->nodes == 1 && layout->nodes > 1) ||
-        (library != NULL && fit->largest < LIBRARY_SIZE_ENOUGH && (double)bytes > fit->largest))
+        (library != NULL && fit->largest < NCCL_MPI_SIZE_ENOUGH && (double)bytes > fit->largest))
         error = ERROR_UNFITTED;
     return (struct trust){.basis = "fitted", .within = within, .error = fmax(error, fit->median)};
 }

@@ -8,7 +8,7 @@
 
 #include "base/names.h"
 #include "sim/fit/equations.h"
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 #include "sim/work.h"
 
 enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */ };
@@ -391,7 +391,7 @@ static void complete_links(const struct fit *fit, struct platform *platform, str
         return;
     }
     platform->inter = platform->intra;
-    platform->inter.seconds_per_byte = fmax(platform->inter.seconds_per_byte, 1 / library_rate(&platform->measured));
+    platform->inter.seconds_per_byte = fmax(platform->inter.seconds_per_byte, 1 / nccl_mpi_rate(&platform->measured));
     text_add(report, "the rows are of one node, so the link between nodes is a guess: measure on 4 nodes\n");
 }
 

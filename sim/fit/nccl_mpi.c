@@ -1,11 +1,11 @@
-/* library_fit.c - turns the rows of a library's benchmark into the curves of library.h, and tests them. */
+/* nccl_mpi.c - turns the rows of a library's benchmark into the curves of nccl_mpi.h, and tests them. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/memory.h"
-#include "sim/library.h"
+#include "sim/nccl_mpi.h"
 
 static bool is_library(const struct measurement *row)
 {
@@ -62,7 +62,7 @@ static enum status make_curves(const struct measurement *rows, size_t count, str
 
 static double smallest_overhead(const struct library_curve *curve)
 {
-    return fmax(0, curve->seconds[0] - curve->bytes[0] / library_bandwidth(curve));
+    return fmax(0, curve->seconds[0] - curve->bytes[0] / nccl_mpi_bandwidth(curve));
 }
 
 /* Our own schedules get the library's bus bandwidth, which includes its reductions. The latencies spread its smallest
@@ -78,8 +78,8 @@ static void derive_links(struct platform *platform)
     const double within = 2.0 * (platform->node_workers - 1), between = 2 * log2(last->nodes),
                  total_s = smallest_overhead(last);
     platform->inter.latency_s = platform->intra.latency_s = total_s / (within + between);
-    platform->inter.seconds_per_byte = 1 / fmin(library_bandwidth(last), library_rate(&platform->measured));
-    platform->intra.seconds_per_byte = 1 / library_bandwidth(one != NULL ? one : last);
+    platform->inter.seconds_per_byte = 1 / fmin(nccl_mpi_bandwidth(last), nccl_mpi_rate(&platform->measured));
+    platform->intra.seconds_per_byte = 1 / nccl_mpi_bandwidth(one != NULL ? one : last);
     if (one == NULL || one == last)
         return;
     platform->intra.latency_s = fmin(platform->intra.latency_s, smallest_overhead(one) / (2.0 * (one->workers - 1)));
@@ -114,9 +114,9 @@ static enum status test_fit(const struct measurement *rows, size_t count, struct
                           rows[0].bytes));
     TRY_TO(done, make_curves(seen, seens, &trial.measured));
     for (size_t i = 0; i < unseens; i++) {
-        struct library_time time = {0};
-        TRY_TO(done, library_predict(&trial, unseen[i].allreduce, unseen[i].nodes, unseen[i].workers,
-                                     (double)unseen[i].bytes, &time));
+        struct nccl_mpi_time time = {0};
+        TRY_TO(done, nccl_mpi_predict(&trial, unseen[i].allreduce, unseen[i].nodes, unseen[i].workers,
+                                      (double)unseen[i].bytes, &time));
         errors[i] = fabs((time.overhead_s + time.transfer_s) / measurement_seconds(&unseen[i]) - 1);
     }
     fit_record_errors(record, errors, unseens);
@@ -129,7 +129,7 @@ done:
     return status;
 }
 
-enum status library_fit(const struct measurement *all, size_t count, struct platform *platform, struct text *report)
+enum status nccl_mpi_fit(const struct measurement *all, size_t count, struct platform *platform, struct text *report)
 {
     struct fit_record record = {.smallest = INFINITY};
     struct measurement *rows;

@@ -1,5 +1,5 @@
-/* library.c - see library.h. */
-#include "sim/library.h"
+/* nccl_mpi.c - see nccl_mpi.h. */
+#include "sim/nccl_mpi.h"
 
 #include <math.h>
 #include <string.h>
@@ -14,7 +14,7 @@ static double share(int workers)
     return 2.0 * (workers - 1) / workers;
 }
 
-double library_bandwidth(const struct library_curve *curve)
+double nccl_mpi_bandwidth(const struct library_curve *curve)
 {
     double best = 0;
     for (int k = curve->points > 3 ? curve->points - 3 : 0; k < curve->points; k++)
@@ -22,7 +22,7 @@ double library_bandwidth(const struct library_curve *curve)
     return best;
 }
 
-double library_rate(const struct measured *measured)
+double nccl_mpi_rate(const struct measured *measured)
 {
     return measured->node_bytes_per_s > 0 ? PAYLOAD * measured->node_bytes_per_s : (double)INFINITY;
 }
@@ -39,10 +39,10 @@ static double at_size(const struct library_curve *curve, const double *value, do
            (value[k] - value[k - 1]) * log(bytes / curve->bytes[k - 1]) / log(curve->bytes[k] / curve->bytes[k - 1]);
 }
 
-static struct library_time from_curve(const struct platform *platform, const struct library_curve *curve, int nodes,
-                                      int workers, double bytes)
+static struct nccl_mpi_time from_curve(const struct platform *platform, const struct library_curve *curve, int nodes,
+                                       int workers, double bytes)
 {
-    double overhead[CURVE_POINTS] = {0}, growing[CURVE_POINTS] = {0}, bandwidth = library_bandwidth(curve), most = 0;
+    double overhead[CURVE_POINTS] = {0}, growing[CURVE_POINTS] = {0}, bandwidth = nccl_mpi_bandwidth(curve), most = 0;
     for (int k = 0; k < curve->points; k++) {
         overhead[k] = fmax(0, curve->seconds[k] - share(curve->workers) * curve->bytes[k] / bandwidth);
         growing[k] = most = k == 0 || curve->bytes[k] <= KNEE ? fmax(most, overhead[k]) : most;
@@ -50,14 +50,14 @@ static struct library_time from_curve(const struct platform *platform, const str
     const double growth = (log2(nodes) + LEVELS_IN_NODE) / (log2(curve->nodes) + LEVELS_IN_NODE),
                  own = at_size(curve, overhead, bytes);
     if (nodes > curve->nodes)
-        bandwidth = fmin(bandwidth, library_rate(&platform->measured));
+        bandwidth = fmin(bandwidth, nccl_mpi_rate(&platform->measured));
     else if (nodes == 1 && curve->nodes > 1)
         bandwidth = fmax(bandwidth, 1 / platform->intra.seconds_per_byte);
-    return (struct library_time){growth < 1 ? own * growth : own + at_size(curve, growing, bytes) * (growth - 1),
-                                 share(workers) * bytes / bandwidth};
+    return (struct nccl_mpi_time){growth < 1 ? own * growth : own + at_size(curve, growing, bytes) * (growth - 1),
+                                  share(workers) * bytes / bandwidth};
 }
 
-bool library_is_known(const struct platform *platform, const char *library)
+bool nccl_mpi_is_known(const struct platform *platform, const char *library)
 {
     for (int k = 0; k < platform->measured.curves; k++)
         if (strcmp(platform->measured.curve[k].library, library) == 0)
@@ -73,8 +73,8 @@ static bool is_nearer(const struct library_curve *a, const struct library_curve 
     return fabs(log2((double)a->workers / workers)) < fabs(log2((double)b->workers / workers));
 }
 
-enum status library_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
-                            struct library_time *time)
+enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
+                             struct nccl_mpi_time *time)
 {
     const struct library_curve *below = NULL, *above = NULL;
     for (const struct library_curve *curve = platform->measured.curve;
@@ -92,9 +92,9 @@ enum status library_predict(const struct platform *platform, const char *library
             "%s is external, and platform %s has no times of this library: fit its benchmark with chorale calibrate "
             "--from=LOG, or simulate an algorithm such as ring",
             library, platform->name);
-    *time = workers > 1 ? from_curve(platform, below, nodes, workers, bytes) : (struct library_time){0};
+    *time = workers > 1 ? from_curve(platform, below, nodes, workers, bytes) : (struct nccl_mpi_time){0};
     if (above != NULL && below->nodes < nodes) {
-        const struct library_time other = from_curve(platform, above, nodes, workers, bytes);
+        const struct nccl_mpi_time other = from_curve(platform, above, nodes, workers, bytes);
         const double weight = log2((double)nodes / below->nodes) / log2((double)above->nodes / below->nodes);
         time->overhead_s += weight * (other.overhead_s - time->overhead_s);
         time->transfer_s += weight * (other.transfer_s - time->transfer_s);
@@ -102,16 +102,16 @@ enum status library_predict(const struct platform *platform, const char *library
     return STATUS_OK;
 }
 
-enum status library_exchange(const struct platform *platform, const char *library, const struct layout *layout,
-                             const struct wire_format *wire, size_t count, double *seconds, size_t *sent)
+enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
+                              const struct wire_format *wire, size_t count, double *seconds, size_t *sent)
 {
-    struct library_time time = {0};
+    struct nccl_mpi_time time = {0};
     const bool encodes = wire_format_changes(wire, DTYPE_F32);
     if (encodes && !wire_format_by_element(wire))
         return fail(STATUS_REFUSED, "%s cannot add vectors in the wire format %s: use f16 or bf16", library,
                     wire->codec->name);
     const double bytes = encodes ? (double)wire_format_bound(wire, count) : (double)count * sizeof(float);
-    TRY(library_predict(platform, library, layout->nodes, layout->workers, bytes, &time));
+    TRY(nccl_mpi_predict(platform, library, layout->nodes, layout->workers, bytes, &time));
     *seconds = time.overhead_s + time.transfer_s;
     *sent = (size_t)llround(share(layout->workers) * bytes);
     return STATUS_OK;

@@ -1,4 +1,4 @@
-/* library.h - predicts the allreduce of NCCL or MPI from its times on other numbers of nodes.
+/* nccl_mpi.h - predicts the allreduce of NCCL or MPI from its times on other numbers of nodes.
  *
  * From a curve on N0 nodes, the time of s bytes on N nodes with p workers is
  *
@@ -8,35 +8,35 @@
  * and stands for protocols and channels. g(s) is the largest overhead up to min(s, 8 MiB). It grows with the depth of a
  * tree, so a library that is forced to use a ring comes out too fast for small vectors. The form and its constants were
  * chosen on the public logs in docs/results.md. All functions are pure. */
-#ifndef CHORALE_SIM_LIBRARY_H
-#define CHORALE_SIM_LIBRARY_H
+#ifndef CHORALE_SIM_NCCL_MPI_H
+#define CHORALE_SIM_NCCL_MPI_H
 
 #include "algos/codec.h"
 #include "sim/logs/measurements.h"
 #include "sim/platform.h"
 
-#define LIBRARY_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
-#define LIBRARY_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
+#define NCCL_MPI_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
+#define NCCL_MPI_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
 
 /* The two parts of a predicted time. */
-struct library_time {
+struct nccl_mpi_time {
     double overhead_s, transfer_s;
 };
 
-bool library_is_known(const struct platform *platform, const char *library);
+bool nccl_mpi_is_known(const struct platform *platform, const char *library);
 /* Predict from the nearest curves. Returns STATUS_REFUSED if the platform has no times of the library. */
-enum status library_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
-                            struct library_time *time) MUST_CHECK;
+enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
+                             struct nccl_mpi_time *time) MUST_CHECK;
 /* Predict `count` floats in the format `wire` (may be NULL), which must be f32, f16 or bf16. *sent is a ring's bytes per worker. */
-enum status library_exchange(const struct platform *platform, const char *library, const struct layout *layout,
-                             const struct wire_format *wire, size_t count, double *seconds, size_t *sent) MUST_CHECK;
+enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
+                              const struct wire_format *wire, size_t count, double *seconds, size_t *sent) MUST_CHECK;
 
 /* Store the libraries' rows as curves of the platform, with their error on rows left out. Set the workers per node and,
  * for lack of better, both links. Rows need workers and nodes. platform->measured.node_bytes_per_s must be set before.
  * Append a line about the rows left out to `report`. Does nothing if no row is of nccl or mpi. */
-enum status library_fit(const struct measurement *rows, size_t count, struct platform *platform,
-                        struct text *report) MUST_CHECK;
-double library_bandwidth(const struct library_curve *curve); /* B, in bytes per second */
-double library_rate(const struct measured *measured); /* what an allreduce reaches of the nominal rate, or infinity */
+enum status nccl_mpi_fit(const struct measurement *rows, size_t count, struct platform *platform,
+                         struct text *report) MUST_CHECK;
+double nccl_mpi_bandwidth(const struct library_curve *curve); /* B, in bytes per second */
+double nccl_mpi_rate(const struct measured *measured); /* what an allreduce reaches of the nominal rate, or infinity */
 
 #endif

@@ -1,18 +1,18 @@
-/* sweep.h - the fast engine: one loop over the rounds, without events.
+/* rounds.h - the fast engine: one loop over the rounds, without events.
  *
- * Both ends of a message have the same round (rule 1 of schedule.h), so a round needs only times of earlier ones. The
- * sweep books ports and processors in the order of the rounds, and the event engine in the order of time. The sweep
- * therefore checks at each booking that both orders agree. This check is its certificate; it gives up at the first
- * exception. It also leaves lanes, local ops, rendezvous and processor time per message to the event engine. */
-#ifndef CHORALE_SIM_SWEEP_H
-#define CHORALE_SIM_SWEEP_H
+ * Both ends of a message have the same round (rule 1 of schedule.h), so a round needs only times of earlier ones. This
+ * engine books ports and processors in the order of the rounds, and the event engine in the order of time. It therefore
+ * checks at each booking that both orders agree. This check is its certificate; it gives up at the first exception. It
+ * also leaves lanes, local ops, rendezvous and processor time per message to the event engine. Results name it "sweep". */
+#ifndef CHORALE_SIM_ROUNDS_H
+#define CHORALE_SIM_ROUNDS_H
 
 #include "sim/route.h"
 
-/* False if sweep_run() would give up at once. */
-bool sweep_is_possible(const struct sim_request *request, const struct shape *shape);
+/* False if rounds_run() would give up at once. */
+bool rounds_is_possible(const struct sim_request *request, const struct shape *shape);
 /* Returns STATUS_AGAIN, and changes no time, if the result cannot be certified. */
-enum status sweep_run(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
+enum status rounds_run(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
 
 /* ---- fold.c ---- */
 

@@ -1,11 +1,11 @@
-/* sweep.c - see sweep.h. It computes when algos/interpreter/progression.c would start each segment:
+/* rounds.c - see rounds.h. It computes when algos/interpreter/progression.c would start each segment:
  *
  *   after the round is loaded, which the lookahead limits;
  *   after the overlapping segments of conflicting ops;
  *   after the earlier segments of its channel, and within the window of receives.
  *
  * STATUS_AGAIN means that the sweep gives up. It also does so for malformed ops, which the event engine then reports. */
-#include "sim/sweep.h"
+#include "sim/rounds.h"
 
 #include <math.h>
 
@@ -464,17 +464,17 @@ static void store(const struct sweep *sweep, struct sim_result *result)
     fold_spread(exchange, sweep->period, free_s + ports / 2);
 }
 
-bool sweep_is_possible(const struct sim_request *request, const struct shape *shape)
+bool rounds_is_possible(const struct sim_request *request, const struct shape *shape)
 {
     return !request->events_only && request->overlap_reduction && shape->lanes == 1 && shape->rounds > 0 &&
            request->window <= PROGRESSION_OUTSTANDING && request->platform->send_overhead_s == 0 &&
            request->platform->receive_overhead_s == 0;
 }
 
-enum status sweep_run(const struct exchange *exchange, struct sim_result *result)
+enum status rounds_run(const struct exchange *exchange, struct sim_result *result)
 {
     const struct shape *shape = exchange->shape;
-    CERTIFY(sweep_is_possible(exchange->request, shape) && exchange->encode_s_per_byte == 0);
+    CERTIFY(rounds_is_possible(exchange->request, shape) && exchange->encode_s_per_byte == 0);
     struct sweep sweep = {.exchange = exchange,
                           .period = fold_exchange(exchange),
                           .chunk_elements = exchange->params.count / shape->chunks,

@@ -1,6 +1,6 @@
-/* test_sweep.c - the sweep and its folding, against the event engine. */
+/* test_rounds.c - the fast engine and its folding, against the event engine. */
 #include "base/rng.h"
-#include "sim/sweep.h"
+#include "sim/rounds.h"
 #include "tests/sim/support.h"
 
 enum { WORKERS_MOST = 80, PORTS_MOST = 6 * WORKERS_MOST };
@@ -72,7 +72,7 @@ static unsigned compare_random(const char *name, int workers, uint64_t key)
     return engine;
 }
 
-Test(sweep, agrees_with_the_event_engine_over_the_catalogue)
+Test(rounds, agrees_with_the_event_engine_over_the_catalogue)
 {
     size_t count, certified = 0;
     const struct algorithm *const *all = catalogue_algorithms(&count);
@@ -83,13 +83,13 @@ Test(sweep, agrees_with_the_event_engine_over_the_catalogue)
 }
 
 /* Beyond 32 workers, a ring has more ops than the lookahead. Behind a slow link they queue up. */
-Test(sweep, certifies_long_rings)
+Test(rounds, certifies_long_rings)
 {
     for (uint64_t k = 0; k < 24; k++)
         cr_expect_neq(compare_random("ring", 57 + (int)k, rng_key(2, "sweep", 0, k)), SIM_EVENT, "case %d", (int)k);
 }
 
-Test(sweep, folds_a_ring_only_where_everything_repeats)
+Test(rounds, folds_a_ring_only_where_everything_repeats)
 {
     for (size_t p = 0; p < PLATFORMS; p++) {
         const struct sim_request request = {.platform = platforms[p], .segment = 256, .overlap_reduction = true};
@@ -131,7 +131,7 @@ static bool is_shifted(const struct op *first, const struct op *op, int rank, in
            (int)b->chunk == ((int)a->chunk + rank) % workers;
 }
 
-Test(sweep, what_is_folded_rotates)
+Test(rounds, what_is_folded_rotates)
 {
     for (int workers = 2; workers <= 13; workers++) {
         struct shape *shape = shape_of("ring", &star, workers, 1000);
@@ -152,7 +152,7 @@ Test(sweep, what_is_folded_rotates)
     }
 }
 
-Test(sweep, a_ring_of_16384_takes_its_closed_form)
+Test(rounds, a_ring_of_16384_takes_its_closed_form)
 {
     const struct sim_request request = {.platform = &star, .overlap_reduction = true};
     const struct sim_result result = simulate(&request, "ring", 16384, (size_t)16384 * 1600);
