@@ -1,0 +1,80 @@
+"""Rows of measurements: their CSV files, their selection, and Markdown tables. A row is a dictionary."""
+
+from __future__ import annotations
+
+import csv
+import io
+import os
+import pathlib
+from typing import Any, Dict, Iterable, List, Sequence
+
+Row = Dict[str, Any]
+Rows = List[Row]
+
+
+def write(path: str | os.PathLike[str], text: str) -> None:
+    """Replace a file in one step, so that an interruption leaves no partial one."""
+    part = pathlib.Path(f"{path}.part")
+    part.write_text(text, encoding="utf-8")
+    part.replace(path)
+
+
+def value_of(text: str) -> Any:
+    """Return a number only if it prints as the same text, so that a hash such as 12e4567 stays text."""
+    for kind in int, float:
+        try:
+            if str(kind(text)) == text:
+                return kind(text)
+        except ValueError:
+            pass
+    return text
+
+
+def from_csv(text: str) -> Rows:
+    """Parse rows. A leading line `# column: value` gives that value to all of them."""
+    lines, shared = text.splitlines(keepends=True), {}
+    while lines and lines[0].startswith("#"):
+        key, _, value = lines.pop(0)[1:].partition(":")
+        shared[key.strip()] = value.strip()
+    rows = csv.DictReader(lines, restval="")
+    return [{key: value_of(value) for key, value in {**shared, **row}.items() if key is not None} for row in rows]
+
+
+def to_csv(rows: Rows, compact: bool = False) -> str:
+    """Format rows. In the compact form, a column that never changes becomes a leading line."""
+    names = list(dict.fromkeys(key for row in rows for key in row))
+    shared = [key for key in names if compact and all(row.get(key, "") == rows[0].get(key) for row in rows)]
+    shared = shared[len(shared) == len(names):]  # A single row needs one column.
+    text = io.StringIO("".join(f"# {key}: {rows[0][key]}".rstrip() + "\n" for key in shared))
+    text.seek(0, io.SEEK_END)
+    writer = csv.DictWriter(text, [key for key in names if key not in shared], extrasaction="ignore", lineterminator="\n")
+    writer.writeheader()
+    writer.writerows(rows)
+    return text.getvalue()
+
+
+def where(rows: Rows, **wanted: Any) -> Rows:
+    return [row for row in rows if all(row.get(key) == value for key, value in wanted.items())]
+
+
+def column(rows: Rows, key: str, **wanted: Any) -> list[Any]:
+    return [row[key] for row in where(rows, **wanted)]
+
+
+def groups(rows: Rows, *keys: str) -> dict[Any, Rows]:
+    """Split rows by a column's value, or by the tuple of several, in the order of their first appearance."""
+    found: dict[Any, Rows] = {}
+    for row in rows:
+        found.setdefault(tuple(row[key] for key in keys) if keys[1:] else row[keys[0]], []).append(row)
+    return found
+
+
+def size_name(size: int) -> str:
+    """Spell bytes as options do, as in 8, 64K or 16M."""
+    return next((f"{size >> shift}{unit}" for shift, unit in ((20, "M"), (10, "K")) if size % (1 << shift) == 0), str(size))
+
+
+def markdown(head: Sequence[Any], rows: Iterable[Sequence[Any]], texts: int = 1) -> str:
+    """Format a table. Its first `texts` columns are aligned left, and the others right."""
+    sides = ["---" if index < texts else "---:" for index in range(len(head))]
+    return "".join("| " + " | ".join(str(cell).replace("|", r"\|") for cell in row) + " |\n" for row in [head, sides, *rows])
