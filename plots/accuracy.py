@@ -11,8 +11,8 @@ import os
 import sys
 from typing import NamedTuple
 
-import runs
-from canvas import GRID, PAGE_INCHES, QUIET, SMALL, curve_style, import_pyplot, keep_literal, save, wrapped
+from chorale.plots import runs
+from chorale.plots.canvas import GRID, PAGE_INCHES, QUIET, SMALL, curve_style, import_pyplot, keep_literal, save, wrapped
 
 PANEL_INCHES = 2.1
 

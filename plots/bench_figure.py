@@ -7,11 +7,9 @@ import json
 import math
 from typing import Any, NamedTuple, Sequence
 
-import canvas
-import runs
-import spreadsheet
-from canvas import MARGIN, SMALL, Page
-from networks import plural
+from chorale.plots import canvas, runs, spreadsheet
+from chorale.plots.canvas import MARGIN, SMALL, Page
+from chorale.plots.networks import plural
 
 REQUIRED = ("allreduce", "workers", "bytes", "time_us")
 SETTINGS = ("mode", "platform", "transport", "device", "dtype", "op", "wire", "inject", "memory", "input", "calls")

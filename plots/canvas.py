@@ -19,7 +19,8 @@ import tempfile
 import warnings
 from typing import Any, Callable, Sequence
 
-import runs
+from chorale._places import EXPERIMENTS
+from chorale.plots import runs
 
 INK, QUIET, GRID = "#22272e", "#5c6570", "#e4e7eb"
 FONT = "DejaVu Sans"
@@ -40,9 +41,8 @@ Tile = Callable[[float, float, float], float]
 
 def restart_with_matplotlib() -> None:
     """Run this script again if another Python on PATH has matplotlib: pyenv or conda can hide the system's."""
-    parent = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
-    for finder in filter(os.path.isfile, (f"{parent}/python.sh", f"{parent}/experiments/python.sh")):
-        found = subprocess.run([finder, "matplotlib"], capture_output=True, text=True, check=False)
+    if (EXPERIMENTS / "python.sh").is_file():
+        found = subprocess.run([EXPERIMENTS / "python.sh", "matplotlib"], capture_output=True, text=True, check=False)
         python = found.stdout.rstrip("\n")
         if found.returncode == 0 and python != sys.executable and os.path.isfile(sys.argv[0]):
             os.execv(python, [python, *sys.argv])

@@ -14,14 +14,10 @@ import os
 import sys
 from typing import Any, NamedTuple
 
-import canvas
-import networks
-import published
-import runs
-import step_bars
-from canvas import COLUMN_INCHES, INK, MARGIN, PAGE_INCHES, QUIET, SMALL, Page, Tile, import_pyplot, save
-from networks import Cell, Network, Row
-from step_bars import Bar
+from chorale.plots import canvas, networks, published, runs, step_bars
+from chorale.plots.canvas import COLUMN_INCHES, INK, MARGIN, PAGE_INCHES, QUIET, SMALL, Page, Tile, import_pyplot, save
+from chorale.plots.networks import Cell, Network, Row
+from chorale.plots.step_bars import Bar
 
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 CONTROL = {"color": "#9aa1aa", "linewidth": 0.9, "linestyle": "-", "marker": ""}

@@ -12,8 +12,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Dict, Iterable, NamedTuple
 
-import released
-import runs
+from chorale.plots import released, runs
 
 Row = Dict[str, str]
 

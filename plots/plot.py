@@ -9,14 +9,7 @@ import re
 import sys
 from typing import Any, NoReturn
 
-import bench_figure
-import canvas
-import efficiency
-import networks
-import report
-import runs
-import spreadsheet
-import training_figure
+from chorale.plots import bench_figure, canvas, efficiency, networks, report, runs, spreadsheet, training_figure
 
 DESCRIPTION = """Draws results as one figure. All files must be of one kind:
   a sweep (its folder, or runs.csv)           efficiency, and the split of a step

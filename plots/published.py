@@ -14,8 +14,9 @@ import os
 import pathlib
 import subprocess
 
-import runs
-from networks import Network
+from chorale._places import EXPERIMENTS, PROGRAM
+from chorale.plots import runs
+from chorale.plots.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
 PLATFORM, PROFILE, MODEL = "fdr-4gpu", "titanx-fp32", "resnet50"
@@ -43,13 +44,12 @@ def points() -> dict[int, float]:
 
 def bundled(kind: str, name: str) -> pathlib.Path:
     """Return a platform or profile of the checkout, or of the installed share/chorale."""
-    checkout = HERE.parent / "experiments"
-    return (checkout if checkout.is_dir() else HERE.parent) / kind / f"{name}.txt"
+    return EXPERIMENTS / kind / f"{name}.txt"
 
 
 def simulate() -> dict[int, float]:
     """Run the program in $CHORALE_PROGRAM, or the checkout's build. Return the efficiency for each worker count."""
-    program = os.environ.get("CHORALE_PROGRAM") or str(HERE.parent / "build" / "release" / "chorale")
+    program = os.environ.get("CHORALE_PROGRAM") or PROGRAM
     words = [program, "sim", "train", *SETTINGS, "-n", ",".join(map(str, [1, *points()])), "--json"]
     words += [f"--platform={bundled('platforms', PLATFORM)}", f"--profile={bundled('profiles', PROFILE)}"]
     try:

@@ -14,10 +14,8 @@ import sys
 from html import escape
 from typing import Callable, Iterable, NamedTuple
 
-import networks
-import ranking
-import runs
-from networks import Cell, Network, Row
+from chorale.plots import networks, ranking, runs
+from chorale.plots.networks import Cell, Network, Row
 
 HERE = pathlib.Path(__file__).resolve().parent
 VIEWS = {"overview": "overview", "times": "step times", "machine": "machine and loss"}

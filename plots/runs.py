@@ -9,9 +9,8 @@ import sys
 import tempfile
 from dataclasses import dataclass
 
-import released
-import spreadsheet
-from spreadsheet import Unreadable
+from chorale.plots import released, spreadsheet
+from chorale.plots.spreadsheet import Unreadable
 
 VERSION = 3  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (

@@ -6,7 +6,7 @@ import math
 import statistics
 from typing import Any, NamedTuple, Sequence
 
-from canvas import GRID, INK, LEADING, QUIET, SMALL, Page, width_of, wrapped
+from chorale.plots.canvas import GRID, INK, LEADING, QUIET, SMALL, Page, width_of, wrapped
 
 # The parts differ in lightness, so that they are distinct in grey.
 PARTS = {"compute": "#a9c6e0", "exposed communication": "#d1600f", "other": "#e9ebee"}

@@ -8,12 +8,10 @@ import math
 import os
 from typing import Any, NamedTuple
 
-import canvas
-import runs
-import step_bars
-from canvas import MARGIN, Page, Tile
-from networks import plural
-from step_bars import Bar
+from chorale.plots import canvas, runs, step_bars
+from chorale.plots.canvas import MARGIN, Page, Tile
+from chorale.plots.networks import plural
+from chorale.plots.step_bars import Bar
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.
 MOST_LINE_BYTES = 1 << 20

@@ -15,7 +15,7 @@ from statistics import median
 from typing import Any, Callable, NamedTuple
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "sweep"))
-import emulated  # noqa: E402
+from chorale.lab import emulated  # noqa: E402
 
 # Each layer's parameters, and its milliseconds for forward. Backward takes twice as long.
 MODELS = {

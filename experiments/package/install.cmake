@@ -20,10 +20,13 @@ foreach(target ${program_targets})
 endforeach()
 set(data ${prefix}share/chorale)
 install(DIRECTORY platforms profiles recipes sweep studies ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
-        REGEX "/__pycache__$|\\.(md|png|svg|pdf)$" EXCLUDE)
+        REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
 install(PROGRAMS hosts.sh python.sh DESTINATION ${data})
 install(FILES common.sh DESTINATION ${data})
+foreach(folder . plots studies sweep)
+    install(FILES chorale.py DESTINATION ${data}/${folder})
+endforeach()
 
 # An install run path lacks the folders within the checkout, where an environment with libraries may lie.
 get_cmake_property(variables CACHE_VARIABLES)
@@ -44,12 +47,19 @@ foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
         set_property(TARGET ${target} APPEND PROPERTY INSTALL_RPATH ${own_folders})
     endif()
 endforeach()
-set(package ${CMAKE_SOURCE_DIR}/python/)
+
+# In the checkout, chorale.lab and chorale.plots are links. An installation gets the folders themselves.
+function(install_python_package folder)
+    install(DIRECTORY ${CMAKE_SOURCE_DIR}/python/ DESTINATION ${folder}
+            REGEX "/(__pycache__|README.md|chorale/lab|chorale/plots)$" EXCLUDE)
+    install(DIRECTORY lab ${CMAKE_SOURCE_DIR}/plots DESTINATION ${folder}/chorale
+            REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
+endfunction()
 
 # ---- the wheel ----
 
 if(SKBUILD)
-    install(DIRECTORY ${package} DESTINATION . REGEX "/(__pycache__|README.md)$" EXCLUDE)
+    install_python_package(.)
     # A wheel has no links, so the file takes the name that is loaded. Each binary finds its modules in its own folder.
     set_target_properties(chorale_library PROPERTIES VERSION 0)
     install(TARGETS chorale_library LIBRARY DESTINATION chorale NAMELINK_SKIP)
@@ -103,7 +113,8 @@ set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME python)
 set(metadata ${generated}/chorale-${PROJECT_VERSION}.dist-info)
 configure_file(package/METADATA.in ${metadata}/METADATA @ONLY)
 file(WRITE ${metadata}/entry_points.txt "[torch.distributed.backends]\nchorale = chorale._backend:register\n")
-install(DIRECTORY ${package} ${metadata} DESTINATION lib/python3/dist-packages REGEX "/(__pycache__|README.md)$" EXCLUDE)
+install(DIRECTORY ${metadata} DESTINATION lib/python3/dist-packages)
+install_python_package(lib/python3/dist-packages)
 
 # ---- Debian packages ----
 
@@ -118,7 +129,7 @@ set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
 
 set(CPACK_DEBIAN_PROGRAM_PACKAGE_NAME chorale)
 set(CPACK_DEBIAN_PROGRAM_PACKAGE_SECTION science)
-set(CPACK_DEBIAN_PROGRAM_PACKAGE_RECOMMENDS "python3 (>= 3.8), python3-matplotlib (>= 3.5), iproute2")
+set(CPACK_DEBIAN_PROGRAM_PACKAGE_RECOMMENDS "python3-matplotlib (>= 3.5), iproute2")
 set(CPACK_DEBIAN_PROGRAM_PACKAGE_SUGGESTS dataset-fashion-mnist)
 
 set(CPACK_DEBIAN_LIBRARY_PACKAGE_NAME libchorale0)
@@ -142,6 +153,6 @@ set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 
 include(CPack)
 cpack_add_component(library DESCRIPTION "This package contains the shared library.")
-cpack_add_component(program DEPENDS library DESCRIPTION "This package contains the chorale command.")
+cpack_add_component(program DEPENDS library python DESCRIPTION "This package contains the chorale command.")
 cpack_add_component(development DEPENDS library DESCRIPTION "This package contains the header, and files for CMake and pkg-config.")
 cpack_add_component(python DEPENDS library DESCRIPTION "This package contains the Python module and the backend for PyTorch.")

@@ -18,17 +18,18 @@ import types
 
 import cells
 import dry_run
-import emulated
 import login
 import options as options_of
 import origin
 from batch import Job
 from cells import Cell, Settings
+from chorale.lab import emulated
+from chorale.plots import released
 from cluster import UNKNOWN, Cluster, reach_nodes
 from launchers import Refusal
 from options import DEFAULT_COUNTS, MOST_WORKERS_PER_CORE, ROOT
 from origin import cores
-from rows import Held, Rows, read, released
+from rows import Held, Rows, read
 from running import Failure, Interrupted, log
 
 # For the time-left estimate: seconds per unit of Clock.weight_of(), assumed until a mode's first run has finished.

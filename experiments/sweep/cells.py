@@ -13,14 +13,15 @@ import socket
 import sys
 from dataclasses import dataclass, replace
 
-import emulated
 import interval
 import origin
 import turns
 import twins
+from chorale.lab import emulated
+from chorale.plots import released
 from options import DEFAULT_BATCH, DEFAULT_STEPS
 from origin import stem
-from rows import COLUMNS, released
+from rows import COLUMNS
 from running import Failure, Local, output_of, result_of
 
 BASELINE_SPEC = "none"

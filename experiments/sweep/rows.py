@@ -4,13 +4,8 @@ import itertools
 import os
 import sys
 
+from chorale.plots import runs, spreadsheet
 from lock import Held, Lock
-from options import ROOT
-
-sys.path.append(os.path.join(ROOT, "plots"))
-import released  # noqa: E402, F401 (for the modules that import it from here)
-import runs  # noqa: E402
-import spreadsheet  # noqa: E402
 
 COLUMNS = runs.COLUMNS
 

@@ -16,7 +16,7 @@ PROGRAM = os.path.abspath(sys.argv.pop(1))
 os.environ["CHORALE_PROGRAM"] = PROGRAM
 sys.dont_write_bytecode = True
 sys.path.insert(0, os.path.join(ROOT, "experiments", "sweep"))
-import emulated  # noqa: E402
+from chorale.lab import emulated  # noqa: E402
 import options  # noqa: E402
 import twins  # noqa: E402
 

@@ -16,7 +16,7 @@ from unittest import mock
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 sys.path.insert(0, os.path.join(ROOT, "experiments", "sweep"))
 import cells  # noqa: E402
-import emulated  # noqa: E402
+from chorale.lab import emulated  # noqa: E402
 import options  # noqa: E402
 import origin  # noqa: E402
 import rows  # noqa: E402

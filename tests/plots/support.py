@@ -11,8 +11,7 @@ import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 sys.path.insert(0, os.path.join(ROOT, "plots"))
-import canvas  # noqa: E402
-import runs  # noqa: E402
+from chorale.plots import canvas, runs
 
 PROGRAM = os.environ.get("CHORALE_PROGRAM", "")
 needs_program = unittest.skipUnless(os.access(PROGRAM, os.X_OK), "the program is not built")

@@ -12,12 +12,7 @@ from unittest import mock
 
 from support import AWKWARD, PROGRAM, ROOT, Folder, failed, labelled, needs_program, row, texts
 
-import accuracy
-import canvas
-import efficiency
-import networks
-import published
-import runs
+from chorale.plots import accuracy, canvas, efficiency, networks, published, runs
 
 
 def spans(collection):

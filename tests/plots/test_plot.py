@@ -11,9 +11,7 @@ from unittest import mock
 
 from support import PROGRAM, ROOT, Folder, call, labelled, needs_program, row, texts
 
-import canvas
-import plot
-import runs
+from chorale.plots import canvas, plot, runs
 
 # The CSV columns of bench in the first release, which had no intervals.
 FIRST_BENCH = ("allreduce,workers,transport,bytes,count,dtype,op,in_place,time_us,p50_us,p99_us,algbw,busbw,wrong,"
@@ -59,9 +57,10 @@ class Plot(Folder):
 
     def test_an_installed_copy_writes_into_the_current_folder(self):
         self.write(row("ring"), row("gossip", 150))
-        shutil.copytree(os.path.join(ROOT, "plots"), "share/plots", ignore=shutil.ignore_patterns("*.png", "__pycache__"))
+        shutil.copytree(os.path.join(ROOT, "plots"), "share/chorale/plots", ignore=shutil.ignore_patterns("*.png", "__pycache__"))
+        shutil.copytree(os.path.join(ROOT, "python"), "lib/python3/dist-packages", ignore=shutil.ignore_patterns("*.png"))
         os.mkdir("here")
-        command = [sys.executable, "../share/plots/plot.py", "..", "--width=column"]
+        command = [sys.executable, "../share/chorale/plots/plot.py", "..", "--width=column"]
         subprocess.run(command, cwd="here", check=True, capture_output=True)
         self.assertEqual(os.listdir("here"), ["figure.pdf"])
         pdf = pathlib.Path("here/figure.pdf").read_bytes()

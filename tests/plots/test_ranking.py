@@ -7,8 +7,7 @@ import sys
 
 from support import ROOT, Folder, call, failed, row
 
-import networks
-import ranking
+from chorale.plots import networks, ranking
 
 
 def places(*table):

@@ -11,9 +11,7 @@ import unittest
 
 from support import AWKWARD, Folder, failed, row
 
-import efficiency
-import report
-import runs
+from chorale.plots import efficiency, report, runs
 
 BROWSER = shutil.which("chromium")
 

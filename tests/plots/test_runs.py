@@ -18,8 +18,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 sys.path[:0] = [os.path.join(ROOT, "plots"), os.path.join(ROOT, "experiments", "sweep")]
 import lock  # noqa: E402
 import rows  # noqa: E402
-import runs  # noqa: E402
-import spreadsheet  # noqa: E402
+from chorale.plots import runs, spreadsheet
 
 
 def row(key="k", **changes):

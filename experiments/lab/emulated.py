@@ -6,11 +6,11 @@ Workers of one host use shared memory, and the hosts talk through libfabric's tc
 from __future__ import annotations
 
 import os
+import subprocess
 from dataclasses import dataclass
 from typing import Callable
 
-from options import EXPERIMENTS
-from running import output_of
+from chorale._places import EXPERIMENTS
 
 HOSTS_SCRIPT = os.path.join(EXPERIMENTS, "hosts.sh")
 WORKERS_PER_HOST = 2
@@ -111,7 +111,8 @@ def choose(wanted: str) -> tuple[type[Namespaces] | type[Loopback], str]:
     if wanted == Loopback.name:
         return Loopback, ""
     try:
-        code, _, error = output_of(Namespaces(1e9, 1).command("true", [], 2))
+        done = subprocess.run(Namespaces(1e9, 1).command("true", [], 2), stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        code, error = done.returncode, done.stderr.strip()
     except OSError as failure:
         code, error = 1, f"bash: {failure.strerror}"
     if code == 0:

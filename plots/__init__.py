@@ -1,0 +1,1 @@
+"""Reads results and draws them. Importing a module needs neither libchorale nor matplotlib."""
