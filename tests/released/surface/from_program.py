@@ -7,10 +7,12 @@ import re
 import subprocess
 import tempfile
 
+INPUTS = pathlib.Path(__file__).resolve().parent / "inputs"
 PLATFORM = "--platform={root}/experiments/platforms/fdr-4gpu.txt"
 PROFILE = "--profile={root}/experiments/profiles/p100-fp32.txt"
 BENCH = "bench -n 2 --iters=1 --warmup=0 --check"
 TRAIN = "train -n 2 --model=cnn --data=synthetic --image-size=8 --batch=2 --steps=2 --threads=1"
+SWEEP = "sweep --results=. --allreduce=ring --gpus=2"
 
 # The commands of one row run in order in one folder. Their names start the entries, so they must never change.
 # Together they also use the words of those options whose values no table lists.
@@ -31,7 +33,28 @@ PROBES = [
     {"train-words": f"{TRAIN} --out=train-words --eval=never --checkpoint=epoch --shard=label --bucket=tensor --device=cpu"},
     {"train-simulated": f"{TRAIN} --out=train-simulated --allreduce=diloco --eval=never {PLATFORM} {PROFILE}"},
     {"data": "data inspect synthetic --images=2 --image-size=8 --decode --loaders=1 --json"},
+    {"sweep": f"{SWEEP} --name=sweep --modes=simulated"},
+    {"sweep-slurm": f"{SWEEP} --name=sweep-slurm --modes=measured --launcher=slurm --model=cnn --data=synthetic"},
+    {"help": "train --help=json"},
+    {"plan": f"plan -n 4 {PLATFORM} {PROFILE} --json", "plan-size": f"plan -n 2 {PLATFORM} --parameters=1M --step=1s --json"},
+    {"calibrate": "calibrate --from={inputs}/times.csv --node-rate=100Gbit/s",
+     "calibrate-rows": "calibrate --from={inputs}/times.csv --rows"},
+    {"sim-keywords": "sim train -n 8 --platform={inputs}/platform.txt --profile={inputs}/profile.txt",
+     "sim-other-keywords": "sim train -n 4 --platform={inputs}/platform-other.txt --profile={inputs}/profile-layers.txt",
+     "sim-library": "sim allreduce -n 4 --allreduce=nccl,auto --platform={inputs}/platform.txt --json",
+     "sim-costs": f"sim allreduce -n 4 {PLATFORM} --costs-out=sim-costs/costs.csv"},
+    {"verify-collective": "verify --collective=broadcast -n 3 --json",
+     "verify-random": "verify --allreduce=gossip:graph=random-matching -n 4 --json",
+     "verify-killed": "verify --allreduce=ring -n 16384 --json"},
+    {"train-recipe": f"{TRAIN} --out=train-recipe --recipe={{inputs}}/recipe.txt --eval=never --checkpoint=never"},
+    {"train-diverged": f"{TRAIN} --out=train-diverged --steps=20 --lr=1e6 --lr-batch=0 --weight-decay=1 --checkpoint=never"},
+    {"train-tolerant": f"{TRAIN} -n 3 --out=train-tolerant --steps=4 --allreduce=gossip --tolerate=1 --inject=die=2@2 "
+                       "--eval=never --checkpoint=never"},
+    {"train-asynchronous": f"{TRAIN} --out=train-asynchronous --allreduce=ad-psgd --eval=never {PLATFORM} {PROFILE}"},
 ]
+# These may exit with 1: doctor if the host has a fault, the sweep without matplotlib, and the others by design.
+MAY_FAIL = ("doctor", "sweep", "verify-killed", "train-diverged")
+FOREIGN = ("FI_", "CHORALE_", "SLURM_", "SBATCH_", "OMPI_", "PMI", "RANK", "WORLD_SIZE")  # variables that would change a probe
 HOST_ROWS = ("cgroup cpu", "governor", "device", "interfaces")  # Only some hosts have these rows of doctor.
 
 
@@ -52,14 +75,37 @@ def columns(table, names):
         yield f"position {table} {position} {name}"
 
 
+def keywords(kind, text):
+    """Yields the first word of each line of a platform, profile or recipe, with the choice and the keys that follow."""
+    for first, *rest in filter(None, (line.partition("#")[0].split() for line in text.splitlines())):
+        head = [first.partition("=")[0]]
+        if first in ("link", "piece", "sharing", "messages", "fit", "library"):
+            head.append(rest[0])
+        for key in [[]] + [[key] for key in re.findall(r"\b([a-z]\w*)=", " ".join(rest))]:
+            yield " ".join(["keyword", kind, *head, *key])
+
+
+def json_options(text):
+    """Returns the options in an answer to --help=json, or None for any other text."""
+    try:
+        return json.loads(text)["options"]
+    except ValueError:
+        return None
+
+
+def flags(option):
+    return [f"--{option['key']}", *([f"-{option['letter']}"] if option.get("letter") else [])]
+
+
 class Program:
     def __init__(self, root, build):
         self.root, self.path, self.failures = root, build / "chorale", []
-        self.environment = {key: value for key, value in os.environ.items() if not key.startswith("FI_")}
-        self.environment.setdefault("CHORALE_DEADLINE", "200")
+        self.environment = {key: value for key, value in os.environ.items() if not key.startswith(FOREIGN)}
+        self.environment.update(CHORALE_DEADLINE="200", PATH=f"{INPUTS / 'slurm'}{os.pathsep}{os.environ['PATH']}")
 
-    def run(self, *words, folder=None):
-        return subprocess.run([self.path, *words], cwd=folder, env=self.environment, stdin=subprocess.DEVNULL,
+    def run(self, *words, folder=None, killed=False):
+        limit = ["sh", "-c", 'ulimit -t 1; exec "$@"', "sh"] if killed else []
+        return subprocess.run([*limit, self.path, *words], cwd=folder, env=self.environment, stdin=subprocess.DEVNULL,
                               capture_output=True, text=True, timeout=600, check=False)
 
     def options(self):
@@ -74,6 +120,23 @@ class Program:
                     yield f"flag {command} {flag} without a value"
                 if not value.isupper():
                     yield from (f"value {command} {flag}={word}" for word in value.split("|") if word)
+
+    def sweep_options(self):
+        yield from ("flag sweep --help", "flag sweep --help without a value")
+        for option in json_options(self.run("sweep", "--help=json").stdout) or []:
+            yield from (f"flag sweep {flag}" for flag in flags(option))
+            yield (f"flag sweep --{option['key']} without a value" if option.get("type") == "flag" else
+                   f"value sweep --{option['key']}=...")
+
+    def file_words(self):
+        """No listing has the first words of these files' lines, but the error for a wrong one does."""
+        for kind in "platform", "profile":
+            words = f"sim train {PLATFORM} {PROFILE} -n 2 --{kind}={{inputs}}/times.csv"
+            found = re.search(r"has lines of (.*? and \w+)", self.run(*self.words(words)).stderr)
+            yield from (f"keyword {kind} {word}" for word in (re.split(", | and ", found[1]) if found else []))
+
+    def words(self, command):
+        return [word.format(root=self.root, inputs=INPUTS) for word in command.split()]
 
     def choices(self, *words):
         """No listing has the choices of a spec's option, but the error for a wrong one does."""
@@ -106,17 +169,20 @@ class Program:
         entries = []
         with tempfile.TemporaryDirectory() as folder:
             for name, command in commands.items():
-                done = self.run(*(word.format(root=self.root) for word in command.split()), folder=folder)
-                if done.returncode != 0 and name != "doctor":
+                if "--costs-out" in command:
+                    os.mkdir(os.path.join(folder, name))
+                done = self.run(*self.words(command), folder=folder, killed=name == "verify-killed")
+                if done.returncode != 0 and name not in MAY_FAIL:
                     self.failures.append(f"chorale {command}: {done.stderr.strip()}")
                     continue
-                entries += [f"runs {name}", *contents(name, done.stdout, "--format=csv" in command)]
+                entries += [f"runs {name}", *contents(name, done.stdout, "--format=csv" in command or "--rows" in command)]
                 entries += [f"value {command.split()[0]} {word}" for word in command.split()
-                            if re.fullmatch(r"--(?!out|allreduce)[a-z-]+=[a-z]+", word)]
-                for path in pathlib.Path(folder, name).glob("*"):
-                    entries.append(f"file {name}/{path.name}")
-                    if path.suffix in (".json", ".jsonl", ".csv"):
-                        entries += contents(f"{name}/{path.name}", path.read_text(), path.suffix == ".csv")
+                            if re.fullmatch(r"--(?!out|allreduce|name)[a-z-]+=[a-z]+", word)]
+                for kind, file in re.findall(r"--(platform|profile|recipe)={inputs}/(\S+)", command):
+                    entries += keywords(kind, (INPUTS / file).read_text())
+                entries += files(name, pathlib.Path(folder, name))
+                if name == "calibrate":
+                    entries += keywords("platform", done.stdout)
                 if name == "doctor":
                     entries += doctor_rows(json.loads(done.stdout)["checks"])
         return entries
@@ -124,7 +190,18 @@ class Program:
     def surface(self):
         with concurrent.futures.ThreadPoolExecutor(2) as pool:
             probed = pool.map(self.probe, PROBES)
-            return {*self.options(), *self.specs(), *(entry for entries in probed for entry in entries)}
+            return {*self.options(), *self.sweep_options(), *self.specs(), *self.file_words(),
+                    *(entry for entries in probed for entry in entries)}
+
+
+def files(name, folder):
+    """Yields the files of a run or a sweep, and their contents. The sweep's figures and caches are left out."""
+    for pattern in ("runs.csv", "provenance.json", "jobs/*/job.json") if name.startswith("sweep") else ("*",):
+        for path in folder.glob(pattern):
+            yield f"file {name}/{path.name}"
+            if path.suffix in (".json", ".jsonl", ".csv"):
+                title = path.name if path.name == "runs.csv" else f"{name}/{path.name}"
+                yield from contents(title, path.read_text(), path.suffix == ".csv")
 
 
 def contents(name, text, is_csv):
@@ -139,5 +216,6 @@ def contents(name, text, is_csv):
 def doctor_rows(rows):
     for row in rows:
         interface = row["group"] == "network" and row["name"] not in ("host name", "variables", "launcher")
-        if not interface and row["name"] not in HOST_ROWS and not row["name"].startswith("card "):
+        adapter = row["group"] == "transport" and not row["name"].isalpha()
+        if not interface and not adapter and row["name"] not in HOST_ROWS and not row["name"].startswith("card "):
             yield f"row doctor {row['group']}: {row['name']}"

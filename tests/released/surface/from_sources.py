@@ -6,18 +6,21 @@ import re
 import subprocess
 import sys
 
-from from_program import columns
+from from_program import columns, flags, json_options
 
 SCRIPTS = ("experiments/**/*.sh", "tests/*.sh", "tests/system/*.sh", ".ci/run")
-PROGRAMS = ("experiments/*/*.py", "plots/*.py", "tests/system/*.py", "comm/python/chorale/[a-z]*.py",
+PROGRAMS = ("experiments/*.py", "experiments/*/*.py", "plots/*.py", "tests/system/*.py", "comm/python/chorale/[a-z]*.py",
             "comm/python/chorale/__main__.py")
 BUNDLED = ("experiments/platforms/*.txt", "experiments/profiles/*.txt", "experiments/recipes/*.txt", "experiments/peers/*.csv",
            "experiments/peers/*.c", "experiments/pytorch/*.py")
+HEADERS = ("algos/algorithms/*.h", "algos/methods/common.h", "nn/model.h", "nn/models/build.h", "comm/library/chorale.h",
+           *(f"algos/{name}.h"
+             for name in "schedule blocks radix spec method graph gathering codec costs verify msccl_plan".split()))
+INTERNAL = ("experiments/lab/*", "experiments/package/*.py", "chorale.py")
 LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
 # Each of these prints {table: columns}.
-TABLES = ("import rows; tables = {'runs.csv': rows.COLUMNS}",
-          "import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
+TABLES = ("import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
           "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
           "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}")
 
@@ -28,7 +31,8 @@ def output(*words, **variables):
 
 
 def matching(root, patterns):
-    return sorted({path for pattern in patterns for path in root.glob(pattern)})
+    paths = {path for pattern in patterns for path in root.glob(pattern)}
+    return sorted(path for path in paths if not any(map(path.match, INTERNAL)))
 
 
 def shell_flags(path):
@@ -40,8 +44,6 @@ def shell_flags(path):
         yield from re.findall(r"--[a-z][a-z-]*", patterns)
     for name in re.findall(r'^exec "\$\(dirname "\$\{BASH_SOURCE\[0\]\}"\)/(\S+\.sh)"', text, re.M):
         yield from shell_flags(path.parent / name)
-    if path.name == "sweep.sh":  # Its help is generated from its option table.
-        yield from re.findall(r"^  (--[a-z-]+)", output(path, "--help"), re.M)
 
 
 def texts_in(node):
@@ -60,13 +62,35 @@ def python_flags(path):
             yield from ("--" + text.value for text in texts_in(loop.iter) if re.fullmatch(r"[a-z][a-z-]*", text.value))
 
 
+def is_experiment(root, path):
+    """True for experiments/NAME.py, and for links to such a file or to the dispatcher."""
+    target = path.resolve()
+    return target.parent == root.resolve() / "experiments" and (target.suffix == ".py" or path.name != target.name == "run.sh")
+
+
+def script_flags(root, path):
+    if is_experiment(root, path) or path == root / "experiments/sweep.sh":
+        command = [sys.executable, path] if path.suffix == ".py" else [path]
+        options = json_options(output(*command, "--help=json"))
+        if options is None and path.name == "sweep.sh":
+            return re.findall(r"^  (--[a-z-]+)", output(path, "--help"), re.M)
+        if options is None:
+            sys.exit(f"surface: {path} --help=json printed no JSON: run it to see why")
+        return [flag for option in options for flag in flags(option)]
+    if path.parent.name == "chorale" and path.stem != "__main__":  # These commands share a part of their parser.
+        text = output(sys.executable, "-m", f"chorale.{path.stem}", "--help", PYTHONPATH=str(path.parent.parent))
+        return [flag for pair in re.findall(r"^  (?:(-[^h])[^,\n]*, )?(--[a-z-]+)", text, re.M) for flag in pair if flag]
+    if path.suffix == ".py" and "= Study(" in path.read_text():
+        return python_flags(path.parent / "study.py")
+    return python_flags(path) if path.suffix == ".py" else shell_flags(path)
+
+
 def scripts(root):
-    programs = [path for path in matching(root, PROGRAMS) if "__main__" in path.read_text() or "argparse" in path.read_text()]
-    programs = [path for path in programs if path.parent.name != "package"]  # CMake's own helpers
+    programs = [path for path in matching(root, PROGRAMS)
+                if is_experiment(root, path) or re.search("__main__|argparse", path.read_text())]
     for path in matching(root, SCRIPTS) + programs:
-        flags = python_flags(path) if path.suffix == ".py" else shell_flags(path)
-        yield from (f"flag {path.relative_to(root)} {flag}" for flag in flags if flag != "--help")
-    for path in matching(root, SCRIPTS + BUNDLED) + programs:
+        yield from (f"flag {path.relative_to(root)} {flag}" for flag in script_flags(root, path) if flag != "--help")
+    for path in matching(root, SCRIPTS + BUNDLED + HEADERS) + programs:
         yield f"path {path.relative_to(root)}"
         if os.access(path, os.X_OK):
             yield f"executable {path.relative_to(root)}"
@@ -89,7 +113,7 @@ def cmake(root, build):
 
 
 def tables(root, build):
-    folders = os.pathsep.join(str(root / name) for name in ("experiments/sweep", "experiments/peers", "plots", "comm/python"))
+    folders = os.pathsep.join(str(root / name) for name in ("experiments/peers", "comm/python"))
     for code in TABLES:
         text = output(sys.executable, "-c", code + "; import json; print(json.dumps(tables))", PYTHONPATH=folders,
                       CHORALE_LIBRARY=str(build / "libchorale.so.0"))
