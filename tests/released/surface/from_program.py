@@ -47,7 +47,7 @@ PROBES = [
      "verify-random": "verify --allreduce=gossip:graph=random-matching -n 4 --json",
      "verify-killed": "verify --allreduce=ring -n 16384 --json"},
     {"train-recipe": f"{TRAIN} --out=train-recipe --recipe={{inputs}}/recipe.txt --eval=never --checkpoint=never"},
-    {"train-diverged": f"{TRAIN} --out=train-diverged --steps=20 --lr=1e6 --lr-batch=0 --weight-decay=1 --checkpoint=never"},
+    {"train-diverged": f"{TRAIN} -n 1 --out=train-diverged --steps=20 --lr=1e6 --lr-batch=0 --weight-decay=1 --eval=never"},
     {"train-tolerant": f"{TRAIN} -n 3 --out=train-tolerant --steps=4 --allreduce=gossip --tolerate=1 --inject=die=2@2 "
                        "--eval=never --checkpoint=never"},
     {"train-asynchronous": f"{TRAIN} --out=train-asynchronous --allreduce=ad-psgd --eval=never {PLATFORM} {PROFILE}"},
