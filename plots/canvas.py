@@ -286,6 +286,12 @@ def aside(index: int, curves: int, xs: Sequence[float]) -> float:
     return float(min(1.4, (max(xs) / min(xs)) ** 0.055) ** ((index + 0.5) / curves - 0.5))
 
 
+def plain_numbers(axes: Any) -> None:
+    """Label the ticks without powers or offsets, which need the math that keep_literal() turns off."""
+    for axis in (axes.xaxis, axes.yaxis):
+        axis.set_major_formatter(lambda value, _: f"{value:,g}")
+
+
 def count_axis(axes: Any, counts: Sequence[float], label: Callable[[float], str] = str) -> None:
     """Make the x axis logarithmic, with labels at these values as far as they fit."""
     low, high = min(counts), max(counts)

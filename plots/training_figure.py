@@ -105,8 +105,7 @@ def draw_tile(page: Page, curves: dict[int, Curve], title: str, x_label: str, le
         axes.plot(*curve, markevery=max(1, len(curve.xs) // 8), **canvas.curve_style(index))
     axes.set_xlim(left=0)
     axes.locator_params(axis="x", nbins=5, integer=x_label == "steps")
-    for axis in (axes.xaxis, axes.yaxis):
-        axis.set_major_formatter(lambda value, _: f"{value:,g}")
+    canvas.plain_numbers(axes)
     return bottom
 
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set
 
 from . import Error, _command, _curves, _jobs, _turns
+from .plots import canvas, simulate_figure
 from ._run import Run, Timing
 
 _UNITS = {"": 1, "m": 1e3, "milli": 1e3, "u": 1e6, "\u03bc": 1e6, "micro": 1e6, "n": 1e9, "nano": 1e9, "min": 1 / 60}
@@ -83,7 +84,7 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     options.platforms = list(dict.fromkeys(map(str.strip, ",".join(options.platform or ["ethernet-10g"]).split(","))))
     if "" in options.methods + options.platforms:
         parser.error("a method or platform is empty")
-    if options.figure and options.figure.suffix not in (".pdf", ".png", ".svg"):
+    if options.figure and options.figure.suffix not in canvas.FORMATS:
         raise Error(f"--figure={options.figure}: unknown format: use .pdf, .png or .svg")
     options.csv = options.csv or (options.figure or Path("simulated")).with_suffix(".csv")
     return options
@@ -268,7 +269,7 @@ class _Study:
             _note("the script has no evaluation: training losses favour workers that fit their own data: "
                   "call chorale.log(test_loss=...), or use Method(model, optimizer, evaluate=test_loss, every=20)")
         if self.options.figure and any(curve.values() or curve.logs for curve in self.curves):
-            _curves.figure(self.curves, self.title()).savefig(self.options.figure)
+            canvas.save(simulate_figure.figure(self.curves, self.title()), str(self.options.figure))
             self.files.append(self.options.figure)
         elif self.options.figure:
             raise Error("cannot draw the figure: the script never calls loss.backward(): call chorale.log(loss=...)")
