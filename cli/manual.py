@@ -24,15 +24,6 @@ def output(*arguments):
     return subprocess.run([sys.argv[1], *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def describe(name):
-    """The usage and the option table of a command. A command that is a Python script has only its help text."""
-    if name not in ("sweep", "plot"):
-        return json.loads(output(name, "--help=json"))
-    usage = output(name, "--help")
-    listed = re.findall(r"^  (?:-\w[^,]*, )?(--[a-z-]+)(=| [A-Z]|)", usage, re.M)
-    return {"usage": usage, "options": [], "words": [option + "=" * bool(value) for option, value in listed]}
-
-
 def roff(text):
     """Escape text for roff."""
     return "\n".join(r"\&" + line.replace("\\", r"\e").replace("-", r"\-") for line in text.splitlines())
@@ -67,7 +58,7 @@ def completions(commands):
         options = command["options"]
         yield from ((f"*:{name}:--{o['key']}=*", o["choices"].split("|")) for o in options if o["choices"])
         yield f"*:{name}:*=*", []
-        yield f"*:{name}:-*", command.get("words") or ["--help"] + [
+        yield f"*:{name}:-*", ["--help"] + [
             "--" + o["key"] + "=" * (o["type"] != "flag" and not o["bare"]) for o in options]
         yield f"2:{name}:*", "|".join(re.findall(rf"chorale {name} ([a-z|]+)", command["usage"])).split("|")
     yield "*", []
@@ -76,7 +67,7 @@ def completions(commands):
 def main():
     overview, folder = output("--help"), pathlib.Path(sys.argv[2])
     names = [line.split()[0] for line in overview.split("commands:\n")[1].split("\n\n")[0].splitlines()]
-    commands = {name: describe(name) for name in names}
+    commands = {name: json.loads(output(name, "--help=json")) for name in names}
     (folder / "chorale.1").write_text("\n".join(manual(overview, commands)) + "\n")
     cases = (f"{pattern}) words='{' '.join(words)}' ;;" for pattern, words in completions(commands))
     (folder / "chorale.bash").write_text(COMPLETION % "\n    ".join(cases))

@@ -3,17 +3,19 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 import re
 import sys
-from typing import Any, NoReturn
+from typing import Any
 
+from chorale.lab.options import FILE, Command, Option, Values
 from chorale.plots import bench_figure, canvas, efficiency, networks, report, runs, spreadsheet, training_figure
 
-DESCRIPTION = """Draws results as one figure. All files must be of one kind:
+USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
+Draws results as one figure. All files must be of one kind:
   a sweep (its folder, or runs.csv)           efficiency, and the split of a step
-  chorale bench --json or --format=csv        time and bus bandwidth by size; --repeats=N adds intervals
+  chorale bench --json or --format=csv        time and bus bandwidth by size;
+                                              --repeats=N adds intervals
   folders of chorale train --out=FOLDER       loss, accuracy, and the split of a step"""
 CURE = "pass a sweep, the JSON or CSV of chorale bench, or a folder of chorale train"
 WIDTHS = {"page": canvas.PAGE_INCHES, "column": canvas.COLUMN_INCHES}
@@ -21,37 +23,30 @@ UNITS = {"in": 1.0, "cm": 1 / 2.54, "mm": 1 / 25.4, "pt": 1 / 72.27}
 HEAD_BYTES = 1 << 16
 
 
-class Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        self.exit(2, f"chorale plot: {message} (see --help)\n")
-
-
 def inches(text: str) -> float:
     if text.lower() in WIDTHS:
         return WIDTHS[text.lower()]
     match = re.fullmatch(r"(\d+\.?\d*) ?(in|cm|mm|pt)", text.lower())
     if not match or not 3 <= float(match[1]) * UNITS[match[2]] <= 20:
-        raise argparse.ArgumentTypeError(f"{text!r} is no width: use page, column, or 3in to 20in (also in cm, mm or pt)")
+        raise ValueError("use page, column, or 3in to 20in (also in cm, mm or pt)")
     return float(match[1]) * UNITS[match[2]]
 
 
-def parse(arguments: list[str]) -> argparse.Namespace:
-    parser = Parser(prog="chorale plot", usage="chorale plot FILE... [-o figure.pdf] [--width=column]", add_help=False,
-                    description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter)  # fmt: skip
-    parser.add_argument("files", nargs="*", help=argparse.SUPPRESS)
-    parser.add_argument("-o", "--out", "--output", default="figure.pdf", metavar="FILE",
-                        help="output: .pdf, .svg or .png, or .html for a sweep's report (default figure.pdf)")  # fmt: skip
-    parser.add_argument("--width", type=inches, default="page",
-                        help="page (7in), column (3.4in), or a length such as 8.5cm or 241pt (default page)")  # fmt: skip
-    parser.add_argument("-h", "--help", action="help", help="print this help")
-    options = parser.parse_intermixed_args(["--help" if word == "--help=all" else word for word in arguments])
-    if not options.files:
-        parser.error(f"no file: {CURE}")
-    options.out = os.path.expanduser(options.out)
+COMMAND = Command("chorale plot", USAGE, [
+    Option("out", "figure.pdf", "output: .pdf, .svg or .png, or .html for a sweep's report", FILE, letter="o"),
+    Option("output", None, "the same as --out", FILE, same_as="out"),
+    Option("width", "page", "page (7in), column (3.4in), or a length such as 8.5cm or 241pt", inches),
+], words=True, prefixes=True)  # fmt: skip
+
+
+def parse(arguments: list[str]) -> Values:
+    options = COMMAND.parse(arguments)
+    if not options.words:
+        COMMAND.refuse(f"no file: {CURE}")
     try:
-        options.ending = canvas.check_format(options.out, (*canvas.FORMATS, ".html"))
+        options["ending"] = canvas.check_format(options.out, (*canvas.FORMATS, ".html"))
     except runs.Unreadable as error:
-        parser.error(str(error))
+        COMMAND.refuse(str(error))
     return options
 
 
@@ -93,8 +88,8 @@ def sweep_figure(tables: list[str], width: float) -> Any:
     return efficiency.draw(canvas.import_pyplot(), found, [runs.provenance(table) for table in tables], width)
 
 
-def plot(options: argparse.Namespace) -> None:
-    found = list(dict.fromkeys(pair for path in options.files for pair in recognise(os.path.normpath(path))))
+def plot(options: Values) -> None:
+    found = list(dict.fromkeys(pair for path in options.words for pair in recognise(os.path.normpath(path))))
     kind, paths = found[0][0], [path for _, path in found]
     for other, path in found:
         if other != kind:

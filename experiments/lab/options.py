@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import textwrap
+from dataclasses import dataclass
 from typing import Any, Callable, Dict, Iterator, NamedTuple, NoReturn, Sequence
 
 from chorale._places import PROGRAM
@@ -34,7 +35,8 @@ def plain(kind: str, *text: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-class Type(NamedTuple):
+@dataclass(frozen=True)
+class Type:
     """A converter with its name in --help=json. Any function that raises ValueError for bad text can serve as a type too."""
 
     name: str
@@ -50,6 +52,7 @@ def numbers(kind: str, text: str) -> list[int]:
 
 
 FLAG = Type("flag", bool)
+FILE = Type("file", os.path.expanduser)
 REAL = Type("real", lambda text: float(text if re.fullmatch(r"\d+\.?\d*", text) else plain("number", text)[0]))
 COUNTS = Type("string", lambda text: numbers("counts", text))  # such as "4, 8" or 1..128:x2
 SIZES = Type("string", lambda text: numbers("sizes", text))  # in bytes, such as 1K..1M
@@ -87,9 +90,9 @@ class Option(NamedTuple):
     repeats: bool = False  # The texts of several uses are joined by spaces. Otherwise the last use counts.
 
     def described(self) -> dict[str, Any]:
-        name, _, choices = self.type if isinstance(self.type, Type) else Type("string", self.type)
-        return {"key": self.key, "letter": self.letter, "type": name, "group": self.group, "default": self.default,
-                "bare": None, "choices": choices, "help": self.help}  # fmt: skip
+        kind = self.type if isinstance(self.type, Type) else Type("string", self.type)
+        return {"key": self.key, "letter": self.letter, "type": kind.name, "group": self.group, "default": self.default,
+                "bare": None, "choices": kind.choices, "help": self.help}  # fmt: skip
 
     def lines(self) -> list[str]:
         entry = self.described()

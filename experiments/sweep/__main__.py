@@ -23,6 +23,7 @@ import options as options_of
 import origin
 from batch import Job
 from cells import Cell, Settings
+from chorale import _places
 from chorale.lab import emulated
 from chorale.plots import released
 from cluster import UNKNOWN, Cluster, reach_nodes
@@ -372,7 +373,7 @@ def run_and_report(work, planned, batch, argv):
 
 def main():
     argv = sys.argv[1:]
-    if "CHORALE_PROGRAM" not in os.environ:  # started as `python3 experiments/sweep`
+    if "CHORALE_PROGRAM" not in os.environ and not _places.INSTALLED:  # started as `python3 experiments/sweep`
         argv.insert(0, f"--results={os.path.join(ROOT, 'results')}")
     options = options_of.parse(argv)
     if options["check-options"]:

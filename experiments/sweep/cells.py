@@ -17,7 +17,7 @@ import interval
 import origin
 import turns
 import twins
-from chorale.lab import emulated
+from chorale.lab import emulated, stats
 from chorale.plots import released
 from options import DEFAULT_BATCH, DEFAULT_STEPS
 from origin import stem
@@ -377,8 +377,8 @@ def result_fields(settings, cell, result):
         "repeats": len(runs),
         "images_per_s": 1e3 * cell.workers * batch / step_ms,
         "step_ms": step_ms,
-        "step_ms_p50": interval.quantile(steps, 0.5),
-        "step_ms_p99": interval.quantile(steps, 0.99),
+        "step_ms_p50": stats.percentile(steps, 0.5),
+        "step_ms_p99": stats.percentile(steps, 0.99),
         "step_ms_ci95": interval.half_width([run.step_ms for run in runs] if len(runs) > 2 else steps),
         **{name: average(name) for name in ("compute_ms", "comm_ms", "exposed_ms")},
         "bytes_sent_per_step": first["bytes_sent_per_step"],

@@ -1,4 +1,4 @@
-"""Confidence intervals and quantiles of step times."""
+"""Confidence intervals of step times."""
 
 import math
 
@@ -36,9 +36,3 @@ def half_width(values):
     deviation = math.sqrt(sum((value - mean) ** 2 for value in values) / (n - 1))
     r = min(max(correlation(values), 0.0), 0.8)
     return student95(n - 1) * deviation * math.sqrt((1 + r) / (1 - r) / n)
-
-
-def quantile(values, q):
-    """Return the q-quantile by the nearest-rank method, which summary.json also uses."""
-    ordered = sorted(values)
-    return ordered[max(0, math.ceil(q * len(ordered)) - 1)]

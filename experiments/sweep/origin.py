@@ -9,7 +9,8 @@ import shutil
 import subprocess
 import zlib
 
-from options import PROGRAM, ROOT
+from chorale._places import PROGRAM
+from options import ROOT
 
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h

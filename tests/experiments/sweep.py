@@ -223,7 +223,7 @@ class Keys(unittest.TestCase):
     def settings(self, **changes):
         """Return just enough settings to build keys."""
         settings = object.__new__(cells.Settings)
-        defaults = {name: default for name, (default, _, _) in options.TABLE.items()}
+        defaults = {key: option.default for key, option in options.COMMAND.options.items()}
         facts = {"threads": 1, "identity": {}, "kinds": {}, "host": "vm", "processor": "AMD EPYC 7", "cores": 2, "data": "set@1",
                  "hosts": emulated.Namespaces,
                  "prints": {"platform": "p@1", "profile": "q@1"}, "program": types.SimpleNamespace(hash="abc", modules_hash="d")}

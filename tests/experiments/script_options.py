@@ -1,0 +1,119 @@
+#!/usr/bin/env python3
+"""Tests chorale.lab.options, and that the scripts find the package in a checkout and in each installed layout."""
+
+import contextlib
+import io
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+from chorale._places import PROGRAM, ROOT
+from chorale.lab import options
+from chorale.lab.options import COUNTS, FLAG, REAL, SIZES, Command, Option, choice, whole
+
+TABLE = [
+    Option("workers", "2,4", "worker counts", COUNTS, letter="n"),
+    Option("gpus", None, "the same as --workers", COUNTS, same_as="workers"),
+    Option("sizes", None, "a long text " * 20, SIZES),
+    Option("timing-skip", "3", "steps", whole(1, 2000), "more"),
+    Option("rate", None, "rate", REAL, "more"),
+    Option("order", "near", "order", choice("near", "far"), "more"),
+    Option("spec", None, "algorithms", group="more", repeats=True),
+    Option("record", None, "record", FLAG, "more"),
+]
+COMMAND = Command("try", "usage: try", TABLE)
+
+
+def ended(command, words):
+    """Return the exit code and the output of a command line that ends the script."""
+    text = io.StringIO()
+    with contextlib.redirect_stdout(text), contextlib.redirect_stderr(text):
+        try:
+            command.parse(words.split())
+        except SystemExit as stop:
+            return stop.code, text.getvalue()
+    raise AssertionError(f"{words} was accepted")
+
+
+def output(*words, **settings):
+    environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "CHORALE_PROGRAM")}
+    return subprocess.run(words, env=environment, check=True, stdout=subprocess.PIPE, text=True, timeout=120, **settings).stdout
+
+
+class Parser(unittest.TestCase):
+    def test_spellings_of_an_option(self):
+        for words in ("--workers=3", "--workers 3", "-n 3", "-n3", "-n=3", "--gpus=3", "--WORKERS=3", "-n 1 --gpus 3"):
+            self.assertEqual(COMMAND.parse(words.split()).workers, [3], words)
+
+    def test_values_and_defaults(self):
+        values = COMMAND.parse(["--sizes=1K..4K:x4", "--timing_skip=1e3", "--rate=90%", "--spec=a", "--spec", "b", "--record"])
+        self.assertEqual(values, {"workers": [2, 4], "gpus": None, "sizes": [1024, 4096], "timing-skip": 1000, "rate": 0.9,
+                                  "order": "near", "spec": "a b", "record": True})  # fmt: skip
+        self.assertEqual((values.timing_skip, "order" in values.given, values.given["rate"]), (1000, False, "90%"))
+        self.assertIs(COMMAND.parse([]).record, False)
+
+    def test_words_and_prefixes(self):
+        values = Command("try", "", TABLE, words=True, prefixes=True).parse("a --work=8 b -- --record".split())
+        self.assertEqual((values.words, values.workers, values.record), (["a", "b", "--record"], [8], False))
+
+    def test_bad_input_gets_one_line(self):
+        for words, cause in (("--wrokers=2", "did you mean --workers?"), ("-workers=2", "did you mean --workers?"),
+                             ("--work=2", "unknown"), ("file", "unknown"), ("--record=1", "no value"), ("--rate", "missing"),
+                             ("--rate --record", "missing"), ("--timing-skip=0", "1 to 2000"), ("--order=x", "near, far"),
+                             ("-n many", "many"), ("--help=x", "options|more|all")):  # fmt: skip
+            code, text = ended(COMMAND, words)
+            self.assertEqual((code, text.count("\n"), text.startswith("try: "), cause in text), (2, 1, True, True), text)
+
+    def test_only_units_need_the_program(self):
+        with mock.patch.object(options, "PROGRAM", "/absent/chorale"):
+            self.assertEqual(COMMAND.parse(["-n", "1,8", "--rate=0.5"]).workers, [1, 8])
+            self.assertIsNone(COMMAND.parse(["--sizes=1K"], lenient=True).sizes)
+            self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
+
+    def test_groups_of_the_help(self):
+        short, more, every = (ended(COMMAND, words)[1] for words in ("-h", "--help=more", "--help=all"))
+        self.assertEqual([("--sizes" in text, "--rate" in text) for text in (short, more, every)], [(1, 0), (0, 1), (1, 1)])
+        self.assertTrue(short.endswith("\nmore options: --help=more|all\n"))
+
+
+class Scripts(unittest.TestCase):
+    def test_help_is_like_that_of_the_program(self):
+        theirs = json.loads(output(PROGRAM, "train", "--help=json"))
+        for script in ("experiments/sweep", "plots/plot.py"):
+            ours = json.loads(output(sys.executable, "-B", ROOT / script, "--help=json"))
+            text = output(sys.executable, "-B", ROOT / script, "--help=all")
+            self.assertEqual(list(ours), list(theirs))
+            self.assertLessEqual(max(map(len, text.splitlines())), 100)
+            for option in ours["options"]:
+                self.assertEqual(list(option), list(theirs["options"][0]))
+                self.assertIn(f" --{option['key']}", text)
+
+    def test_each_layout_finds_its_own_package_and_program(self):
+        probe = "from chorale._places import *; print(PACKAGE, EXPERIMENTS, PROGRAM)"
+        with tempfile.TemporaryDirectory() as name:
+            top = Path(name).resolve()
+            for root, package, data, program in (
+                ("a", "python/chorale", "experiments", "build/release"),
+                ("a/build/prefix", "lib/python3/dist-packages/chorale", "share/chorale", "lib/chorale"),
+                ("a/venv/lib/python3/site-packages/chorale", ".", "share/chorale", "lib/chorale"),
+            ):
+                shutil.copytree(ROOT / "python/chorale", top / root / package, ignore=shutil.ignore_patterns("plots", "lab"))
+                (top / root / data / "sweep").mkdir(parents=True)
+                shutil.copy(ROOT / "experiments/chorale.py", top / root / data / "sweep")
+                found = output(sys.executable, "-Bc", probe, cwd=top / root / data / "sweep")
+                self.assertEqual(found, f"{top / root / package} {top / root / data} {top / root / program}/chorale\n")
+
+    def test_imports_need_neither_matplotlib_nor_torch(self):
+        modules = ", ".join(path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink())
+        probe = f"import sys; from chorale.plots import {modules}; print({{'matplotlib', 'torch'}} & set(sys.modules))"
+        self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "set()\n")
+
+
+if __name__ == "__main__":
+    unittest.main()
