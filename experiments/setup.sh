@@ -36,7 +36,8 @@ optional iproute2              iproute-tc          has_traffic_control
 optional dataset-fashion-mnist -                   test -d /usr/share/datasets/fashion-mnist'
 ci_packages=(ccache clang-format clang-tidy shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
              python3-mpi4py python3-torch hpcc lammps lammps-examples chromium fonts-wqy-microhei
-             file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers)
+             file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers
+             python3-torchvision libsimgrid-dev locales debootstrap curl)
 preset=release
 targets=()
 settings=()
@@ -191,6 +192,10 @@ fi
 [[ ${#required[@]} -eq 0 ]] || die "packages are missing; $(cure "${required[@]}" ${optional[@]+"${optional[@]}"})"
 [[ ${#optional[@]} -eq 0 ]] || note "building without some optional packages; $(cure "${optional[@]}")"
 
+# Some tests need a locale with a decimal comma.
+if $ci && ! grep -qx de_DE.utf8 <<<"$(locale -a)" && find_privilege; then
+    logged "localedef de_DE.UTF-8" "${privilege[@]}" localedef -i de_DE -f UTF-8 de_DE.UTF-8
+fi
 if $ci && ! cmp -s .ci/requirements.txt build/tools/requirements.txt; then
     note "installing the tools of .ci/requirements.txt into build/tools"
     logged "python3 -m venv build/tools" "$(experiments/python.sh ensurepip)" -m venv --clear build/tools
@@ -203,6 +208,8 @@ fi
 # With ccache, the wheel and other copies of the tree reuse this build's objects.
 if command -v ccache >/dev/null; then
     export CMAKE_C_COMPILER_LAUNCHER=${CMAKE_C_COMPILER_LAUNCHER-ccache} CCACHE_BASEDIR=$root
+    export CMAKE_CXX_COMPILER_LAUNCHER=${CMAKE_CXX_COMPILER_LAUNCHER-ccache}
+    export CMAKE_CUDA_COMPILER_LAUNCHER=${CMAKE_CUDA_COMPILER_LAUNCHER-ccache}
 fi
 # CMake refuses the build folder of a copied or moved tree, so it is configured from scratch.
 if [[ -f $folder/CMakeCache.txt ]] && ! grep -qxF "CMAKE_HOME_DIRECTORY:INTERNAL=$root" "$folder/CMakeCache.txt"; then

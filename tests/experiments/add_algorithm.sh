@@ -24,7 +24,7 @@ fails() {
     ((code == 1 || code == 2))
 }
 
-tar -C "$root" --exclude=./build --exclude=./results --exclude=./.git -cf - . | tar -C "$copy" -xf -
+tar -C "$root" --exclude=./build --exclude=./results --exclude=./.git --exclude=__pycache__ -cf - . | tar -C "$copy" -xf -
 cd "$copy"
 
 cat >algos/algorithms/reversed_ring.c <<'C'

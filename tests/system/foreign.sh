@@ -81,6 +81,6 @@ else
     missing+=(lammps lammps-examples)
 fi
 [[ $checks -gt 0 ]] || skip "no foreign program: apt-get install ${missing[*]}"
-[[ ${#missing[@]} -eq 0 ]] || printf 'foreign.sh: left out, not installed: %s\n' "${missing[*]}"
+[[ ${#missing[@]} -eq 0 ]] || printf 'foreign.sh: skipped: not installed: %s\n' "${missing[*]}"
 printf '%d checks, %d failed\n' "$checks" "$wrong"
 [[ $wrong -eq 0 ]]

@@ -114,7 +114,7 @@ if mkdir "$group" 2>/dev/null && echo $((64 << 20)) >"$group/memory.limit_in_byt
     expect "they are refused" grep -q 'refused: bench: the host of rank 1 has too little memory' out
     expect "nothing is left behind" nothing_is_left
 else
-    printf 'jobs: cannot create a memory cgroup: skipping those checks\n'
+    printf 'jobs: skipped: out of memory: cannot create a memory cgroup\n'
 fi
 rmdir "$group" 2>/dev/null || true
 printf '%d checks\n' $checks

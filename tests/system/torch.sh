@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# torch.sh BUILD: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
+# torch.sh BUILD [suite]: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
+# With `suite` it runs PyTorch's own tests on the backend instead.
 # The environment takes 6 GB. It stays in the user's cache, and is brought up to date in each run.
 # shellcheck source=tests/experiments/scratch.sh
 source "$(dirname "$0")/../experiments/scratch.sh"
@@ -13,7 +14,12 @@ if ! "$newest" -m pip --version &>/dev/null; then
     done
 fi
 "$newest" -m pip --version &>/dev/null || skip "install python3-venv, which torch needs an environment from"
-timeout 1200 "$newest" -m pip install --quiet --no-compile --upgrade torch numpy transformers accelerate lightning \
+timeout 1200 "$newest" -m pip install --quiet --no-compile --upgrade torch numpy transformers accelerate lightning expecttest \
     >output 2>&1 ||
     skip "pip cannot install the newest torch: $(tail -n 1 output)"
+export PYTHONPATH=$root/python
+if [[ ${2-} == suite ]]; then
+    "$newest" "$root/tests/python/torch_suite.py" "$build"
+    exit
+fi
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState

@@ -43,7 +43,6 @@ shim_library(chorale_cuda_shim shim/shim.cpp ${kernels})
 shim_library(chorale_cuda_misuse misuse.cu)
 
 file(GLOB suites CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/test_kernels_*.c)
-add_custom_target(nn_kernels_tests)
 foreach(source ${suites} ${CMAKE_CURRENT_SOURCE_DIR}/test_shim.c)
     get_filename_component(stem ${source} NAME_WE)
     set(program nn_${stem})
@@ -51,7 +50,6 @@ foreach(source ${suites} ${CMAKE_CURRENT_SOURCE_DIR}/test_shim.c)
     target_link_libraries(${program} PRIVATE chorale_flags chorale_cuda_shim chorale_cuda_misuse chorale_nn
                           PkgConfig::CRITERION)
     set_target_properties(${program} PROPERTIES LINKER_LANGUAGE CXX)
-    add_dependencies(nn_kernels_tests ${program})
     chorale_test(nn.cuda.${stem} ${program})
 endforeach()
 
