@@ -1,5 +1,4 @@
-/* calibrate.c - fits latency (alpha), transfer time per byte (beta) and reduction time per byte (gamma). Negative
- * values are invalid, so least squares runs on every subset of these parameters. The best nonnegative fit wins. */
+/* calibrate.c - turns closed-form costs into the equations of equations.h, and judges their solution. */
 #include "sim/calibrate.h"
 
 #include <math.h>
@@ -7,31 +6,18 @@
 
 #include "algos/spec.h"
 #include "base/memory.h"
+#include "sim/equations.h"
 
 #define PARAMETERS 3 /* alpha, beta, gamma */
 #define LINEAR_TOLERANCE 1e-9
-#define SINGULAR 1e-9       /* a pivot below this value marks the system of equations as singular */
-#define ROUNDS 60           /* reweighting iterations */
-#define LEAST_RATIO 1e-3    /* lower limit for fitted time / measured time */
-#define LEAST_ERROR 1e-2    /* floor for a measurement's relative error, so that its weight (1 / error) is finite */
-#define BETTER (1.0 - 1e-9) /* a fit is better only if its error is below BETTER * the best error so far */
-#define LEAST_SPREAD 16     /* the largest measured vector must be at least this many times the smallest */
+#define LEAST_SPREAD 16 /* the largest measured vector must be at least this many times the smallest */
 /* For a reliable fit, latency and per-byte cost must each explain this fraction of at least one measured time. */
 #define LEAST_PART 0.25
 
-/* The equation "predicted time / measured time = 1" for one measurement.
- * The left side is the sum of share[k] * parameter[k]. */
-struct equation {
-    double share[PARAMETERS];
-    double weight;
-    size_t bytes;
-    int workers;
-};
-
 struct system {
-    struct equation *equation;
+    struct figures *shares; /* one equation for each usable row */
     size_t count;
-    double length[PARAMETERS]; /* Euclidean norm of each column */
+    struct fit_record record;
 };
 
 static double cost_with(const struct shape *shape, size_t bytes, double alpha, double beta, double gamma)
@@ -41,18 +27,15 @@ static double cost_with(const struct shape *shape, size_t bytes, double alpha, d
 }
 
 /* Build the equation for one measurement. Returns false if the cost formula is missing, zero or not linear. */
-static bool equation_of(const struct shape *shape, const struct calibration_row *row, struct equation *equation)
+static bool equation_of(const struct shape *shape, const struct calibration_row *row, struct figures *shares)
 {
     if (shape->algorithm->cost == NULL)
         return false;
     double coefficient[PARAMETERS];
     double sum = 0;
-    equation->weight = 1;
-    equation->bytes = row->bytes;
-    equation->workers = row->workers;
     for (int k = 0; k < PARAMETERS; k++) {
         coefficient[k] = cost_with(shape, row->bytes, k == 0, k == 1, k == 2);
-        equation->share[k] = coefficient[k] / row->time_s;
+        shares->value[k] = coefficient[k] / row->time_s;
         sum += coefficient[k];
     }
     /* Check that the cost is linear in (alpha, beta, gamma). Test two points, because one could match by chance. */
@@ -76,7 +59,13 @@ static enum status add_row(struct system *system, const struct calibration_row *
     if (spec.kind == SPEC_SCHEDULE) {
         TRY_TO(done, layout_flat(row->workers, &layout));
         TRY_TO(done, spec_shape(&spec, &layout, 0, row->bytes / sizeof(float), &shape));
-        system->count += equation_of(shape, row, &system->equation[system->count]);
+    }
+    if (shape != NULL && equation_of(shape, row, &system->shares[system->count])) {
+        struct fit_record *record = &system->record;
+        record->nodes = record->workers = (int)fmax(record->workers, row->workers);
+        record->smallest = fmin(record->smallest, (double)row->bytes);
+        record->largest = fmax(record->largest, (double)row->bytes);
+        system->count++;
     }
 done:
     shape_destroy(shape);
@@ -85,159 +74,15 @@ done:
     return status < 0 ? fail_context(status, "row %zu", number) : STATUS_OK;
 }
 
-static void measure_columns(struct system *system)
-{
-    for (int k = 0; k < PARAMETERS; k++) {
-        double sum = 0;
-        for (size_t i = 0; i < system->count; i++)
-            sum += system->equation[i].weight * system->equation[i].share[k] * system->equation[i].share[k];
-        system->length[k] = sqrt(sum);
-    }
-}
-
-/* Solve the normal equations `a` x = `b` of n unknowns by Cholesky's method; false when they are singular. */
-static bool solve(int n, double a[PARAMETERS][PARAMETERS], double b[PARAMETERS])
-{
-    for (int k = 0; k < n; k++) {
-        for (int j = 0; j < k; j++)
-            a[k][k] -= a[k][j] * a[k][j];
-        if (!(a[k][k] > SINGULAR))
-            return false;
-        a[k][k] = sqrt(a[k][k]);
-        for (int i = k + 1; i < n; i++) {
-            for (int j = 0; j < k; j++)
-                a[i][k] -= a[i][j] * a[k][j];
-            a[i][k] /= a[k][k];
-        }
-    }
-    for (int k = 0; k < n; k++) {
-        for (int j = 0; j < k; j++)
-            b[k] -= a[k][j] * b[j];
-        b[k] /= a[k][k];
-    }
-    for (int k = n - 1; k >= 0; k--) {
-        for (int j = k + 1; j < n; j++)
-            b[k] -= a[j][k] * b[j];
-        b[k] /= a[k][k];
-    }
-    return true;
-}
-
-/* Fit only the parameters in the bit mask `subset`. Returns false if the system is singular or a value is negative. */
-static bool fit_subset(const struct system *system, unsigned subset, double parameter[PARAMETERS])
-{
-    int column[PARAMETERS];
-    int n = 0;
-    for (int k = 0; k < PARAMETERS; k++) {
-        parameter[k] = 0;
-        if ((subset >> k & 1) != 0)
-            column[n++] = k;
-    }
-    double a[PARAMETERS][PARAMETERS] = {{0}};
-    double b[PARAMETERS] = {0};
-    for (int i = 0; i < n; i++) {
-        if (!(system->length[column[i]] > 0))
-            return false;
-        for (size_t e = 0; e < system->count; e++) {
-            const double *share = system->equation[e].share;
-            const double scaled = system->equation[e].weight * share[column[i]] / system->length[column[i]];
-            b[i] += scaled;
-            for (int j = 0; j <= i; j++)
-                a[i][j] += scaled * share[column[j]] / system->length[column[j]];
-        }
-    }
-    if (!solve(n, a, b))
-        return false;
-    for (int i = 0; i < n; i++) {
-        if (!(b[i] >= 0))
-            return false;
-        parameter[column[i]] = b[i] / system->length[column[i]];
-    }
-    return true;
-}
-
-static double error_of(const struct equation *equation, const double parameter[PARAMETERS])
-{
-    double sum = -1;
-    for (int k = 0; k < PARAMETERS; k++)
-        sum += equation->share[k] * parameter[k];
-    return fabs(sum);
-}
-
-static double squared_error(const struct system *system, const double parameter[PARAMETERS])
-{
-    double sum = 0;
-    for (size_t i = 0; i < system->count; i++) {
-        const double error = error_of(&system->equation[i], parameter);
-        sum += system->equation[i].weight * error * error;
-    }
-    return sum;
-}
-
-/* Reweight the rows, so that least squares minimises the sum of abs(log(fitted time / measured time)). Plain relative
- * errors would be sensitive to outliers and would favour estimates that are too low. */
-static void weigh(struct system *system, const double parameter[PARAMETERS])
-{
-    for (size_t i = 0; i < system->count; i++) {
-        struct equation *equation = &system->equation[i];
-        double ratio = 0;
-        for (int k = 0; k < PARAMETERS; k++)
-            ratio += equation->share[k] * parameter[k];
-        ratio = fmax(ratio, LEAST_RATIO);
-        const double off = fabs(log(ratio)), error = fabs(ratio - 1);
-        const double slope = error > LEAST_ERROR ? off / error : 1;
-        equation->weight = slope * slope / fmax(off, LEAST_ERROR);
-    }
-}
-
-static void fit(const struct system *system, double best[PARAMETERS])
-{
-    /* Each mask selects the parameters to fit: 1 = alpha, 2 = beta, 4 = gamma. On a tie, the earlier mask wins. */
-    static const unsigned subsets[] = {1, 2, 4, 3, 5, 6, 7};
-    double least = INFINITY;
-    for (size_t i = 0; i < sizeof subsets / sizeof subsets[0]; i++) {
-        double parameter[PARAMETERS];
-        if (!fit_subset(system, subsets[i], parameter))
-            continue;
-        const double error = squared_error(system, parameter);
-        if (error >= least * BETTER)
-            continue;
-        least = error;
-        for (int k = 0; k < PARAMETERS; k++)
-            best[k] = parameter[k];
-    }
-}
-
-static enum status record_of(const struct system *system, const double parameter[PARAMETERS], struct fit_record *record)
-{
-    double *error;
-    TRY(NEW(error, system->count));
-    *record = (struct fit_record){.smallest = INFINITY};
-    for (size_t i = 0; i < system->count; i++) {
-        const struct equation *equation = &system->equation[i];
-        error[i] = error_of(equation, parameter);
-        record->nodes = record->workers = (int)fmax(record->workers, equation->workers);
-        record->smallest = fmin(record->smallest, (double)equation->bytes);
-        record->largest = fmax(record->largest, (double)equation->bytes);
-    }
-    fit_record_errors(record, error, system->count);
-    free(error);
-    return STATUS_OK;
-}
-
 /* Refuse the fit unless the measurements include both latency-bound and bandwidth-bound vector sizes. */
-static enum status check_known(const struct system *system, const double parameter[PARAMETERS])
+static enum status check_known(const struct system *system, const struct figures *figures)
 {
-    size_t smallest = SIZE_MAX, largest = 0;
+    const size_t smallest = (size_t)system->record.smallest, largest = (size_t)system->record.largest;
     double least = 1, most = 0; /* minimum and maximum of latency / total time over the rows */
-    for (size_t i = 0; i < system->count; i++) {
-        const struct equation *equation = &system->equation[i];
-        const double latency = equation->share[0] * parameter[0],
-                     bytes = equation->share[1] * parameter[1] + equation->share[2] * parameter[2];
-        least = fmin(least, latency / (latency + bytes));
-        most = fmax(most, latency / (latency + bytes));
-        smallest = equation->bytes < smallest ? equation->bytes : smallest;
-        largest = equation->bytes > largest ? equation->bytes : largest;
+    for (const struct figures *shares = system->shares; shares < system->shares + system->count; shares++) {
+        const double latency = shares->value[0] * figures->value[0] / equations_ratio(shares, figures);
+        least = fmin(least, latency);
+        most = fmax(most, latency);
     }
     if (largest == smallest)
         return fail(STATUS_REFUSED, "all vectors have %zu B: measure more sizes with chorale bench --sizes=8..64M",
@@ -262,32 +107,29 @@ static enum status check_known(const struct system *system, const double paramet
 enum status calibrate_record(const struct calibration_row *rows, size_t count, struct cost_model *out,
                              struct fit_record *record)
 {
-    struct system system = {0};
-    double parameter[PARAMETERS] = {0};
-    TRY(NEW(system.equation, count));
-    enum status status = STATUS_OK;
+    struct system system = {.record.smallest = INFINITY};
+    double *errors = NULL;
+    enum status status;
+    TRY(NEW(system.shares, count));
+    TRY_TO(done, NEW(errors, count));
     for (size_t i = 0; i < count; i++)
         TRY_TO(done, add_row(&system, &rows[i], i + 1));
-    if (system.count == 0) {
-        status = fail(
-            STATUS_REFUSED,
-            "none of %zu rows uses an algorithm with a linear cost formula: measure ring, rd or rhd with at least 2 "
-            "workers, too",
-            count);
-        goto done;
-    }
-    for (int round = 0; round < ROUNDS; round++) {
-        if (round > 0)
-            weigh(&system, parameter);
-        measure_columns(&system);
-        fit(&system, parameter);
-    }
-    TRY_TO(done, check_known(&system, parameter));
-    TRY_TO(done, record_of(&system, parameter, record));
+    if (system.count == 0)
+        TRY_TO(done, fail(STATUS_REFUSED,
+                          "none of %zu rows uses an algorithm with a linear cost formula: measure ring, rd or rhd "
+                          "with at least 2 workers, too",
+                          count));
+    const struct figures fit = equations_solve_unguided(system.shares, system.count);
+    TRY_TO(done, check_known(&system, &fit));
+    for (size_t i = 0; i < system.count; i++)
+        errors[i] = fabs(equations_ratio(&system.shares[i], &fit) - 1);
+    *record = system.record;
+    fit_record_errors(record, errors, system.count);
     *out = (struct cost_model){
-        .latency_s = parameter[0], .seconds_per_byte = parameter[1], .reduce_s_per_byte = parameter[2]};
+        .latency_s = fit.value[0], .seconds_per_byte = fit.value[1], .reduce_s_per_byte = fit.value[2]};
 done:
-    free(system.equation);
+    free(errors);
+    free(system.shares);
     return status;
 }
 

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/names.h"
-#include "sim/fit/equations.h"
+#include "sim/equations.h"
 #include "sim/nccl_mpi.h"
 #include "sim/work.h"
 
