@@ -1,10 +1,11 @@
-/* cmd_calibrate.c - chorale calibrate: fits a platform to benchmark logs, or one link to chorale bench's JSON. */
+/* cmd_calibrate.c - chorale calibrate: fits a platform to benchmark logs, or one link to chorale bench's rows. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/file.h"
+#include "base/formats/records.h"
 #include "base/memory.h"
 #include "base/names.h"
 #include "cli/calibrate_job.h"
@@ -43,7 +44,7 @@ static const struct option options_table[] = {
     {.key = "rows", .type = OPTION_FLAG, .help = "write the rows that were read as CSV, and fit nothing"},
     {.key = "bench",
      .type = OPTION_STRING,
-     .help = "instead of --from: fit one latency, bandwidth and reduction cost to chorale bench --json"},
+     .help = "instead of --from: fit one latency, bandwidth and reduction cost to chorale bench's JSON or CSV"},
     {.key = "out", .type = OPTION_STRING, .help = "platform file to write (default: stdout)"},
     {.key = "name", .type = OPTION_STRING, .default_text = "calibrated", .help = "name of the platform"},
     {.key = "smallest",
@@ -70,74 +71,56 @@ struct rows {
 /* True if the row has no wrong results and used no compression. */
 static bool is_plain(const json_t *row)
 {
-    const char *wire = json_string_value(json_object_get(row, "wire"));
-    const char *dtype = json_string_value(json_object_get(row, "dtype"));
+    const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype");
     return (wire == NULL || dtype == NULL || strcmp(wire, dtype) == 0) &&
            !(json_number_value(json_object_get(row, "wrong")) > 0);
 }
 
 /* --inject can slow the network artificially, so all rows of one fit must have the same --inject value. */
-static enum status check_inject(const json_t *row, struct rows *rows)
+static enum status check_inject(const json_t *row, const char *path, struct rows *rows)
 {
-    const char *inject = json_string_value(json_object_get(row, "inject"));
+    const char *inject = record_word(row, "inject");
     if (rows->count == 0)
         rows->inject = inject;
     if ((inject == NULL) == (rows->inject == NULL) && (inject == NULL || strcmp(inject, rows->inject) == 0))
         return STATUS_OK;
-    return fail(STATUS_REFUSED, "some rows were measured with --inject=%s, others %s%s: fit them separately",
+    return fail(STATUS_REFUSED, "%s: some rows were measured with --inject=%s, others %s%s: fit them separately", path,
                 inject != NULL ? inject : rows->inject, inject != NULL && rows->inject != NULL ? "with " : "without",
                 inject != NULL && rows->inject != NULL ? rows->inject : "");
 }
 
-/* Tools that rewrite JSON turn 2 into 2.0 or "2". Returns NaN if the row has no such number. */
-static double number_of(const json_t *row, const char *key)
-{
-    const json_t *value = json_object_get(row, key);
-    double number = NAN;
-    if (json_is_string(value) && parse_real(json_string_value(value), &number) == STATUS_OK)
-        return number;
-    return json_is_number(value) ? json_number_value(value) : (double)NAN;
-}
-
-static enum status check_whole(double number, const char *key, double most, size_t row)
-{
-    if (number >= 0 && number <= most && floor(number) == number)
-        return STATUS_OK;
-    return fail(STATUS_FORMAT, "row %zu: \"%s\" is missing, or is not a whole number up to %.0f: remove the row",
-                row + 1, key, most);
-}
-
 /* Collect the valid measurements within the size range. */
-static enum status collect_rows(const json_t *document, size_t smallest, size_t largest, struct rows *rows)
+static enum status collect_rows(const json_t *all, const struct option_values *options, struct rows *rows)
 {
-    const json_t *all = json_is_array(document) ? document : json_object_get(document, "rows");
+    const char *path = option_text(options, "bench");
     size_t timed = 0;
     for (size_t i = 0; i < json_array_size(all); i++) {
         const json_t *row = json_array_get(all, i);
-        const char *name = json_string_value(json_object_get(row, "allreduce"));
-        const double time_us = number_of(row, "time_us"), bytes = number_of(row, "bytes");
-        if (name == NULL || isnan(time_us))
+        const char *name = record_word(row, "allreduce");
+        const double time_s = record_number(row, "time_us") * 1e-6;
+        double bytes = 0, workers = 0;
+        if (name == NULL || isnan(time_s))
             continue;
         timed++;
-        TRY(check_whole(bytes, "bytes", (double)SIM_BYTES_MOST, i));
-        if ((size_t)bytes < smallest || (size_t)bytes > largest || bytes == 0 || !is_plain(row))
+        if (record_whole(row, "bytes", 0, (double)SIM_BYTES_MOST, &bytes) < 0)
+            return records_blame(all, i, path);
+        if ((size_t)bytes < option_size(options, "smallest") || (size_t)bytes > option_size(options, "largest") ||
+            bytes == 0 || !is_plain(row))
             continue;
-        TRY(check_whole(number_of(row, "workers"), "workers", SIM_WORKERS_MOST, i));
-        TRY(check_inject(row, rows));
+        if (record_whole(row, "workers", 0, SIM_WORKERS_MOST, &workers) < 0)
+            return records_blame(all, i, path);
+        TRY(check_inject(row, path, rows));
         TRY(GROW(rows->row, rows->capacity, rows->count + 1));
-        rows->row[rows->count++] = (struct calibration_row){.allreduce = name,
-                                                            .workers = (int)number_of(row, "workers"),
-                                                            .bytes = (size_t)bytes,
-                                                            .time_s = time_us * 1e-6};
+        rows->row[rows->count++] = (struct calibration_row){name, (int)workers, (size_t)bytes, time_s};
     }
     if (timed == 0)
         return fail(STATUS_REFUSED,
-                    "no row has \"allreduce\" and \"time_us\": pass the output of chorale bench --json");
+                    "%s: no row has \"allreduce\" and \"time_us\": pass the output of chorale bench --json", path);
     if (rows->count == 0)
         return fail(STATUS_REFUSED,
-                    "all %zu rows are compressed, wrong, or outside --smallest and --largest: widen the range, or "
+                    "%s: all %zu rows are compressed, wrong, or outside --smallest and --largest: widen the range, or "
                     "measure again",
-                    timed);
+                    path, timed);
     return STATUS_OK;
 }
 
@@ -188,37 +171,25 @@ static enum status write_link(const struct option_values *options, const struct 
     return write_platform(options, &platform, &text);
 }
 
-static enum status read_bench(const char *path, json_t **document)
-{
-    char *text = NULL;
-    size_t length = 0;
-    json_error_t where;
-    TRY(file_read(path, FILE_MOST, &text, &length));
-    *document = json_loadb(text, length, 0, &where);
-    free(text);
-    return *document != NULL ? STATUS_OK
-                             : fail(STATUS_FORMAT, "%s:%d: %s: pass the output of chorale bench --json", path,
-                                    where.line, where.text);
-}
-
 static enum status fit_bench(const struct option_values *options)
 {
-    enum status status = STATUS_OK;
+    enum status status;
     struct rows rows = {0};
     struct cost_model model = {0};
     struct fit_record record = {0};
-    json_t *document = NULL;
+    json_t *all = NULL;
+    char *text = NULL;
+    size_t length = 0;
     const char *path = option_text(options, "bench");
-    TRY(read_bench(path, &document));
-    status = collect_rows(document, option_size(options, "smallest"), option_size(options, "largest"), &rows);
-    if (status >= 0)
-        status = calibrate_record(rows.row, rows.count, &model, &record);
-    if (status < 0)
-        TRY_TO(done, fail_context(status, "calibrate: %s", path));
-    status = write_link(options, &model, &record, &rows);
+    TRY(file_read(path, FILE_MOST, &text, &length));
+    TRY_TO(done, records_of_bench(text, path, &all));
+    TRY_TO(done, collect_rows(all, options, &rows));
+    status = calibrate_record(rows.row, rows.count, &model, &record);
+    status = status < 0 ? fail_context(status, "%s", path) : write_link(options, &model, &record, &rows);
 done:
     free(rows.row);
-    json_decref(document);
+    free(text);
+    json_decref(all);
     return status;
 }
 

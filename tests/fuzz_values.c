@@ -213,6 +213,7 @@ static const struct seed {
      "[{\"allreduce\": \"mpi\", \"workers\": 3, \"bytes\": 8, \"time_us\": 2, \"placement\": {\"nodes\": \"2+1\"}}]"},
     {try_costs, "Title\n\nAllreduce;workers;bytes;time_us\nring;2;1.024;12,25\n;;;\n\"rhd\";2;8;1.234,5"},
     {try_costs, "allreduce,workers,bytes,time_us,refused\r\n# note\r\nring, 2, \"1,024\", 12.25,\r\n"},
+    {try_costs, "{\"rows\": [{\"allreduce\": \"ring\", \"workers\": \"2\", \"bytes\": 1e3, \"time_us\": 2.5}]}"},
     {try_matrix, "W\n[[0.333333, 0.666666],\n [2/3 1/3]] # note\n"},
     {try_matrix, "0,25;0,75\r0,750001;2,5e-1\r"},
     {try_recipe, "# note\rsteps: 1e3\r--lr = \"10%\"\rjson\rprecision='BF16'\r"},

@@ -1,53 +1,13 @@
-/* costs.c - parses benchmark CSV into curves of time over vector size. */
+/* costs.c - turns benchmark rows into curves of time over vector size. */
 #include "algos/algorithms/costs.h"
 
-#include <float.h>
 #include <limits.h>
 #include <math.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/formats/table.h"
+#include "base/formats/records.h"
 #include "base/memory.h"
-
-enum column { COLUMN_SPEC, COLUMN_WORKERS, COLUMN_BYTES, COLUMN_TIME, COLUMN_REFUSED, COLUMNS };
-static const char *const column_names[COLUMNS] = {"allreduce", "workers", "bytes", "time_us", "refused"};
-
-struct reader {
-    struct table table;
-    const struct table_row *header;
-    size_t position[COLUMNS];   /* cell index of each column */
-    const char *field[COLUMNS]; /* of the current row */
-    struct costs *costs;
-};
-
-static enum status read_header(struct reader *reader, const struct table_row *row)
-{
-    reader->header = row;
-    for (int c = 0; c < COLUMNS; c++) {
-        reader->position[c] = table_column(row, column_names[c]);
-        if (reader->position[c] == row->cells && c != COLUMN_REFUSED)
-            return fail(STATUS_FORMAT, "the column %s is missing: use the output of chorale bench --format=csv",
-                        column_names[c]);
-    }
-    return STATUS_OK;
-}
-
-/* Keep the fields listed in enum column. */
-static enum status read_fields(struct reader *reader, const struct table_row *row)
-{
-    size_t cells = row->cells;
-    while (cells > reader->header->cells && row->cell[cells - 1][0] == '\0')
-        cells--;
-    /* Refuse incomplete rows: their last number may have lost digits. */
-    if (cells != reader->header->cells)
-        return fail(STATUS_FORMAT, "%zu fields instead of the header's %zu: remove the line, or measure again",
-                    row->cells, reader->header->cells);
-    for (int c = 0; c < COLUMNS; c++)
-        reader->field[c] = reader->position[c] < cells ? row->cell[reader->position[c]] : "";
-    return STATUS_OK;
-}
 
 static enum status find_curve(struct costs *costs, const char *spec, int workers, struct cost_curve **curve)
 {
@@ -80,56 +40,32 @@ static enum status add_point(struct cost_curve *curve, size_t bytes, double seco
     return STATUS_OK;
 }
 
-static enum status read_number(const struct reader *reader, enum column column, double least, double most,
-                               const char *expected, double *value)
+static enum status add_row(const json_t *row, struct costs *costs)
 {
-    const enum status status = table_number(&reader->table, reader->field[column], value);
-    if (status == STATUS_USAGE)
-        return fail_context(STATUS_FORMAT, "%s", column_names[column]);
-    if (status < 0 || !(*value >= least && *value <= most) || (column != COLUMN_TIME && floor(*value) != *value))
-        return fail(STATUS_FORMAT, "%s is \"%s\": expected %s", column_names[column], reader->field[column], expected);
-    return STATUS_OK;
-}
-
-static enum status add_row(struct reader *reader, const struct table_row *row)
-{
-    double workers = 0, bytes = 0, microseconds = 0;
+    const char *spec = record_word(row, "allreduce");
+    const double microseconds = record_number(row, "time_us");
+    double workers = 0, bytes = 0;
     struct cost_curve *curve;
-    /* Concatenated files repeat the header, possibly with different columns. */
-    if (reader->header == NULL || table_column(row, column_names[COLUMN_SPEC]) < row->cells)
-        return read_header(reader, row);
-    TRY(read_fields(reader, row));
-    if (reader->field[COLUMN_TIME][0] == '\0' || reader->field[COLUMN_REFUSED][0] != '\0')
+    if (record_member(row, "time_us") == NULL || record_member(row, "refused") != NULL)
         return STATUS_OK;
-    TRY(read_number(reader, COLUMN_WORKERS, 1, INT_MAX, "an integer >= 1", &workers));
-    TRY(read_number(reader, COLUMN_BYTES, 0, (double)LLONG_MAX, "an integer >= 0", &bytes));
-    TRY(read_number(reader, COLUMN_TIME, DBL_TRUE_MIN, DBL_MAX, "a number above 0", &microseconds));
-    TRY(find_curve(reader->costs, reader->field[COLUMN_SPEC], (int)workers, &curve));
+    TRY(record_whole(row, "workers", 1, INT_MAX, &workers));
+    TRY(record_whole(row, "bytes", 0, (double)LLONG_MAX, &bytes));
+    if (!(microseconds > 0))
+        return record_refuse(row, "time_us", "a number above 0");
+    TRY(find_curve(costs, spec != NULL ? spec : "", (int)workers, &curve));
     return add_point(curve, (size_t)bytes, microseconds * 1e-6);
-}
-
-static enum status read_all(const char *text, const char *name, struct reader *reader)
-{
-    enum status status = table_parse(text, name, column_names[COLUMN_SPEC], &reader->table);
-    if (status == STATUS_FORMAT && reader->table.separator == 0)
-        return fail(status, "%s: use the output of chorale bench --format=csv", status_message());
-    TRY(status);
-    for (size_t i = 0; i < reader->table.rows; i++) {
-        status = add_row(reader, &reader->table.row[i]);
-        if (status < 0)
-            return fail_context(status, "%s:%zu", name, reader->table.row[i].line);
-    }
-    if (reader->costs->count == 0)
-        return fail(STATUS_FORMAT, "%s: no row with a time in it: use the output of chorale bench --format=csv", name);
-    return STATUS_OK;
 }
 
 enum status costs_parse(const char *text, const char *name, struct costs *costs)
 {
-    struct reader reader = {.costs = costs};
+    json_t *rows = NULL;
     *costs = (struct costs){.count = 0};
-    const enum status status = read_all(text, name, &reader);
-    table_release(&reader.table);
+    enum status status = records_of_bench(text, name, &rows);
+    for (size_t i = 0; status >= 0 && i < json_array_size(rows); i++)
+        status = add_row(json_array_get(rows, i), costs) < 0 ? records_blame(rows, i, name) : STATUS_OK;
+    json_decref(rows);
+    if (status >= 0 && costs->count == 0)
+        return fail(STATUS_FORMAT, "%s: no row with a time in it: use the output of chorale bench --json", name);
     if (status < 0)
         costs_release(costs);
     return status;

@@ -1,4 +1,4 @@
-/* costs.h - measured times of schedules, parsed from the output of `chorale bench --format=csv`.
+/* costs.h - measured times of schedules, parsed from the JSON or the CSV of `chorale bench`.
  *
  * The columns allreduce, workers, bytes and time_us are required. A row is skipped if it has no time, or if its
  * `refused` column is set. If several rows have the same algorithm, worker count and size, the shortest time is used.

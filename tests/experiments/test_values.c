@@ -85,6 +85,32 @@ Test(values, calibrate_reads_rewritten_json)
     REFUSED("calibrate --bench=bench.json --smallest=1G", 2, "all 3 rows", "--smallest");
 }
 
+/* Real times vary, so the script replaces them: ring needs 20 us and 1 ns per byte, and naive twice as long. */
+Test(values, every_reader_takes_the_json_and_the_csv_of_bench)
+{
+    expect_script(
+        "bench() { \"$CHORALE\" bench -n 2 --allreduce=naive,ring --sizes=1000,10000,100000 --in-place=no \\\n"
+        "          --iters=1 -w 0 \"$@\"; }\n"
+        "bench --format=csv | awk -F, -v OFS=, 'NR > 1 {$9 = (20 + $4 / 1000) * ($1 ~ /ring/ ? 1 : 2)} 1' >csv\n"
+        "bench --json | awk '/\"allreduce\"/ {f = /ring/ ? 1 : 2} /\"bytes\"/ {b = $2 + 0}\n"
+        "                    /\"time_us\"/ {$2 = (20 + b / 1000) * f \",\"} 1' >json\n"
+        "for f in csv json; do\n"
+        "    \"$CHORALE\" explain -n 2 --bytes=8 --allreduce=auto:costs=$f | grep -c '^decided *ring, as measured'\n"
+        "    \"$CHORALE\" calibrate --bench=$f | sed \"s/ of $f;/;/\" >$f.fit\n"
+        "    \"$CHORALE\" calibrate --from=$f --rows >$f.rows\n"
+        "done\n"
+        "cmp csv.fit json.fit && cmp csv.rows json.rows && grep -c 'fitted to 6 rows' csv.fit && tail -n 1 csv.rows",
+        "1\n1\n1\nring,1,2,100000,120,\n");
+    program_write("cut", "allreduce,workers,bytes,time_us,wrong\nring,2,8,21,0\nring,2,1000,2");
+    REFUSED("calibrate --bench=cut", 1, "cut:3: 4 fields");
+    program_write("cut", "{\"rows\": [\n{\"allreduce\": \"ring\",");
+    REFUSED("explain --allreduce=auto:costs=cut", 1, "cut:2", "bench --json");
+    program_write("bad", "[{\"allreduce\": \"ring\", \"workers\": 2.5, \"bytes\": 8, \"time_us\": 1}]");
+    REFUSED("explain --allreduce=auto:costs=bad", 1, "bad: row 1: workers is \"2.5\"");
+    REFUSED("calibrate --bench=bad", 1, "bad: row 1: workers is \"2.5\"");
+    REFUSED("calibrate --from=bad", 1, "bad: row 1: workers is \"2.5\"");
+}
+
 Test(values, a_bucket_without_a_unit_warns)
 {
     program_write("small", "model m parameters=1k\ndevice d\nstep fixed=1ms per_image=1ms backward=0.5\n");

@@ -1,0 +1,171 @@
+/* records.c - see records.h. */
+#include "base/formats/records.h"
+
+#include <math.h>
+#include <string.h>
+
+#include "base/formats/table.h"
+#include "base/names.h"
+
+#define CURE "use the output of chorale bench --json or --format=csv"
+#define LINE "#line" /* the member that holds a CSV row's line number */
+
+/* Columns 0 to 3 are required. Columns 1 to 4 hold numbers. */
+enum { TIME = 3, WRONG, REFUSED, COLUMNS = 9 };
+static const char *const columns[COLUMNS] = {"allreduce", "workers", "bytes", "time_us", "wrong",
+                                             "refused",   "wire",    "dtype", "inject"};
+
+const json_t *record_member(const json_t *row, const char *names)
+{
+    const char *key;
+    json_t *value;
+    json_object_foreach((json_t *)row, key, value)
+    {
+        if (name_choose(key, names, NULL) >= 0 && !json_is_null(value) &&
+            (!json_is_string(value) || json_string_length(value) > 0))
+            return value;
+    }
+    return NULL;
+}
+
+const char *record_word(const json_t *row, const char *names)
+{
+    return json_string_value(record_member(row, names));
+}
+
+double record_number(const json_t *row, const char *names)
+{
+    const json_t *value = record_member(row, names);
+    double number = NAN;
+    if (json_is_string(value) && parse_real(json_string_value(value), &number) == STATUS_OK && isfinite(number))
+        return number;
+    return json_is_number(value) ? json_number_value(value) : (double)NAN;
+}
+
+enum status record_refuse(const json_t *row, const char *names, const char *expected)
+{
+    const char *word = record_word(row, names);
+    char number[32] = "";
+    if (!isnan(record_number(row, names)))
+        (void)snprintf(number, sizeof number, "%.15g", record_number(row, names));
+    return fail(STATUS_FORMAT, "%.*s is \"%.60s\": expected %s: correct or remove the row", (int)strcspn(names, "|"),
+                names, word != NULL ? word : number, expected);
+}
+
+enum status record_whole(const json_t *row, const char *names, int least, double most, double *value)
+{
+    char expected[64];
+    *value = record_number(row, names);
+    if (*value >= least && *value <= most && floor(*value) == *value)
+        return STATUS_OK;
+    (void)snprintf(expected, sizeof expected, "a whole number from %d to %.0f", least, most);
+    return record_refuse(row, names, expected);
+}
+
+enum status records_blame(const json_t *rows, size_t index, const char *name)
+{
+    const size_t line = (size_t)json_integer_value(json_object_get(json_array_get(rows, index), LINE));
+    return fail_context(STATUS_FORMAT, line > 0 ? "%s:%zu" : "%s: row %zu", name, line > 0 ? line : index + 1);
+}
+
+/* Returns false, and an empty array, if the text is not JSON. */
+static bool read_json(const char *text, json_t **rows, json_error_t *where)
+{
+    json_t *document = json_loads(text, 0, where);
+    const bool valid = document != NULL;
+    *rows = valid ? json_incref(json_is_array(document) ? document : json_object_get(document, "rows")) : json_array();
+    json_decref(document);
+    return valid;
+}
+
+/* A number becomes a JSON number, unless `as_text` is set. Returns STATUS_USAGE for an ambiguous comma. */
+static enum status add_cell(const struct table *table, const char *key, const char *cell, bool as_text, json_t *row)
+{
+    double value = 0;
+    const enum status status = as_text ? STATUS_FORMAT : table_number(table, cell, &value);
+    if (status == STATUS_USAGE)
+        return fail_context(status, "%s", key);
+    (void)json_object_set_new(row, key, status >= 0 ? json_number(value) : json_name(cell));
+    return STATUS_OK;
+}
+
+static enum status add_bench_row(const struct table *table, const struct table_row *line, size_t width,
+                                 const size_t *position, json_t *rows)
+{
+    size_t cells = line->cells;
+    while (cells > width && line->cell[cells - 1][0] == '\0')
+        cells--;
+    if (cells != width) /* The last number of an incomplete row may have lost digits. */
+        return fail(STATUS_FORMAT, "%zu fields instead of the header's %zu: remove the line, or measure again",
+                    line->cells, width);
+    if (line->cell[position[TIME]][0] == '\0' ||
+        (position[REFUSED] < width && line->cell[position[REFUSED]][0] != '\0'))
+        return STATUS_OK;
+    json_t *row = JSON_EXTEND(json_object(), {LINE, json_count(line->line)});
+    if (json_array_append_new(rows, row) != 0)
+        return fail(STATUS_NO_MEMORY, "no memory for the rows of a table");
+    for (int c = 0; c < COLUMNS; c++) {
+        const char *cell = position[c] < width ? line->cell[position[c]] : "";
+        TRY(add_cell(table, columns[c], cell, c == 0 || c > WRONG || strpbrk(cell, "0123456789") == NULL, row));
+    }
+    return STATUS_OK;
+}
+
+static enum status add_bench_rows(const struct table *table, const char *name, json_t *rows)
+{
+    size_t position[COLUMNS] = {0}, width = 0;
+    for (const struct table_row *line = table->row; line < table->row + table->rows; line++) {
+        /* Concatenated files repeat the header, possibly with different columns. */
+        const bool header = line == table->row || table_column(line, columns[0]) < line->cells;
+        width = header ? line->cells : width;
+        for (int c = 0; header && c < COLUMNS; c++) {
+            position[c] = table_column(line, columns[c]);
+            if (c <= TIME && position[c] == width)
+                return fail(STATUS_FORMAT, "%s:%zu: the column %s is missing: " CURE, name, line->line, columns[c]);
+        }
+        const enum status status = header ? STATUS_OK : add_bench_row(table, line, width, position, rows);
+        if (status < 0)
+            return fail_context(status == STATUS_USAGE ? STATUS_FORMAT : status, "%s:%zu", name, line->line);
+    }
+    return STATUS_OK;
+}
+
+enum status records_of_bench(const char *text, const char *name, json_t **rows)
+{
+    struct table table;
+    json_error_t where;
+    if (read_json(text, rows, &where))
+        return STATUS_OK;
+    enum status status = table_parse(text, name, columns[0], &table);
+    if (status >= 0)
+        status = add_bench_rows(&table, name, *rows);
+    if (status < 0 && (text[0] == '{' || text[0] == '['))
+        status = fail(STATUS_FORMAT, "%s:%d: %s: " CURE, name, where.line, where.text);
+    else if (status == STATUS_FORMAT && table.separator == 0)
+        status = fail(status, "%s: " CURE, status_message());
+    table_release(&table);
+    return status;
+}
+
+static enum status add_table_rows(const struct table *table, json_t *rows)
+{
+    const struct table_row *head = &table->row[0];
+    for (const struct table_row *line = head + 1; line < head + table->rows; line++) {
+        json_t *row = json_object();
+        if (json_array_append_new(rows, row) != 0)
+            return fail(STATUS_NO_MEMORY, "no memory for the rows of a table");
+        for (size_t k = 0; k < line->cells && k < head->cells; k++) /* A cell such as 2025_03_19 names a run. */
+            if (add_cell(table, head->cell[k], line->cell[k], strchr(line->cell[k], '_') != NULL, row) < 0)
+                return fail_context(STATUS_USAGE, "line %zu", line->line);
+    }
+    return STATUS_OK;
+}
+
+enum status records_of_table(const char *text, json_t **rows)
+{
+    struct table table = {0};
+    const bool tabular = !read_json(text, rows, NULL) && table_parse(text, "the table", "bytes", &table) >= 0;
+    const enum status status = tabular ? add_table_rows(&table, *rows) : STATUS_OK;
+    table_release(&table);
+    return status;
+}

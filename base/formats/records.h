@@ -1,0 +1,27 @@
+/* records.h - reads rows of measured times from JSON or from a table (table.h), as an array of JSON objects.
+ *
+ * JSON input is an array of objects, or an object whose member "rows" is one. Release *rows with json_decref(), even
+ * after a failure. It is NULL for JSON without rows, which jansson treats as an empty array. No function keeps state. */
+#ifndef CHORALE_BASE_RECORDS_H
+#define CHORALE_BASE_RECORDS_H
+
+#include "base/formats/json.h"
+
+/* Read the JSON or the CSV of chorale bench. A CSV needs the columns allreduce, workers, bytes and time_us, and keeps
+ * only these and wrong, wire, dtype and inject. Its header may repeat, and rows without a time or with `refused` are
+ * dropped. Returns STATUS_FORMAT for other text and for truncated rows. Messages begin with `name`. */
+enum status records_of_bench(const char *text, const char *name, json_t **rows) MUST_CHECK;
+/* Read JSON, or all columns of any table that has the column bytes. Other text gives no rows. */
+enum status records_of_table(const char *text, json_t **rows) MUST_CHECK;
+/* Prefix the latest error with `name`, and with the line or the number of row `index`. Returns STATUS_FORMAT. */
+enum status records_blame(const json_t *rows, size_t index, const char *name);
+
+/* `names` lists a member's possible names as "a|b". A missing, null or empty member gives NULL or NaN. */
+const json_t *record_member(const json_t *row, const char *names);
+const char *record_word(const json_t *row, const char *names);
+double record_number(const json_t *row, const char *names); /* 2, 2.0 and "2" are the same number */
+/* Both fail with STATUS_FORMAT and quote the member. record_whole() does so unless it is a whole number in the range. */
+enum status record_refuse(const json_t *row, const char *names, const char *expected);
+enum status record_whole(const json_t *row, const char *names, int least, double most, double *value) MUST_CHECK;
+
+#endif
