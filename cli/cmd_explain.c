@@ -5,6 +5,7 @@
 #include "algos/plan/plan.h"
 #include "algos/plan/traffic.h"
 #include "cli/common/counts.h"
+#include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
 #include "cli/common/tensors.h"
@@ -27,27 +28,14 @@ static const struct option options_table[] = {
      .type = OPTION_STRING,
      .default_text = "4",
      .help = "worker counts: 8 or 2,3,5 or 4..64:x2"},
-    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
-    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
+    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "bytes of the f32 vector, without --profile"},
     {.key = "collective",
      .type = OPTION_SPEC,
      .help = "explain this instead of an allreduce, e.g. broadcast:root=2 (see chorale list)"},
     {.key = "platform",
      .type = OPTION_STRING,
      .help = "cluster descriptions (names or files), used to estimate the algorithm's time in seconds"},
-    {.key = NULL},
-};
-
-static const struct option traffic_options[] = {
-    {.key = "profile",
-     .type = OPTION_STRING,
-     .help = "use the model of this profile (name or file) instead of --bytes"},
     {.key = "bucket", .type = OPTION_STRING, .default_text = "4M", .help = "bucket size in bytes, tensor, or all"},
-    {.key = "segment",
-     .type = OPTION_SIZE,
-     .default_text = DEFAULT_SEGMENT_TEXT,
-     .unit = "B",
-     .help = "size of the segments that are encoded separately; chorale train prints its own"},
     {.key = "wire", .type = OPTION_STRING, .help = "wire format (default f32, or the method's own)"},
     {.key = "steps",
      .type = OPTION_INT,
@@ -63,12 +51,14 @@ static const struct option traffic_options[] = {
     {.key = NULL},
 };
 
-static bool wants_traffic(const struct option_values *options, const struct spec *spec)
+/* Return the first given option that asks for the bytes of a training run, or NULL. */
+static const char *traffic_option(const struct option_values *options)
 {
-    for (const struct option *option = traffic_options; option->key != NULL; option++)
-        if (option_given(options, option->key))
-            return true;
-    return spec->kind == SPEC_METHOD && !spec_gathers(spec);
+    static const char *const keys[] = {"profile", "bucket", "segment", "wire", "steps", "seed", NULL};
+    const char *const *key = keys;
+    while (*key != NULL && !option_given(options, *key))
+        key++;
+    return *key;
 }
 
 static enum status add_bytes(const struct traffic_request *request, uint64_t run_steps, struct text *text)
@@ -144,9 +134,8 @@ static enum status read_specs(const struct option_values *options, struct spec *
         return read_algorithms(option_text(options, "allreduce"), specs, count);
     if (option_given(options, "allreduce"))
         return fail(STATUS_USAGE, "--collective: it replaces --allreduce: remove one of them");
-    for (const struct option *option = traffic_options; option->key != NULL; option++)
-        if (option_given(options, option->key))
-            return fail(STATUS_USAGE, "--%s: it applies only to --allreduce: remove it", option->key);
+    if (traffic_option(options) != NULL)
+        return fail(STATUS_USAGE, "--%s: it applies only to --allreduce: remove it", traffic_option(options));
     return spec_list_parse_collectives(option_text(options, "collective"), specs, count);
 }
 
@@ -174,7 +163,7 @@ static enum status explain_one(const struct option_values *options, const struct
     progress_begin(PROGRESS_STEADY, "explain: %d workers", workers);
     print_estimate(spec, &layout, tensors->parameters);
     TRY_TO(done, explain_spec(spec, &layout, tensors->parameters, 4, platform != NULL ? &model : NULL, text));
-    if (wants_traffic(options, spec))
+    if (traffic_option(options) != NULL || (spec->kind == SPEC_METHOD && !spec_gathers(spec)))
         status = add_traffic(options, spec, &layout, tensors, text);
 done:
     progress_end();
@@ -217,5 +206,5 @@ done:
 
 int cmd_explain(int argc, char **argv)
 {
-    return program_main(head, OPTION_TABLES(options_table, traffic_options), argc, argv, explain);
+    return program_main(head, OPTION_TABLES(options_table, prediction_options), argc, argv, explain);
 }

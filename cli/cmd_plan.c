@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/plan/traffic.h"
+#include "algos/plan/bucket.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
@@ -26,10 +26,6 @@ static const struct option options_table[] = {
      .min = 1,
      .max = SIM_WORKERS_MOST,
      .help = "number of workers"},
-    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 or 4+2 (default: from --platform)"},
-    {.key = "profile",
-     .type = OPTION_STRING,
-     .help = "compute times: a profile file, or a name in experiments/profiles/"},
     {.key = "parameters",
      .type = OPTION_INT,
      .min = 1,
@@ -40,28 +36,6 @@ static const struct option options_table[] = {
      .min = 1e-6,
      .max = 1e6,
      .help = "with --parameters: one worker's time for forward and backward, such as 1.2s"},
-    {.key = "batch",
-     .type = OPTION_INT,
-     .default_text = "32",
-     .unit = "images",
-     .min = 1,
-     .max = 65536,
-     .help = "batch size per worker"},
-    {.key = "accumulate",
-     .type = OPTION_INT,
-     .default_text = "1",
-     .min = 1,
-     .max = 4096,
-     .help = "batches per worker and step"},
-    {.key = "whole-tensors",
-     .type = OPTION_FLAG,
-     .help = "cut buckets as chorale train does, even if the profile lists no layers; slower"},
-    {.key = "segment",
-     .type = OPTION_SIZE,
-     .default_text = DEFAULT_SEGMENT_TEXT,
-     .unit = "B",
-     .help = "size of the segments that a message is split into"},
-    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
 
@@ -317,5 +291,5 @@ static enum status plan(const struct option_values *options)
 
 int cmd_plan(int argc, char **argv)
 {
-    return program_main(head, OPTION_TABLES(options_table), argc, argv, plan);
+    return program_main(head, OPTION_TABLES(options_table, prediction_options, simulator_options), argc, argv, plan);
 }

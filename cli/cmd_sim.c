@@ -44,22 +44,6 @@ static const struct option options_table[] = {
      .type = OPTION_STRING,
      .default_text = "1M",
      .help = "sizes of the f32 vector for chorale sim allreduce: 1M or 1K,1M or 1K..1G:x4"},
-    {.key = "profile",
-     .type = OPTION_STRING,
-     .help = "compute times for chorale sim train: a profile file, or a name in experiments/profiles/"},
-    {.key = "batch",
-     .type = OPTION_INT,
-     .default_text = "32",
-     .unit = "images",
-     .min = 1,
-     .max = 65536,
-     .help = "batch size per worker, for chorale sim train"},
-    {.key = "accumulate",
-     .type = OPTION_INT,
-     .default_text = "1",
-     .min = 1,
-     .max = 4096,
-     .help = "batches per worker and step, for chorale sim train"},
     {.key = "steps",
      .type = OPTION_INT,
      .default_text = "0",
@@ -82,19 +66,11 @@ static const struct option options_table[] = {
     {.key = "bucket",
      .type = OPTION_STRING,
      .help = "gradient bucket size in bytes, tensor, or all (default 4M with overlap, else all)"},
-    {.key = "whole-tensors",
-     .type = OPTION_FLAG,
-     .help = "cut buckets as chorale train does, even if the profile lists no layers; up to 10 times slower"},
     {.key = "overlap",
      .type = OPTION_CHOICE,
      .default_text = "bucket",
      .choices = "none|bucket",
      .help = "none = exchange after the backward pass; bucket = exchange each bucket when it is ready"},
-    {.key = "segment",
-     .type = OPTION_SIZE,
-     .default_text = DEFAULT_SEGMENT_TEXT,
-     .unit = "B",
-     .help = "size of the segments that a message is split into; 0 = no splitting"},
     {.key = "window",
      .type = OPTION_INT,
      .default_text = "4",
@@ -105,9 +81,6 @@ static const struct option options_table[] = {
      .type = OPTION_STRING,
      .help =
          "wire format (see chorale list); the platform states what encoding costs (default f32, or the method's own)"},
-    {.key = "nodes",
-     .type = OPTION_STRING,
-     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: from --platform)"},
     {.key = "overlap-reduction",
      .type = OPTION_CHOICE,
      .default_text = "yes",
@@ -121,7 +94,6 @@ static const struct option options_table[] = {
     {.key = "costs-out",
      .type = OPTION_STRING,
      .help = "write the times of chorale sim allreduce to this file, for auto:costs=FILE"},
-    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
 
@@ -631,8 +603,8 @@ int cmd_sim(int argc, char **argv)
         return program_error(fail(STATUS_USAGE,
                                   "sim%s%s: unknown or missing subcommand: use sim allreduce or sim train",
                                   what[0] != '\0' ? " " : "", what));
-    if (!program_options(head, OPTION_TABLES(options_table), help ? argc : argc - 1, help ? argv : argv + 1, &options,
-                         NULL, &exit_code))
+    if (!program_options(head, OPTION_TABLES(options_table, prediction_options, simulator_options),
+                         help ? argc : argc - 1, help ? argv : argv + 1, &options, NULL, &exit_code))
         return exit_code;
     struct run run = {.options = &options, .train = train, .json = option_flag(&options, "json"), .rows = json_array()};
     const enum status status = simulate(&run);

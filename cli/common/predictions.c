@@ -2,6 +2,43 @@
 #include "cli/common/predictions.h"
 
 #include "algos/plan/bucket.h"
+#include "algos/plan/traffic.h"
+
+const struct option prediction_options[] = {
+    {.key = "nodes",
+     .type = OPTION_STRING,
+     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: from --platform)"},
+    {.key = "profile",
+     .type = OPTION_STRING,
+     .help = "the model to train and its compute times: a profile file, or a name in experiments/profiles/"},
+    {.key = "segment",
+     .type = OPTION_SIZE,
+     .default_text = DEFAULT_SEGMENT_TEXT,
+     .unit = "B",
+     .help = "size of the segments that a message is split into and encoded in; 0 = no splitting"},
+    {.key = NULL},
+};
+
+const struct option simulator_options[] = {
+    {.key = "batch",
+     .type = OPTION_INT,
+     .default_text = "32",
+     .unit = "images",
+     .min = 1,
+     .max = 65536,
+     .help = "batch size per worker in training"},
+    {.key = "accumulate",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 1,
+     .max = 4096,
+     .help = "batches per worker and training step"},
+    {.key = "whole-tensors",
+     .type = OPTION_FLAG,
+     .help = "cut buckets as chorale train does, even if the profile lists no layers; up to 10 times slower"},
+    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
+    {.key = NULL},
+};
 
 json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,
                         const struct sim_result *result)

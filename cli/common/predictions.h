@@ -1,4 +1,4 @@
-/* predictions.h - the JSON rows that chorale sim and chorale plan share. All return a new reference, or NULL. */
+/* predictions.h - the options and the JSON rows that the predicting commands share. */
 #ifndef CHORALE_CLI_COMMON_PREDICTIONS_H
 #define CHORALE_CLI_COMMON_PREDICTIONS_H
 
@@ -6,7 +6,10 @@
 #include "sim/advice/trust.h"
 #include "sim/sim.h"
 
-/* The fields of any simulation of `count` floats. */
+extern const struct option prediction_options[]; /* of chorale sim, plan and explain */
+extern const struct option simulator_options[];  /* of chorale sim and plan */
+
+/* The fields of any simulation of `count` floats. Each function returns a new reference, or NULL. */
 json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,
                         const struct sim_result *result);
 json_t *trust_json(const struct trust *trust);
