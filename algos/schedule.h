@@ -121,7 +121,7 @@ enum goal {
     GOAL_REDUCE_SCATTER /* Worker r gets the sum of chunk r. Its other chunks are undefined. */
 };
 
-/* Properties that an algorithm declares. The verifier checks EQUAL_BITS, SAME_ORDER and WHOLE_INPUTS. */
+/* Properties that an algorithm declares. The verifier checks EQUAL_BITS, SAME_ORDER, WHOLE_INPUTS and ROTATES. */
 enum trait {
     TRAIT_ANY_SIZE = 1,        /* Any worker count works. */
     TRAIT_POWER_OF_TWO = 2,    /* The worker count must be a power of two. */
@@ -134,7 +134,10 @@ enum trait {
     TRAIT_EQUAL_BITS = 256,    /* All workers get bitwise identical results. */
     TRAIT_SAME_ORDER = 512,    /* All chunks add the workers' contributions in the same order. */
     TRAIT_WHOLE_INPUTS = 1024, /* Messages carry one worker's input or a final result, never a partial sum. */
-    TRAIT_NEEDS_FILE = 2048    /* The algorithm needs an input file, so --allreduce=all skips it. */
+    TRAIT_NEEDS_FILE = 2048,   /* The algorithm needs an input file, so --allreduce=all skips it. */
+    /* Worker r runs worker 0's ops, with r added to each peer and chunk, modulo their counts. The simulator then follows
+     * only one node. This trait counts only if the algorithm declares it, not if shape() copies it from another. */
+    TRAIT_ROTATES = 4096
 };
 
 /* An input file of an algorithm. The caller loads the file, because algos/ does no I/O. */
@@ -212,6 +215,11 @@ struct algorithm {
     /* For TRAIT_MIXING: compute to = W from, with one value per worker. The verifier proves that the ops apply W. */
     void (*mix)(const struct shape *shape, const double *from, double *to);
 };
+
+static inline bool shape_rotates(const struct shape *shape)
+{
+    return (shape->traits & shape->algorithm->traits & TRAIT_ROTATES) != 0;
+}
 
 /* Set *file to the input file given in option `key`, or to NULL if the option is unset. Returns STATUS_REFUSED if
  * spec_read_files() has not loaded the file. */

@@ -45,6 +45,7 @@ static const struct {
     {TRAIT_SAME_ORDER, "same-order"},
     {TRAIT_WHOLE_INPUTS, "whole-inputs"},
     {TRAIT_NEEDS_FILE, "needs-file"},
+    {TRAIT_ROTATES, "rotates"},
 };
 
 static json_t *options_json(const struct option *table)

@@ -1,17 +1,10 @@
 /* fold.c - finds the symmetry with which the fast engine follows only the first node or site (rounds.h). */
-#include "algos/spec.h"
 #include "sim/rounds.h"
-
-/* Checking this would cost as much as the simulation, so tests/sim/test_rounds.c does it for small teams. */
-bool fold_rotates(const struct shape *shape)
-{
-    return shape->algorithm == algorithm_find("ring");
-}
 
 int fold_period(const struct sim_request *request, const struct layout *layout, const struct shape *shape)
 {
     const int workers = layout->workers, per_node = workers / layout->nodes, site = request->platform->site_nodes;
-    if (!fold_rotates(shape) || request->site_of != NULL || workers % layout->nodes != 0)
+    if (!shape_rotates(shape) || request->site_of != NULL || workers % layout->nodes != 0)
         return workers;
     if (layout->nodes == 1)
         return 1;

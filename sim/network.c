@@ -7,7 +7,6 @@
 #include "algos/plan/traffic.h"
 #include "sim/engine.h"
 #include "sim/nccl_mpi.h"
-#include "sim/rounds.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
@@ -67,7 +66,7 @@ static bool matches(const struct network *network, const struct outcome *outcome
 
 static bool is_evened(const struct shape *shape, size_t count)
 {
-    return shape->workers >= EVEN_FROM && count >= shape->chunks && fold_rotates(shape);
+    return shape->workers >= EVEN_FROM && count >= shape->chunks && shape_rotates(shape);
 }
 
 static enum status count_bytes(const struct network *network, const struct shape *shape, struct outcome *outcome)

@@ -16,8 +16,6 @@ enum status rounds_run(const struct exchange *exchange, struct sim_result *resul
 
 /* ---- fold.c ---- */
 
-/* True if each worker runs worker 0's ops, with peers and chunks shifted by its rank. */
-bool fold_rotates(const struct shape *shape);
 /* Return the number of workers after which the schedule and the machine repeat, or all workers. */
 int fold_period(const struct sim_request *request, const struct layout *layout, const struct shape *shape);
 /* The same for an exchange, whose chunks must be equal, and whose start times and busy ports must repeat too. */

@@ -632,6 +632,8 @@ static enum status verify_all(const struct shape *shape, const struct scope *sco
             TRY(verify_half(shape, scope, &halves[i], result));
     if (result->fault == FAULT_NONE)
         check_traits(shape, result);
+    if (result->fault == FAULT_NONE && shape_rotates(shape))
+        TRY(verify_rotation(shape, result));
     if (result->fault == FAULT_NONE && result->equal_bits && shape->workers <= SMALL &&
         shape->algorithm->goal == GOAL_ALLREDUCE)
         TRY(verify_rounding(shape, scope, result));

@@ -1,10 +1,11 @@
-/* verify_emitted.c - static checks of emitted ops: unmatched messages and races between lanes. */
+/* verify_emitted.c - static checks of emitted ops: unmatched messages, races between lanes, and rotation. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "algos/interpreter/lane_order.h"
 #include "algos/interpreter/routes.h"
 #include "algos/verify/verify_internal.h"
+#include "base/hash.h"
 
 #define NONE UINT32_MAX
 
@@ -242,4 +243,48 @@ done:
     free(watcher.touches);
     lane_order_release(&watcher.order);
     return status;
+}
+
+/* ---- rotation ---- */
+
+struct rotation {
+    struct sink sink;
+    const struct shape *shape;
+    int rank;
+    uint64_t hash; /* of the worker's ops, shifted back by its rank */
+};
+
+static enum status hash_rotated(struct sink *sink, const struct op *op)
+{
+    struct rotation *rotation = (struct rotation *)sink;
+    const int workers = rotation->shape->workers;
+    const uint32_t chunks = rotation->shape->chunks, back = chunks - (uint32_t)rotation->rank % chunks;
+    const double fields[] = {
+        op->kind,          op->flags,
+        op->lane,          op->wait_lane,
+        op->lanes,         op->round,
+        op->wait_round,    op->weight,
+        op_dst_weight(op), op_is_message(op) ? (op->peer + workers - rotation->rank) % workers : 0};
+    rotation->hash = hash_bytes(rotation->hash, fields, sizeof fields);
+    for (int k = !op_has_src(op); k <= op_has_dst(op); k++) {
+        const struct range *range = k == 0 ? &op->src : &op->dst;
+        const uint32_t place[] = {range->buffer, range->chunks, range->chunk / chunks, (range->chunk + back) % chunks};
+        rotation->hash = hash_bytes(rotation->hash, place, sizeof place);
+    }
+    return STATUS_OK;
+}
+
+enum status verify_rotation(const struct shape *shape, struct verify_result *result)
+{
+    uint64_t first = 0;
+    for (int rank = 0; rank < shape->workers && result->fault == FAULT_NONE; rank++) {
+        struct rotation rotation = {.sink = {.op = hash_rotated}, .shape = shape, .rank = rank};
+        TRY(shape_emit_all(shape, rank, &rotation.sink));
+        first = rank == 0 ? rotation.hash : first;
+        if (rotation.hash != first)
+            verify_report(result, FAULT_TRAIT,
+                          "%s declares TRAIT_ROTATES, but the ops of worker %d are not those of worker 0 shifted by %d",
+                          shape->algorithm->name, rank, rank);
+    }
+    return STATUS_OK;
 }

@@ -16,4 +16,7 @@ enum status verify_matching(const struct shape *shape, struct verify_result *res
 /* Check for data races between lanes (streams). A WAIT or FENCE must order each pair of conflicting ops. */
 enum status verify_races(const struct shape *shape, struct verify_result *result) MUST_CHECK;
 
+/* Check the claim TRAIT_ROTATES. All ops must be well-formed. */
+enum status verify_rotation(const struct shape *shape, struct verify_result *result) MUST_CHECK;
+
 #endif

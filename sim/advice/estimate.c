@@ -128,7 +128,7 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
         made.bucket = bucket_sizes[k];
         made.overlap = made.bucket != BUCKET_WHOLE;
         made.segments = work.segments;
-        if (shape != NULL && rounds_is_possible(network, shape) && fold_rotates(shape))
+        if (shape != NULL && rounds_is_possible(network, shape) && shape_rotates(shape))
             made.segments *= ROUNDS_WORK * fold_period(network, network->layout, shape) / shape->workers;
         made.estimate_s = candidate_estimate(request, &made, 1, 1);
         TRY(GROW(list->row, list->capacity, list->count + 1));

@@ -1,4 +1,5 @@
 /* test_rounds.c - the fast engine and its folding, against the event engine. */
+#include "algos/verify/verify.h"
 #include "base/rng.h"
 #include "sim/rounds.h"
 #include "tests/sim/support.h"
@@ -109,45 +110,82 @@ Test(rounds, folds_a_ring_only_where_everything_repeats)
     }
 }
 
-struct listing {
-    struct sink sink;
-    struct op op[4];
-    int ops;
-};
-
-static enum status list_op(struct sink *sink, const struct op *op)
+/* A user's ring, whose chunks follow from the worker's place in it. */
+static enum status emit_own(const struct shape *shape, int place, int next, int previous, struct sink *sink)
 {
-    struct listing *listing = (struct listing *)sink;
-    cr_assert_lt(listing->ops, 4);
-    listing->op[listing->ops++] = *op;
-    return STATUS_OK;
+    const uint32_t p = shape->chunks, round = sink->round, sent = (uint32_t)place, first = shape->rounds / 2;
+    TRY(emit_send(sink, next, (sent + round) % p, 1));
+    return round < first ? emit_recv_reduce(sink, previous, (sent + round + 1) % p, 1, round + 1 == first)
+                         : emit_recv(sink, previous, (sent + round + 1) % p, 1);
 }
 
-static bool is_shifted(const struct op *first, const struct op *op, int rank, int workers)
+/* Each worker sends to the rank below it. */
+static enum status emit_backwards(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
 {
-    const struct range *a = op->kind == OP_SEND ? &first->src : &first->dst;
-    const struct range *b = op->kind == OP_SEND ? &op->src : &op->dst;
-    return op->kind == first->kind && op->peer == (first->peer + rank) % workers && a->chunks == 1 && b->chunks == 1 &&
-           (int)b->chunk == ((int)a->chunk + rank) % workers;
+    (void)round;
+    return emit_own(shape, rank, (rank + shape->workers - 1) % shape->workers, (rank + 1) % shape->workers, sink);
+}
+
+static int swapped(int rank)
+{
+    return rank == 2 ? 3 : rank == 3 ? 2 : rank;
+}
+
+/* The same ring with workers 2 and 3 swapped is correct, but does not rotate. */
+static enum status emit_swapped(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+{
+    const int p = shape->workers, place = swapped(rank);
+    (void)round;
+    return emit_own(shape, place, swapped((place + p - 1) % p), swapped((place + 1) % p), sink);
+}
+
+static struct shape own_ring(const struct algorithm *algorithm, int workers)
+{
+    const uint32_t p = (uint32_t)workers;
+    return (struct shape){.algorithm = algorithm,
+                          .workers = workers,
+                          .chunks = p,
+                          .rounds = 2 * (p - 1),
+                          .lanes = 1,
+                          .traits = TRAIT_ROTATES};
+}
+
+Test(rounds, folds_the_ring_of_a_user_if_it_declares_the_trait)
+{
+    const struct algorithm plain = {.name = "mine", .emit = emit_backwards};
+    const struct algorithm rotating = {.name = "mine", .traits = TRAIT_ROTATES, .emit = emit_backwards};
+    const struct shape declared = own_ring(&rotating, 36), copied = own_ring(&plain, 36);
+    const struct times before = {0};
+    struct verify_result result;
+    EXPECT_OK(verify_shape(&declared, &result));
+    cr_expect(result.ok, "%s", result.reason);
+    for (size_t p = 0; p < PLATFORMS; p++) {
+        const struct sim_request request = {.platform = platforms[p], .segment = 256, .overlap_reduction = true};
+        cr_expect_eq(compare(request, &declared, 7200, &before), SIM_FOLDED);
+        cr_expect_eq(compare(request, &copied, 7200, &before), SIM_SWEEP);
+    }
+}
+
+Test(rounds, verify_refuses_a_false_claim_to_rotate)
+{
+    struct algorithm algorithm = {.name = "mine", .emit = emit_swapped};
+    const struct shape shape = own_ring(&algorithm, 7);
+    struct verify_result result;
+    EXPECT_OK(verify_shape(&shape, &result));
+    cr_expect(result.ok, "%s", result.reason);
+    algorithm.traits = TRAIT_ROTATES;
+    EXPECT_OK(verify_shape(&shape, &result));
+    cr_expect(result.fault == FAULT_TRAIT && strstr(result.reason, "TRAIT_ROTATES, but the ops of worker 1") != NULL,
+              "%s", result.reason);
 }
 
 Test(rounds, what_is_folded_rotates)
 {
     for (int workers = 2; workers <= 13; workers++) {
         struct shape *shape = shape_of("ring", &star, workers, 1000);
-        bool rotates = fold_rotates(shape) && (int)shape->chunks == workers;
-        for (uint32_t round = 0; round < shape->rounds; round++) {
-            struct listing first = {.sink = {.op = list_op, .round = round}}, empty = first;
-            EXPECT_OK(shape->algorithm->emit(shape, 0, round, &first.sink));
-            for (int rank = 1; rank < workers; rank++) {
-                struct listing own = empty;
-                EXPECT_OK(shape->algorithm->emit(shape, rank, round, &own.sink));
-                rotates &= own.ops == first.ops;
-                for (int i = 0; i < own.ops; i++)
-                    rotates &= is_shifted(&first.op[i], &own.op[i], rank, workers);
-            }
-        }
-        cr_expect(rotates, "%d workers", workers);
+        struct verify_result result;
+        EXPECT_OK(verify_shape(shape, &result));
+        cr_expect(shape_rotates(shape) && result.ok, "%d workers: %s", workers, result.reason);
         shape_destroy(shape);
     }
 }
