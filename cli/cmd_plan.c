@@ -221,9 +221,10 @@ static void add_verdict(const struct planning *planning, struct text *text)
                    baseline, text);
     if (strcmp(advice->limit, "nothing") != 0)
         text_addf(text, "limit: %s; workers wait %.2f ms of each step\n", advice->limit, best->result.exposed_s * 1e3);
-    text_add(text, advice->changes.length > 0
-                       ? text_string(&advice->changes)
-                       : "4 times more or less bandwidth or latency would not change the winner by 5 %\n");
+    text_add(text,
+             advice->changes.length > 0
+                 ? text_string(&advice->changes)
+                 : "no other choice would be over 5 % faster if bandwidth or latency were 4 times higher or lower\n");
     if (best->steps > 0)
         text_add(text, "costly candidates, like the winner, were simulated for one step only (sim train --steps=1)\n");
     text_add(text, text_string(&advice->untried));
@@ -251,9 +252,9 @@ static enum status print_advice(const struct planning *planning)
     text_add(&text, "\n");
     add_verdict(planning, &text);
     if (advice->inexact.count > 0) {
-        text_add(
-            &text,
-            "\nThese change what is learnt. Each loses if it needs more than its extra steps for the same accuracy.\n");
+        text_add(&text,
+                 "\nThe next rows change what is learnt, so they may need more steps for the same accuracy.\n"
+                 "\"extra steps\" is how many more a row can take before it is slower than the best exact row.\n");
         add_table(&advice->inexact, false, &text);
     }
     text_add(

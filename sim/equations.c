@@ -4,10 +4,10 @@
 #include <math.h>
 
 enum { REWEIGHTINGS = 40, DESCENTS = 300, UNGUIDED_REWEIGHTINGS = 60, UNGUIDED_DESCENTS = 100000 };
-#define LEAST_ERROR 1e-2 /* keeps the weight of an exact row finite */
+#define LEAST_ERROR 1e-2 /* This floor keeps the weight of an exact row finite. */
 #define LEAST_RATIO 1e-3
-#define ALIKE 0.05      /* the weight of the relative difference of two slopes */
-#define STAYS 1e-3      /* the weight of the relative distance from the guess */
+#define ALIKE 0.05      /* This weight pulls neighbouring slopes together. */
+#define STAYS 1e-3      /* This weight pulls a figure towards its guess. */
 #define SMALL 0.05      /* In relative differences, a figure counts as at least this fraction of its guess. */
 #define CONVERGED 1e-14 /* The descent ends when it changes the fitted times by less than this fraction. */
 #define NOISE 1e-9      /* A figure that explains less than this fraction of the times is a rounding error. */

@@ -9,23 +9,24 @@
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
 
-#define EVENTS_MOST 4.6e6 /* the work of the simulations of exact candidates */
-#define EVENTS_OTHERS 2e6 /* besides, for the first bucket of other algorithms than the baselines */
-#define EVENTS_ONE 2.5e6  /* the most that is planned for one candidate */
-#define EVENTS_METHOD 3e6 /* for each inexact method, on many workers */
-#define EVENTS_QUICK 4e6
-#define EVENTS_FREE 1e5 /* Such small work is done even when the budget is spent. */
-#define EVENTS_COSTLY 1e6
+/* Work is counted in simulated events, so that the advice does not depend on the machine's speed. */
+#define EVENTS_MOST 4.6e6 /* All exact candidates share this budget. */
+#define EVENTS_OTHERS 2e6 /* This extra budget pays for the first simulation of each algorithm that is no baseline. */
+#define EVENTS_ONE 2.5e6  /* A candidate is skipped if it is expected to need more. */
+#define EVENTS_METHOD 3e6 /* On many workers, each inexact method has this budget. */
+#define EVENTS_QUICK 4e6  /* This budget replaces EVENTS_MOST for quick advice. */
+#define EVENTS_FREE 1e5   /* Such small work is done even when the budget is spent. */
+#define EVENTS_COSTLY 1e6 /* A simulation that has started may always use this many. */
 #define EVENTS_PER_SEGMENT 3.5
-#define DISTINCT_EXCHANGES 12 /* about so many buckets of a step are simulated, and the others reused */
-#define STEADY_STEPS 6        /* that sim_train() simulates of exact training */
-#define SMALL_WORK 2e4        /* up to this work, an algorithm is simulated with every bucket size */
-#define LEAST_TIE 0.01        /* of a step */
-#define MODEL_ERROR 0.07      /* between two schedules on the same links */
+#define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
+#define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */
+#define SMALL_WORK 2e4        /* An algorithm with at most this many segments is simulated with every bucket size. */
+#define LEAST_TIE 0.01        /* Step times that differ by less than this fraction always tie. */
+#define MODEL_ERROR 0.07      /* The ratio of two schedules' times on the same links has this relative error. */
 #define SCALE_MOST 1024.0
 #define CLEAR_LEAD 0.95
-#define HOPELESS 2.0           /* an estimate, as a multiple of the best step */
-enum { OTHER_ALGORITHMS = 4 }; /* simulated besides the baselines */
+#define HOPELESS 2.0           /* A candidate is skipped if its estimate exceeds this multiple of the best step time. */
+enum { OTHER_ALGORITHMS = 4 }; /* This many algorithms are simulated besides the baselines. */
 enum { MANY_WORKERS = 512 };   /* From here on, the engine's records exceed the cache, and events take twice as long. */
 
 /* A stable sort, in which times that differ only by rounding are equal. */

@@ -12,11 +12,11 @@
 #include "sim/work.h"
 
 enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */ };
-#define CACHE 24e6   /* bytes; chosen on Leonardo's times, which jump between 8 and 32 MiB */
-#define RAISE 0.05   /* the share by which a figure is first raised, to find its part in a time */
-#define SETTLED 0.98 /* a loss above this share of another is no better */
-#define BALANCED 1.1 /* the most bytes that a worker of a balanced schedule sends, divided by the fewest */
-#define EXACT 1e-3   /* the mean error at which a fit ends */
+#define CACHE 24e6   /* This cache size in bytes was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
+#define RAISE 0.05   /* A parameter is first raised by this fraction, to find how much it adds to a time. */
+#define SETTLED 0.98 /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
+#define BALANCED 1.1 /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
+#define EXACT 1e-3   /* The fit ends when its mean error falls below this value. */
 static const double piece_until[SLOPES - 1] = {64, 512, 4096, 32768, 262144, 2097152};
 /* TCP between nodes gets one slope for these pieces and the next. Rate limiters let short bursts pass, so a few small
  * messages seem faster than a stream of them can be. */
