@@ -1,7 +1,8 @@
 /* support_device.c - a device in plain C (support_device.h). */
-#define _GNU_SOURCE /* memfd_create */
+#define _GNU_SOURCE /* memfd_create, recursive mutexes */
 #include "tests/comm/support_device.h"
 
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,7 +15,7 @@
 
 #define PAGE ((size_t)4096)
 
-enum kind { COPY, REDUCE, MIX, SCALE, CONVERT, RECORD, ORDER };
+enum kind { COPY, REDUCE, MIX, SCALE, CONVERT, RECORD, ORDER, KERNEL };
 
 /* One recording of an event. */
 struct moment {
@@ -32,6 +33,7 @@ struct work {
     size_t terms, count;
     double weight;
     struct moment *moment;
+    struct mock_kernel *kernel;
     struct work *next;
     struct device_term term[DEVICE_TERMS];
 };
@@ -66,7 +68,7 @@ struct mock_device {
 
 struct mock_gpu {
     uint64_t key, drawn;
-    bool exports, hold;
+    bool exports, hold, lifelike;
     bool ignores[MOCK_ROLES][MOCK_ROLES], hasty[MOCK_ROLES];
     size_t planted, events, queues_made;
     struct known *known;
@@ -74,6 +76,17 @@ struct mock_gpu {
     struct mock_device *devices;
     char fault[256];
 };
+
+static pthread_mutex_t lock = PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP;
+
+static void unlock(const int *locked)
+{
+    (void)locked;
+    (void)pthread_mutex_unlock(&lock);
+}
+
+/* Hold the lock until the end of the block. */
+#define LOCK() const int locked __attribute__((cleanup(unlock), unused)) = pthread_mutex_lock(&lock)
 
 /* Abort if an allocation failed. */
 static void must(bool holds)
@@ -86,6 +99,10 @@ static void must(bool holds)
 
 static enum status fault(struct mock_gpu *gpu, const char *what)
 {
+    if (gpu->lifelike) {
+        fprintf(stderr, "mock device: %s\n", what);
+        abort();
+    }
     if (gpu->fault[0] == '\0')
         snprintf(gpu->fault, sizeof gpu->fault, "%s", what);
     return STATUS_OK; /* the test checks mock_gpu_fault() at its end */
@@ -112,9 +129,9 @@ static struct known *find(struct mock_gpu *gpu, const void *memory, size_t bytes
     return NULL;
 }
 
-/* Return the accessible alias of a range. Records a fault and returns NULL if the range is invalid. */
-static void *touch(struct mock_gpu *gpu, const void *memory, size_t bytes, bool host)
+void *mock_touch(struct mock_gpu *gpu, const void *memory, size_t bytes, bool host)
 {
+    LOCK();
     const struct known *k = find(gpu, memory, bytes);
     if (k == NULL || (k->kind != DEVICE && !host)) {
         (void)fault(gpu, k == NULL ? "work on unallocated or unpinned memory" : "kernel on host memory");
@@ -125,6 +142,7 @@ static void *touch(struct mock_gpu *gpu, const void *memory, size_t bytes, bool 
 
 static void *make_known(struct mock_gpu *gpu, unsigned char *memory, unsigned char *alias, size_t bytes, int kind)
 {
+    LOCK();
     struct known *k = calloc(1, sizeof *k);
     must(k != NULL);
     k->memory = memory;
@@ -146,7 +164,8 @@ static enum status mock_alloc(struct device *device, size_t bytes, void **memory
     void *alias = mmap(NULL, mapped, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     (void)close(fd);
     must(base != MAP_FAILED && alias != MAP_FAILED);
-    memset(alias, 0xff, mapped);
+    if (!gpu_of(device)->lifelike)
+        memset(alias, 0xff, mapped);
     *memory = make_known(gpu_of(device), base, alias, bytes, DEVICE);
     return STATUS_OK;
 }
@@ -154,6 +173,7 @@ static enum status mock_alloc(struct device *device, size_t bytes, void **memory
 /* Remove and return the range with this start address and kind. */
 static struct known *forget(struct mock_gpu *gpu, const void *memory, int kind)
 {
+    LOCK();
     for (struct known **at = &gpu->known; *at != NULL; at = &(*at)->next) {
         struct known *k = *at;
         if (k->memory != memory || (int)k->kind != kind)
@@ -177,7 +197,7 @@ static void mock_free(struct device *device, void *memory)
 
 static enum status mock_host_alloc(struct device *device, size_t bytes, void **memory)
 {
-    unsigned char *made = calloc(1, bytes);
+    unsigned char *made = calloc(1, bytes > 0 ? bytes : 1);
     must(made != NULL);
     *memory = make_known(gpu_of(device), made, made, bytes, PINNED);
     return STATUS_OK;
@@ -206,6 +226,7 @@ static void mock_host_unregister(struct device *device, void *memory)
 
 static enum status mock_export(struct device *device, void *memory, struct device_export *out)
 {
+    LOCK();
     struct mock_gpu *gpu = gpu_of(device);
     const struct known *k = find(gpu, memory, 1);
     if (!gpu->exports)
@@ -240,10 +261,10 @@ static void moment_give(struct moment *moment)
 static void run_reduction(struct mock_gpu *gpu, const struct work *w)
 {
     const size_t bytes = w->count * dtype_size(w->dtype);
-    void *out = touch(gpu, w->out, bytes, false);
-    const void *left = touch(gpu, w->first, bytes, false);
+    void *out = mock_touch(gpu, w->out, bytes, false);
+    const void *left = mock_touch(gpu, w->first, bytes, false);
     for (size_t k = 0; k < w->terms; k++) {
-        const void *right = touch(gpu, w->term[k].data, bytes, false);
+        const void *right = mock_touch(gpu, w->term[k].data, bytes, false);
         if (out == NULL || left == NULL || right == NULL)
             return;
         if (w->kind == MIX)
@@ -268,8 +289,8 @@ static void convert(enum dtype to_type, void *to, enum dtype from_type, const vo
 
 static void run_unary(struct mock_gpu *gpu, const struct work *w)
 {
-    void *out = touch(gpu, w->out, w->count * dtype_size(w->dtype), false);
-    const void *from = touch(gpu, w->first, w->count * dtype_size(w->from_type), false);
+    void *out = mock_touch(gpu, w->out, w->count * dtype_size(w->dtype), false);
+    const void *from = mock_touch(gpu, w->first, w->count * dtype_size(w->from_type), false);
     if (out == NULL || from == NULL)
         return;
     if (w->kind == SCALE)
@@ -280,8 +301,8 @@ static void run_unary(struct mock_gpu *gpu, const struct work *w)
 
 static void run_copy(struct mock_gpu *gpu, const struct work *w)
 {
-    void *out = touch(gpu, w->out, w->count, true);
-    const void *from = touch(gpu, w->first, w->count, true);
+    void *out = mock_touch(gpu, w->out, w->count, true);
+    const void *from = mock_touch(gpu, w->first, w->count, true);
     if (out != NULL && from != NULL)
         memmove(out, from, w->count);
 }
@@ -300,6 +321,8 @@ static void run_first(struct device_queue *queue)
         queue->last = NULL;
     if (w->kind == RECORD)
         w->moment->happened = true;
+    else if (w->kind == KERNEL)
+        w->kernel->run(w->kernel);
     else if (w->kind == COPY)
         run_copy(queue->gpu, w);
     else if (w->kind == REDUCE || w->kind == MIX)
@@ -307,6 +330,7 @@ static void run_first(struct device_queue *queue)
     else if (w->kind != ORDER)
         run_unary(queue->gpu, w);
     moment_give(w->moment);
+    free(w->kernel);
     free(w);
 }
 
@@ -348,8 +372,25 @@ static struct work *enqueue(struct device_queue *queue, enum kind kind)
     return w;
 }
 
+static void drain(struct device_queue *queue)
+{
+    LOCK();
+    while (queue->first != NULL && run_any(queue->gpu)) {
+    }
+    if (queue->first != NULL)
+        (void)fault(queue->gpu, "queues wait for each other");
+}
+
 static enum status mock_copy(struct device_queue *queue, void *to, const void *from, size_t bytes)
 {
+    LOCK();
+    const bool to_known = find(queue->gpu, to, 1) != NULL, from_known = find(queue->gpu, from, 1) != NULL;
+    if (queue->gpu->lifelike && !(to_known && from_known)) {
+        drain(queue);
+        memmove(to_known ? mock_touch(queue->gpu, to, bytes, true) : to,
+                from_known ? mock_touch(queue->gpu, from, bytes, true) : from, bytes);
+        return STATUS_OK;
+    }
     run_some(queue->gpu, 1);
     struct work *w = enqueue(queue, COPY);
     w->out = to;
@@ -370,6 +411,7 @@ static enum status set_terms(struct device_queue *queue, struct work *w, const s
 static enum status mock_reduce(struct device_queue *queue, enum dtype dtype, enum reduce_op op, void *out,
                                const void *first, const struct device_term *term, size_t terms, size_t count)
 {
+    LOCK();
     struct work *w = enqueue(queue, REDUCE);
     w->dtype = dtype;
     w->op = op;
@@ -382,6 +424,7 @@ static enum status mock_reduce(struct device_queue *queue, enum dtype dtype, enu
 static enum status mock_mix(struct device_queue *queue, enum dtype dtype, void *out, const void *first,
                             const struct device_term *term, size_t terms, size_t count)
 {
+    LOCK();
     const enum status status = mock_reduce(queue, dtype, REDUCE_SUM, out, first, term, terms, count);
     queue->last->kind = MIX;
     return status;
@@ -401,6 +444,7 @@ static struct work *enqueue_unary(struct device_queue *queue, enum kind kind, en
 static enum status mock_scale(struct device_queue *queue, enum dtype dtype, void *out, const void *from, double weight,
                               size_t count)
 {
+    LOCK();
     enqueue_unary(queue, SCALE, dtype, out, from, count)->weight = weight;
     return STATUS_OK;
 }
@@ -408,6 +452,7 @@ static enum status mock_scale(struct device_queue *queue, enum dtype dtype, void
 static enum status mock_convert(struct device_queue *queue, enum dtype to_type, void *to, enum dtype from_type,
                                 const void *from, size_t count)
 {
+    LOCK();
     enqueue_unary(queue, CONVERT, to_type, to, from, count)->from_type = from_type;
     return STATUS_OK;
 }
@@ -425,6 +470,7 @@ static struct device_queue *make_queue(struct mock_gpu *gpu, enum mock_role role
 
 static enum status mock_queue_create(struct device *device, struct device_queue **queue)
 {
+    LOCK();
     struct mock_device *mock = (struct mock_device *)device;
     *queue = make_queue(mock->gpu, (enum mock_role)(mock->queues++ % MOCK_COMPUTE));
     mock->gpu->queues_made++;
@@ -442,6 +488,7 @@ static void queue_remove(struct device_queue *queue)
 
 static void mock_queue_destroy(struct device_queue *queue)
 {
+    LOCK();
     if (queue == NULL)
         return;
     if (queue->first != NULL)
@@ -462,6 +509,7 @@ static void *mock_native(struct device_queue *queue)
 
 static enum status mock_event_create(struct device *device, struct device_event **event)
 {
+    LOCK();
     *event = calloc(1, sizeof **event);
     must(*event != NULL);
     (*event)->gpu = gpu_of(device);
@@ -471,6 +519,7 @@ static enum status mock_event_create(struct device *device, struct device_event 
 
 static void mock_event_destroy(struct device_event *event)
 {
+    LOCK();
     if (event == NULL)
         return;
     event->gpu->events--;
@@ -480,6 +529,7 @@ static void mock_event_destroy(struct device_event *event)
 
 static enum status mock_record(struct device_queue *queue, struct device_event *event)
 {
+    LOCK();
     struct moment *moment = calloc(1, sizeof *moment);
     must(moment != NULL);
     *moment = (struct moment){.users = 2, .of = queue->role};
@@ -491,6 +541,7 @@ static enum status mock_record(struct device_queue *queue, struct device_event *
 
 static enum status mock_order(struct device_queue *queue, struct device_event *event)
 {
+    LOCK();
     struct mock_gpu *gpu = queue->gpu;
     if (event->moment == NULL)
         return fault(gpu, "ordered after an event that was never recorded");
@@ -505,10 +556,11 @@ static enum status mock_order(struct device_queue *queue, struct device_event *e
 
 static enum status mock_query(struct device_event *event)
 {
+    LOCK();
     struct mock_gpu *gpu = event->gpu;
     run_some(gpu, 3);
     if (event->moment == NULL)
-        return fault(gpu, "queried an event that was never recorded");
+        return gpu->lifelike ? STATUS_OK : fault(gpu, "queried an event that was never recorded");
     if (!event->moment->happened && gpu->hasty[event->moment->of]) {
         gpu->planted++;
         return STATUS_OK;
@@ -518,6 +570,9 @@ static enum status mock_query(struct device_event *event)
 
 static enum status mock_wait(struct device_event *event)
 {
+    LOCK();
+    if (event->moment == NULL)
+        return event->gpu->lifelike ? STATUS_OK : fault(event->gpu, "waited for an event that was never recorded");
     while (!event->moment->happened)
         if (!run_any(event->gpu))
             return fail(STATUS_INTERNAL, "mock: queues wait for each other");
@@ -570,6 +625,14 @@ struct mock_gpu *mock_gpu_create(uint64_t seed)
     must(gpu != NULL);
     gpu->key = rng_key(seed, "mock", 0, 0);
     gpu->exports = true;
+    return gpu;
+}
+
+struct mock_gpu *mock_gpu_create_lifelike(uint64_t seed)
+{
+    struct mock_gpu *gpu = mock_gpu_create(seed);
+    gpu->lifelike = true;
+    gpu->exports = false;
     return gpu;
 }
 
@@ -645,7 +708,25 @@ size_t mock_gpu_pinned(const struct mock_gpu *gpu)
 
 void mock_read(struct mock_gpu *gpu, void *to, const void *memory, size_t bytes)
 {
-    const void *from = bytes > 0 ? touch(gpu, memory, bytes, false) : NULL;
+    const void *from = bytes > 0 ? mock_touch(gpu, memory, bytes, false) : NULL;
     if (from != NULL)
         memcpy(to, from, bytes);
+}
+
+void mock_launch(struct device *device, struct mock_kernel *kernel)
+{
+    LOCK();
+    run_some(gpu_of(device), 2);
+    enqueue(mock_compute(device), KERNEL)->kernel = kernel;
+}
+
+void mock_finish(struct device *device)
+{
+    drain(mock_compute(device));
+}
+
+bool mock_is_idle(struct device *device)
+{
+    LOCK();
+    return mock_compute(device)->first == NULL;
 }

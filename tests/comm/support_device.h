@@ -4,7 +4,7 @@
  * Queued work mostly runs when an event is queried. For most seeds one kind of queue is slow. Misuse is recorded as
  * a fault, and the first fault's message is kept.
  *
- * All devices of one mock GPU share its memory. The mock is not thread-safe. */
+ * All devices of one mock GPU share its memory. One lock makes all calls on devices, queues and events thread-safe. */
 #ifndef CHORALE_TESTS_COMM_SUPPORT_DEVICE_H
 #define CHORALE_TESTS_COMM_SUPPORT_DEVICE_H
 
@@ -18,6 +18,9 @@ enum mock_role { MOCK_IN, MOCK_WORK, MOCK_OUT, MOCK_COMPUTE, MOCK_ROLES };
 struct mock_gpu;
 
 struct mock_gpu *mock_gpu_create(uint64_t seed);
+/* A GPU for whole programs (tests/nn/toy). It allows all that device.h does: new memory is zeroed, a copy of unpinned
+ * memory blocks, and an event that was never recorded is complete. It has no exports, and aborts at the first fault. */
+struct mock_gpu *mock_gpu_create_lifelike(uint64_t seed);
 void mock_gpu_destroy(struct mock_gpu *gpu);
 struct device *mock_device_open(struct mock_gpu *gpu, int number); /* owned by the GPU */
 
@@ -37,5 +40,16 @@ size_t mock_gpu_pinned(const struct mock_gpu *gpu);     /* bytes of host memory 
 
 /* Read device memory immediately, without waiting for queued work. */
 void mock_read(struct mock_gpu *gpu, void *to, const void *memory, size_t bytes);
+/* Return an accessible address for a range of device memory, or also of pinned memory if `host` is set. Any other range
+ * is a fault, and gives NULL. */
+void *mock_touch(struct mock_gpu *gpu, const void *memory, size_t bytes, bool host);
+
+/* A kernel of the caller's own. It runs with the lock held, and is then released with free(). */
+struct mock_kernel {
+    void (*run)(struct mock_kernel *kernel);
+};
+void mock_launch(struct device *device, struct mock_kernel *kernel); /* on the compute queue */
+void mock_finish(struct device *device);                             /* returns when the compute queue is empty */
+bool mock_is_idle(struct device *device);                            /* true if it is empty now */
 
 #endif

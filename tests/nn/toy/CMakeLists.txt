@@ -1,5 +1,5 @@
 # A device module that needs no CUDA (toy.h). Select it with CHORALE_MODULES=BUILD/toy. Never installed.
-add_library(chorale_device_toy MODULE backend.c device.c)
+add_library(chorale_device_toy MODULE backend.c device.c ../../comm/support_device.c)
 target_link_libraries(chorale_device_toy PRIVATE chorale_flags chorale_nn)
 target_link_options(chorale_device_toy PRIVATE -Wl,--exclude-libs,ALL)
 set_target_properties(chorale_device_toy PROPERTIES PREFIX "" OUTPUT_NAME chorale-device-cuda C_VISIBILITY_PRESET hidden

@@ -55,7 +55,7 @@ static void close_backend(struct backend *backend)
 {
     if (backend == NULL)
         return;
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     backend_cpu.close(backend->cpu);
     free(backend->own);
     free(backend);
@@ -63,20 +63,20 @@ static void close_backend(struct backend *backend)
 
 static enum status to_native(struct backend *backend, const float *canonical, float *native)
 {
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     return backend_cpu.to_native(backend->cpu, canonical, floats(native, backend->model->parameters));
 }
 
 static enum status to_canonical(struct backend *backend, const float *native, float *canonical)
 {
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     return backend_cpu.to_canonical(backend->cpu, floats(native, backend->model->parameters), canonical);
 }
 
 /* ---- a step ---- */
 
 struct step {
-    struct toy_work work;
+    struct mock_kernel work;
     struct backend *backend;
     const float *parameters;
     float *state, *gradients; /* gradients NULL: write to backend->own */
@@ -91,36 +91,35 @@ static void must(enum status status)
 }
 
 /* The images are read only when the queue reaches the step. */
-static void run_step(struct toy_work *work)
+static void run_step(struct mock_kernel *work)
 {
     const struct step *step = (struct step *)work;
     struct backend *backend = step->backend;
     const struct model *model = backend->model;
     struct step_result *result = &backend->result[backend->done % SLOTS];
     float *gradients = step->gradients != NULL ? floats(step->gradients, model->parameters) : backend->own;
-    if (toy_touch(step->batch.canonical, 1, true) == NULL || toy_touch(step->batch.labels, 1, true) == NULL)
-        toy_fault("images in memory that is not pinned");
+    (void)toy_touch(step->batch.canonical, 1, true); /* It aborts unless the memory is pinned. */
+    (void)toy_touch(step->batch.labels, 1, true);
     must(backend_cpu.step(backend->cpu, floats(step->parameters, model->parameters), floats(step->state, model->state),
                           &step->batch, gradients, NULL));
     must(backend_cpu.collect(backend->cpu, result));
     result->updates_finite = backend->finite;
-    if ((long long)backend->done == toy_settings()->nan && toy_local_rank(backend->device) == 0)
+    if ((long long)backend->done == toy_settings()->nan && toy_local_rank() == 0)
         result->loss = NAN; /* The gradient stays finite, so other workers can't detect this. */
-    if (toy_settings()->limit >= 0 && step->loss_scale > (float)toy_settings()->limit &&
-        toy_local_rank(backend->device) % 2 == 1)
+    if (toy_settings()->limit >= 0 && step->loss_scale > (float)toy_settings()->limit && toy_local_rank() % 2 == 1)
         gradients[model->parameters - 1] = INFINITY; /* in the first bucket that backward finishes */
     backend->done++;
 }
 
 /* Copies a range of gradients into the arena. Until then, the range holds the previous exchange's result. */
 struct piece {
-    struct toy_work work;
+    struct mock_kernel work;
     const float *from;
     float *gradients;
     size_t begin, end;
 };
 
-static void run_piece(struct toy_work *work)
+static void run_piece(struct mock_kernel *work)
 {
     const struct piece *piece = (struct piece *)work;
     float *to = floats(piece->gradients + piece->begin, piece->end - piece->begin);
@@ -136,7 +135,7 @@ static enum status enqueue_pieces(struct backend *backend, float *gradients, con
         TRY(NEW(piece, 1));
         *piece = (struct piece){
             .work = {.run = run_piece}, .from = backend->own, .gradients = gradients, .begin = begin, .end = end};
-        toy_enqueue(backend->device, &piece->work);
+        mock_launch(backend->device, &piece->work);
         TRY(watch->ready(watch->context, begin));
         end = begin;
     }
@@ -159,7 +158,7 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
                           .gradients = watch == NULL ? gradients : NULL,
                           .batch = *batch,
                           .loss_scale = backend->loss_scale};
-    toy_enqueue(backend->device, &step->work);
+    mock_launch(backend->device, &step->work);
     backend->enqueued++;
     return watch != NULL ? enqueue_pieces(backend, gradients, watch) : STATUS_OK;
 }
@@ -169,7 +168,7 @@ static enum status collect(struct backend *backend, struct step_result *result)
     if (backend->enqueued == backend->collected)
         return fail(STATUS_INTERNAL, "collect: no step is uncollected");
     if (backend->done == backend->collected)
-        toy_finish(backend->device);
+        mock_finish(backend->device);
     *result = backend->result[backend->collected++ % SLOTS];
     return STATUS_OK;
 }
@@ -177,7 +176,7 @@ static enum status collect(struct backend *backend, struct step_result *result)
 /* ---- update ---- */
 
 struct update_work {
-    struct toy_work work;
+    struct mock_kernel work;
     struct backend *backend;
     struct optimizer_settings settings;
     struct update update;
@@ -203,7 +202,7 @@ static void update_tensor(const struct update_work *of, size_t offset, size_t co
                                                                                 decay);
 }
 
-static void run_update(struct toy_work *work)
+static void run_update(struct mock_kernel *work)
 {
     const struct update_work *of = (struct update_work *)work;
     const struct optimizer_settings *by = &of->settings;
@@ -226,18 +225,18 @@ static enum status enqueue_update(struct backend *backend, const struct optimize
     TRY(NEW(work, 1));
     *work =
         (struct update_work){.work = {.run = run_update}, .backend = backend, .settings = *settings, .update = *update};
-    toy_enqueue(backend->device, &work->work);
+    mock_launch(backend->device, &work->work);
     return STATUS_OK;
 }
 
 struct combine_work {
-    struct toy_work work;
+    struct mock_kernel work;
     struct backend *backend;
     struct combination sum;
     bool checked;
 };
 
-static void run_combine(struct toy_work *work)
+static void run_combine(struct mock_kernel *work)
 {
     const struct combine_work *of = (struct combine_work *)work;
     struct combination sum = of->sum;
@@ -259,13 +258,13 @@ static enum status enqueue_combine(struct backend *backend, const struct combina
     struct combine_work *work;
     TRY(NEW(work, 1));
     *work = (struct combine_work){.work = {.run = run_combine}, .backend = backend, .sum = *sum, .checked = checked};
-    toy_enqueue(backend->device, &work->work);
+    mock_launch(backend->device, &work->work);
     return STATUS_OK;
 }
 
 static enum status updates_finite(struct backend *backend, bool *finite)
 {
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     *finite = backend->finite;
     return STATUS_OK;
 }
@@ -274,7 +273,7 @@ static enum status updates_finite(struct backend *backend, bool *finite)
 
 static enum status is_finite(struct backend *backend, float *gradients, bool *finite)
 {
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     const float *values = floats(gradients, backend->model->parameters);
     *finite = true;
     for (size_t i = 0; i < backend->model->parameters; i++)
@@ -284,7 +283,7 @@ static enum status is_finite(struct backend *backend, float *gradients, bool *fi
 
 static enum status zero(struct backend *backend, float *gradients)
 {
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     memset(floats(gradients, backend->model->parameters), 0, backend->model->parameters * sizeof *gradients);
     return STATUS_OK;
 }
@@ -302,7 +301,7 @@ static enum status evaluate(struct backend *backend, const float *parameters, co
     const struct model *model = backend->model;
     if (backend->enqueued != backend->collected)
         return fail(STATUS_INTERNAL, "evaluate: a step is uncollected");
-    toy_finish(backend->device);
+    mock_finish(backend->device);
     return backend_cpu.evaluate(backend->cpu, floats(parameters, model->parameters), floats(state, model->state), batch,
                                 sum);
 }

@@ -1,8 +1,7 @@
 /* toy.h - a chorale-device-cuda.so that needs neither a GPU nor CUDA. Select it with CHORALE_MODULES=BUILD/toy.
  *
- * Host access to device memory faults; the toy itself uses a second mapping. Queues run lazily, in a random legal
- * order. Steps run the cpu backend from the compute queue. Training is therefore bit-identical to --device=cpu if
- * the trainer synchronises correctly. One lock makes all calls thread-safe.
+ * Its memory, queues and events are those of the mock GPU (tests/comm/support_device.h). Steps run the cpu backend from
+ * the compute queue. Training is therefore bit-identical to --device=cpu if the trainer synchronises correctly.
  *
  * CHORALE_TOY holds space-separated settings:
  *     seed=N   random order of the queues
@@ -17,8 +16,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "comm/machine/device.h"
 #include "nn/backend.h"
+#include "tests/comm/support_device.h"
 
 struct toy_settings {
     uint64_t seed;
@@ -30,19 +29,9 @@ const struct toy_settings *toy_settings(void);
 /* Print a message and abort. Used for misuse that a real device would not report. */
 _Noreturn void toy_fault(const char *what);
 
+/* A process has one open device at a time. */
 enum status toy_open(const struct device_request *request, struct device **device);
-
-/* A work item for the compute queue. It runs with the lock held and is then released with free(). */
-struct toy_work {
-    void (*run)(struct toy_work *work);
-    struct toy_work *next; /* managed by the queue */
-};
-void toy_enqueue(struct device *device, struct toy_work *work);
-/* Wait until the compute queue is empty. */
-void toy_finish(struct device *device);
-int toy_local_rank(const struct device *device);
-/* Return an accessible address for a range of device memory, or also of pinned memory if `host` is set. Hold the
- * lock, unless no other thread is running. */
-void *toy_touch(const void *memory, size_t bytes, bool host);
+int toy_local_rank(void);
+void *toy_touch(const void *memory, size_t bytes, bool host); /* mock_touch() on the open device */
 
 #endif
