@@ -111,6 +111,9 @@ class Program:
     def options(self):
         for command in re.findall(r"^  ([a-z]+)  ", self.run("--help").stdout, re.M):
             yield f"command {command}"
+            for flag in "-h", "--help":
+                if self.run(command, flag).stdout.startswith("usage:"):
+                    yield from (f"flag {command} {flag}", f"flag {command} --help without a value")
             text = self.run(command, "--help=all").stdout or self.run(command, "--help").stdout
             for words in re.findall(rf"^(?:usage:)? +chorale {command} ([a-z|]+) ", text, re.M):
                 yield from (f"command {command} {word}" for word in words.split("|"))
@@ -122,10 +125,9 @@ class Program:
                     yield from (f"value {command} {flag}={word}" for word in value.split("|") if word)
 
     def sweep_options(self):
-        yield from ("flag sweep --help", "flag sweep --help without a value")
         for option in json_options(self.run("sweep", "--help=json").stdout) or []:
             yield from (f"flag sweep {flag}" for flag in flags(option))
-            yield (f"flag sweep --{option['key']} without a value" if option.get("type") == "flag" else
+            yield (f"flag sweep --{option['key']} without a value" if option["type"] == "flag" else
                    f"value sweep --{option['key']}=...")
 
     def file_words(self):

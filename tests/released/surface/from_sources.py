@@ -69,11 +69,9 @@ def is_experiment(root, path):
 
 
 def script_flags(root, path):
-    if is_experiment(root, path) or path == root / "experiments/sweep.sh":
+    if is_experiment(root, path) or path in (root / "experiments/sweep.sh", root / "plots/plot.py"):
         command = [sys.executable, path] if path.suffix == ".py" else [path]
         options = json_options(output(*command, "--help=json"))
-        if options is None and path.name == "sweep.sh":
-            return re.findall(r"^  (--[a-z-]+)", output(path, "--help"), re.M)
         if options is None:
             sys.exit(f"surface: {path} --help=json printed no JSON: run it to see why")
         return [flag for option in options for flag in flags(option)]
