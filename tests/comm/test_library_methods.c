@@ -598,16 +598,16 @@ Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
     FAILS(chorale_method_open(NULL, &options, &method), CHORALE_USAGE, "ethernet-1g");
 }
 
-/* ---- states of release 81d4c50 ---- */
+/* ---- states of the releases ---- */
 
 /* Load the release's states, and pass through states of this version. The group is NULL for simulated workers. */
-static void resume_released(chorale_group *group, const struct released_state *run)
+static void resume_released(chorale_group *group, const char *release, const struct released_state *run)
 {
     const chorale_method_options options = states_options(run);
     const int first = group != NULL ? chorale_rank(group) : 0, end = group != NULL ? first + 1 : STATES_WORKERS;
     char path[4096], stored[16384], state[4096];
     chorale_method *before, *after;
-    (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/released/81d4c50/states/%s", run->file);
+    (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/released/%s/states/%s", release, run->file);
     FILE *file = fopen(path, "rb");
     MUST(file != NULL);
     const size_t length = fread(stored, 1, sizeof stored, file), model = STATES_COUNT * sizeof(float);
@@ -629,22 +629,29 @@ static void resume_released(chorale_group *group, const struct released_state *r
         if (memcmp((const char *)chorale_method_parameters(after, rank),
                    stored + STATES_WORKERS * bytes + (size_t)rank * model, model) != 0)
             player_fail(__LINE__, run->file);
-    MUST(strcmp(run->file, "rhd") != 0 || strstr(chorale_method_describe(after)->method, "order=far") != NULL);
+    const bool far = strstr(chorale_method_describe(after)->method, "order=far") != NULL;
+    MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     chorale_method_close(after);
+}
+
+static void resume_every_state(chorale_group *group)
+{
+    for (size_t k = 0; k < RELEASED_STATES; k++) {
+        resume_released(group, "81d4c50", &released_states[k]);
+        resume_released(group, "0.3.0", &released_states[k]);
+    }
 }
 
 static void resume_all_released(struct player *p)
 {
     chorale_group *group = player_open(p);
-    for (size_t k = 0; k < RELEASED_STATES; k++)
-        resume_released(group, &released_states[k]);
+    resume_every_state(group);
     OK(chorale_close(group));
 }
 
 Test(released, states_reach_the_bits_of_their_release)
 {
-    for (size_t k = 0; k < RELEASED_STATES; k++)
-        resume_released(NULL, &released_states[k]);
+    resume_every_state(NULL);
     cr_assert(players_run(STATES_WORKERS, -1, resume_all_released));
 }
 

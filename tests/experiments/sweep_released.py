@@ -8,16 +8,15 @@ import re
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import unittest
+from unittest import mock
+
+import origin
+
+from chorale.plots import released, runs
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path[:0] = [os.path.join(ROOT, "plots"), os.path.join(ROOT, "experiments", "sweep")]
-import origin  # noqa: E402
-import released  # noqa: E402
-import runs  # noqa: E402
-
 FAR = "recursive-halving-doubling:order=far"
 GOSSIP = {"e98d41f": "gossip:graph=[one-peer-exponential:over=workers]", "81d4c50": "gossip"}
 WORDS = "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic --cell-seconds=0".split()
@@ -41,7 +40,7 @@ class Released(unittest.TestCase):
         processor = f"processor={re.sub(r'[^A-Za-z0-9.]+', '-', origin.processor())}*{origin.cores()}"
         text = re.sub(r"processor=[\w.-]+\*2", processor, origin.read(stored(release)).decode())
         with open(os.path.join(folder, "runs.csv"), "w", encoding="utf-8") as file:
-            file.write(text.replace("laptop", socket.gethostname()))
+            file.write(re.sub("laptop|example", socket.gethostname(), text))
         return folder
 
     def sweep(self, folder, *words):
@@ -85,6 +84,43 @@ class Released(unittest.TestCase):
                 ran = ["recursive-halving-doubling", *(["gossip"] if release == "e98d41f" else [])]
                 self.assertEqual(re.findall(r"\] simulated (\S+) on 3", said), ran)
 
+    def test_a_table_of_0_3_0_is_read_whole(self):
+        old, new = raw(stored("0.3.0")), runs.load(stored("0.3.0"))
+        self.assertEqual((len(old), list(old[0]), old[0]["table_version"]), (6, runs.COLUMNS[:61], "3"))
+        self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+
+    def test_half_finished_sweeps_resume(self):
+        """The sweep of 0.3.0 was interrupted after 6 of its 8 cells. The older tables are cut there."""
+        for release, allreduce, cells, done in (
+            ("e98d41f", "ring rhd:order=far", 6, 5),  # Its gossip did not overlap, so that row needs --overlap=none.
+            ("81d4c50", "ring rhd:order=far gossip", 8, 6),
+            ("0.3.0", "ring rhd gossip", 8, 6),
+        ):
+            with self.subTest(release):
+                folder = self.copy(release)
+                table = os.path.join(folder, "runs.csv")
+                lines = origin.read(table).splitlines(keepends=True)
+                with open(table, "wb") as file:
+                    file.writelines(lines[:7])
+                before = runs.load(table)
+                said = self.sweep(folder, "--keep", "--modes=measured,simulated", f"--allreduce={allreduce}")
+                self.assertIn(f"{cells} cells, {done} done before", said)
+                after = runs.load(table)
+                self.assertEqual([row for row in before if row not in after], [])
+                self.assertEqual([row["status"] for row in after if row not in before], ["ok"] * (cells - done))
+
+    def test_a_batch_job_of_0_3_0_is_collected(self):
+        folder, path = self.copy("0.3.0"), os.path.join(ROOT, "tests", "released", "0.3.0", "job.json")
+        os.makedirs(os.path.join(folder, "jobs", "old"))
+        copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
+        shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
+        slurm = os.path.join(ROOT, "tests", "released", "surface", "inputs", "slurm")  # Its queue is always empty.
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
+        with mock.patch.dict(os.environ, {**variables, "PATH": f"{slurm}:{os.environ['PATH']}"}, clear=True):
+            self.sweep(folder, "--modes=measured", "--launcher=slurm", "--allreduce=ring")
+        old, new = (json.loads(origin.read(each)) for each in (path, copy))
+        self.assertEqual({name: new[name] for name in old}, {**old, "closed": True})
+
     def test_other_settings_do_not_match(self):
         renamed = released.aliases({"p100-fp32@new": origin.read(os.path.join(ROOT, "experiments", "profiles", "p100-fp32.txt"))})
         key = ("ring simulated workers=3 profile=p100-fp32@new platform=fdr-4gpu@c594857f seed=1 batch=2 bucket=auto "
@@ -108,9 +144,9 @@ class Released(unittest.TestCase):
         self.assertEqual(set(listed.stdout.split()), set(upgraded))
 
     def test_stored_provenance_selects_all_rows(self):
-        for release in GOSSIP:
+        for release, count in ("e98d41f", 8), ("81d4c50", 8), ("0.3.0", 6):
             with open(stored(release, "provenance.json"), encoding="utf-8") as file:
-                self.assertEqual(len(runs.chosen(runs.load(stored(release)), json.load(file))), 8)
+                self.assertEqual(len(runs.chosen(runs.load(stored(release)), json.load(file))), count)
 
 
 if __name__ == "__main__":

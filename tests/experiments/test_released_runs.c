@@ -102,7 +102,7 @@ static void expect_resumes(const struct released_run *run, int data_rules)
     cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
     cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
-    cr_expect_str_eq(string_of(ours, "pointwise"), "onednn");
+    cr_expect_str_eq(string_of(ours, "pointwise"), data_rules < 3 ? "onednn" : "auto");
     cr_expect_eq(integer_of(ours, "resumed_at"), 5);
     cr_expect_str_eq(string_of(ours, "overlap"), string_of(theirs, "overlap"));
     expect_close(ours, theirs, "bucket_bytes", 0, run->name);
@@ -141,6 +141,69 @@ Test(released_runs, runs_of_81d4c50_continue_as_in_that_release)
     unpack("81d4c50");
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
         expect_resumes(&runs[k], 2);
+}
+
+Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true}};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 3);
+}
+
+/* Expect every value of `stored` in `ours`, which may have more fields. The simulator's own effort may differ. */
+static void expect_holds(const json_t *ours, json_t *stored, const char *name)
+{
+    const char *key;
+    json_t *inner;
+    if (json_is_object(stored)) {
+        json_object_foreach(stored, key, inner)
+        {
+            if (strcmp(key, "wall_s") != 0 && strcmp(key, "engine") != 0 && strcmp(key, "events") != 0)
+                expect_holds(json_object_get(ours, key), inner, key);
+        }
+    } else if (json_is_array(stored)) {
+        cr_expect_eq(json_array_size(ours), json_array_size(stored), "%s", name);
+        for (size_t i = 0; i < json_array_size(stored); i++)
+            expect_holds(json_array_get(ours, i), json_array_get(stored, i), name);
+    } else if (json_is_real(stored)) {
+        const double found = json_number_value(ours), expected = json_real_value(stored);
+        cr_expect(json_is_number(ours) && fabs(found - expected) <= 1e-9 * fabs(expected),
+                  "%s is %.12g, expected %.12g", name, found, expected);
+    } else {
+        cr_expect(json_equal(ours, stored), "%s differs", name);
+    }
+}
+
+static void expect_output_holds(struct outcome ours, struct outcome stored, const char *name)
+{
+    json_t *found = output_of(ours), *expected = output_of(stored);
+    expect_holds(found, expected, name);
+    json_decref(found);
+    json_decref(expected);
+}
+
+/* The output of --add-times has the whole summary and the whole platform. */
+Test(released_runs, a_summary_a_fitted_platform_and_a_profile_of_0_3_0_give_its_times)
+{
+    static const char *const names[] = {"allreduce", "train", "added"};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof names / sizeof *names; k++)
+        expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", names[k]), shell(0, "cat %s.json", names[k]),
+                            names[k]);
+}
+
+/* The header is the JSON after the first line, which has 62 bytes and states its length. */
+Test(released_runs, headers_of_0_3_0_are_read_whole)
+{
+    static const char *const files[] = {"rhd/checkpoint-000000003", "sgp/checkpoint-000000003", "diloco/final-model"};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof files / sizeof *files; k++)
+        expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", files[k]),
+                            shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", files[k], files[k]),
+                            files[k]);
 }
 
 Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_compared)
@@ -204,9 +267,9 @@ Test(released_runs, added_times_have_the_former_meaning)
     expect_times_of("rhd", FAR);
 }
 
-Test(released_runs, a_list_of_meetings_repeats_its_run)
+static void expect_meetings_repeat(const char *release)
 {
-    unpack("81d4c50");
+    unpack(release);
     json_t *theirs = output_of(shell(0, "cat meetings/summary.json"));
     json_t *ours =
         output_of(shell(0, "printf %%s \"$(cat meetings/meetings.txt)\" >no-newline.txt && \"$CHORALE\" train "
@@ -219,6 +282,13 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
                        "sed -i 1s/meetings-1/meetings-2/ no-newline.txt && \"$CHORALE\" train $(cat meetings/options) "
                        "--steps=7 --meetings=no-newline.txt --out=newer"),
                  "no-newline.txt: the list was written by a newer chorale");
+}
+
+Test(released_runs, a_list_of_meetings_repeats_its_run)
+{
+    expect_meetings_repeat("81d4c50");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.3.0");
 }
 
 Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)

@@ -17,7 +17,9 @@
 
 TestSuite(released_data, .init = enter_folder, .fini = leave_folder);
 
-static const char *const releases[] = {[DATA_RULES_FLAT] = "e98d41f", [DATA_RULES_JPEG] = "81d4c50"};
+enum { RULES_OF_0_3_0 = 3 };
+static const char *const releases[] = {
+    [DATA_RULES_FLAT] = "e98d41f", [DATA_RULES_JPEG] = "81d4c50", [RULES_OF_0_3_0] = "0.3.0"};
 
 static void shell(const char *script)
 {
@@ -32,14 +34,14 @@ static char *read_text(const char *path)
     return text;
 }
 
-/* An index of version 2 names the inode and ctime of its tar file, which a copy can't keep. */
-static void restamp(const char *tar)
+/* Since 81d4c50, a cache names the inode and ctime of its tar file, which a copy can't keep. */
+static void restamp(const char *tar, const char *kind, const char *first_field)
 {
     struct stat about;
     struct text path = {0}, all = {0};
-    text_addf(&path, "%s.index", tar);
+    text_addf(&path, "%s.%s", tar, kind);
     char *old = read_text(path.data);
-    const char *ctime = strstr(old, "ctime="), *samples = strstr(old, "samples="), *hash = strstr(old, "hash=");
+    const char *ctime = strstr(old, "ctime="), *samples = strstr(old, first_field), *hash = strstr(old, "hash=");
     cr_assert(stat(tar, &about) == 0 && ctime != NULL && samples != NULL && hash != NULL);
     const char *body = hash + strlen("hash=0123456789abcdef\n");
     cr_assert_eq(strtoull(hash + 5, NULL, 16),
@@ -58,26 +60,28 @@ static const char *const shards[] = {"shards/train-0.tar", "shards/train-1.tar",
                                      "shards/val-0.tar"};
 enum { SHARDS = sizeof shards / sizeof shards[0] };
 
-/* Copy a release's files, so that each index is newer than its tar file. */
+/* Copy a release's files, so that each index is newer than its tar file. 0.3.0 uses the images of 81d4c50. */
 static void copy_release(int rules)
 {
     struct text script = {0};
     text_addf(&script,
-              "R='" CHORALE_SOURCE_DIR
-              "/tests/released/%s/data' && chmod -R u+w . && rm -rf ./* && cp -r \"$R\"/* . && "
-              "chmod -R u+w,a+rX . && touch -d @1700000000 shards/*.tar && cp \"$R\"/shards/*.index shards/",
-              releases[rules]);
+              "R='" CHORALE_SOURCE_DIR "/tests/released' && chmod -R u+w . && rm -rf ./* && "
+              "for r in %s %s; do cp -r \"$R\"/$r/data/* . && chmod -R u+w,a+rX . || exit; done && "
+              "touch -d @1700000000 */*.tar && cp \"$R\"/$r/data/shards/*.index shards/",
+              rules == RULES_OF_0_3_0 ? "81d4c50" : "", releases[rules]);
     shell(text_string(&script));
     text_release(&script);
-    for (int s = 0; rules == DATA_RULES_JPEG && s < SHARDS; s++)
-        restamp(shards[s]);
+    for (int s = 0; rules >= DATA_RULES_JPEG && s < SHARDS; s++)
+        restamp(shards[s], "index", "samples=");
+    if (rules == RULES_OF_0_3_0)
+        restamp("plain/train.tar", "list", "others=");
 }
 
 static void expect_hashes(int rules)
 {
     struct text found = {0};
-    static const char *const sets[] = {"shards", "folder", "grey.pack"};
-    for (size_t k = 0; k < sizeof sets / sizeof sets[0]; k++) {
+    static const char *const sets[] = {"shards", "folder", "grey.pack", "colour.pack", "plain"};
+    for (size_t k = 0; k < (rules == RULES_OF_0_3_0 ? 5 : 3); k++) {
         struct data *data = NULL;
         struct data_facts facts;
         uint64_t contents = 0;
@@ -100,7 +104,7 @@ static void expect_hashes(int rules)
 
 Test(released_data, old_rules_give_the_hashes_of_old_checkpoints_with_any_index)
 {
-    for (int rules = DATA_RULES_FLAT; rules <= DATA_RULES_JPEG; rules++) {
+    for (int rules = DATA_RULES_FLAT; rules <= RULES_OF_0_3_0; rules++) {
         copy_release(rules);
         expect_hashes(rules);
         shell("rm shards/*.index");
@@ -139,7 +143,8 @@ static void expect_indexes(int rules, bool unproven)
     for (int s = 0; s < SHARDS; s++) {
         struct tar_index index, truth;
         bool scanned = false, stored = false;
-        const bool lacks_samples = s == 1 || (s == 2 && rules == DATA_RULES_FLAT); /* PNG; a second archive */
+        const bool lacks_samples = (s == 1 && rules <= DATA_RULES_JPEG) || /* PNG */
+                                   (s == 2 && rules == DATA_RULES_FLAT);   /* a second archive */
         EXPECT_OK(tar_index_open(shards[s], &index, &scanned, &stored));
         EXPECT_OK(tar_index_scan(shards[s], &truth));
         cr_expect_eq(scanned, lacks_samples, "rules %d, %s", rules, shards[s]);
@@ -157,12 +162,62 @@ static void expect_indexes(int rules, bool unproven)
 
 Test(released_data, old_indexes_are_used_and_left_alone)
 {
-    for (int rules = DATA_RULES_FLAT; rules <= DATA_RULES_JPEG; rules++) {
+    for (int rules = DATA_RULES_FLAT; rules <= RULES_OF_0_3_0; rules++) {
         copy_release(rules);
         shell("cp shards/train-0.tar.index before");
         expect_indexes(rules, false);
         shell("cmp shards/train-0.tar.index before");
     }
+}
+
+static enum status note_image(void *lines, const struct tar_image *image)
+{
+    text_addf(lines, "%llu+%llu %.*s\n", (unsigned long long)image->offset, (unsigned long long)image->length,
+              (int)image->name_length, image->name);
+    return STATUS_OK;
+}
+
+Test(released_data, a_list_of_0_3_0_is_used)
+{
+    struct tar_list list;
+    struct text lines = {0};
+    copy_release(RULES_OF_0_3_0);
+    EXPECT_OK(tar_list("plain/train.tar", note_image, &lines, &list));
+    cr_expect(!list.scanned && list.images == 5 && list.others == 0);
+    cr_expect_str_eq(
+        text_string(&lines),
+        "512+287 a/1.jpg\n1536+79 a/2.png\n2560+287 a/deep/3.jpg\n3584+287 b/4.JPEG\n4608+79 b/png.JPEG\n");
+    text_release(&lines);
+}
+
+/* The first image of each part counts from 0 to 255, and the second counts down. */
+Test(released_data, packs_of_0_3_0_keep_their_pixels_traits_and_names)
+{
+    struct data_facts facts;
+    struct data_scratch *scratch = NULL;
+    copy_release(RULES_OF_0_3_0);
+    EXPECT_OK(pack_check("grey.pack"));
+    EXPECT_OK(pack_check("colour.pack"));
+    struct data *grey = open_set("grey.pack", 16), *colour = open_set("colour.pack", 8);
+    cr_assert(data_train_count(grey) == 2 && data_test_count(grey) == 2);
+    EXPECT_OK(data_scratch_open(grey, &scratch));
+    for (int k = 0; k < 4; k++) {
+        uint8_t bytes[256];
+        int32_t label = -1;
+        EXPECT_OK(data_square(grey, scratch, k >= 2, (size_t)k % 2, bytes, &label));
+        cr_expect_eq(label, k % 2);
+        for (int p = 0; p < 256; p++)
+            cr_assert_eq(bytes[p], k % 2 == 0 ? p : 255 - p, "image %d, pixel %d", k, p);
+    }
+    data_facts(grey, &facts);
+    cr_expect_eq(facts.traits, 0);
+    data_facts(colour, &facts);
+    cr_expect(facts.traits & DATA_PHOTOGRAPHS);
+    cr_assert(data_train_count(colour) == 5 && data_test_count(colour) == 2 && data_classes(colour) == 2);
+    cr_expect(strcmp(facts.class_name[0], "a") == 0 && strcmp(facts.class_name[1], "b") == 0);
+    data_scratch_close(scratch);
+    data_close(grey);
+    data_close(colour);
 }
 
 /* Change the tar files' ctime, as chmod -R does, until the clock has ticked. */

@@ -1,4 +1,4 @@
-/* states.h - the small training runs whose library states are in 81d4c50/states. write_states.c runs them with the
+/* states.h - the small training runs whose library states are in RELEASE/states. write_states.c runs them with the
  * release's library, and tests/comm/test_library_methods.c resumes them.
  *
  * A file has the states of all workers after STATES_SAVED steps, and then their parameters after STATES_STEPS steps.

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Write a release's runs.tar.gz: write_runs.py RELEASE PROGRAM. RUNS.md explains the method."""
+"""Write a release's files: write_runs.py RELEASE PROGRAM. RUNS.md explains the method."""
 import io
 import json
 import os
 import random
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -30,8 +31,17 @@ RUNS = {
         "diloco": f"-n 2 --allreduce=diloco:period=2,inner=rhd {FAST}",
         "sgp": f"-n 3 --allreduce=sgp --wire=int8 --bucket=64K {FAST}",
     },
+    "0.3.0": {
+        "rhd": "-n 4 --allreduce=rhd --optimizer=adamw --ema=0.9",
+        "diloco": f"-n 2 --allreduce=diloco:period=2,inner=rhd {FAST}",
+        "sgp": f"-n 3 --allreduce=sgp:graph=[matrix:file=graph.txt] --wire=int8 --bucket=64K {FAST}",
+    },
 }
-SIMULATED = {"81d4c50": {"meetings": f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"}}
+MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
+GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
+SWEEP = ("sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 "
+         "--data=synthetic --cell-seconds=0")
+HERE = Path(__file__).resolve().parent
 CLASSES, SIDE, LIVE, FIRST_LINE = 3, 8, 4, 62
 
 
@@ -93,27 +103,108 @@ def write_run(program, work, name, options):
     (folder / "options").write_text(f"{COMMON} {options}\n")
 
 
-def pack(work, target):
-    with tarfile.open(target, "w:gz") as archive:
+def pack(work, target, mode):
+    with tarfile.open(target, mode) as archive:
         for path in sorted(path for path in work.rglob("*") if path.is_file()):
             entry = tarfile.TarInfo(str(path.relative_to(work)))
             entry.size = path.stat().st_size
             archive.addfile(entry, io.BytesIO(path.read_bytes()))
 
 
+def run(program, work, line, **variables):
+    return subprocess.run([program, *line.split()], cwd=work, check=True, stdout=subprocess.PIPE, text=True,
+                          env={**os.environ, **variables}).stdout
+
+
+def write_times(program, work):
+    """Write a fitted platform and a measured profile, and the times that the release derives from them."""
+    shutil.copy(HERE / "surface/inputs/times.csv", work)
+    run(program, work, "calibrate --from=times.csv --node-rate=100Gbit/s --out=fitted.txt")
+    train(program, work, "-n 1 --steps=4 --checkpoint=never --out=profiled --profile-out=profile.txt")
+    lines = {"allreduce": "sim allreduce --allreduce=nccl,ring -n 2,4,8,16 --bytes=1K..256M:x8 --platform=fitted.txt",
+             "train": "sim train -n 8 --batch=4 --bucket=tensor --platform=fitted.txt --profile=profile.txt",
+             "added": "train --add-times=diloco --platform=fitted.txt --profile=profile.txt"}
+    shutil.copytree(work / "diloco", work / "profiled/diloco")
+    for name, line in lines.items():
+        (work / f"{name}.options").write_text(f"{line} --json\n")
+        (work / f"{name}.json").write_text(run(program, work, f"{line} --json"))
+    shutil.rmtree(work / "diloco")  # --add-times has changed it.
+    (work / "profiled/diloco").rename(work / "diloco")
+    shutil.rmtree(work / "profiled")
+
+
+def write_sets(program, work, target):
+    """Write the caches and packs of the images of 81d4c50."""
+    shutil.copytree(HERE / "81d4c50/data", work, ignore=shutil.ignore_patterns("*.index", "*.pack"))
+    (work / "plain").mkdir()
+    pack(work / "folder/train", work / "plain/train.tar", "w")
+    (work / "grey").mkdir()
+    for part in "train", "t10k":
+        (work / f"grey/{part}-labels-idx1-ubyte").write_bytes(struct.pack(">II", 0x801, 2) + bytes([0, 1]))
+        (work / f"grey/{part}-images-idx3-ubyte").write_bytes(struct.pack(">IIII", 0x803, 2, 16, 16) + bytes(range(256)) +
+                                                              bytes(reversed(range(256))))
+    for path in work.glob("*/*.tar"):
+        os.utime(path, (1700000000, 1700000000))
+    for line in "index shards", "pack grey --out=grey.pack", "pack folder --image-size=8 --out=colour.pack":
+        run(program, work, f"data {line}")
+    with open(work / "hashes.txt", "w") as hashes:
+        for name in "shards", "folder", "grey.pack", "colour.pack", "plain":
+            train(program, work, f"--data={name} --image-size=8 --batch=2 --steps=1 --out={name}.run")
+            stored = json.loads(run(program, work, f"data inspect {name}.run/checkpoint-000000001"))["options"]
+            print(name, stored["data"], stored["data: some of its images"], stored["augment"], file=hashes)
+    copy(work, target, "hashes.txt", "*.pack", "shards/*.index", "plain/*")
+
+
+def write_sweeps(program, work, target):
+    """Interrupt a sweep after half of its cells, and submit another to the stand-in for Slurm."""
+    work.mkdir()
+    command = [program, *SWEEP.split(), "--name=sweep", "--modes=measured,simulated"]
+    with subprocess.Popen(command, cwd=work, stderr=subprocess.PIPE, text=True) as sweep:
+        next(line for line in sweep.stderr if "[6/8]" in line)
+        sweep.send_signal(signal.SIGINT)
+        sweep.communicate(timeout=60)
+    run(program, work, f"{SWEEP} --name=slurm --modes=measured --launcher=slurm --gpus=1",
+        PATH=f"{HERE}/surface/inputs/slurm:{os.environ['PATH']}")
+    copy(work, target, "sweep/runs.csv", "sweep/provenance.json")
+    shutil.copy(next(work.glob("slurm/jobs/1-*/job.json")), target)
+
+
+def write_torch(program, work, target):
+    work.mkdir()
+    shutil.copy(HERE / "torch_script.py", work)
+    line = "-B -m chorale.simulate -n3 --method=diloco:period=3 --platform=fitted.txt --pass=10ms torch_script.py"
+    shutil.copy(work.parent / "runs/fitted.txt", work)
+    run(sys.executable, work, line, CHORALE_LIBRARY=str(Path(program).with_name("libchorale.so.0")))
+    copy(work, target, "*.pt", "fitted.txt", "simulated.csv")
+
+
+def copy(work, target, *patterns):
+    for path in (path for pattern in patterns for path in work.glob(pattern)):
+        (target / path.relative_to(work)).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, target / path.relative_to(work))
+
+
 def main():
     release, program = sys.argv[1], os.path.abspath(sys.argv[2])
-    work = Path(tempfile.mkdtemp())
-    try:
+    target = HERE / release
+    target.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as folder:
+        work = Path(folder, "runs")
+        work.mkdir()
         write_data(work / "data")
+        if "." in release:
+            (work / "graph.txt").write_text(GRAPH)
         for name, options in RUNS[release].items():
             write_run(program, work, name, options)
-        for name, options in SIMULATED.get(release, {}).items():
-            train(program, work, f"{options} --steps=7 --out={name}")
-            (work / name / "options").write_text(f"{COMMON} {options}\n")
-        pack(work, Path(__file__).parent / release / "runs.tar.gz")
-    finally:
-        shutil.rmtree(work)
+        if release != "e98d41f":
+            train(program, work, f"{MEETINGS} --steps=7 --out=meetings")
+            (work / "meetings/options").write_text(f"{COMMON} {MEETINGS}\n")
+        if "." in release:
+            write_times(program, work)
+            write_sets(program, Path(folder, "data"), target / "data")
+            write_sweeps(program, Path(folder, "sweeps"), target)
+            write_torch(program, Path(folder, "torch"), target / "torch")
+        pack(work, target / "runs.tar.gz", "w:gz")
 
 
 if __name__ == "__main__":

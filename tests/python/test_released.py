@@ -1,0 +1,75 @@
+"""Reads the optimizer states and the CSV file that release 0.3.0 wrote with tests/released/torch_script.py."""
+import csv
+import os
+import runpy
+import shutil
+import tempfile
+import unittest
+from pathlib import Path
+
+import launchers  # noqa: F401 (It imports what every run needs.)
+import torch
+from support import Job
+
+from chorale import simulate
+
+SCRIPT = Path(__file__).resolve().parents[1] / "released/torch_script.py"
+STORED = SCRIPT.parent / "0.3.0/torch"
+METHOD = "diloco:period=3"
+
+
+def plain(value):
+    """Replace tensors by lists, so that states can be compared."""
+    if isinstance(value, dict):
+        return {key: plain(inner) for key, inner in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [plain(inner) for inner in value]
+    return value.tolist() if torch.is_tensor(value) else value
+
+
+def rows(folder):
+    return list(csv.reader(Path(folder, "simulated.csv").read_text().splitlines()))
+
+
+class Released(unittest.TestCase):
+    def test_optimizer_states_of_0_3_0_resume(self):
+        def work(rank, _):
+            script, saved = runpy.run_path(str(SCRIPT)), torch.load(STORED / f"optimizer-{rank}.pt")
+            model, optimizer = script["build"]()
+            model.load_state_dict(saved["model"])
+            optimizer.load_state_dict(saved["optimizer"])
+            entry = plain(optimizer.state_dict()["param_groups"][0][f"chorale {rank}"][0])
+            script["train"](model, optimizer, script["SAVED"], script["STEPS"])
+            optimizer.finish()
+            return entry, model.weight.item()
+
+        job = Job(3, work, CHORALE_METHOD=METHOD)
+        self.assertEqual(len(job.results), 3, job.output)
+        for rank, (entry, final) in enumerate(job.results):
+            saved = torch.load(STORED / f"optimizer-{rank}.pt")
+            stored = plain(saved["optimizer"]["param_groups"][0][f"chorale {rank}"][0])
+            self.assertEqual((stored["layout"], stored["steps"]), (2, 7))
+            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.assertEqual(final, saved["final"])
+        self.assertNotIn("warning", job.output)
+
+    def test_rows_of_0_3_0_combine_with_new_ones(self):
+        def work(*_):
+            os.chdir(folder)
+            return simulate.main(["-n3", f"--method={METHOD}", "--platform=fitted.txt", "--pass=10ms", SCRIPT.name])
+
+        with tempfile.TemporaryDirectory() as folder:
+            shutil.copy(SCRIPT, folder)
+            shutil.copy(STORED / "fitted.txt", folder)
+            job = Job(1, work)
+            self.assertEqual(job.results, [0], job.output)
+            new, old = rows(folder), rows(STORED)
+        settled = old[0].index("log_own")  # The script's own columns follow all others.
+        self.assertEqual((len(new), new[0][:settled]), (len(old), old[0][:settled]))
+        for found, stored in zip(new[1:], old[1:]):
+            cells = dict(zip(new[0], found))
+            for name, text in zip(old[0], stored):
+                if text and name in ("simulated_s", "training_loss", "evaluation"):
+                    self.assertAlmostEqual(float(cells[name]) / (float(text) or 1), bool(float(text)), 6, name)
+                else:
+                    self.assertEqual(cells[name], text, name)
