@@ -9,6 +9,7 @@ test -z "$(readelf -d "$build/chorale" "$build"/*.so | sed -En '/R(UN)?PATH.*(\[
 cmake --install "$build" --prefix "$scratch/first" >/dev/null
 mv first moved
 PATH=$scratch/moved/bin:$PATH
+shows 'ring' "$root/tests/experiments/batch_job.sh" chorale
 
 # The source tree has no files of this name, so they can only be found in the prefix.
 for file in platforms/ideal profiles/p100-fp32 recipes/fashion-cnn; do
@@ -27,6 +28,8 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     shows '^%PDF' head -c 4 figure.pdf
     shows 'unknown method' bash -c '! moved/share/chorale/studies/time.sh --only=nosuch'
 fi
+shows ring "$python" moved/share/chorale/plots/ranking.py results/tiny/runs.csv
+test -z "$(find -L moved -type l)" # No link is broken.
 test -x moved/share/chorale/hosts.sh
 test -s moved/share/chorale/docs/values.md
 shows 'DiLoCo' moved/share/chorale/studies/bandwidth.sh --models=1B --workers=2
@@ -59,6 +62,8 @@ shows '^allreduce$' completes 'chorale sim al'
 shows '^train$' completes 'chorale sim tr'
 shows '^--transport=$' completes 'chorale train --transp'
 shows '^--gpus-per-node=$' completes 'chorale sweep --gpus-p'
+shows '^strong$' completes 'chorale sweep --scaling=s'
+shows '^--width=$' completes 'chorale plot --w'
 shows '^tcp$' completes 'chorale bench --transport=t'
 shows '^binomial$' completes 'chorale verify --allreduce=bino'
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # installed.sh - installs the last commit in every way, removes the checkout, and lets each installation train ResNet-50.
-# An unprivileged user builds and runs everything. CI does not run it: it downloads 1 GB and compiles for 10 minutes.
+# An unprivileged user builds and runs everything. Only `.ci/run all` runs it: it downloads 1 GB and compiles for 10 minutes.
 #
 #   tests/system/installed.sh [--keep=FOLDER] [FORM...]
 #
@@ -75,6 +75,13 @@ PYTHON
     grep -q '</html>' "$1/report.html"
 }
 
+# draws_and_submits RUNNER... CHORALE: the command draws a sweep, and its batch jobs find the sweep and the package.
+draws_and_submits() {
+    "${@:1:$#-1}" bash batch_job.sh "${@: -1}"
+    "$@" plot results/batch -o results/batch/figure.pdf
+    "${@:1:$#-1}" rm -r results/batch
+}
+
 # ---- with the checkout ----
 
 in_conda() {
@@ -95,6 +102,7 @@ make_conda() {
     in_conda $program bench -n 3 --transport=tcp --sizes=8,1K,4M --iters=2 --check
     in_conda $program train -n 2 --transport=tcp --model=cnn --data=synthetic --image-size=16 --steps=3 --eval=never --out=conda
     test -s conda/summary.json
+    draws_and_submits in_conda $program
 }
 
 make_wheel() {
@@ -136,6 +144,7 @@ make_bare() {
     mkdir "$bare"
     tar -C "$bare" -xf "$work/bare.tar"
     cp /etc/hosts /etc/resolv.conf "$bare/etc/"
+    cp batch_job.sh "$bare/tmp/"
 }
 
 use_wheel() {
@@ -150,16 +159,19 @@ use_wheel() {
     in_bare "${nobody[@]}" venv/bin/chorale sweep "${smallest[@]}" --name=remote --gpus-per-node=2 --transport=tcp \
         --launcher='env -i /tmp/venv/bin/chorale run -n {workers} --'
     trained "$bare/tmp/results/remote"
+    draws_and_submits in_bare "${nobody[@]}" venv/bin/chorale
 }
 
 use_pip() {
     user venv/bin/chorale sweep "${smallest[@]}" --name=pip
     trained results/pip
+    draws_and_submits user venv/bin/chorale
 }
 
 use_prefix() {
     user prefix/bin/chorale sweep "${smallest[@]}" --name=prefix
     trained results/prefix
+    draws_and_submits user prefix/bin/chorale
 }
 
 # pip supplies matplotlib, because Debian's package would bring a compiler into the root.
@@ -171,6 +183,7 @@ use_deb() {
     user python3 -m pip install --quiet --no-compile --target="$bare/tmp/site" matplotlib
     in_bare "${nobody[@]}" env PYTHONPATH=/tmp/site chorale sweep "${smallest[@]}"
     trained "$bare/tmp/results/default"
+    draws_and_submits in_bare "${nobody[@]}" env PYTHONPATH=/tmp/site chorale
 }
 
 rm -rf --one-file-system "$run"
@@ -178,6 +191,7 @@ mkdir -p "$work/home/bin" "$run/tmp"
 chmod 755 "$work"
 install "$(type -P micromamba)" "$work/home/bin/"
 git clone --quiet --no-hardlinks "$root" "$run/checkout"
+cp "$run/checkout/tests/experiments/batch_job.sh" "$run/"
 chown -R 65534:65534 "$run"
 chown 65534:65534 "$work/home"
 cd "$run"
