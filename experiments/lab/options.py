@@ -171,7 +171,7 @@ class Command:
                 continue
             key, text = self.key_of(word)
             if key == "help":
-                print(self.help(text or ""))
+                sys.stdout.write(self.help(text or "") + "\n")  # One write, because `head` may close the pipe.
                 sys.exit(0)
             if self.options[key].type is FLAG:
                 yield key, "yes" if text is None else self.refuse(f"--{key} takes no value")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""emulated.py PROGRAM - runs `chorale sweep` on emulated hosts, and compares its rows with closed forms.
+"""Runs `chorale sweep` on emulated hosts, and compares its rows with closed forms.
 
 A loaded machine only makes steps longer, so measured times get lower bounds alone.
 """
@@ -11,14 +11,10 @@ import sys
 import tempfile
 import unittest
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-PROGRAM = os.path.abspath(sys.argv.pop(1))
-os.environ["CHORALE_PROGRAM"] = PROGRAM
-sys.dont_write_bytecode = True
-sys.path.insert(0, os.path.join(ROOT, "experiments", "sweep"))
-from chorale.lab import emulated  # noqa: E402
-import options  # noqa: E402
-import twins  # noqa: E402
+import options
+import twins
+from chorale._places import PROGRAM
+from chorale.lab import emulated
 
 VECTOR_MS = 80  # 4 MB at 400 Mbit/s
 PROFILE = "model mine parameters=1000000\ndevice made up\nstep fixed=2ms per_image=0ms backward=0.5\n"

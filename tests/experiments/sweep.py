@@ -13,15 +13,14 @@ import types
 import unittest
 from unittest import mock
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "experiments", "sweep"))
-import cells  # noqa: E402
-from chorale.lab import emulated  # noqa: E402
-import options  # noqa: E402
-import origin  # noqa: E402
-import rows  # noqa: E402
-import turns  # noqa: E402
+import cells
+import options
+import origin
+import rows
+import turns
+from chorale.lab import emulated
 
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 CORES = 2
 
 

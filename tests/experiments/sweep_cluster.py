@@ -10,15 +10,12 @@ import re
 import shlex
 import statistics
 import subprocess
-import sys
 import tempfile
 import unittest
 from unittest import mock
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "experiments", "sweep"))
-import launchers  # noqa: E402
-from chorale._places import PROGRAM  # noqa: E402
+import launchers
+from chorale._places import PROGRAM
 
 TINY = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0".split()
 RUN = f"{shlex.quote(PROGRAM)} run -n {{workers}} --"

@@ -2,6 +2,8 @@
 """Runs the tests of plots/.
 
 usage: run.py [PROGRAM [PATTERN]]     (default: build/release/chorale, test_*.py)
+
+PYTHONPATH must name python/ and experiments/sweep/, as it does under ctest.
 """
 
 import importlib.util

@@ -5,14 +5,12 @@ import csv
 import io
 import itertools
 import os
-import sys
 import tempfile
 import unittest
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "plots"))
 from chorale.plots import canvas, runs
 
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 PROGRAM = os.environ.get("CHORALE_PROGRAM", "")
 needs_program = unittest.skipUnless(os.access(PROGRAM, os.X_OK), "the program is not built")
 AWKWARD = "run_$a_$b<b>x</b>&amp;\"'"

@@ -14,11 +14,11 @@ import tempfile
 import unittest
 from unittest import mock
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path[:0] = [os.path.join(ROOT, "plots"), os.path.join(ROOT, "experiments", "sweep")]
-import lock  # noqa: E402
-import rows  # noqa: E402
+import lock
+import rows
 from chorale.plots import runs, spreadsheet
+
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
 def row(key="k", **changes):

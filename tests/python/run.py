@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Tests the Python package with the interpreter that runs this file. Exits with 77 if that interpreter has no torch."""
+"""Tests the Python package with the interpreter that runs this file. Exits with 77 if that interpreter has no torch.
+
+PYTHONPATH must name the folder python/, as it does under ctest.
+"""
 import argparse
 import importlib.util
 import os
@@ -25,7 +28,6 @@ def main():
     build, package = options.build.resolve(), str(HERE.parents[1] / "python")
     os.environ.update(CHORALE_LIBRARY=f"{build}/libchorale.so.0", PATH=f"{build}:{os.environ['PATH']}",
                       PYTHONPATH=package, OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1")
-    sys.path.insert(0, package)
     import support
     support.options = options
     loader = unittest.TestLoader()

@@ -65,7 +65,6 @@ def main():
     parser.add_argument("names", nargs="*", help="run only the tests whose names contain one of these")
     parser.add_argument("--workers", type=int, default=3, help="workers per test (default 3)")
     options = parser.parse_intermixed_args()
-    sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "python"))
     # The decorators choose gloo's tests during the import. The tests read suite.BACKEND when they run.
     os.environ.update(CHORALE_LIBRARY=f"{options.build.resolve()}/libchorale.so.0", BACKEND="gloo", INIT_METHOD="file://",
                       WORLD_SIZE=str(options.workers), OMP_NUM_THREADS="1", CUDA_VISIBLE_DEVICES="", GLOO_SOCKET_IFNAME="lo")
