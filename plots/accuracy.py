@@ -6,15 +6,15 @@ usage: accuracy.py FOLDER... accuracy.pdf     (or .svg, .png)
 The folders come from `chorale train --platform`. With --eval=STEPS, the curves have more points.
 """
 
+import functools
 import json
 import os
 import sys
 from typing import NamedTuple
 
 from chorale.plots import runs
-from chorale.plots.canvas import GRID, PAGE_INCHES, QUIET, SMALL, curve_style, import_pyplot, keep_literal, save, wrapped
-
-PANEL_INCHES = 2.1
+from chorale.plots.canvas import MARGIN, PAGE_INCHES, Page, curve_style, import_pyplot, keep_literal, save
+from chorale.plots.training_figure import Curve, draw_tile
 
 
 class Point(NamedTuple):
@@ -65,41 +65,21 @@ def models(summaries):
     return names.pop()
 
 
-def draw_panel(axes, name, curves, labels):
-    for label, points in curves.items():
-        axes.plot([point.seconds for point in points], [100 * point.top1 for point in points],
-                  markevery=max(1, len(points) // 8), **curve_style(labels.index(label)))  # fmt: skip
-    axes.set_title(name, fontsize=SMALL + 1, loc="left")
-    axes.set_xlabel("simulated seconds", color=QUIET)
-    axes.set_xlim(left=0)
-    axes.grid(color=GRID, linewidth=0.5)
-    axes.spines[["top", "right"]].set_visible(False)
-
-
-def figure(pyplot, panels, summaries, columns=3):
+def figure(pyplot, panels, summaries, columns=3, notes=()):
     """Draw `panels`, which is {panel name: {curve label: points}}. The summaries supply the title and the limits."""
     labels = list(dict.fromkeys(label for curves in panels.values() for label in curves))
-    columns = min(columns, len(panels))
-    rows, keys = -(-len(panels) // columns), max(1, min(4, 110 // (8 + max(map(len, labels)))))
-    title = wrapped(models(summaries), PAGE_INCHES - 0.2)
-    note = "\n".join(dict.fromkeys(limit for summary in summaries for limit in summary["limits"]))
-    legend = 0.48 + 0.13 * title.count("\n")
-    above, below = legend + 0.3 + 0.16 * -(-len(labels) // keys), 0.62 + 0.14 * note.count("\n")
-    height, left = PANEL_INCHES * rows + above + below, 0.1 / PAGE_INCHES
-    drawing, grid = pyplot.subplots(rows, columns, sharey=True, squeeze=False, figsize=(PAGE_INCHES, height))
-    for axes, (name, curves) in zip(grid.flat, panels.items()):
-        draw_panel(axes, name, curves, labels)
-    for axes in grid.flat[len(panels):]:
-        axes.set_visible(False)
-    for axes in grid[:, 0]:
-        axes.set_ylabel("top-1 of the averaged model, %", color=QUIET)
-    drawing.subplots_adjust(left=0.08, right=0.98, top=1 - above / height, bottom=below / height, hspace=0.4, wspace=0.1)
-    drawing.text(left, 1 - 0.08 / height, "Accuracy against simulated time", fontsize=10, fontweight="bold", va="top")
-    drawing.text(left, 1 - 0.28 / height, title, va="top")
-    drawing.legend(handles=[pyplot.Line2D([], [], label=label, **curve_style(k)) for k, label in enumerate(labels)], ncol=keys,
-                   loc="upper left", bbox_to_anchor=(left, 1 - legend / height), frameon=False, borderpad=0, borderaxespad=0,
-                   handlelength=3.4)  # fmt: skip
-    drawing.text(left, 0.06 / height, note, color=QUIET, va="bottom", linespacing=1.4)
+    page, tiles = Page(pyplot, PAGE_INCHES), []
+    top = page.heading("Accuracy against simulated time", f"Top-1 of the averaged model, in %. {models(summaries)}")
+    top = page.keys(MARGIN, top, page.inner, [(curve_style(index), label) for index, label in enumerate(labels)])
+    for name, curves in panels.items():
+        drawn = {labels.index(label): Curve([point.seconds for point in points], [100 * point.top1 for point in points])
+                 for label, points in curves.items()}  # fmt: skip
+        tiles.append(functools.partial(draw_tile, page, drawn, name, "simulated seconds"))
+    limits = dict.fromkeys(limit for summary in summaries for limit in summary["limits"])
+    drawing = page.finish(page.tiles(page.rule(top), tiles, columns), [*notes, *limits])
+    for axes in drawing.axes[1:]:
+        axes.sharey(drawing.axes[0])
+    drawing.axes[0].autoscale(axis="y")
     keep_literal(drawing)
     return drawing
 

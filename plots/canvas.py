@@ -260,9 +260,9 @@ class Page:
         self.text(left + 0.39 + width / 2 - 0.22, top + height + 0.24, x_label, ha="center", color=QUIET)
         return axes, top + height + 0.33
 
-    def tiles(self, top: float, tiles: Sequence[Tile]) -> float:
-        """Draw tiles in rows of two, or of one on a narrow page. A last single tile gets the whole width."""
-        columns = 2 if self.wide else 1
+    def tiles(self, top: float, tiles: Sequence[Tile], columns: int = 2) -> float:
+        """Draw tiles in rows of `columns`, or of one on a narrow page. A last single tile gets the whole width."""
+        columns = columns if self.wide else 1
         for start in range(0, len(tiles), columns):
             row = tiles[start : start + columns]
             width = (self.inner - GAP * (len(row) - 1)) / len(row)
