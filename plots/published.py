@@ -20,6 +20,7 @@ from chorale.plots.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
 PLATFORM, PROFILE, MODEL = "fdr-4gpu", "titanx-fp32", "resnet50"
+INPUTS = {"platform": EXPERIMENTS / f"platforms/{PLATFORM}.txt", "profile": EXPERIMENTS / f"profiles/{PROFILE}.txt"}
 SETTINGS = ("--allreduce=chainermn-hierarchical", "--overlap=none", "--batch=32")
 STORED = "chainermn-prediction.json"
 PATIENCE_S = 120
@@ -42,16 +43,11 @@ def points() -> dict[int, float]:
     return {int(row["workers"]): float(row["speed_up"]) / int(row["workers"]) for row in rows}
 
 
-def bundled(kind: str, name: str) -> pathlib.Path:
-    """Return a platform or profile of the checkout, or of the installed share/chorale."""
-    return EXPERIMENTS / kind / f"{name}.txt"
-
-
 def simulate() -> dict[int, float]:
     """Run the program in $CHORALE_PROGRAM, or the checkout's build. Return the efficiency for each worker count."""
     program = os.environ.get("CHORALE_PROGRAM") or PROGRAM
     words = [program, "sim", "train", *SETTINGS, "-n", ",".join(map(str, [1, *points()])), "--json"]
-    words += [f"--platform={bundled('platforms', PLATFORM)}", f"--profile={bundled('profiles', PROFILE)}"]
+    words += [f"--{option}={path}" for option, path in INPUTS.items()]
     try:
         done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PATIENCE_S, check=True)
         steps = {int(row["workers"]): float(row["step_ms"]) for row in json.loads(done.stdout)["rows"]}
@@ -68,7 +64,7 @@ def stamp(network: Network) -> str:
     """Identify the inputs of the prediction. It is renewed when another build simulates the sweep."""
     builds = sorted({cell.row["program"] or cell.row["commit"] for cell in network.cells})
     digest = hashlib.sha256(repr([builds, SETTINGS, list(points())]).encode())
-    for path in (bundled("platforms", PLATFORM), bundled("profiles", PROFILE)):
+    for path in INPUTS.values():
         with contextlib.suppress(OSError):
             digest.update(path.read_bytes())
     return digest.hexdigest()[:16]
@@ -77,12 +73,11 @@ def stamp(network: Network) -> str:
 def stored(path: str) -> tuple[str, dict[int, float]]:
     """Return the stamp and the efficiencies in the file. A missing or damaged file has none."""
     try:
-        with open(path, encoding="utf-8") as file:
-            document = json.load(file)
+        document = runs.json_object(path)
         values = {int(count): float(value) for count, value in document["efficiency"].items()}
         if document["format"] == 1 and all(count > 0 and math.isfinite(value) for count, value in values.items()):
             return document["stamp"], values
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except (ValueError, KeyError, TypeError, AttributeError):
         pass
     return "", {}
 

@@ -184,14 +184,19 @@ def algorithms(rows):
     return sorted(dict.fromkeys(row["allreduce"] for row in rows), key=lambda spec: spec == "none")
 
 
-def provenance(path):
-    """Return the provenance.json beside the table, or {} if it is missing."""
+def json_object(path):
+    """Return the object in a JSON file, or {} if the file is missing or damaged."""
     try:
-        with open(os.path.join(os.path.dirname(os.path.abspath(path)), "provenance.json"), encoding="utf-8-sig") as file:
+        with open(path, encoding="utf-8-sig") as file:
             notes = json.loads(file.read(spreadsheet.MOST_BYTES))
     except (OSError, ValueError, RecursionError):
         return {}
     return notes if isinstance(notes, dict) else {}
+
+
+def provenance(path):
+    """Return the provenance.json beside the table, or {} if it is missing."""
+    return json_object(os.path.join(os.path.dirname(os.path.abspath(path)), "provenance.json"))
 
 
 def write(path, data):

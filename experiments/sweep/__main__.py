@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import json
 import math
 import os
 import platform
@@ -21,7 +20,7 @@ import dry_run
 import login
 import options as options_of
 import origin
-from batch import Job
+from batch import Job, store
 from cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
@@ -219,11 +218,7 @@ def write_provenance(settings, argv, rows):
         "keys": [row["key"] for row in rows],  # keys of the runs.csv rows that belong to this sweep
         "written": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
-    path = os.path.join(settings.folder, "provenance.json")
-    with open(f"{path}.tmp", "w", encoding="utf-8") as file:
-        json.dump(document, file, indent=2)
-        file.write("\n")
-    os.replace(f"{path}.tmp", path)
+    store(os.path.join(settings.folder, "provenance.json"), document)
 
 
 def plots_script(settings, script, *results):

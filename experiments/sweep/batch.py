@@ -24,6 +24,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Mapping, Sequence
 
 import rows
+from chorale.plots.runs import json_object
 from launchers import Refusal, ask, gist, plural, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))
@@ -35,16 +36,6 @@ GPUS = re.compile(r"--gres|--gpus|-G")
 def store(path: str, document: Mapping[str, Any]) -> None:
     rows.store(f"{path}.tmp", json.dumps(document, indent=2).encode() + b"\n", "wb")
     os.replace(f"{path}.tmp", path)
-
-
-def fetch(path: str) -> dict[str, Any]:
-    """Return a JSON object, or {} if the file is missing or damaged."""
-    try:
-        with open(path, encoding="utf-8") as file:
-            document = json.load(file)
-    except (OSError, ValueError):
-        return {}
-    return document if isinstance(document, dict) else {}
 
 
 @dataclass
@@ -64,7 +55,7 @@ class Job:
     @classmethod
     def load(cls, folder: str) -> Job:
         try:
-            return cls(**{**fetch(os.path.join(folder, "job.json")), "folder": folder})
+            return cls(**{**json_object(os.path.join(folder, "job.json")), "folder": folder})
         except TypeError:
             raise Refusal(f"{folder}/job.json: damaged, or from a newer chorale: upgrade, or move that folder away") from None
 
@@ -75,7 +66,7 @@ class Job:
         return os.path.join(self.folder, name)
 
     def outcome(self) -> dict[str, Any]:
-        return fetch(self.path("outcome.json"))
+        return json_object(self.path("outcome.json"))
 
     def report(self, **facts: str) -> None:
         """Called by the job itself."""

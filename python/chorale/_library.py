@@ -3,7 +3,8 @@ import ctypes
 import functools
 import os
 from ctypes import POINTER, c_char_p, c_double, c_int, c_size_t, c_uint64, c_void_p
-from pathlib import Path
+
+from ._places import INSTALLED, PACKAGE, ROOT
 
 SONAME = "libchorale.so.0"
 F32, F64, I32, I64, F16, BF16 = range(6)
@@ -52,11 +53,8 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
 
 def find() -> str:
     """Look in CHORALE_LIBRARY, the package, the checkout's build and the prefix. The dynamic linker comes last."""
-    package = Path(__file__).resolve().parent
-    folders = [package]
-    if package.match("python/chorale"):
-        folders.append(package.parents[1] / "build/release")
-    for lib in [parent for parent in package.parents if parent.name in ("lib", "lib64")][:1]:
+    folders = [PACKAGE] if INSTALLED else [PACKAGE, ROOT / "build/release"]
+    for lib in [parent for parent in PACKAGE.parents if parent.name in ("lib", "lib64")][:1]:
         folders += [lib, lib.with_name("lib64"), lib / f"{os.uname().machine}-linux-gnu"]
     found = (str(folder / SONAME) for folder in folders if (folder / SONAME).exists())
     return os.environ.get("CHORALE_LIBRARY") or next(found, SONAME)

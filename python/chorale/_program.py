@@ -2,12 +2,12 @@
 import os
 import signal
 import sys
-from pathlib import Path
+
+from ._places import PACKAGE
 
 
 def main() -> None:
-    package = Path(__file__).resolve().parent
-    program = package / "lib/chorale/chorale"
+    program = PACKAGE / "lib/chorale/chorale"
     if sys.argv[1:2] in (["sweep"], ["plot"]):
         os.environ.setdefault("PYTHON", sys.executable)  # This interpreter has the wheel's dependencies.
     for number in signal.SIGPIPE, signal.SIGXFSZ:  # Python ignores these, and exec would pass that on.
