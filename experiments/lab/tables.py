@@ -43,9 +43,9 @@ def from_csv(text: str) -> Rows:
 def to_csv(rows: Rows, compact: bool = False) -> str:
     """Format rows. In the compact form, a column that never changes becomes a leading line."""
     names = list(dict.fromkeys(key for row in rows for key in row))
-    shared = [key for key in names if compact and all(row.get(key, "") == rows[0].get(key) for row in rows)]
-    shared = shared[len(shared) == len(names):]  # A single row needs one column.
-    text = io.StringIO("".join(f"# {key}: {rows[0][key]}".rstrip() + "\n" for key in shared))
+    texts = {key: {str(row.get(key, "")) for row in rows} for key in names[:-1] if compact}  # The last column always stays.
+    shared = {key: text for key, (text, *others) in texts.items() if not others and text == " ".join(text.split())}
+    text = io.StringIO("".join(f"# {key}: {value}".rstrip() + "\n" for key, value in shared.items()))
     text.seek(0, io.SEEK_END)
     writer = csv.DictWriter(text, [key for key in names if key not in shared], extrasaction="ignore", lineterminator="\n")
     writer.writeheader()

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Times a DDP step on gloo and on chorale, for ddp.sh. A launcher starts one copy per worker.
+"""Times a DDP step on gloo and on chorale, for the experiment ddp.py. A launcher starts one copy per worker.
 
 The backends alternate within the same processes, so a change in the machine's load affects both.
-Rank 0 prints one row of a table. Exits with 1 if the backends trained different models.
+Rank 0 prints one row of a table, and with --json the milliseconds of each round.
+Exits with 1 if the backends trained different models.
 """
 import argparse
-import statistics
+import json
 import sys
 import time
 from typing import Callable, Dict, List
@@ -15,6 +16,8 @@ import torch.distributed as dist
 from torch_allreduce import BATCH, LAYERS, WIDTH
 
 import chorale.torch  # noqa: F401
+from chorale.lab.experiment import alternate
+from chorale.lab.stats import spread
 
 WARMUP = 3  # DDP rebuilds its buckets in the second step.
 
@@ -38,15 +41,12 @@ def trainer(model: torch.nn.Module, backend: str) -> Callable[[int], float]:
     return train
 
 
-def spread(values: List[float], digits: int) -> str:
-    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f}..{max(values):.{digits}f})"
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--steps", type=int, default=4, help="steps of each backend per round")
     parser.add_argument("--title", default="", help="the row's first cell")
+    parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if min(options.rounds, options.steps) < 1:
         parser.error("--rounds and --steps: use at least 1")
@@ -59,14 +59,14 @@ def main() -> int:
         models[backend] = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS)))
         trainers[backend] = trainer(models[backend], backend)
         trainers[backend](WARMUP)
-    for turn in range(options.rounds):
-        for backend in sorted(times, reverse=turn % 2 == 1):
-            times[backend].append(trainers[backend](options.steps))
+    for _, backend in alternate(options.rounds, sorted(times)):
+        times[backend].append(trainers[backend](options.steps))
     gradients = [torch.cat([part.grad.flatten() for part in model.parameters()]) for model in models.values()]
     equal = bool((gradients[0] - gradients[1]).abs().max() <= 1e-4 * gradients[0].abs().max())
     if equal and dist.get_rank() == 0:
         ratios = [ours / times["gloo"][turn] for turn, ours in enumerate(times["chorale"])]
-        print(f"| {options.title} | {spread(times['gloo'], 1)} | {spread(times['chorale'], 1)} | {spread(ratios, 2)} |")
+        cells = options.title, spread(times["gloo"], ".1f"), spread(times["chorale"], ".1f"), spread(ratios, ".2f")
+        print(json.dumps({**times, "torch": torch.__version__}) if options.json else f"| {' | '.join(cells)} |")
     dist.destroy_process_group()
     if not equal:
         print("torch_ddp.py: the backends' gradients differ: don't use these times", file=sys.stderr)

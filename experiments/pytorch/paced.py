@@ -1,4 +1,4 @@
-"""A DDP script that sleeps where it would wait for a GPU, so that many hosts fit on few cores. bench/scripts.sh runs it.
+"""A DDP script that sleeps where it would wait for a GPU, so that many hosts fit on few cores. experiments/scripts.py runs it.
 
 Rank 0 prints its mean seconds per step, between the ends of steps 5 and 25.
 """

@@ -212,6 +212,14 @@ class Training(Folder):
         done = self.call("training", rows, "--ceilings=" + self.path("top.csv", "card,bf16_tflops,copy_gb_per_s\nC,100,200\n"))
         self.assertIn("| 224 | 64 | 50 | 25 % |", done.stdout)  # 10 steps/s of 5 GB
 
+    def test_the_ratio_refers_to_autocast_where_that_is_fastest(self):
+        rows = self.path("rows.csv", "round,system,image_size,batch,precision,images_per_s,reason,version\n"
+                         '1,chorale,64,16,f32,90,,V\n1,"PyTorch, NHWC",64,16,f32,30,,V\n1,"PyTorch, bf16 autocast",64,16,bf16,60,,V\n')
+        text = self.call("training", rows).stdout
+        self.assertIn("ResNet-50 in f32.", text)
+        self.assertIn("| PyTorch, NHWC | PyTorch, bf16 autocast | ours ÷ best PyTorch |", text)
+        self.assertIn("| 90.0 | 30.0 | 60.0 | 1.50 |", text)
+
     def test_ratio_is_bold_when_pytorch_is_faster(self):
         self.assertIn("| 1.25 |", self.table(1000))
         self.assertIn("| **0.500** |", self.table(400))
@@ -257,20 +265,18 @@ class DecimalCommas(Folder):
         self.assertEqual((done.stdout, done.stderr), ("1.5", ""))
 
     def test_link(self):
-        os.makedirs(self.path("experiments/bench"))
-        shutil.copy(os.path.join(ROOT, "experiments", "bench", "link.sh"), self.path("experiments/bench"))
-        shutil.copy(os.path.join(ROOT, "experiments", "common.sh"), self.path("experiments"))
-        shutil.copytree(os.path.dirname(TABLE), self.path("experiments/peers"))
+        for name in "python", "plots", "experiments":
+            shutil.copytree(os.path.join(ROOT, name), self.path(name), symlinks=True)
         self.path("experiments/hosts.sh", """#!/bin/sh
 case "$*" in
-*bench*) echo '{"rows": [{"busbw": 0.0995}]}' ;;
-run*) echo 118.54 ;;
+*--json) echo '{"rows": [{"busbw": 0.0995}]}' ;;
+*stream.py) echo 118.54 ;;
 esac
 """)
         os.chmod(self.path("experiments/hosts.sh"), 0o755)
         done = self.bash(self.path("experiments/bench/link.sh"), "--rounds=2", "--program=/bin/true")
-        self.assertEqual((done.returncode, done.stderr), (0, ""))
-        self.assertIn("round 2: stream 118.5 MB/s, ring 99.5 MB/s", done.stdout)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertIn("| stream | 118.5 (118.5..118.5) | 94.8 % |\n| ring | 99.5 (99.5..99.5) | 79.6 % |", done.stdout)
 
 
 if __name__ == "__main__":

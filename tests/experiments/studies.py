@@ -10,12 +10,12 @@ import types
 import unittest
 from unittest import mock
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "experiments/studies"))
-import schedules  # noqa: E402
-from search import Trial  # noqa: E402
-from study import TUNING_SEED, Study  # noqa: E402
+from chorale.lab import recorded, schedules
+from chorale.lab.experiment import Failure
+from chorale.lab.search import Trial
+from chorale.lab.study import TUNING_SEED, Study
 
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 FOLDER, PROGRAM = pathlib.Path(sys.argv.pop(1)), ROOT / "build/release/chorale"
 
 
@@ -31,7 +31,7 @@ def tune(first, top1):
         value = top1(trial.rate, trial.momentum)
         return value and {"top1": value}
 
-    return Study.tune(types.SimpleNamespace(run=run), first, "")
+    return Study.tune(types.SimpleNamespace(trained=run), first, "")
 
 
 def peak(rate, momentum):
@@ -82,13 +82,13 @@ class Schedules(unittest.TestCase):
 
 class Runs(unittest.TestCase):
     def test_divergence_differs_from_other_errors(self):
-        words = ["", f"--program={PROGRAM}", f"--out={FOLDER}", "--workers=3", "--steps=30", "--seeds=1"]
-        with mock.patch.object(sys, "argv", words):
-            study = Study("test", {})
+        words = [f"--program={PROGRAM}", f"--out={FOLDER}", "--workers=3", "--steps=30", "--seeds=1"]
+        study = recorded.experiment("methods")(words)
+        study.prepare()
         for where in "", "--platform=ideal --profile=p100-fp32":
-            self.assertIsNone(study.run(Trial("gossip", 1e6), 1, f"-n 3 --weight-decay=1 --eval=never {where}"))
-        with self.assertRaisesRegex(SystemExit, "nosuch"):
-            study.run(Trial("nosuch", 0.1), 1, "-n 3")
+            self.assertIsNone(study.trained(Trial("gossip", 1e6), 1, f"-n 3 --weight-decay=1 --eval=never {where}"))
+        with self.assertRaisesRegex(Failure, "nosuch"):
+            study.trained(Trial("nosuch", 0.1), 1, "-n 3")
 
     def test_methods_repeats_the_best_trial(self):
         table = (FOLDER / "table.md").read_text()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, Sequence
 
-from search import climb
+from .search import climb
 
 # The sizes of --bucket, by their point on the grid. ResNet-50 has 102 MB.
 BUCKETS = {-3: "64K", -2: "256K", -1: "1M", 0: "4M", 1: "16M", 2: "64M", 3: "all"}
