@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Write the manual's tables of algorithms, methods and wire formats from what the program prints.
+"""Write the manual's generated tables: the catalogues from what the program prints, and the results from their rows.
 
     docs/tables.py BUILD
 
-A table replaces the lines between `<!-- generated NAME -->` and `<!-- end -->`. tests/docs.py fails if one is stale.
+A table replaces the lines between `<!-- begin NAME -->` and `<!-- end -->`. tests/docs.py fails if one is stale.
 """
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ import re
 import subprocess
 import sys
 
+from chorale.lab import pages, recorded
+from chorale.lab.tables import markdown
+
 WORKERS = 16
 BYTES = 1 << 20
-TABLE = re.compile(r"(<!-- generated (\S+) -->\n).*?(<!-- end -->)", re.S)
 
 
 def chorale(build: pathlib.Path, *words: str) -> str:
@@ -56,16 +58,11 @@ def tables(build: pathlib.Path) -> dict[str, list[list[str]]]:
     return {"algorithms": algorithms, "methods": methods, "wire-formats": formats}
 
 
-def markdown(rows: list[list[str]]) -> str:
-    return "".join(f"| {' | '.join(row)} |\n" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
-
-
 def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
-    """Return the current text of each page whose table differs from the program's."""
-    rows = tables(build)
-    pages = {path: path.read_text(encoding="utf-8") for path in pathlib.Path(__file__).resolve().parent.glob("*.md")}
-    current = {path: TABLE.sub(lambda mark: mark[1] + markdown(rows[mark[2]]) + mark[3], text) for path, text in pages.items()}
-    return {path: text for path, text in current.items() if text != pages[path]}
+    """Return the right text of each page that has a stale table."""
+    bodies = {name: markdown(head, rows, texts=len(head)) for name, (head, *rows) in tables(build).items()}
+    others = set(recorded.RESULTS.parent.glob("*.md")) - {recorded.RESULTS}
+    return {**pages.stale(others, bodies), **recorded.stale()}
 
 
 if __name__ == "__main__":

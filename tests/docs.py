@@ -43,7 +43,8 @@ def check_references(path):
             yield name, None if (ROOT / name).exists() or (path.parent / name).exists() else "no such file"
     if path == ROOT / "README.md":
         lines = path.read_text().splitlines()
-        yield "size", None if len(lines) <= 110 and max(map(len, lines)) <= 100 else "over 110 lines of 100 characters"
+        typed = re.sub(r"(?s)<!-- begin .*?<!-- end -->", "", path.read_text()).splitlines()
+        yield "size", None if len(lines) <= 110 and max(map(len, typed)) <= 100 else "over 110 lines of 100 characters"
         for page in sorted((ROOT / "docs").glob("*.md")):
             yield page.name, None if f"(docs/{page.name})" in prose else "the README does not link this page"
 
@@ -77,7 +78,7 @@ def check_manual(path, build):
     """Checks the pages that repeat facts of the sources or the program."""
     if path == ROOT / "docs/environment.md":
         yield from check_variables(path)
-    if "<!-- generated" in path.read_text():
+    if "<!-- begin" in path.read_text():
         yield "table", "stale: run docs/tables.py build/release" if path in stale_pages(build) else None
     if path == ROOT / "README.md":
         for source, text in sources().items():
@@ -120,7 +121,7 @@ def check_commands(path, build):
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         for part in FOLDERS:
-            shutil.copytree(ROOT / part, folder / part)
+            shutil.copytree(ROOT / part, folder / part, symlinks=True)
         (folder / "build").mkdir()
         (folder / "build/release").symlink_to(build)
         (folder / "experiments/setup.sh").write_text("#!/bin/sh\n")  # tests/run.sh has run the real one.
