@@ -94,9 +94,14 @@ struct figures equations_solve_unguided(const struct figures *shares, size_t cou
         struct normal normal = {0};
         for (size_t i = 0; i < count; i++)
             add_row(&normal, &shares[i], &figures);
-        for (int i = 0; i < UNGUIDED_DESCENTS; i++)
-            if (descend(&normal, normal.b, figures.value) < CONVERGED)
-                break;
+        /* Admit one figure after the other, so that each explains only what the earlier ones cannot. */
+        double fitted[FIGURES] = {0};
+        for (int k = 0; k < FIGURES; k++) {
+            fitted[k] = normal.b[k];
+            for (int i = 0; fitted[k] > 0 && i < UNGUIDED_DESCENTS; i++)
+                if (descend(&normal, fitted, figures.value) < CONVERGED)
+                    break;
+        }
         for (int k = 0; k < FIGURES; k++)
             figures.value[k] = figures.value[k] * normal.b[k] > NOISE * normal.weight ? figures.value[k] : 0;
     }

@@ -16,7 +16,7 @@
 #define EVENTS_METHOD 3e6 /* On many workers, each inexact method has this budget. */
 #define EVENTS_QUICK 4e6  /* This budget replaces EVENTS_MOST for quick advice. */
 #define EVENTS_FREE 1e5   /* Such small work is done even when the budget is spent. */
-#define EVENTS_COSTLY 1e6 /* A simulation that has started may always use this many. */
+#define EVENTS_COSTLY 1e6 /* Work above this is costly. Once started, a simulation may always use this much. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
 #define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */

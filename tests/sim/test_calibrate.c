@@ -76,6 +76,17 @@ Test(calibrate, charges_inseparable_costs_to_bandwidth)
     cr_expect(error < 1e-9, "median error %g", error);
 }
 
+/* Two rows leave one of the three parameters open. */
+Test(calibrate, leaves_out_a_reduction_cost_that_the_rows_do_not_need)
+{
+    const struct calibration_row rows[] = {{"ring", 2, 1000, 21e-6}, {"rd", 2, 100000, 110e-6}};
+    struct cost_model found;
+    EXPECT_OK(calibrate_fit(rows, 2, &found, NULL));
+    expect_relative(10e-6, found.latency_s, 1e-9, "alpha");
+    expect_relative(1e-9, found.seconds_per_byte, 1e-9, "beta");
+    cr_expect(found.reduce_s_per_byte <= 0);
+}
+
 Test(calibrate, no_parameter_is_negative)
 {
     /* An unconstrained fit of these rows has a negative reduction cost. */
