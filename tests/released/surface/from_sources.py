@@ -35,7 +35,7 @@ def matching(root, patterns):
     return sorted(path for path in paths if not any(map(path.match, INTERNAL)))
 
 
-def shell_flags(path):
+def shell_flags(root, path):
     """Reads the flags from the script's parser, not from its help."""
     text = path.read_text()
     for names in re.findall(r'^\s*read_options "([^"]*)"', text, re.M):
@@ -43,7 +43,7 @@ def shell_flags(path):
     for patterns in re.findall(r"^\s*(--[a-z][^()\n\"$]*)\)", text, re.M):
         yield from re.findall(r"--[a-z][a-z-]*", patterns)
     for name in re.findall(r'^exec "\$\(dirname "\$\{BASH_SOURCE\[0\]\}"\)/(\S+\.sh)"', text, re.M):
-        yield from shell_flags(path.parent / name)
+        yield from script_flags(root, path.parent / name)
 
 
 def texts_in(node):
@@ -78,9 +78,7 @@ def script_flags(root, path):
     if path.parent.name == "chorale" and path.stem != "__main__":  # These commands share a part of their parser.
         text = output(sys.executable, "-m", f"chorale.{path.stem}", "--help", PYTHONPATH=str(path.parent.parent))
         return [flag for pair in re.findall(r"^  (?:(-[^h])[^,\n]*, )?(--[a-z-]+)", text, re.M) for flag in pair if flag]
-    if path.suffix == ".py" and "= Study(" in path.read_text():
-        return python_flags(path.parent / "study.py")
-    return python_flags(path) if path.suffix == ".py" else shell_flags(path)
+    return python_flags(path) if path.suffix == ".py" else shell_flags(root, path)
 
 
 def scripts(root):
