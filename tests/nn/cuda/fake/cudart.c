@@ -215,12 +215,19 @@ static void open_gates(void)
         open_block(block, PROT_READ | PROT_WRITE);
 }
 
+/* mprotect() visits every mapped page, and most pages of large blocks are unused. So these blocks are unmapped now and
+ * then. Their files keep the bytes. */
 static void close_gates(void)
 {
+    static unsigned closings;
     if (--gates > 0)
         return;
-    for (const struct block *block = blocks; block != NULL; block = block->next)
+    const bool unmaps = closings++ % 32 == 0;
+    for (const struct block *block = blocks; block != NULL; block = block->next) {
+        if (unmaps && block->map != NULL && block->kind != PINNED && block->bytes >= 1 << 20)
+            (void)madvise(block->map, block->map_bytes, MADV_DONTNEED);
         open_block(block, PROT_NONE);
+    }
 }
 
 static void remove_block(struct block *block)
