@@ -52,10 +52,11 @@ Test(usage, every_command_prints_help)
 Test(usage, help_and_list_fit_100_columns)
 {
     struct outcome outcome;
-    script_run("{ \"$CHORALE\"; \"$CHORALE\" list; \"$CHORALE\" list --long\n"
-               "for command in list bench train sim verify explain export run data calibrate doctor; do\n"
-               "\"$CHORALE\" $command --help=all; done; } | awk 'length > 100'",
-               &outcome);
+    script_run(
+        "{ \"$CHORALE\"; \"$CHORALE\" list; \"$CHORALE\" list --long\n"
+        "for command in list bench train sim verify explain export run data calibrate doctor plan sweep plot; do\n"
+        "\"$CHORALE\" $command --help=all; done; } | awk 'length > 100'",
+        &outcome);
     cr_expect_str_empty(outcome.out, "%s", outcome.out);
     cr_expect_str_empty(outcome.err, "%s", outcome.err);
     outcome_release(&outcome);
