@@ -3,14 +3,22 @@
 #
 # The executor, the verifier and the simulator share this interpreter, so each of their suites should detect a defect.
 # For each defect, the script patches a copy of the tree with sed, then builds and runs the suites that can notice.
-# It takes several minutes and is not part of tests/run.sh.
+# The suites sample their matrices as in .ci/run, with the seed in CHORALE_TEST_SAMPLE or a random one.
 #
-#   tests/defects.sh [NAME...]      the named defects; default: all
+#   tests/defects.sh [--first] [NAME...]      the named defects; default: all
+#
+#   --first  stops at the first suite that notices a defect
 #
 # Exit status: 0 on success, 1 if a suite misses a defect that it should detect, 2 if a patch no longer applies.
 set -u
 [ "${1-}" != --help ] || exec sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
 
+first=false
+case ${1-} in
+--first) first=true && shift ;;
+esac
+export CHORALE_TEST_SAMPLE="${CHORALE_TEST_SAMPLE:-$$}"
+echo "CHORALE_TEST_SAMPLE=$CHORALE_TEST_SAMPLE"
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
 copy=$(mktemp -d "${TMPDIR:-/tmp}/chorale-defects.XXXXXX")
 trap 'rm -rf "$copy"' EXIT
@@ -43,8 +51,7 @@ LIST
 }
 
 build() {
-    # shellcheck disable=SC2086 # a list of targets
-    cmake --build "$copy/build" --target $suites >"$copy/build.log" 2>&1 || {
+    CCACHE_BASEDIR=$copy/tree cmake --build "$copy/tree/build/release" --target "$1" >"$copy/build.log" 2>&1 || {
         tail -n 20 "$copy/build.log" >&2
         return 1
     }
@@ -52,7 +59,7 @@ build() {
 
 # Prints "noticed" when the suite fails, crashes or hangs.
 judge() {
-    program=$(find "$copy/build" -type f -name "$1" | head -n 1)
+    program=$(find "$copy/tree/build" -type f -name "$1" | head -n 1)
     if timeout -k 5 300 "$program" --fail-fast --jobs=1 --timeout 60 >"$copy/run.log" 2>&1; then
         echo missed
     else
@@ -60,15 +67,15 @@ judge() {
     fi
 }
 
-mkdir "$copy/tree" && (cd "$root" && tar -cf - --exclude=./build --exclude=./.git --exclude=./results .) |
+mkdir "$copy/tree" && (cd "$root" && tar -cf - --exclude=./build --exclude=./.git --exclude=./results --exclude=__pycache__ .) |
     tar -xf - -C "$copy/tree" || exit 2
-if ! cmake -S "$copy/tree" -B "$copy/build" -G Ninja -DCMAKE_BUILD_TYPE=Release -DCHORALE_CUDA=OFF \
-    >"$copy/build.log" 2>&1 || ! build; then
-    echo "defects.sh: the tree itself does not build" >&2
+if ! cmake -S "$copy/tree" -B "$copy/tree/build/release" -G Ninja -DCMAKE_BUILD_TYPE=Release -DCHORALE_CUDA=OFF \
+    -DCMAKE_C_COMPILER_LAUNCHER="$(command -v ccache)" >"$copy/build.log" 2>&1; then
+    echo "defects.sh: can't configure the tree" >&2
     exit 2
 fi
 for suite in $suites; do
-    if [ "$(judge "$suite")" != missed ]; then
+    if ! build "$suite" || [ "$(judge "$suite")" != missed ]; then
         echo "defects.sh: $suite fails without any defect" >&2
         exit 2
     fi
@@ -85,7 +92,7 @@ defects >"$copy/list"
 while IFS='@' read -r name command blind <&3; do
     case " $* " in *" $name "* | "  ") ;; *) continue ;; esac
     sed "$command" "$good" >"$target"
-    if cmp -s "$good" "$target" || ! build; then
+    if cmp -s "$good" "$target" || ! build "${suites%% *}"; then
         echo "defects.sh: $name no longer applies: change its sed command" >&2
         exit 2
     fi
@@ -93,10 +100,11 @@ while IFS='@' read -r name command blind <&3; do
     for suite in $suites; do
         case " $blind " in
         *" $suite "*) verdict="can't notice" ;;
-        *) verdict=$(judge "$suite") ;;
+        *) build "$suite" && verdict=$(judge "$suite") || exit 2 ;;
         esac
         [ "$verdict" != missed ] || failed=1
         printf ' %-20s' "$verdict"
+        [ "$first $verdict" != "true noticed" ] || break
     done
     echo
 done 3<"$copy/list"

@@ -11,6 +11,7 @@
 #include "base/rng.h"
 #include "comm/collective/comm.h"
 #include "tests/base/expect.h"
+#include "tests/base/sample.h"
 #include "tests/comm/support_device.h"
 #include "tests/comm/support_loopback.h"
 
@@ -344,6 +345,7 @@ static void check_call(const struct call *call)
 
 struct parameter {
     char spec[48];
+    size_t number;
 };
 
 ParameterizedTestParameters(device, matches_the_host_for_every_schedule)
@@ -352,8 +354,10 @@ ParameterizedTestParameters(device, matches_the_host_for_every_schedule)
     const struct algorithm *const *list = catalogue_algorithms(&algorithms);
     struct parameter *parameters = cr_malloc(algorithms * sizeof *parameters);
     for (size_t a = 0; a < algorithms; a++)
-        if (algorithm_in_all(list[a]))
+        if (algorithm_in_all(list[a])) {
+            parameters[n].number = n;
             snprintf(parameters[n++].spec, sizeof parameters->spec, "%s", list[a]->name);
+        }
     return cr_make_param_array(struct parameter, parameters, n);
 }
 
@@ -371,7 +375,7 @@ ParameterizedTest(struct parameter *parameter, device, matches_the_host_for_ever
         for (size_t w = 0; w < WAYS; w++) {
             const uint64_t seed = w + 10 * i, key = rng_key(seed, parameter->spec, 0, 0);
             const bool odd = (algorithm->traits & TRAIT_EVEN) != 0 && workers[i] % 2 != 0;
-            if (odd || (workers[i] > 2 && (w + i) % 2 == 0))
+            if (odd || (workers[i] > 2 && (w + i) % 2 == 0) || !sampled(parameter->number + i, w, 5))
                 continue;
             const struct call call = {.spec = parameter->spec,
                                       .workers = workers[i],

@@ -13,6 +13,7 @@
 #include "base/half.h"
 #include "base/rng.h"
 #include "tests/base/expect.h"
+#include "tests/base/sample.h"
 #include "tests/comm/support_loopback.h"
 
 enum { MOST = 8, LONGEST = 20011 };
@@ -269,7 +270,8 @@ ParameterizedTest(struct half_schedule *schedule, wire, supports_half_precision_
     static const int sizes[] = {1, 2, 3, 5, 6, 7, 8};
     for (size_t s = 0; s < 14; s++) {
         const struct half_case c = {schedule->spec, sizes[s % 7], s < 7 ? "f16" : "bf16"};
-        if (s < 7 || (schedule->number + s) % 3 == 0) /* run only a third of the bf16 cases */
+        const bool wanted = s < 7 || (schedule->number + s) % 3 == 0; /* only a third of the bf16 cases */
+        if (wanted && sampled(schedule->number, s, 4))
             run_half(&c);
     }
 }

@@ -6,6 +6,7 @@
 
 #include "base/text.h"
 #include "support_program.h"
+#include "tests/base/sample.h"
 
 #define TRANSPORTS "shm, tcp"
 #define WORKERS "2,3,5"
@@ -185,7 +186,9 @@ Test(bench, every_exact_schedule_is_right_over_tcp)
 Test(bench, every_type_and_reduction_is_right)
 {
     static const char *const types[] = {"f32", "f64", "i32", "i64"}, *const ops[] = {"sum", "min", "max", "avg"};
-    for (int i = 0; i < 16; i++) {
+    for (size_t i = 0; i < 16; i++) {
+        if (!sampled(i / 4, i % 4, 4))
+            continue;
         char words[200];
         size_t index = 0;
         json_t *row = NULL;

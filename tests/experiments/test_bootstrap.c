@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/rng.h"
+#include "tests/base/sample.h"
 #include "tests/experiments/support_program.h"
 
 #define TORCH_PYTHON "\"$('" CHORALE_SOURCE_DIR "/experiments/python.sh' torch)\""
@@ -145,7 +146,9 @@ static void reduces(const char *name)
     const struct launcher *launcher = launcher_named(name);
     skip_without(launcher);
     static const int counts[] = {1, 3, 5, 7};
-    for (int i = 0; i < 4; i++) {
+    for (size_t i = 0; i < 4; i++) {
+        if (!sampled((size_t)(launcher - launchers), i, 3))
+            continue;
         struct program program;
         struct outcome outcome;
         start(launcher, counts[i],
@@ -254,8 +257,10 @@ static void a_death_is_named(const char *name)
 {
     const struct launcher *launcher = launcher_named(name);
     skip_without(launcher);
-    expect_death_named(launcher, 0); /* rank 0 runs the control server */
-    expect_death_named(launcher, 1 + (int)rng_below(rng_key(test_seed(), "victim", 0, 0), 0, 2));
+    if (sampled((size_t)(launcher - launchers), 0, 2))
+        expect_death_named(launcher, 0); /* rank 0 runs the control server */
+    if (sampled((size_t)(launcher - launchers), 1, 2))
+        expect_death_named(launcher, 1 + (int)rng_below(rng_key(test_seed(), "victim", 0, 0), 0, 2));
 }
 
 Test(bootstrap, a_death_is_named_under_openmpi)

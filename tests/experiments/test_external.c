@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "tests/base/sample.h"
 #include "tests/base/shared_memory.h"
 #include "tests/experiments/support_program.h"
 
@@ -23,6 +24,12 @@ static bool is_there(const char *mpi)
     const bool there = outcome.exit_code == 0;
     outcome_release(&outcome);
     return there;
+}
+
+/* A sampled run gives each case of a list to one of the two MPIs. */
+static bool sampled_under(const char *mpi, size_t k)
+{
+    return sampled(strcmp(mpi, "mpich") == 0, k, 2);
 }
 
 static void run(const char *mpi, int workers, const char *words, struct outcome *outcome)
@@ -72,7 +79,9 @@ static void reduces_every_type_and_operator(const char *mpi)
     static const char *const types[] = {"f32", "f64", "i32", "i64"}, *const operators[] = {"sum", "min", "max", "avg"};
     if (!is_there(mpi))
         cr_skip_test("mpiexec.%s or its module is not installed", mpi);
-    for (int i = 0; i < 4; i++) {
+    for (size_t i = 0; i < 4; i++) {
+        if (!sampled_under(mpi, i))
+            continue;
         char words[256];
         struct outcome outcome;
         snprintf(words, sizeof words,
@@ -146,6 +155,8 @@ static void interposer_matches_mpi(const char *mpi)
         cr_skip_test("mpiexec.%s or its interposer is not installed", mpi);
     need_shared_memory(4);
     for (size_t i = 0; i < sizeof runs / sizeof *runs; i++) {
+        if (!sampled_under(mpi, i))
+            continue;
         struct outcome outcome;
         unsigned long long calls = 0, other = 0;
         char line[128];
@@ -200,6 +211,8 @@ static void interposer_rejects_bad_settings(const char *mpi)
     if (!has_interposer(mpi))
         cr_skip_test("mpiexec.%s or its interposer is not installed", mpi);
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        if (!sampled_under(mpi, i))
+            continue;
         struct outcome outcome;
         run_under(mpi, 2, cases[i][0], "", &outcome);
         cr_expect_neq(outcome.exit_code, 0, "%s", cases[i][0]);
@@ -228,6 +241,8 @@ static void names_a_rank_without_preload(const char *mpi)
     if (!has_interposer(mpi))
         cr_skip_test("mpiexec.%s or its interposer is not installed", mpi);
     for (int rank = 0; rank < 2; rank++) {
+        if (!sampled_under(mpi, (size_t)rank))
+            continue;
         char settings[256], line[64];
         struct outcome outcome;
         snprintf(settings, sizeof settings,

@@ -4,6 +4,7 @@
 #include "nn/train/evaluate.h"
 #include "nn/train/files/checkpoint.h"
 #include "tests/base/expect.h"
+#include "tests/base/sample.h"
 #include "tests/experiments/support_program.h"
 #include "tests/experiments/support_set.h"
 #include "tests/nn/support_variants.h"
@@ -54,6 +55,7 @@ static json_t *train_with_interruptions(const char *base, size_t k)
     return summary;
 }
 
+/* Each variant is one row of a matrix, whose columns are resuming and the device. */
 static void check_variant(const struct variant *variant, size_t k)
 {
     static const int first[] = {1, 2, 5, 3, 4};
@@ -63,7 +65,12 @@ static void check_variant(const struct variant *variant, size_t k)
                    k < sizeof first / sizeof first[0] ? first[k] : usual,
                    k % 2 == 1 && !variant->method->needs_sgd ? "adamw" : "sgd");
     json_t *whole = train(base, "--steps=10 --bucket=100K");
-    expect_same(whole, train_with_interruptions(base, k), base, "resuming");
+    if (sampled(k, 0, 2))
+        expect_same(whole, train_with_interruptions(base, k), base, "resuming");
+    if (!sampled(k, 1, 2)) {
+        json_decref(whole);
+        return;
+    }
     if (variant->method->wire != NULL) { /* Sparse formats need the host, and their choice depends on the buckets. */
         cr_expect_str_neq(string_of(whole, "wire"), "f32");
         json_decref(whole);

@@ -149,9 +149,9 @@ static int compare_formats(const char *prefix, const char *name, int workers)
 
 Test(replicas, have_the_bits_of_the_whole_catalogue)
 {
-    const char *range = getenv("CHORALE_TEST_MATRIX");
+    const char *range = getenv("CHORALE_TEST_MATRIX"); /* a worker count, or a range such as 1..8 */
     if (range == NULL)
-        cr_skip_test("it takes minutes: set CHORALE_TEST_MATRIX to a worker count, or to a range such as 1..8");
+        range = "4";
     char *end;
     const int first = (int)strtol(range, &end, 10),
               last = strncmp(end, "..", 2) == 0 ? (int)strtol(end + 2, NULL, 10) : first;

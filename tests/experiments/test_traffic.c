@@ -5,6 +5,7 @@
 
 #include "algos/method.h"
 #include "algos/spec.h"
+#include "tests/base/sample.h"
 #include "tests/experiments/support_program.h"
 
 enum { MODEL_BYTES = 4 * 61338 };
@@ -59,6 +60,8 @@ Test(traffic, agrees_for_every_method)
     const struct method *const *methods = catalogue_methods(&count);
     for (size_t m = 0; m < count; m++)
         for (int n = 1; n <= 5; n++) {
+            if (!sampled(m, (size_t)n, 5))
+                continue;
             const bool rounds = methods[m]->options != NULL && option_find(methods[m]->options, "period") != NULL;
             char options[256];
             (void)snprintf(options, sizeof options,

@@ -19,6 +19,7 @@
 #include "nn/train/step/optimizer.h"
 #include "tests/base/expect.h"
 #include "tests/base/folder.h"
+#include "tests/base/sample.h"
 #include "tests/experiments/support_set.h"
 #include "tests/nn/support_batch.h"
 
@@ -260,6 +261,8 @@ Test(train, exact_algorithms_leave_equal_bits_on_any_number_of_workers)
                                         "double-buffered"};
     for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
         for (int workers = 1; workers <= 3; workers++) {
+            if (!sampled(i, (size_t)workers, 3))
+                continue;
             struct text words = {0};
             text_addf(&words, "--allreduce=%s -n %d --steps=3 --eval=never --out=run-%zu-%d" SMALL, specs[i], workers,
                       i, workers);

@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Reference results from torchvision for test_torchvision.c.
 
+It needs experiments/bench on PYTHONPATH.
+
     python3 tests/nn/export_torchvision.py [FILE]
 
 writes tests/nn/golden/torchvision.txt (or FILE): parameter counts, logits in evaluation mode and training losses.
@@ -25,8 +27,6 @@ import torch.nn.functional as F
 import torchvision
 
 import golden
-
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "experiments", "bench"))
 import torch_train
 
 FILE = os.path.join(golden.FOLDER, "torchvision.txt")

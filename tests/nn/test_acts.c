@@ -8,6 +8,7 @@
 #include "comm/training/ensemble.h"
 #include "nn/train/step/acts.h"
 #include "tests/base/expect.h"
+#include "tests/base/sample.h"
 #include "tests/comm/support_loopback.h"
 #include "tests/nn/support_variants.h"
 
@@ -254,6 +255,8 @@ Test(acts, follow_the_sequential_meaning_with_any_buckets)
     struct variant variant;
     for (size_t k = 0; variant_at(k, &variant); k++) {
         for (int n = 1; n <= MOST; n++) {
+            if (!sampled(k, (size_t)n, 3))
+                continue;
             struct member whole[MOST], cut[MOST];
             struct trial trial = {.spec = variant.spec, .workers = n, .adamw = n == 3 && !variant.method->needs_sgd};
             run(&trial, whole);
@@ -410,7 +413,8 @@ Test(acts, a_nan_stays_with_its_worker_or_stops_all_in_one_step)
     struct variant variant;
     for (size_t k = 0; variant_at(k, &variant); k++)
         for (int n = 2; n <= MOST; n++)
-            expect_no_infection(variant.spec, n, n % 2 == 1);
+            if (sampled(k, (size_t)n, 3))
+                expect_no_infection(variant.spec, n, n % 2 == 1);
 }
 
 Test(acts, steps_after_the_last_round_can_be_unused)

@@ -9,6 +9,7 @@
 #include "base/formats/profile.h"
 #include "nn/backend.h"
 #include "support_golden.h"
+#include "tests/base/sample.h"
 
 #define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 
@@ -472,6 +473,8 @@ Test(cpu_isa, every_size_of_image_and_batch_has_fast_kernels)
             struct model *model = NULL;
             OK(model_create(networks[k].name, 10, *size, &model));
             for (size_t b = 0; b < sizeof batches / sizeof batches[0]; b++) {
+                if (!sampled(k + (size_t)(size - networks[k].size), b, 5))
+                    continue;
                 struct backend *backend = NULL;
                 int warnings = 0;
                 struct backend_request request = {.model = model,

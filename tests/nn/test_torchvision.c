@@ -21,7 +21,9 @@ enum { CLASSES = 10, SEED_MEAN = 10000, SEED_VARIANCE = 20000, NUMBERS_MOST = 64
 #define RECIPE_TOLERANCE 1e-4
 
 #define PYTHON "\"$('" CHORALE_SOURCE_DIR "/experiments/python.sh' torchvision)\""
-#define SCRIPT PYTHON " '" CHORALE_SOURCE_DIR "/tests/nn/export_torchvision.py'"
+#define SCRIPT                                                                                                         \
+    "PYTHONPATH='" CHORALE_SOURCE_DIR "/experiments/bench' " PYTHON " '" CHORALE_SOURCE_DIR                            \
+    "/tests/nn/export_torchvision.py'"
 
 static float *floats(size_t count)
 {

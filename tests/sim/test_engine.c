@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "algos/interpreter/progression.h"
+#include "tests/base/sample.h"
 #include "tests/sim/support.h"
 
 /* ---- closed forms ---- */
@@ -44,7 +45,7 @@ static void expect_closed_forms(const char *text, bool overlap, bool powers_only
 {
     for (size_t m = 0; m < MACHINES; m++)
         for (int p = 2; p <= 64; p++)
-            if (!powers_only || (p & (p - 1)) == 0)
+            if (powers_only ? (p & (p - 1)) == 0 : sampled(m, (size_t)p, MACHINES))
                 expect_closed_form(text, p, &machines[m], overlap);
 }
 
@@ -100,7 +101,8 @@ Test(engine, uneven_groups_take_about_their_closed_forms)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++)
         for (size_t m = 0; m < MACHINES; m++)
             for (int p = 2; p <= 64; p++)
-                expect_about_closed_form(cases[i].spec, p, &machines[m], cases[i].overlap, cases[i].tolerance);
+                if (sampled(i + m, (size_t)p, MACHINES))
+                    expect_about_closed_form(cases[i].spec, p, &machines[m], cases[i].overlap, cases[i].tolerance);
 }
 
 /* Nearest first, the groups without a folded worker run ahead, and their messages contend with those of the others. */
@@ -337,6 +339,8 @@ Test(engine, every_algorithm_finishes_with_the_expected_traffic)
 {
     for (size_t i = 0; algorithm_at(i) != NULL; i++) {
         for (int p = 1; p <= 33; p++) {
+            if (!sampled(i, (size_t)p, 5))
+                continue;
             expect_finishes(algorithm_at(i), p, &star, p % 2 == 0);
             expect_finishes(algorithm_at(i), p, &shared, p % 2 != 0);
         }
@@ -364,6 +368,8 @@ Test(engine, more_bytes_never_take_less)
         if ((algorithm_at(i)->traits & (TRAIT_POWER_OF_TWO | TRAIT_EVEN | TRAIT_SIZE_DEPENDENT)) != 0)
             continue;
         for (int k = 0; k < 6; k++) {
+            if (!sampled(i, (size_t)k, 5))
+                continue;
             const struct sim_request request = {
                 .platform = k % 2 == 0 ? &shared : &star, .segment = 4096, .overlap_reduction = k < 3};
             double last_s = 0;

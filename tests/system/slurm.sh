@@ -14,6 +14,8 @@ program=$(realpath "${1:-$root/build/release/chorale}")
 me=slurm.sh
 # shellcheck source=tests/system/slurm_rig.sh
 source "$root/tests/system/slurm_rig.sh"
+# shellcheck source=tests/base/sample.sh
+source "$root/tests/base/sample.sh"
 
 start_munge || skip "munged does not start: $(tail -n 1 "$folder/munged.log")"
 start_slurm || skip "slurmctld or slurmd does not start: $(tail -qn 1 "$folder"/slurm*.log | tail -n 1)"
@@ -108,16 +110,18 @@ alone() {
 "$program" "${train[@]}" --steps=3 --out=ours -n 2 >out 2>&1
 check "under chorale itself" test $? -eq 0
 ours=$(result ours)
+row=0
 for mpi in pmix pmi2 none; do
+    row=$((row + 1))
     if [[ $mpi == pmix && ! -r $(dirname "$program")/chorale-bootstrap-pmix.so ]]; then
         printf 'skipped: pmix: no module (Debian: libpmix-dev)\n'
         continue
     fi
     check "$mpi: the same training" same "$mpi"
-    check "$mpi: 1, 3, 5 and 7 workers" counts "$mpi"
+    ! sampled $row 0 3 || check "$mpi: 1, 3, 5 and 7 workers" counts "$mpi"
     check "$mpi: the library" sums 3 step --mpi="$mpi" -n 3
     for victim in 0 2; do
-        check "$mpi: rank $victim killed" death "$mpi" "$victim"
+        ! sampled $row $((victim / 2 + 1)) 3 || check "$mpi: rank $victim killed" death "$mpi" "$victim"
     done
 done
 check "a batch script without srun is refused" alone
@@ -149,8 +153,9 @@ if start_nodes; then
     check "8 workers under chorale itself" test $? -eq 0
     ours=$(result ours8)
     for mpi in "${methods[@]}"; do
-        check "$mpi: the same training over four nodes" same_over_nodes "$mpi"
-        check "$mpi: the library over four nodes" sums 8 over_nodes "$mpi"
+        row=$((row + 1))
+        ! sampled $row 0 2 || check "$mpi: the same training over four nodes" same_over_nodes "$mpi"
+        ! sampled $row 1 2 || check "$mpi: the library over four nodes" sums 8 over_nodes "$mpi"
     done
 else
     printf 'skipped: four nodes: %s\n' "$(tail -qn 1 out "$folder"/slurm*.log | tail -n 1)"

@@ -144,6 +144,8 @@ if [[ $versions == *2 ]]; then # The prefix can bring its own rdma-core.
 fi
 printf '%s\n' "${only//,/ }" "$second/lib" "$command" >"$root/settings"
 install -m 755 "$here/verbs_guest.sh" "$root/init"
+cp "$here/../base/sample.sh" "$root/"
+[[ $versions == "1 2" ]] || unset CHORALE_TEST_SAMPLE
 chmod -R a+rX "$root"
 (cd "$root" && find . | "$cache/busybox" cpio -o -H newc >"$work/initrd" 2>/dev/null)
 
@@ -154,7 +156,8 @@ chmod -R a+rX "$root"
 boot() {
     timeout --foreground 3000 qemu-system-x86_64 -accel tcg -icount shift=4,sleep=off -cpu Nehalem -smp 1 -m 1536M \
         -nic none -nodefaults -display none -no-reboot -serial stdio -kernel "$cache/kernel" -initrd "$work/initrd" \
-        -append "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests init_on_alloc=0 norandmaps version=$1" \
+        -append "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests init_on_alloc=0 norandmaps version=$1 \
+            ${CHORALE_TEST_SAMPLE:+CHORALE_TEST_SAMPLE=$CHORALE_TEST_SAMPLE}" \
         </dev/null 2>&1 | while IFS= read -r line; do
         printf '[libfabric %d, %3d s] %s\n' "$1" "$SECONDS" "${line%$'\r'}"
     done | tee "$work/log$1"

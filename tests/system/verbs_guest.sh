@@ -136,7 +136,12 @@ ulimit -l unlimited
 passed=0 failed=0
 [ "$version" = 1 ] || export LD_LIBRARY_PATH="$second"
 [ -z "$command" ] || only=given_command
-checks="every_algorithm library killed_worker memory_limit"
+# shellcheck source=tests/base/sample.sh
+. /sample.sh
+checks='' column=0
+for check in every_algorithm library killed_worker memory_limit; do
+    ! sampled "$version" $((column += 1)) 2 || checks="$checks $check"
+done
 [ "$version" != 1 ] || checks="$checks hidden_adapter doctor_of_the_job" # the last one is too slow to run twice
 for check in ${only:-$checks}; do
     : >out

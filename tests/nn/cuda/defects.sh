@@ -3,6 +3,7 @@
 #
 # Each defect is one sed command, applied to a copy of the tree. The script rebuilds one suite and runs the tests that
 # should detect it. No GPU is needed; host code defects are skipped without the CUDA toolkit. Takes a few minutes.
+# The suites run as in .ci/run, with the seed in CHORALE_TEST_SAMPLE or a random one.
 #
 #   tests/nn/cuda/defects.sh [NAME...]      plant all defects, or only the named ones
 #
@@ -10,6 +11,8 @@
 set -u
 [ "${1-}" != --help ] || exec sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
 
+export CHORALE_TEST_SAMPLE="${CHORALE_TEST_SAMPLE:-$$}"
+echo "CHORALE_TEST_SAMPLE=$CHORALE_TEST_SAMPLE"
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/../../.." && pwd)
 copy=$(mktemp -d "${TMPDIR:-/tmp}/chorale-defects.XXXXXX")
 trap 'rm -rf "$copy"' EXIT
@@ -80,7 +83,7 @@ LIST
 }
 
 build() {
-    cmake --build "$copy/build" --target "$1" >"$copy/build.log" 2>&1 || {
+    CCACHE_BASEDIR=$copy cmake --build "$copy/build" --target "$1" >"$copy/build.log" 2>&1 || {
         tail -n 20 "$copy/build.log" >&2
         return 1
     }
@@ -99,10 +102,11 @@ program_of() {
     esac
 }
 
-mkdir "$copy/tree" && (cd "$root" && tar -cf - --exclude=./build --exclude=./.git --exclude=./results .) |
+mkdir "$copy/tree" && (cd "$root" && tar -cf - --exclude=./build --exclude=./.git --exclude=./results --exclude=__pycache__ .) |
     tar -xf - -C "$copy/tree" || exit 2
 if ! cmake -S "$copy/tree" -B "$copy/build" -G Ninja -DCMAKE_BUILD_TYPE=Release -DCMAKE_C_FLAGS_RELEASE=-O1 \
-    -DCMAKE_CXX_FLAGS_RELEASE=-O1 >"$copy/build.log" 2>&1; then
+    -DCMAKE_C_COMPILER_LAUNCHER="$(command -v ccache)" -DCMAKE_CXX_COMPILER_LAUNCHER="$(command -v ccache)" \
+    -DCMAKE_CXX_FLAGS_RELEASE=-O1 -DCMAKE_CUDA_ARCHITECTURES=80 >"$copy/build.log" 2>&1; then
     echo "defects.sh: can't configure the tree" >&2
     exit 2
 fi
