@@ -24,7 +24,9 @@ fails() {
     ((code == 1 || code == 2))
 }
 
-tar -C "$root" --exclude=./build --exclude=./results --exclude=./.git --exclude=__pycache__ -cf - . | tar -C "$copy" -xf -
+# tar returns 1 if another test adds one of the excluded folders meanwhile.
+{ tar -C "$root" --exclude=./build --exclude=./results --exclude=./.git --exclude=__pycache__ -cf - . || [[ $? -eq 1 ]]; } |
+    tar -C "$copy" -xf -
 cd "$copy"
 
 cat >algos/algorithms/reversed_ring.c <<'C'
