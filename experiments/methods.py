@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Compares training methods by accuracy against bytes sent, with equal and with skewed data.
 
-Real workers train the tiny lenet on Fashion-MNIST. Each method's rate and momentum are tuned on a
-seed of their own. runs.csv also has the tuning runs, and the figure is methods.png."""
+The workers train the tiny lenet on Fashion-MNIST in one process, which gives the bits of real ones.
+Each method's rate and momentum are tuned on a seed of their own. runs.csv also has the tuning runs,
+and the figure is methods.png."""
 
 from statistics import median
 
@@ -15,6 +16,7 @@ from chorale.plots import canvas
 BATCH = 16
 SHARDS = {"equal data": "global", "Dirichlet 0.1": "dirichlet:0.1"}
 RATE = 0.06
+ONE_PROCESS = "--platform=ideal --profile=p100-fp32"  # The simulated times are not used.
 
 # The trial at which each method's tuning starts. Where the authors' code differs from a default, the trial selects
 # their form. CHOCO needs a bucket per tensor for that.
@@ -35,7 +37,7 @@ METHODS = {
 
 
 def options(study, method, data):
-    return f"{study.team(method, BATCH)} --shard={'global' if method == ALONE else SHARDS[data]} --eval=end"
+    return f"{study.team(method, BATCH)} --shard={'global' if method == ALONE else SHARDS[data]} --eval=end {ONE_PROCESS}"
 
 
 def run(study, method, data, trial, seed):
