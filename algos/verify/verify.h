@@ -66,4 +66,7 @@ enum status verify_shape(const struct shape *shape, struct verify_result *result
 /* Like verify_shape(), with a memory limit of about `bytes` instead of VERIFY_BYTES. */
 enum status verify_shape_within(const struct shape *shape, size_t bytes, struct verify_result *result) MUST_CHECK;
 
+/* Extend *hash by the ops of `rank`, with the rank subtracted from each peer and chunk (see TRAIT_ROTATES). */
+enum status verify_hash_ops(const struct shape *shape, int rank, uint64_t *hash) MUST_CHECK;
+
 #endif

@@ -251,7 +251,7 @@ struct rotation {
     struct sink sink;
     const struct shape *shape;
     int rank;
-    uint64_t hash; /* of the worker's ops, shifted back by its rank */
+    uint64_t hash;
 };
 
 static enum status hash_rotated(struct sink *sink, const struct op *op)
@@ -274,14 +274,22 @@ static enum status hash_rotated(struct sink *sink, const struct op *op)
     return STATUS_OK;
 }
 
+enum status verify_hash_ops(const struct shape *shape, int rank, uint64_t *hash)
+{
+    struct rotation rotation = {.sink = {.op = hash_rotated}, .shape = shape, .rank = rank, .hash = *hash};
+    TRY(shape_emit_all(shape, rank, &rotation.sink));
+    *hash = rotation.hash;
+    return STATUS_OK;
+}
+
 enum status verify_rotation(const struct shape *shape, struct verify_result *result)
 {
     uint64_t first = 0;
     for (int rank = 0; rank < shape->workers && result->fault == FAULT_NONE; rank++) {
-        struct rotation rotation = {.sink = {.op = hash_rotated}, .shape = shape, .rank = rank};
-        TRY(shape_emit_all(shape, rank, &rotation.sink));
-        first = rank == 0 ? rotation.hash : first;
-        if (rotation.hash != first)
+        uint64_t hash = HASH_START;
+        TRY(verify_hash_ops(shape, rank, &hash));
+        first = rank == 0 ? hash : first;
+        if (hash != first)
             verify_report(result, FAULT_TRAIT,
                           "%s declares TRAIT_ROTATES, but the ops of worker %d are not those of worker 0 shifted by %d",
                           shape->algorithm->name, rank, rank);

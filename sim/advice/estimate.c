@@ -5,6 +5,7 @@
 
 #include "algos/algorithms/costs_nodes.h"
 #include "algos/plan/bucket.h"
+#include "algos/verify/verify.h"
 #include "base/hash.h"
 #include "sim/advice/advice.h"
 #include "sim/nccl_mpi.h"
@@ -137,30 +138,6 @@ static enum status add_buckets(const struct sim_train_request *request, struct c
     return STATUS_OK;
 }
 
-struct hasher {
-    struct sink sink;
-    uint64_t hash;
-};
-
-static enum status hash_op(struct sink *sink, const struct op *op)
-{
-    struct hasher *hasher = (struct hasher *)sink;
-    const uint32_t fields[] = {op->kind,      op->flags,      op->lane,      (uint32_t)op->peer, op->round,
-                               op->src.chunk, op->src.chunks, op->dst.chunk, op->dst.chunks};
-    hasher->hash = hash_bytes(hasher->hash, fields, sizeof fields);
-    return STATUS_OK;
-}
-
-static enum status hash_schedule(const struct shape *shape, uint64_t *hash)
-{
-    struct hasher hasher = {.sink = {.op = hash_op},
-                            .hash = hash_bytes(HASH_START, &shape->chunks, sizeof shape->chunks)};
-    for (int k = 0; k < HASHED_WORKERS; k++)
-        TRY(shape_emit_all(shape, k * (shape->workers - 1) / (HASHED_WORKERS - 1), &hasher.sink));
-    *hash = hasher.hash;
-    return STATUS_OK;
-}
-
 /* An algorithm that refuses this layout, or whose workers could drift apart, adds nothing. */
 static enum status add_algorithm(const struct sim_train_request *request, const char *name, bool baseline,
                                  struct candidates *list)
@@ -177,7 +154,9 @@ static enum status add_algorithm(const struct sim_train_request *request, const 
     TRY_TO(done, spec_shape(&spec, request->network.layout, 0, PROBE, &shape));
     if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && request->workers > 1)
         goto done;
-    TRY_TO(done, hash_schedule(shape, &made.schedule));
+    made.schedule = hash_bytes(HASH_START, &shape->chunks, sizeof shape->chunks);
+    for (int k = 0; k < HASHED_WORKERS; k++)
+        TRY_TO(done, verify_hash_ops(shape, k * (shape->workers - 1) / (HASHED_WORKERS - 1), &made.schedule));
     for (size_t i = 0; !baseline && i < list->count; i++)
         if (list->row[i].schedule == made.schedule)
             goto done;
