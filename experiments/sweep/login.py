@@ -84,7 +84,9 @@ def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
     cluster, options = settings.cluster, settings.options
     if cluster is None or not cluster.submits:
         return None
-    chosen = [f"--gpus-per-node={cluster.launcher.per_node}", *([f"--data={options['data']}"] if options["data"] else [])]
+    # A job runs a copy of the program, which cannot find the bundled files of an installation by name.
+    chosen = [f"--gpus-per-node={cluster.launcher.per_node}"]
+    chosen += [f"--{key}={options[key]}" for key in ("data", "platform", "profile") if options[key]]
     return Batch(options, [*argv, *chosen], folder, cluster.launcher.per_node)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# batch_job.sh CHORALE: lets an installed command submit a sweep, and checks the job's rows. It writes into the current folder.
+# batch_job.sh CHORALE [OPTION...]: lets an installed command submit a sweep into the current folder, and checks its rows.
 # Slurm's commands are stand-ins that run the job at once, and without the sweep's environment.
 # tests/system/cluster.sh uses a real Slurm.
 set -euo pipefail
@@ -31,6 +31,7 @@ for name in sbatch sinfo squeue srun; do
 done
 
 TESTED=$(realpath --no-symlinks "$(command -v "$1")") PATH=$slurm:$PATH "$1" sweep --name=batch --launcher=slurm --wait --allreduce=ring \
-    --gpus=2 --gpus-per-node=2 --model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0
+    --gpus=2 --gpus-per-node=2 --model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0 \
+    "${@:2}"
 grep -q '"state": "done"' results/batch/jobs/*/outcome.json
 [[ $(grep ',slurm,' results/batch/runs.csv | grep -c ',ok,') -eq 2 ]] # the baseline, and two workers

@@ -9,7 +9,6 @@ test -z "$(readelf -d "$build/chorale" "$build"/*.so | sed -En '/R(UN)?PATH.*(\[
 cmake --install "$build" --prefix "$scratch/first" >/dev/null
 mv first moved
 PATH=$scratch/moved/bin:$PATH
-shows 'ring' "$root/tests/experiments/batch_job.sh" chorale
 
 # The source tree has no files of this name, so they can only be found in the prefix.
 for file in platforms/ideal profiles/p100-fp32 recipes/fashion-cnn; do
@@ -28,6 +27,7 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     shows '^%PDF' head -c 4 figure.pdf
     shows 'unknown method' bash -c '! moved/share/chorale/studies/time.sh --only=nosuch'
 fi
+shows 'ring' "$root/tests/experiments/batch_job.sh" chorale --platform=installed --profile=installed
 shows ring "$python" moved/share/chorale/plots/ranking.py results/tiny/runs.csv
 test -z "$(find -L moved -type l)" # No link is broken.
 test -x moved/share/chorale/hosts.sh

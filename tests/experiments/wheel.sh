@@ -29,6 +29,6 @@ mv site/chorale/share/chorale/platforms/{ideal,installed}.txt
 shows ring chorale sweep --name=tiny --modes=simulated --allreduce=ring --gpus=4 --platform=installed
 test -s results/tiny/report.html
 shows wrote chorale plot results/tiny
-shows ring "$root/tests/experiments/batch_job.sh" chorale
+shows ring "$root/tests/experiments/batch_job.sh" chorale --platform=installed
 unset PYTHONPATH # The installed scripts find the package by themselves.
 shows DiLoCo site/chorale/share/chorale/studies/bandwidth.sh --models=1B --workers=2
