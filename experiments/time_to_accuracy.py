@@ -127,7 +127,8 @@ def draw(study, methods, cases, summaries, close, name):
         for case, title in cases.items():
             curves = [runs[case].curves[case] for runs in method.seeds if runs[case]]
             panels[title][method.name] = [accuracy.Point(*map(median, zip(*points))) for points in zip(*curves)]
-    figure = accuracy.figure(study.pyplot, panels, summaries)
+    edge = " The mark at the right edge is one worker's final accuracy." * any(method.name == ALONE for method in methods)
+    figure = accuracy.figure(study.pyplot, panels, summaries, notes=[f"{setting(study)}. The grey lines are the targets.{edge}"])
     for axes, curves in zip(figure.axes, panels.values()):
         ends = [points[-1].seconds for method, points in curves.items() if points and method != ALONE]
         axes.set(xlim=(0, 1.03 * max(ends) if ends else None), ylim=(100 * min(TARGET, close) - 10, 100 * max(TARGET, close) + 3))
@@ -136,10 +137,7 @@ def draw(study, methods, cases, summaries, close, name):
                       **{**canvas.curve_style(list(curves).index(ALONE)), "markersize": 6})
         for target in TARGET, close:
             axes.axhline(100 * target, color=canvas.QUIET, linewidth=0.5)
-    edge = "\nAt the right edge: one\nworker's final accuracy." * any(method.name == ALONE for method in methods)
-    figure.text(0.98, 0.983, setting(study), ha="right", va="top")
-    figure.text(0.98, 0.01, f"Lines: the targets.{edge}", ha="right", color=canvas.QUIET)
-    figure.savefig(study.out / name, dpi=150)
+    canvas.save(figure, str(study.out / name))
 
 
 class TimeToAccuracy(Study):

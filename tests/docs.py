@@ -99,7 +99,7 @@ def bash(script, folder, *options):
 
 @functools.lru_cache(None)
 def help_of(command):
-    return bash(command + (" --help=all" if command.startswith("chorale") else " --help"), ROOT)[0]
+    return bash(command + (" --help=all" if command.startswith(("chorale", "experiments/sweep")) else " --help"), ROOT)[0]
 
 
 def check_options(block):
