@@ -3,6 +3,7 @@
 set -euo pipefail
 
 folder=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+[[ -f $folder/run.sh ]] || folder=${folder%/*} # A wheel has copies in studies/ instead of links.
 name=$(basename "$0" .sh)
 case $name in
 accuracy) name=simulator ;;

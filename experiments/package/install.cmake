@@ -23,9 +23,9 @@ install(DIRECTORY platforms profiles recipes sweep studies ${CMAKE_SOURCE_DIR}/p
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
 # The files in studies/ are links to these. A wheel turns links into copies.
-file(GLOB scripts CONFIGURE_DEPENDS *.py run.sh)
+file(GLOB scripts CONFIGURE_DEPENDS *.py)
 list(FILTER scripts EXCLUDE REGEX "/chorale.py$")
-install(PROGRAMS ${scripts} hosts.sh python.sh DESTINATION ${data})
+install(PROGRAMS ${scripts} hosts.sh python.sh run.sh DESTINATION ${data})
 install(FILES common.sh DESTINATION ${data})
 foreach(folder . plots studies sweep)
     install(FILES chorale.py DESTINATION ${data}/${folder})
