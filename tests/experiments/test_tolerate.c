@@ -210,9 +210,10 @@ Test(tolerate, a_hung_worker_0_is_dropped_and_cannot_continue_alone)
     expect_worker_0_dropped("");
 }
 
+/* The pause exceeds two deadlines, so that a retry with a longer deadline cannot hide a leader that gives up early. */
 Test(tolerate, the_next_leader_waits_for_a_worker_that_notices_the_hang_late)
 {
-    expect_worker_0_dropped("kill -STOP $p2; sleep $((DEADLINE + 4)); kill -CONT $p2");
+    expect_worker_0_dropped("kill -STOP $p2; sleep $((2 * DEADLINE + 1)); kill -CONT $p2");
 }
 
 /* Worker 0 of 3 stops before the `call` of hold.c, and wakes up after the others have finished. It must then fail and
