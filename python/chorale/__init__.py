@@ -18,6 +18,7 @@ import tempfile
 import threading
 import time
 from concurrent.futures import Future
+from pathlib import Path
 from typing import Any, Callable, Optional
 
 from . import _exit, _library
@@ -332,6 +333,23 @@ class Group:
             raise error
         future.set_exception(error)
         return future
+
+
+class _Folder:
+    """A store for the workers of one host."""
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+
+    def set(self, key: str, text: str) -> None:
+        Path(f"{self._prefix}{key}.new").write_text(text)
+        os.rename(f"{self._prefix}{key}.new", self._prefix + key)
+
+    def get(self, key: str, seconds: float) -> str:
+        path, began = Path(self._prefix + key), time.monotonic()
+        while not path.exists() and time.monotonic() < began + seconds:
+            time.sleep(min(0.1, 0.002 + (time.monotonic() - began) / 10))
+        return path.read_text()
 
 
 def _wrap_store(store: Any, rank: int, size: int, errors: list) -> _library.Store:

@@ -6,10 +6,8 @@ import argparse
 import array
 import importlib.util
 import multiprocessing
-import os
 import sys
 import tempfile
-import time
 from concurrent.futures import ProcessPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -20,20 +18,6 @@ from . import _exit, _library
 DEADLINE = 60
 
 
-class FolderStore:
-    def __init__(self, folder: str) -> None:
-        self.folder = Path(folder)
-
-    def set(self, key: str, text: str) -> None:
-        (self.folder / key).symlink_to(text)  # A link appears atomically with its content.
-
-    def get(self, key: str, seconds: float) -> str:
-        end = time.monotonic() + seconds
-        while not (self.folder / key).is_symlink() and time.monotonic() < end:
-            time.sleep(0.01)
-        return os.readlink(self.folder / key)
-
-
 def on_two_workers(function, *arguments) -> str:
     with tempfile.TemporaryDirectory() as folder, ProcessPoolExecutor(2, multiprocessing.get_context("fork")) as pool:
         workers = [pool.submit(function, folder, rank, *arguments) for rank in range(2)]
@@ -41,7 +25,7 @@ def on_two_workers(function, *arguments) -> str:
 
 
 def allreduce(folder: str, rank: int, transport: str) -> str:
-    with chorale.open(FolderStore(folder), rank, 2, transport=transport, deadline=DEADLINE) as group:
+    with chorale.open(chorale._Folder(f"{folder}/"), rank, 2, transport=transport, deadline=DEADLINE) as group:
         if list(group.allreduce(array.array("f", range(rank, rank + 50000)))) != list(range(1, 100000, 2)):
             raise ArithmeticError("the sum is wrong")
         return group.description

@@ -6,7 +6,6 @@ import functools
 import os
 import re
 import sys
-import time
 from pathlib import Path
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
@@ -99,23 +98,6 @@ def warn(text: str) -> None:
         sys.stderr.write(f"chorale: warning: {text}\n")
 
 
-class _Folder:
-    """A store for the workers of one host."""
-
-    def __init__(self, prefix: str) -> None:
-        self._prefix = prefix
-
-    def set(self, key: str, text: str) -> None:
-        Path(f"{self._prefix}{key}.new").write_text(text)
-        os.rename(f"{self._prefix}{key}.new", self._prefix + key)
-
-    def get(self, key: str, seconds: float) -> str:
-        path, began = Path(self._prefix + key), time.monotonic()
-        while not path.exists() and time.monotonic() < began + seconds:
-            time.sleep(min(0.1, 0.002 + (time.monotonic() - began) / 10))
-        return path.read_text()
-
-
 @functools.lru_cache(maxsize=None)
 def _groups(pid: int) -> Dict[Optional[Ranks], chorale.Group]:
     """A process can join its launcher only once, so all its trainings share the groups."""
@@ -131,7 +113,7 @@ def group(ranks: Optional[Sequence[int]] = None) -> chorale.Group:
         rank, size = (rank, size) if key is None else (key.index(rank), len(key))
         store: Any = None
         if settings.folder:
-            store = _Folder(f"{settings.folder}/{name}.")
+            store = chorale._Folder(f"{settings.folder}/{name}.")
         elif dist.is_initialized():
             store = Store(dist.PrefixStore(name, dist.distributed_c10d._get_default_store()), rank, size)
         options = Options()

@@ -9,7 +9,7 @@ import os
 import runpy
 import sys
 import weakref
-from typing import Any, Callable, Dict, FrozenSet, Iterator, List, Optional, Sequence, Set
+from typing import Any, Callable, Dict, FrozenSet, List, Optional, Sequence, Set
 
 import torch
 from torch.nn.parallel import DistributedDataParallel as DDP
@@ -245,15 +245,6 @@ def install() -> None:
                     "let it read RANK and WORLD_SIZE instead", "script")
 
 
-@contextlib.contextmanager
-def _quiet_exit() -> Iterator[None]:
-    try:
-        yield
-    except SystemExit as request:
-        if request.code:
-            raise
-
-
 def _finish(training: Training) -> bool:
     """Return whether a training that was taken over ended with different models."""
     if not isinstance(training, _Taken):
@@ -267,12 +258,15 @@ def _finish(training: Training) -> bool:
 def run(command: Sequence[str], module: bool) -> None:
     """Run the script as Python would, and finish its trainings."""
     sys.argv = list(command)
-    with _quiet_exit():
+    try:
         if module:
             runpy.run_module(command[0], run_name="__main__", alter_sys=True)
         else:
             sys.path[0] = os.path.dirname(os.path.realpath(command[0]))
             runpy.run_path(command[0], run_name="__main__")
+    except SystemExit as request:
+        if request.code:
+            raise
     steps = [training.steps for training in list(_training.unfinished) if not training.failed and _finish(training)]
     if steps:
         _job.warn(f"the workers' models differed after step {max(steps)}, so a saved model is one worker's own: "

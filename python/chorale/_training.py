@@ -156,9 +156,6 @@ class Training:
             self.finish()
         return result
 
-    def skip(self) -> None:
-        self.step(skips=True)
-
     def _step_ended(self, steps: int) -> None:
         self.steps, engine = steps, self.open()
         if engine.group and engine.replicated:
@@ -298,7 +295,7 @@ def watch_scalers() -> None:
         for flag in flags:
             flag.fill_(1)
         state["stage"] = type(state["stage"]).STEPPED
-        training.skip()
+        training.step(skips=True)
         return None
 
 

@@ -12,7 +12,6 @@ import numpy
 import torch
 
 import chorale
-from chorale.__main__ import FolderStore
 from support import DEADLINE, execute, expect, init, on_workers
 
 
@@ -27,7 +26,7 @@ def equal(found, wanted):
 class Buffers(unittest.TestCase):
     @on_workers(1, 3, 5, 7)
     def test_collectives(rank, size):
-        with chorale.open(FolderStore(os.environ["FOLDER"]), rank, size, deadline=DEADLINE) as group:
+        with chorale.open(chorale._Folder(os.environ["FOLDER"] + "/"), rank, size, deadline=DEADLINE) as group:
             for count, dtype in zip((0, 1, size + 1, 70001, 9, 10), "fdifle"):
                 inputs = numpy.stack([values(other, count, dtype) for other in range(size)])
                 for op in ("sum", "min", "max"):
@@ -77,7 +76,7 @@ class Buffers(unittest.TestCase):
 
     @on_workers(2)
     def test_stays_open_when_a_callback_closes(rank, size):
-        store = FolderStore(os.environ["FOLDER"])
+        store = chorale._Folder(os.environ["FOLDER"] + "/")
         with chorale.open(store, rank, size, deadline=DEADLINE) as group:
             def close(_):
                 expect.assertRaisesRegex(chorale.Error, "callback", group.close)
