@@ -37,12 +37,6 @@ def link_name(bits_per_s: float) -> str:
     return f"{bits_per_s / UNITS[unit]:.12g}{unit}"
 
 
-def layout(workers: int, per_host: int | None) -> list[int]:
-    """Return the number of workers on each host. By default two workers get a host each, so that they use a link."""
-    size = per_host or (WORKERS_PER_HOST if workers > WORKERS_PER_HOST else 1)
-    return [min(size, workers - first) for first in range(0, workers, size)]
-
-
 def processor_limit(step_ms: float, base_ms: float, predicted_ms: float | None, unlimited_ms: Callable[[], float]) -> str:
     """Return why the processors rather than the network set a step time, or an empty string.
 
@@ -68,7 +62,9 @@ class Hosts:
     payload_share = 1.0  # of the link's rate
 
     def nodes(self, workers: int) -> list[int]:
-        return layout(workers, self.per_host)
+        """Return the number of workers on each host. By default two workers get a host each, so that they use a link."""
+        size = self.per_host or (WORKERS_PER_HOST if workers > WORKERS_PER_HOST else 1)
+        return [min(size, workers - first) for first in range(0, workers, size)]
 
     def write_platform(self, folder: str) -> str:
         """Write the platform file that describes these hosts, and return its path."""

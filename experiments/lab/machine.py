@@ -9,17 +9,21 @@ import shutil
 import subprocess
 import sys
 
-CORES = len(os.sched_getaffinity(0))
+CORES = len(os.sched_getaffinity(0))  # that this process may use
 
 
 def processor() -> dict[str, str]:
-    """Return the fields of /proc/cpuinfo."""
-    return dict(re.findall(r"^(.*?)\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.M))
+    """Return the fields of /proc/cpuinfo. The first core counts, and a missing model name is the architecture."""
+    try:
+        fields = re.findall(r"^(.*?)\s*: (.*?) *$", pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.M)
+    except OSError:
+        fields = []
+    return {"model name": os.uname().machine, **dict(reversed(fields))}
 
 
 def describe() -> str:
     fields = processor()
-    name = fields.get("model name", os.uname().machine)
+    name = fields["model name"]
     if "flags" in fields:
         vectors = "AVX-512" if "avx512f" in fields["flags"] else "AVX2" if "avx2" in fields["flags"] else "no AVX2"
         name += f" (family {fields['cpu family']}, model {fields['model']}, {vectors})"

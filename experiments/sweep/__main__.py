@@ -24,11 +24,11 @@ from batch import Job, store
 from cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
+from chorale.lab.machine import CORES
 from chorale.plots import released
 from cluster import UNKNOWN, Cluster, reach_nodes
 from launchers import Refusal
 from options import DEFAULT_COUNTS, MOST_WORKERS_PER_CORE, ROOT
-from origin import cores
 from rows import Held, Rows, read
 from running import Failure, Interrupted, log
 
@@ -46,10 +46,10 @@ def counts_of(options, cluster):
             chosen[mode] = options["gpus"] or cluster.counts()
             continue
         counts = options["gpus"] or list(DEFAULT_COUNTS[mode])
-        most = MOST_WORKERS_PER_CORE.get(mode, 10**9) * cores()
+        most = MOST_WORKERS_PER_CORE.get(mode, 10**9) * CORES
         left = [count for count in counts if count > most]
         if left and options["gpus"]:
-            log(f"{mode}: {','.join(map(str, left))} workers are too many for {cores()} cores: left to the simulation")
+            log(f"{mode}: {','.join(map(str, left))} workers are too many for {CORES} cores: left to the simulation")
         chosen[mode] = [count for count in counts if count <= most]
     return chosen
 
@@ -76,7 +76,7 @@ class Clock:
     @staticmethod
     def weight_of(cell):
         """Estimate a cell's duration relative to other cells of the same mode."""
-        return max(1.0, cell.workers / cores()) if cell.mode == "measured" else float(2 + cell.workers)
+        return max(1.0, cell.workers / CORES) if cell.mode == "measured" else float(2 + cell.workers)
 
     def took(self, cell, seconds):
         self.spent[cell.mode] += seconds
@@ -293,7 +293,7 @@ def sweep(options, argv):
     specs = cells.canonical(origin.BUILT, options["allreduce"])
     cluster = Cluster(options) if options["launcher"] != "local" and options["modes"] != ["simulated"] else None
     counts = counts_of(options, cluster)
-    threads = options["threads"] or max(1, cores() // max(counts.get("measured") or [1]))
+    threads = options["threads"] or max(1, CORES // max(counts.get("measured") or [1]))
     fill_in(options, specs, counts)
     hosts = emulation(options)
     job = Job.load(options["job"]) if options["job"] else None

@@ -34,8 +34,7 @@ GPUS = re.compile(r"--gres|--gpus|-G")
 
 
 def store(path: str, document: Mapping[str, Any]) -> None:
-    rows.store(f"{path}.tmp", json.dumps(document, indent=2).encode() + b"\n", "wb")
-    os.replace(f"{path}.tmp", path)
+    rows.replace(path, json.dumps(document, indent=2).encode() + b"\n")
 
 
 @dataclass

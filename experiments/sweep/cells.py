@@ -17,7 +17,7 @@ import interval
 import origin
 import turns
 import twins
-from chorale.lab import emulated, stats
+from chorale.lab import emulated, machine, stats
 from chorale.plots import released
 from options import DEFAULT_BATCH, DEFAULT_STEPS
 from origin import stem
@@ -51,7 +51,7 @@ class Settings:
         self.program = origin.Program(os.path.join(folder, "program"), local=cluster is None)
         self.kinds = list_catalogue(self.program.path)
         self.identity = identities(self.program.path, specs)  # spec plus a hash of the files that it names
-        self.host, self.processor, self.cores = socket.gethostname(), origin.processor(), origin.cores()
+        self.host, self.processor, self.cores = socket.gethostname(), machine.processor()["model name"], machine.CORES
         self.files = {key: self.program.keep(key, options[key]) for key in ("platform", "profile")}
         self.prints = {key: origin.fingerprint(path) for key, path in self.files.items()}
         self.aliases = released.aliases({self.prints[key]: origin.read(path) for key, path in self.files.items()})
@@ -84,7 +84,7 @@ class Settings:
         return self.options["transport"] or ("tcp" if on_cpu and cell.workers > 1 else "auto")
 
     def launcher(self, cell):
-        """Return the Launcher that starts the cell's workers."""
+        """Return the launcher that starts the cell's workers."""
         if cell.mode == "emulated" and cell.workers > 1:
             return self.hosts(cell.link, self.options["gpus-per-node"])
         return self.cluster if self.on_cluster(cell) else Local()
@@ -239,13 +239,6 @@ def step_times(folder, skip):
 
 
 # ---- rows ----
-
-
-def digits(value):
-    """Format a number for the table. None, nan and inf become empty."""
-    if value is None or (isinstance(value, float) and not math.isfinite(value)):
-        return ""
-    return f"{value:.6g}" if isinstance(value, float) else str(value)
 
 
 def common_fields(settings, cell):
@@ -449,9 +442,9 @@ def run(settings, cell, latest, simulated_rate):
 
 
 def complete(row):
-    """Fill in the row's missing columns and convert all values to text."""
-    values = {column: row.get(column, "") for column in COLUMNS}
-    return {name: value if isinstance(value, str) else digits(value) for name, value in values.items()}
+    """Fill in the row's missing columns and convert all values to text. None, nan and inf become empty."""
+    values = {column: "" if row.get(column) is None else row[column] for column in COLUMNS}
+    return {name: released.digits(value) if isinstance(value, float) else str(value) for name, value in values.items()}
 
 
 def share(settings, cell, source):

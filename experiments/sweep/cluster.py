@@ -104,7 +104,7 @@ def launcher_of(options: Mapping[str, Any]) -> Launcher:
 
 
 class Cluster:
-    """The nodes of a sweep. It is a running.Launcher. `submits` is True on a login node, where no run can start."""
+    """The nodes of a sweep. It acts like running.Local. `submits` is True on a login node, where no run can start."""
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         self.launcher = launcher_of(options)

@@ -14,15 +14,6 @@ def student95(freedom):
     return T95[freedom - 1] if freedom <= len(T95) else 1.96 + 2.5 / freedom
 
 
-def correlation(values):
-    """Return the lag-1 autocorrelation, or 0 for constant values."""
-    mean = sum(values) / len(values)
-    square = sum((value - mean) ** 2 for value in values)
-    if square == 0:
-        return 0.0
-    return sum((a - mean) * (b - mean) for a, b in zip(values, values[1:])) / square
-
-
 def half_width(values):
     """Return the half-width of the mean's 95 % confidence interval, or nan for fewer than two values.
 
@@ -33,6 +24,7 @@ def half_width(values):
     if n < 2:
         return math.nan
     mean = sum(values) / n
-    deviation = math.sqrt(sum((value - mean) ** 2 for value in values) / (n - 1))
-    r = min(max(correlation(values), 0.0), 0.8)
-    return student95(n - 1) * deviation * math.sqrt((1 + r) / (1 - r) / n)
+    square = sum((value - mean) ** 2 for value in values)
+    lagged = sum((a - mean) * (b - mean) for a, b in zip(values, values[1:]))
+    r = min(max(lagged / square, 0.0), 0.8) if square else 0.0  # the lag-1 autocorrelation, or 0 for constant values
+    return student95(n - 1) * math.sqrt(square / (n - 1)) * math.sqrt((1 + r) / (1 - r) / n)

@@ -3,7 +3,6 @@
 import glob
 import hashlib
 import os
-import platform
 import re
 import shutil
 import subprocess
@@ -126,18 +125,3 @@ def data_print(text):
     except OSError:
         return text
     return f"{stem(path)}@{total.hexdigest()[:12]}"
-
-
-def cores():
-    """Return the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0))
-
-
-def processor():
-    """Return the CPU model name."""
-    try:
-        with open("/proc/cpuinfo", encoding="utf-8") as file:
-            names = [text.partition(":")[2].strip() for text in file if text.startswith("model name")]
-    except OSError:
-        names = []
-    return names[0] if names else platform.machine()

@@ -10,21 +10,23 @@ from lock import Held, Lock
 COLUMNS = runs.COLUMNS
 
 
-def sync_folder(folder):
-    """Make a rename in this folder durable."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def store(path, data, how):
     """Write bytes to a file that is opened in mode `how`, and sync it."""
     with open(path, how) as file:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
+
+
+def replace(path, data):
+    """Replace a file atomically. Syncing its folder makes the rename durable."""
+    store(f"{path}.tmp", data, "wb")
+    os.replace(f"{path}.tmp", path)
+    descriptor = os.open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def read(path):
@@ -63,7 +65,7 @@ class Rows:
         if data == self._text():
             return
         copy = self._keep(data) if data.strip() else ""
-        self.rewrite()
+        replace(self.path, self._text())
         left = len(table.flaws) + len(table.rows) - len(self.by_key)
         if left:
             cause = table.flaws[0] if table.flaws else "the column key is empty or repeats another row's"
@@ -83,12 +85,6 @@ class Rows:
         lines = [spreadsheet.line([*COLUMNS, *self.extra]), *(runs.line(row, self.extra) for row in self.by_key.values())]
         return "".join(lines).encode("utf-8", "replace")
 
-    def rewrite(self):
-        """Replace the whole file atomically."""
-        store(f"{self.path}.tmp", self._text(), "wb")
-        os.replace(f"{self.path}.tmp", self.path)
-        sync_folder(self.folder)
-
     def put(self, row):
         """Append a complete row, or replace the row with the same key. The user's own columns keep their values."""
         old = self.by_key.get(row["key"])
@@ -98,4 +94,4 @@ class Rows:
         if old is None:
             store(self.path, runs.line(row, self.extra).encode("utf-8", "replace"), "ab")
         elif old != row:
-            self.rewrite()
+            replace(self.path, self._text())

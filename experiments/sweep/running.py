@@ -7,7 +7,7 @@ import json
 import signal
 import subprocess
 import sys
-from typing import Any, Protocol
+from typing import Any
 
 PR_SET_PDEATHSIG = 1
 PATIENCE_S = 10  # seconds that a job gets to exit after a signal
@@ -32,25 +32,17 @@ class Failure(Exception):
         self.status = status
 
 
-class Launcher(Protocol):
-    """Starts the workers of a run."""
-
-    def command(self, program: str, words: list[str], workers: int) -> list[str]:
-        """Return the command that runs `program` with `words`, which lack -n, as `workers` workers."""
-
-    def nodes(self, workers: int) -> list[int]:
-        """Return the number of workers on each node."""
-
-
 class Local:
-    """Starts all workers on this host."""
+    """Starts all workers on this host. Clusters and emulated hosts start theirs through the same two methods."""
 
     name = "local"
 
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
+        """Return the command that runs `program` with `words`, which lack -n, as `workers` workers."""
         return [program, *words, "-n", str(workers)]
 
     def nodes(self, workers: int) -> list[int]:
+        """Return the number of workers on each node."""
         return [workers]
 
 

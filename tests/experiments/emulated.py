@@ -89,7 +89,7 @@ class Rules(unittest.TestCase):
 
     def test_layouts(self):
         for workers, per_host, wanted in ((2, None, [1, 1]), (3, None, [2, 1]), (8, None, [2] * 4), (7, 4, [4, 3]), (2, 4, [2])):
-            self.assertEqual(emulated.layout(workers, per_host), wanted)
+            self.assertEqual(emulated.Hosts(1e9, per_host).nodes(workers), wanted)
 
     def test_values_are_spelt_as_in_other_commands(self):
         typed = ["-n", "2..16:x2, 3", "--link=1 Gbit/s, 2500Mbps", "--bucket=25MiB", "--steps=1e3", "--warmup-steps=3",

@@ -14,6 +14,7 @@ from unittest import mock
 
 import origin
 
+from chorale.lab import machine
 from chorale.plots import released, runs
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -37,7 +38,7 @@ class Released(unittest.TestCase):
         scratch = tempfile.TemporaryDirectory()
         self.addCleanup(scratch.cleanup)
         folder = shutil.copytree(os.path.dirname(stored(release)), os.path.join(scratch.name, "old"))
-        processor = f"processor={re.sub(r'[^A-Za-z0-9.]+', '-', origin.processor())}*{origin.cores()}"
+        processor = f"processor={re.sub(r'[^A-Za-z0-9.]+', '-', machine.processor()['model name'])}*{machine.CORES}"
         text = re.sub(r"processor=[\w.-]+\*2", processor, origin.read(stored(release)).decode())
         with open(os.path.join(folder, "runs.csv"), "w", encoding="utf-8") as file:
             file.write(re.sub("laptop|example", socket.gethostname(), text))
