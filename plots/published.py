@@ -6,7 +6,6 @@ The prediction is stored beside runs.csv, so that the figure can be redrawn with
 from __future__ import annotations
 
 import contextlib
-import csv
 import hashlib
 import json
 import math
@@ -15,6 +14,7 @@ import pathlib
 import subprocess
 
 from chorale._places import EXPERIMENTS, PROGRAM
+from chorale.lab.tables import from_csv
 from chorale.plots import runs
 from chorale.plots.networks import Network
 
@@ -38,8 +38,7 @@ def applies(network: Network) -> bool:
 
 def points() -> dict[int, float]:
     """Return the published efficiency for each worker count."""
-    lines = (HERE / "chainermn-2017.csv").read_text(encoding="utf-8").splitlines()
-    rows = csv.DictReader(line for line in lines if not line.startswith("#"))
+    rows = from_csv((HERE / "chainermn-2017.csv").read_text(encoding="utf-8"))
     return {int(row["workers"]): float(row["speed_up"]) / int(row["workers"]) for row in rows}
 
 

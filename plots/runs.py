@@ -179,11 +179,6 @@ def chosen(rows, notes):
     return [row for row in here if best[point(row)] is row]
 
 
-def algorithms(rows):
-    """Return the specs in table order, with `none` last."""
-    return sorted(dict.fromkeys(row["allreduce"] for row in rows), key=lambda spec: spec == "none")
-
-
 def json_object(path):
     """Return the object in a JSON file, or {} if the file is missing or damaged."""
     try:
