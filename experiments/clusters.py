@@ -20,6 +20,7 @@ from chorale.lab.experiment import Experiment, Failure
 from chorale.lab.options import Option
 from chorale.lab.tables import Rows, groups, markdown, where
 from chorale.plots import canvas
+from chorale.plots.bench_figure import time_text
 
 BUNDLED = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}  # The platforms hold the times of these clusters.
 GPUS = {"a100": "dgx-a100", "h100": "dgx-h100"}
@@ -48,63 +49,30 @@ def table_of(text: str) -> list[dict[str, str]]:
     return list(csv.DictReader(line for line in text.splitlines() if not line.startswith("#")))
 
 
-class Chorale:
-    def __init__(self, experiment: Experiment, scratch: str) -> None:
-        self.experiment, self.scratch = experiment, scratch
-
-    def run(self, *words: str) -> str:
-        return self.experiment.output(self.experiment.program, *words)
-
-    def calibrate(self, *words: str) -> str:
-        platform = f"{tempfile.mkdtemp(dir=self.scratch)}/platform.txt"
-        self.run("calibrate", *words, f"--out={platform}")
-        return platform
-
-    def read(self, *words: str) -> list[Row]:
-        return [
-            Row(row["allreduce"], int(row["nodes"]), int(row["workers"]), int(row["bytes"]),
-                min(float(time) for time in (row["time_us"], row["in_place_us"]) if time))
-            for row in table_of(self.run("calibrate", *words, "--rows"))
-        ]  # fmt: skip
-
-    def predict(self, platform: str, rows: list[Row]) -> list[Row]:
-        predicted = []
-        for run in sorted({row[:3] for row in rows}):
-            own = [row for row in rows if row[:3] == run]
-            sizes = sorted({max(4, row.size) for row in own})
-            allreduce, nodes, workers = run
-            answer = self.experiment.chorale(
-                "sim", "allreduce", f"--allreduce={allreduce}", f"-n{workers}", f"--nodes={nodes}x{workers // nodes}",
-                f"--bytes={','.join(map(str, sizes))}", f"--platform={platform}")  # fmt: skip
-            times = dict(zip(sizes, (row["time_us"] for row in answer.get("rows", [answer]))))
-            predicted += [row._replace(predicted_us=times[max(4, row.size)]) for row in own]
-        return predicted
-
-
-def log_of(chorale: Chorale, sources: pathlib.Path, log: dict[str, str]) -> pathlib.Path:
+def log_of(study: Clusters, sources: pathlib.Path, log: dict[str, str]) -> pathlib.Path:
     """Return a line's log. If its source has only a table, write its rows into a file of their own."""
     if log["file"]:
         return sources.parent / log["file"]
     rows = table_of(sources.with_name("allreduce.csv").read_text(encoding="utf-8"))
-    path = pathlib.Path(tempfile.mkdtemp(dir=chorale.scratch)) / "rows.csv"
+    path = pathlib.Path(tempfile.mkdtemp(dir=study.scratch)) / "rows.csv"
     lines = [f"{row['bytes']},{row['time_us']},{row.get('in_place_us', '')}\n" for row in rows
              if (row["cluster"], row["nodes"]) == (log["cluster"], log["nodes"])]  # fmt: skip
     path.write_text("bytes,time_us,in_place_us\n" + "".join(lines), encoding="utf-8")
     return path
 
 
-def ring_or_tree(chorale: Chorale, platform: str, rows: list[Row]) -> list[Row]:
+def ring_or_tree(study: Clusters, platform: str, rows: list[Row]) -> list[Row]:
     """Predict the rows of SIZES by chorale's own schedules."""
     rows = [row for row in rows if row.size in SIZES]
-    ring, tree = (chorale.predict(platform, [row._replace(allreduce=name) for row in rows]) for name in ("ring", "dbt"))
+    ring, tree = (study.predict(platform, [row._replace(allreduce=name) for row in rows]) for name in ("ring", "dbt"))
     return [min(pair, key=lambda row: row.predicted_us) for pair in zip(ring, tree)]
 
 
-def nccl_parts(chorale: Chorale, sources: pathlib.Path) -> dict[str, list[Row]]:
+def nccl_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]]:
     clusters: dict[str, list[tuple[int, list[str]]]] = {}
     for log in table_of(sources.read_text(encoding="utf-8")):
         if log["nodes"] and "ccl" in log["tool"].lower() and "failed" not in log["file"]:
-            words = [f"--from={log_of(chorale, sources, log)}", "--keep-wrong", f"-n{log['workers']}"]
+            words = [f"--from={log_of(study, sources, log)}", "--keep-wrong", f"-n{log['workers']}"]
             words += [f"--node-workers={int(log['workers']) // int(log['nodes'])}"]
             words += [f"--node-rate={log['node_gbit_s']}Gbit/s"] if log["node_gbit_s"] else []
             clusters.setdefault(log["cluster"], []).append((int(log["nodes"]), words))
@@ -112,25 +80,25 @@ def nccl_parts(chorale: Chorale, sources: pathlib.Path) -> dict[str, list[Row]]:
     unfitted: list[Row] = []
     derived: list[Row] = []
     for name, logs in clusters.items():
-        rows = [row._replace(cluster=name) for _, words in logs for row in chorale.read(*words)]
+        rows = [row._replace(cluster=name) for _, words in logs for row in study.read(*words)]
         first, words = min((log for log in logs if log[0] > 1), default=(0, []))
         if first and any(row.nodes > first for row in rows):
-            larger += chorale.predict(chorale.calibrate(*words), [row for row in rows if row.nodes > first])
+            larger += study.predict(study.calibrate(*words), [row for row in rows if row.nodes > first])
         if name in BUNDLED:
-            derived += ring_or_tree(chorale, BUNDLED[name], rows)
+            derived += ring_or_tree(study, BUNDLED[name], rows)
         for gpu, platform in GPUS.items():
             if gpu in name and name not in BUNDLED:
-                unfitted += chorale.predict(platform, rows)
+                unfitted += study.predict(platform, rows)
     return {"larger": larger, "derived": derived, "unfitted": unfitted}
 
 
-def leonardo_parts(chorale: Chorale, path: pathlib.Path) -> dict[str, list[Row]]:
+def leonardo_parts(study: Clusters, path: pathlib.Path) -> dict[str, list[Row]]:
     runs = {row["run"]: int(row["nodes"]) for row in table_of(path.read_text(encoding="utf-8"))}
     words = {run: [f"--from={path}", f"--select=run={run}", "--node-workers=1"] for run in runs}
     rows = {
         run: [
             row._replace(allreduce=OPEN_MPI[name])
-            for row in chorale.read(*words[run])
+            for row in study.read(*words[run])
             if (name := row.allreduce.rpartition("_")[0]) in OPEN_MPI
         ]
         for run in runs
@@ -138,20 +106,16 @@ def leonardo_parts(chorale: Chorale, path: pathlib.Path) -> dict[str, list[Row]]
     own: list[Row] = []
     doubled: list[Row] = []
     with ThreadPoolExecutor() as pool:
-        platforms = list(pool.map(lambda run: chorale.calibrate(*words[run]), runs))
+        platforms = list(pool.map(lambda run: study.calibrate(*words[run]), runs))
     for (run, nodes), platform in zip(runs.items(), platforms):
-        own += chorale.predict(platform, rows[run])
+        own += study.predict(platform, rows[run])
         if nodes == 512:
-            doubled += chorale.predict(platform, [row for each in rows.values() for row in each if row.nodes == 1024])
+            doubled += study.predict(platform, [row for each in rows.values() for row in each if row.nodes == 1024])
     return {"own": own, "doubled": doubled}
 
 
 def errors(rows: Rows) -> tuple[str, str]:
     return stats.errors((row["predicted_us"], row["measured_us"]) for row in rows)
-
-
-def time_label(us: float, _position: int) -> str:
-    return f"{us / 1e6:g} s" if us >= 1e6 else f"{us / 1e3:g} ms" if us >= 1e3 else f"{us:g} µs"
 
 
 def draw(parts: dict[str, Rows], picture: str) -> None:
@@ -164,7 +128,7 @@ def draw(parts: dict[str, Rows], picture: str) -> None:
     axes.axline((1e2, 1e2), (1e3, 1e3), color="gray", linewidth=0.6, zorder=0)
     axes.set(xlabel="published time of an allreduce", ylabel="predicted time")
     for axis in (axes.xaxis, axes.yaxis):
-        axis.set_major_formatter(time_label)
+        axis.set_major_formatter(time_text)
         axis.set_minor_formatter("")
     axes.legend(loc="lower left", bbox_to_anchor=(0, 1), fontsize=6.5, frameon=False)
     canvas.save(drawing, picture)
@@ -176,6 +140,7 @@ class Clusters(Experiment):
         Option("record", None, "write the table into this page; for docs/results.md, also keep the rows", pathlib.Path),
     )
     kind, timed, arguments = "Simulated", False, "FOLDER"
+    scratch: str  # a folder that exists during measure()
 
     def prepare(self) -> None:
         if len(self.args.words) != 1:
@@ -183,13 +148,38 @@ class Clusters(Experiment):
         if self.args.plot:
             canvas.import_pyplot()  # This may restart the script, so it comes before the work.
 
+    def calibrate(self, *words: str) -> str:
+        platform = f"{tempfile.mkdtemp(dir=self.scratch)}/platform.txt"
+        self.output(self.program, "calibrate", *words, f"--out={platform}")
+        return platform
+
+    def read(self, *words: str) -> list[Row]:
+        return [
+            Row(row["allreduce"], int(row["nodes"]), int(row["workers"]), int(row["bytes"]),
+                min(float(time) for time in (row["time_us"], row["in_place_us"]) if time))
+            for row in table_of(self.output(self.program, "calibrate", *words, "--rows"))
+        ]  # fmt: skip
+
+    def predict(self, platform: str, rows: list[Row]) -> list[Row]:
+        predicted = []
+        for run in sorted({row[:3] for row in rows}):
+            own = [row for row in rows if row[:3] == run]
+            sizes = sorted({max(4, row.size) for row in own})
+            allreduce, nodes, workers = run
+            answer = self.chorale(
+                "sim", "allreduce", f"--allreduce={allreduce}", f"-n{workers}", f"--nodes={nodes}x{workers // nodes}",
+                f"--bytes={','.join(map(str, sizes))}", f"--platform={platform}")  # fmt: skip
+            times = dict(zip(sizes, (row["time_us"] for row in answer.get("rows", [answer]))))
+            predicted += [row._replace(predicted_us=times[max(4, row.size)]) for row in own]
+        return predicted
+
     def measure(self) -> Rows:
         folder, parts = pathlib.Path(self.args.words[0]), {}
         try:
-            with tempfile.TemporaryDirectory() as scratch:
+            with tempfile.TemporaryDirectory() as self.scratch:
                 for name, compare in (("sources.csv", nccl_parts), ("leonardo_allreduce.csv", leonardo_parts)):
                     for path in sorted([*folder.glob(name), *folder.glob(f"*/{name}")])[:1]:
-                        parts.update(compare(Chorale(self, scratch), path))
+                        parts.update(compare(self, path))
         except KeyError as error:
             raise Failure(f"a table lacks the column {error}: see --help") from None
         return [{"part": name, **row._asdict()} for name, rows in parts.items() for row in rows]

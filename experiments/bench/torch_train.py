@@ -27,6 +27,7 @@ import subprocess
 import sys
 import tarfile
 import time
+from pathlib import Path
 
 import numpy
 import torch
@@ -55,17 +56,11 @@ def read_recipe(path):
     return settings
 
 
-def find_idx(kind):
-    for folder, _, names in os.walk(FASHION):
-        for name in names:
-            if name.startswith(kind):
-                return os.path.join(folder, name)
-    raise SystemExit(f"torch_train.py: {FASHION}: no {kind}: apt-get install dataset-fashion-mnist")
-
-
 def read_idx(kind):
-    path = find_idx(kind)
-    with (gzip.open if path.endswith(".gz") else open)(path, "rb") as file:
+    path = next(Path(FASHION).rglob(f"{kind}*"), None)
+    if path is None:
+        raise SystemExit(f"torch_train.py: {FASHION}: no {kind}: apt-get install dataset-fashion-mnist")
+    with (gzip.open if path.suffix == ".gz" else open)(path, "rb") as file:
         raw = file.read()
     rank = raw[3]
     shape = numpy.frombuffer(raw, ">u4", rank, 4).astype(int)
