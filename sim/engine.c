@@ -12,9 +12,8 @@
  */
 #include "sim/engine.h"
 
-#include <stdlib.h>
-
 #include "algos/interpreter/progression.h"
+#include "algos/interpreter/routes.h"
 #include "base/memory.h"
 #include "sim/event_queue.h"
 
@@ -56,7 +55,6 @@ struct message {
 
 struct channel {
     int from, to;
-    uint16_t lane;
     uint64_t arrived;      /* segments that arrived before their receive was posted */
     uint64_t unbound;      /* rendezvous: segments in transit whose receive is not posted yet */
     struct queue posts;    /* posted receive operations that are waiting for data */
@@ -68,12 +66,10 @@ struct engine {
     const struct exchange *exchange;
     const struct sim_request *request;
     const struct platform *platform;
-    const struct layout *layout;
     const struct shape *shape;
-    struct progression_params params;
     bool rendezvous;
 
-    struct region region; /* owns all arrays except `table` */
+    struct region region; /* owns all arrays except those of `routes` and `events` */
     struct worker *worker;
     /* The time when each port becomes free. route.h numbers them. */
     double *transmit_free_s, *receive_free_s;
@@ -85,21 +81,14 @@ struct engine {
     size_t messages, message_capacity;
     uint32_t free_flight, free_message;
 
-    struct channel *channel;
-    size_t channels, channel_capacity;
-    uint32_t *table; /* hash table of channel indices; open addressing, power-of-two size */
-    size_t table_size;
+    struct routes routes;
+    struct channel *channel; /* indexed by the number from routes_find() */
+    size_t channel_capacity;
 
     double delivered_bytes; /* for progress reports */
     int unfinished;
-    double *done_s; /* may be NULL */
     struct sim_result *result;
 };
-
-static double later(double a, double b)
-{
-    return a > b ? a : b;
-}
 
 /* ---- records ---- */
 
@@ -153,54 +142,16 @@ static uint32_t queue_pop(struct engine *engine, struct queue *queue)
 
 /* ---- channels ---- */
 
-static size_t channel_hash(int from, int to, uint16_t lane)
-{
-    uint64_t key = ((uint64_t)(uint32_t)from << 32 | (uint32_t)to) * UINT64_C(0x9e3779b97f4a7c15);
-    key = (key ^ key >> 32 ^ lane) * UINT64_C(0xd6e8feb86659fd93);
-    return (size_t)(key >> 32);
-}
-
-/* Return the channel's slot in the table, or the empty slot where it belongs. */
-static size_t table_slot(const struct engine *engine, int from, int to, uint16_t lane)
-{
-    size_t slot = channel_hash(from, to, lane) & (engine->table_size - 1);
-    for (; engine->table[slot] != NONE; slot = (slot + 1) & (engine->table_size - 1)) {
-        const struct channel *channel = &engine->channel[engine->table[slot]];
-        if (channel->from == from && channel->to == to && channel->lane == lane)
-            break;
-    }
-    return slot;
-}
-
-static enum status table_create(struct engine *engine, size_t size)
-{
-    free(engine->table);
-    TRY(NEW(engine->table, size));
-    engine->table_size = size;
-    for (size_t i = 0; i < size; i++)
-        engine->table[i] = NONE;
-    for (size_t i = 0; i < engine->channels; i++) {
-        const struct channel *channel = &engine->channel[i];
-        engine->table[table_slot(engine, channel->from, channel->to, channel->lane)] = (uint32_t)i;
-    }
-    return STATUS_OK;
-}
-
 static enum status channel_find(struct engine *engine, int from, int to, uint16_t lane, uint32_t *index)
 {
-    size_t slot = table_slot(engine, from, to, lane);
-    if (engine->table[slot] == NONE) {
-        if ((engine->channels + 1) * 2 > engine->table_size) {
-            TRY(table_create(engine, engine->table_size * 2));
-            slot = table_slot(engine, from, to, lane);
-        }
-        TRY(GROW_IN(&engine->region, engine->channel, engine->channel_capacity, engine->channels + 1));
-        const struct queue empty = {NONE, NONE};
-        engine->channel[engine->channels] =
-            (struct channel){.from = from, .to = to, .lane = lane, .posts = empty, .promised = empty, .sends = empty};
-        engine->table[slot] = (uint32_t)engine->channels++;
-    }
-    *index = engine->table[slot];
+    const size_t channels = engine->routes.count;
+    const struct queue empty = {NONE, NONE};
+    TRY(routes_find(&engine->routes, from, to, lane, index));
+    if (*index < channels)
+        return STATUS_OK;
+    TRY(GROW_IN(&engine->region, engine->channel, engine->channel_capacity, channels + 1));
+    engine->channel[*index] =
+        (struct channel){.from = from, .to = to, .posts = empty, .promised = empty, .sends = empty};
     return STATUS_OK;
 }
 
@@ -219,7 +170,7 @@ static double use_processor(struct engine *engine, int worker, double from_s, do
     return at->processor_free_s;
 }
 
-static struct route route_of(const struct engine *engine, const struct channel *channel)
+static struct sim_route route_of(const struct engine *engine, const struct channel *channel)
 {
     return route_between(engine->exchange, channel->from, channel->to);
 }
@@ -242,8 +193,8 @@ static bool ends_unnoticed(const struct engine *engine, const struct action *sen
 {
     if (send->src.storage != STORAGE_INPUT)
         return false;
-    const size_t elements = range_elements(&send->op.src, engine->params.count, engine->shape->chunks);
-    const size_t last = (elements - 1) / engine->params.segment;
+    const size_t elements = range_elements(&send->op.src, engine->exchange->params.count, engine->shape->chunks);
+    const size_t last = (elements - 1) / engine->exchange->params.segment;
     return send->segment < last && last < PROGRESSION_OUTSTANDING;
 }
 
@@ -258,7 +209,7 @@ static bool takes_turns(const struct engine *engine, const struct flight *flight
 static enum status transfer(struct engine *engine, uint32_t send, uint32_t post, double from_s)
 {
     const struct flight *flight = &engine->flight[send];
-    const struct route route = route_of(engine, &engine->channel[flight->channel]);
+    const struct sim_route route = route_of(engine, &engine->channel[flight->channel]);
     const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
     const double occupies_s = route_occupies_s(engine->exchange, &route, flight->action.segment, bytes);
     const double begin_s = later(from_s, engine->transmit_free_s[route.from]);
@@ -401,8 +352,8 @@ static void worker_done(struct engine *engine, int worker, double now_s)
     result->first_s = engine->unfinished == engine->shape->workers ? now_s : result->first_s;
     result->time_s = now_s; /* Events are in time order, so this is the latest finish so far. */
     engine->unfinished--;
-    if (engine->done_s != NULL)
-        engine->done_s[worker] = now_s;
+    if (engine->exchange->done_s != NULL)
+        engine->exchange->done_s[worker] = now_s;
 }
 
 /* Start all of this worker's operations that are ready to run. */
@@ -428,7 +379,7 @@ static enum status advance(struct engine *engine, int worker, double now_s)
 static enum status on_start(struct engine *engine, const struct event *event)
 {
     const int worker = (int)event->record;
-    TRY(progression_create(engine->shape, worker, &engine->params, &engine->worker[worker].progression));
+    TRY(progression_create(engine->shape, worker, &engine->exchange->params, &engine->worker[worker].progression));
     return advance(engine, worker, event->time_s);
 }
 
@@ -448,7 +399,7 @@ static enum status on_complete(struct engine *engine, const struct event *event)
 static enum status on_head(struct engine *engine, const struct event *event)
 {
     const struct message *message = &engine->message[event->record];
-    const struct route route = route_of(engine, &engine->channel[message->channel]);
+    const struct sim_route route = route_of(engine, &engine->channel[message->channel]);
     double *free_s = &engine->receive_free_s[route.to];
     *free_s = later(event->time_s, *free_s) + message->occupies_s;
     return event_queue_push(&engine->events, *free_s, message->round, EVENT_DELIVERED, event->record);
@@ -510,16 +461,13 @@ static enum status fail_deadlock(const struct engine *engine)
 
 static enum status engine_create(struct engine *engine)
 {
-    const size_t workers = (size_t)engine->shape->workers, ports = sim_ports(engine->layout);
+    const size_t workers = (size_t)engine->shape->workers, ports = sim_ports(engine->exchange->layout);
     TRY(NEW_IN(&engine->region, engine->worker, workers));
     engine->transmit_free_s = engine->request->port_free_s;
     if (engine->transmit_free_s == NULL)
         TRY(NEW_IN(&engine->region, engine->transmit_free_s, ports));
     engine->receive_free_s = engine->transmit_free_s + ports / 2;
-    size_t size = 16;
-    while (size < 4 * workers)
-        size *= 2;
-    return table_create(engine, size);
+    return STATUS_OK;
 }
 
 static void engine_release(struct engine *engine)
@@ -528,7 +476,7 @@ static void engine_release(struct engine *engine)
         progression_destroy(engine->worker[r].progression);
     event_queue_release(&engine->events);
     region_release(&engine->region);
-    free(engine->table);
+    routes_release(&engine->routes);
 }
 
 enum status engine_refuse(void)
@@ -562,13 +510,10 @@ enum status engine_events(const struct exchange *exchange, struct sim_result *re
         .exchange = exchange,
         .request = exchange->request,
         .platform = exchange->platform,
-        .layout = exchange->layout,
         .shape = exchange->shape,
-        .params = exchange->params,
         .rendezvous = !exchange->request->overlap_reduction,
         .free_flight = NONE,
         .free_message = NONE,
-        .done_s = exchange->done_s,
         .result = result,
     };
     result->engines = SIM_EVENT;

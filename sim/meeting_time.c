@@ -107,7 +107,7 @@ static void add_copies(const struct training *training, const struct meetings_en
     for (const struct meeting_member *to = entry->member; to < entry->member + entry->members; to++) {
         if (!to->behind)
             continue;
-        const struct route route = route_between(&exchange, entry->source, to->rank);
+        const struct sim_route route = route_between(&exchange, entry->source, to->rank);
         const double wire_s = route_occupies_s(&exchange, &route, 0, (double)bytes);
         cost->time_s += platform->send_overhead_s + route.latency_s + wire_s + platform->receive_overhead_s;
         cost->bytes += bytes;

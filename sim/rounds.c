@@ -101,11 +101,6 @@ struct sweep {
     struct sim_result result;
 };
 
-static double later(double a, double b)
-{
-    return a > b ? a : b;
-}
-
 static size_t smaller(size_t a, size_t b)
 {
     return a < b ? a : b;
@@ -282,7 +277,7 @@ static bool in_order(struct server *server, int64_t channel, double asked_s)
 static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
 {
     const struct exchange *exchange = sweep->exchange;
-    const struct route route = route_between(exchange, rank, item->peer);
+    const struct sim_route route = route_between(exchange, rank, item->peer);
     const int64_t channel = channel_of(sweep, rank, item->peer);
     struct worker *worker = &sweep->worker[rank];
     struct server *port = &sweep->transmit[route.from];

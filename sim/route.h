@@ -6,6 +6,11 @@
 #include "algos/interpreter/progression.h"
 #include "sim/sim.h"
 
+static inline double later(double a, double b)
+{
+    return a > b ? a : b;
+}
+
 /* One exchange, as sim_schedule() hands it to an engine. */
 struct exchange {
     const struct sim_request *request;
@@ -24,7 +29,7 @@ struct exchange {
 };
 
 /* The ports of one direction are numbered: the workers' first, then the nodes', then the sites'. */
-struct route {
+struct sim_route {
     size_t from, to;
     double latency_s, seconds_per_byte;
     double least_s_per_byte; /* of a far link that is shared, else 0 */
@@ -38,23 +43,23 @@ static inline int site_of(const struct sim_request *request, int node)
     return request->site_of != NULL ? request->site_of[node] : nodes > 0 ? node / nodes : 0;
 }
 
-static inline struct route route_between(const struct exchange *exchange, int from, int to)
+static inline struct sim_route route_between(const struct exchange *exchange, int from, int to)
 {
     const struct platform *platform = exchange->platform;
     const int a = exchange->layout->node_of[from], b = exchange->layout->node_of[to];
     const size_t workers = (size_t)exchange->layout->workers;
     if (a == b)
-        return (struct route){.from = (size_t)from,
-                              .to = (size_t)to,
-                              .latency_s = platform->intra.latency_s,
-                              .seconds_per_byte = platform->intra.seconds_per_byte,
-                              .pieces = &platform->intra_pieces};
-    struct route route = {.from = workers + (size_t)a,
-                          .to = workers + (size_t)b,
-                          .latency_s = platform->inter.latency_s,
-                          .seconds_per_byte = platform->inter.seconds_per_byte,
-                          .pieces = &platform->inter_pieces,
-                          .leaves_node = true};
+        return (struct sim_route){.from = (size_t)from,
+                                  .to = (size_t)to,
+                                  .latency_s = platform->intra.latency_s,
+                                  .seconds_per_byte = platform->intra.seconds_per_byte,
+                                  .pieces = &platform->intra_pieces};
+    struct sim_route route = {.from = workers + (size_t)a,
+                              .to = workers + (size_t)b,
+                              .latency_s = platform->inter.latency_s,
+                              .seconds_per_byte = platform->inter.seconds_per_byte,
+                              .pieces = &platform->inter_pieces,
+                              .leaves_node = true};
     const int here = site_of(exchange->request, a), there = site_of(exchange->request, b);
     if (here == there)
         return route;
@@ -74,7 +79,7 @@ static inline double exchange_wire_bytes(const struct exchange *exchange, size_t
 }
 
 /* Return how long segment number `segment` of a message, with `bytes` on the wire, occupies both ports. */
-static inline double route_occupies_s(const struct exchange *exchange, const struct route *route, size_t segment,
+static inline double route_occupies_s(const struct exchange *exchange, const struct sim_route *route, size_t segment,
                                       double bytes)
 {
     double seconds = bytes * route->seconds_per_byte;
