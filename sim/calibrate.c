@@ -132,13 +132,3 @@ done:
     free(system.shares);
     return status;
 }
-
-enum status calibrate_fit(const struct calibration_row *rows, size_t count, struct cost_model *out,
-                          double *median_error)
-{
-    struct fit_record record = {0};
-    TRY(calibrate_record(rows, count, out, &record));
-    if (median_error != NULL)
-        *median_error = record.median;
-    return STATUS_OK;
-}

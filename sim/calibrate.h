@@ -19,14 +19,12 @@ struct calibration_row {
     double time_s;
 };
 
-/* Fit *out to the rows. *median_error (may be NULL) is the median of |fit - time| / time.
+/* Fit *out to the rows. *record gets the range of the rows and their errors, |fit - time| / time. Each worker counts as
+ * a node, and no row is left out.
  *
  * A row is skipped if it has one worker, or if its algorithm has no linear cost formula. If two parameters explain the
  * times equally well, the fit prefers alpha, then beta. Returns STATUS_USAGE for an invalid row. Returns STATUS_REFUSED
  * if all rows are skipped, or if the sizes are too similar to fit both latency and bandwidth. */
-enum status calibrate_fit(const struct calibration_row *rows, size_t count, struct cost_model *out,
-                          double *median_error) MUST_CHECK;
-/* The same, with the range of the rows and their errors. Each worker counts as a node, and no row is left out. */
 enum status calibrate_record(const struct calibration_row *rows, size_t count, struct cost_model *out,
                              struct fit_record *record) MUST_CHECK;
 

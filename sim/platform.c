@@ -107,26 +107,6 @@ static enum status read_cost(struct reading *reading, int *line, const char *wor
     return STATUS_OK;
 }
 
-static enum status read_reduce(struct reading *reading)
-{
-    return read_cost(reading, &reading->reduce_line, "reduce", &reading->platform->reduce_s_per_byte);
-}
-
-static enum status read_encode(struct reading *reading)
-{
-    return read_cost(reading, &reading->encode_line, "encode", &reading->platform->encode_s_per_byte);
-}
-
-static enum status read_mix(struct reading *reading)
-{
-    return read_cost(reading, &reading->mix_line, "mix", &reading->platform->mix_s_per_byte);
-}
-
-static enum status read_fanout(struct reading *reading)
-{
-    return read_cost(reading, &reading->fanout_line, "fanout", &reading->platform->fanout_s_per_byte);
-}
-
 static enum status read_beyond(struct reading *reading)
 {
     struct field fields[] = {{.key = "cache", .dimension = "B", .min = 1, .max = 0x1p60},
@@ -173,16 +153,24 @@ static enum status read_sharing(struct reading *reading)
 
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"platform", "node",   "link",   "reduce", "overhead", "sharing",
-                                        "piece",    "beyond", "encode", "mix",    "fanout",   "messages"};
-    static enum status (*const readers[])(struct reading *) = {read_name,     read_node,    read_link,   read_reduce,
-                                                               read_overhead, read_sharing, read_piece,  read_beyond,
-                                                               read_encode,   read_mix,     read_fanout, read_messages};
+    static const char *const words[] = {"platform", "node",  "link",   "overhead",
+                                        "sharing",  "piece", "beyond", "messages"};
+    static enum status (*const readers[])(struct reading *) = {read_name,    read_node,  read_link,   read_overhead,
+                                                               read_sharing, read_piece, read_beyond, read_messages};
+    struct platform *platform = reading->platform;
     const char *word = reading->lines.word[0];
+    if (name_same(word, "reduce"))
+        return read_cost(reading, &reading->reduce_line, "reduce", &platform->reduce_s_per_byte);
+    if (name_same(word, "encode"))
+        return read_cost(reading, &reading->encode_line, "encode", &platform->encode_s_per_byte);
+    if (name_same(word, "mix"))
+        return read_cost(reading, &reading->mix_line, "mix", &platform->mix_s_per_byte);
+    if (name_same(word, "fanout"))
+        return read_cost(reading, &reading->fanout_line, "fanout", &platform->fanout_s_per_byte);
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
-    const enum status status = measured_read(&reading->lines, &reading->platform->measured);
+    const enum status status = measured_read(&reading->lines, &platform->measured);
     if (status != STATUS_AGAIN)
         return status;
     return lines_fail(

@@ -7,6 +7,15 @@
 
 static const struct cost_model truth = {.latency_s = 12e-6, .seconds_per_byte = 4e-10, .reduce_s_per_byte = 1.5e-10};
 
+static enum status fit(const struct calibration_row *rows, size_t count, struct cost_model *out, double *median_error)
+{
+    struct fit_record record = {0};
+    TRY(calibrate_record(rows, count, out, &record));
+    if (median_error != NULL)
+        *median_error = record.median;
+    return STATUS_OK;
+}
+
 static double cost_of(const char *text, int workers, size_t bytes, const struct cost_model *model)
 {
     struct shape *shape = shape_of(text, &star, workers, bytes / sizeof(float));
@@ -45,7 +54,7 @@ Test(calibrate, recovers_exact_parameters)
     struct calibration_row rows[ROWS];
     struct cost_model found;
     double error;
-    EXPECT_OK(calibrate_fit(rows, make_rows(specs, 3, 0, rows), &found, &error));
+    EXPECT_OK(fit(rows, make_rows(specs, 3, 0, rows), &found, &error));
     expect_truth(&found, 1e-6);
     cr_expect(error < 1e-9, "median error %g", error);
 }
@@ -56,7 +65,7 @@ Test(calibrate, approximates_parameters_under_noise)
     struct calibration_row rows[ROWS];
     struct cost_model found;
     double error;
-    EXPECT_OK(calibrate_fit(rows, make_rows(specs, 3, 0.05, rows), &found, &error));
+    EXPECT_OK(fit(rows, make_rows(specs, 3, 0.05, rows), &found, &error));
     expect_relative(truth.latency_s, found.latency_s, 0.05, "alpha");
     expect_relative(truth.seconds_per_byte, found.seconds_per_byte, 0.2, "beta");
     cr_expect(error > 0.005 && error < 0.05, "median error %g", error);
@@ -69,7 +78,7 @@ Test(calibrate, charges_inseparable_costs_to_bandwidth)
     struct calibration_row rows[ROWS];
     struct cost_model found;
     double error;
-    EXPECT_OK(calibrate_fit(rows, make_rows(specs, 1, 0, rows), &found, &error));
+    EXPECT_OK(fit(rows, make_rows(specs, 1, 0, rows), &found, &error));
     expect_relative(truth.latency_s, found.latency_s, 1e-6, "alpha");
     expect_relative(truth.seconds_per_byte + truth.reduce_s_per_byte / 2, found.seconds_per_byte, 1e-6, "beta");
     cr_expect(found.reduce_s_per_byte <= 0);
@@ -81,7 +90,7 @@ Test(calibrate, leaves_out_a_reduction_cost_that_the_rows_do_not_need)
 {
     const struct calibration_row rows[] = {{"ring", 2, 1000, 21e-6}, {"rd", 2, 100000, 110e-6}};
     struct cost_model found;
-    EXPECT_OK(calibrate_fit(rows, 2, &found, NULL));
+    EXPECT_OK(fit(rows, 2, &found, NULL));
     expect_relative(10e-6, found.latency_s, 1e-9, "alpha");
     expect_relative(1e-9, found.seconds_per_byte, 1e-9, "beta");
     cr_expect(found.reduce_s_per_byte <= 0);
@@ -97,7 +106,7 @@ Test(calibrate, no_parameter_is_negative)
     for (size_t i = 0; i < count; i++)
         rows[i].time_s = cost_of(rows[i].allreduce, rows[i].workers, rows[i].bytes,
                                  &(struct cost_model){12e-6, 4e-10, i % 3 == 0 ? 1.5e-10 : 0});
-    EXPECT_OK(calibrate_fit(rows, count, &found, NULL));
+    EXPECT_OK(fit(rows, count, &found, NULL));
     cr_expect(found.latency_s > 0 && found.seconds_per_byte > 0 && found.reduce_s_per_byte >= 0);
 }
 
@@ -121,7 +130,7 @@ Test(calibrate, refuses_sizes_that_leave_latency_or_bandwidth_open)
         struct cost_model found;
         for (int k = 0; k < 3; k++)
             rows[k] = (struct calibration_row){"rd", 2, cases[i].bytes[k], cases[i].time_s[k]};
-        EXPECT_FAIL(STATUS_REFUSED, cases[i].says, calibrate_fit(rows, 3, &found, NULL));
+        EXPECT_FAIL(STATUS_REFUSED, cases[i].says, fit(rows, 3, &found, NULL));
     }
 }
 
@@ -134,23 +143,22 @@ Test(calibrate, skips_rows_without_a_closed_form)
                                            {"rd", 2, 4000, 9e-6}};
     struct cost_model found;
     double error;
-    EXPECT_OK(calibrate_fit(rows, 5, &found, &error));
+    EXPECT_OK(fit(rows, 5, &found, &error));
     expect_relative(5e-6, found.latency_s, 1e-9, "alpha");
     expect_relative(1e-9, found.seconds_per_byte, 1e-9, "beta");
     cr_expect(error < 1e-9);
-    EXPECT_FAIL(STATUS_REFUSED, "none of 3 rows", calibrate_fit(rows, 3, &found, &error));
-    EXPECT_FAIL(STATUS_REFUSED, "none of 0 rows", calibrate_fit(rows, 0, &found, &error));
+    EXPECT_FAIL(STATUS_REFUSED, "none of 3 rows", fit(rows, 3, &found, &error));
+    EXPECT_FAIL(STATUS_REFUSED, "none of 0 rows", fit(rows, 0, &found, &error));
 }
 
 Test(calibrate, names_the_row_at_fault)
 {
     struct calibration_row rows[] = {{"ring", 2, 4096, 1e-6}, {"rink", 2, 4096, 1e-6}};
     struct cost_model found;
-    EXPECT_FAIL(STATUS_USAGE, "row 2", calibrate_fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, NULL));
     rows[1].allreduce = "ring";
     rows[1].time_s = 0;
-    EXPECT_FAIL(STATUS_USAGE, "row 2 (ring): 2 workers in 0 s is not a valid measurement",
-                calibrate_fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2 (ring): 2 workers in 0 s is not a valid measurement", fit(rows, 2, &found, NULL));
     rows[1].time_s = NAN;
-    EXPECT_FAIL(STATUS_USAGE, "row 2", calibrate_fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, NULL));
 }
