@@ -352,9 +352,9 @@ enum status file_append(struct file_writer *writer, const void *data, size_t len
     return write_all(writer->fd, writer->path, data, length);
 }
 
-enum status file_rewrite_start(struct file_writer *writer, const void *data, size_t length)
+enum status file_write_at(struct file_writer *writer, uint64_t offset, const void *data, size_t length)
 {
-    if (lseek(writer->fd, 0, SEEK_SET) != 0)
+    if (lseek(writer->fd, (off_t)offset, SEEK_SET) < 0)
         return fail_errno("seek in", writer->path);
     TRY(write_all(writer->fd, writer->path, data, length));
     return lseek(writer->fd, 0, SEEK_END) >= 0 ? STATUS_OK : fail_errno("seek in", writer->path);
@@ -379,7 +379,7 @@ enum status file_commit(struct file_writer *writer)
     return status;
 }
 
-static bool is_folder(const char *path)
+bool file_is_folder(const char *path)
 {
     struct stat about;
     return stat(path, &about) == 0 && S_ISDIR(about.st_mode);
@@ -387,7 +387,7 @@ static bool is_folder(const char *path)
 
 enum status file_writable(const char *path)
 {
-    if (is_folder(path))
+    if (file_is_folder(path))
         return fail(STATUS_IO, "write %s: %s", path, strerror(EISDIR));
     if (is_stream(path))
         return access(path, W_OK) == 0 ? STATUS_OK : fail_errno("write", path);
@@ -414,7 +414,7 @@ static enum status folder_make(const char *path)
     if (mkdir(path, 0777) == 0)
         return STATUS_OK;
     int reason = errno;
-    if (is_folder(path))
+    if (file_is_folder(path))
         return STATUS_OK;
     if (reason == EEXIST)
         return fail(STATUS_IO, "create folder %s: a file of that name is in the way", path);

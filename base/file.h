@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 #include "base/status.h"
 
@@ -22,14 +23,15 @@ enum status file_write_atomic(const char *path, const void *data, size_t length)
 enum status file_writable(const char *path) MUST_CHECK;
 bool file_exists(const char *path);
 bool file_is_plain(const char *path); /* true for a regular file */
+bool file_is_folder(const char *path);
 
 /* A file_writer writes a large file incrementally. The file appears at `path` atomically in file_commit(). File systems
  * without O_TMPFILE keep the unfinished file in "path.tmp". */
 struct file_writer;
 enum status file_begin(const char *path, struct file_writer **writer) MUST_CHECK;
 enum status file_append(struct file_writer *writer, const void *data, size_t length) MUST_CHECK;
-/* Overwrite the first `length` bytes of the file. The file must already be at least that long. */
-enum status file_rewrite_start(struct file_writer *writer, const void *data, size_t length) MUST_CHECK;
+/* Write at byte `offset`, which may lie beyond the end. file_append() continues at the end of the file. */
+enum status file_write_at(struct file_writer *writer, uint64_t offset, const void *data, size_t length) MUST_CHECK;
 /* Return a read-write file descriptor for random access. The caller must not close the descriptor. */
 int file_descriptor(const struct file_writer *writer);
 /* Sync the file and move it to its final path. Always frees the writer. On failure the temporary file is removed. */

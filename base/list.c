@@ -1,6 +1,7 @@
 /* list.c - see list.h. */
 #include "base/list.h"
 
+#include <ctype.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,17 +10,12 @@
 #include "base/names.h"
 #include "base/units.h"
 
-static bool is_digit(char c)
-{
-    return c >= '0' && c <= '9';
-}
-
 /* True if a blank at `at` stands between two numbers, and not inside a range or before a unit. */
 static bool separates_numbers(const char *item, const char *at)
 {
     const size_t blanks = name_blanks(at);
     return blanks > 0 && at > item && name_blanks(at - 1) == 0 && strchr(".:xX*-", at[-1]) == NULL &&
-           is_digit(at[blanks]);
+           isdigit((unsigned char)at[blanks]);
 }
 
 /* Return the separator after the entry that starts at `item`, or the end of the text. */
@@ -39,7 +35,8 @@ static char *item_end(char *item, bool numbers)
 static bool has_thousands_mark(const char *text)
 {
     for (const char *comma = strchr(text, ','); *text != '0' && comma != NULL; comma = strchr(comma + 1, ','))
-        if (comma > text && is_digit(comma[-1]) && comma[1] == '0' && strspn(comma + 1, "0123456789") == 3)
+        if (comma > text && isdigit((unsigned char)comma[-1]) && comma[1] == '0' &&
+            strspn(comma + 1, "0123456789") == 3)
             return true;
     return false;
 }

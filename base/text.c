@@ -1,6 +1,7 @@
 /* text.c - growable strings, locale-independent numbers, and spelling hints. */
 #include "base/text.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <locale.h>
 #include <math.h>
@@ -128,17 +129,12 @@ void text_add_fixed(struct text *text, double value, int decimals)
     locale_leave(scope);
 }
 
-static bool is_digit(char c)
-{
-    return c >= '0' && c <= '9';
-}
-
 /* Parse a decimal number at the start of `string`. Rejects leading space, hexadecimal, nan and overflow. */
 static bool scan_real(const char *string, double *value, const char **end)
 {
     const char *body = string + (*string == '-' || *string == '+');
     bool hexadecimal = body[0] == '0' && (body[1] == 'x' || body[1] == 'X');
-    if (hexadecimal || !(is_digit(*body) || *body == '.' || *body == 'i'))
+    if (hexadecimal || !(isdigit((unsigned char)*body) || *body == '.' || *body == 'i'))
         return false;
     char *stop;
     struct locale_scope scope = locale_enter();
@@ -169,7 +165,7 @@ enum status parse_int(const char *string, long long *value)
     char *end;
     errno = 0;
     long long parsed = strtoll(string, &end, 10);
-    if (!is_digit(*body) || *end != '\0')
+    if (!isdigit((unsigned char)*body) || *end != '\0')
         return fail(STATUS_FORMAT, "\"%s\" is not a whole number", string);
     if (errno == ERANGE)
         return fail(STATUS_FORMAT, "\"%s\" does not fit 64 bits", string);

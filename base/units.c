@@ -1,6 +1,7 @@
 /* units.c - see units.h. This file also defines parse_size() and parse_quantity() of text.h. */
 #include "base/units.h"
 
+#include <ctype.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -24,14 +25,10 @@ struct parts {
     char lower[UNIT_BYTES]; /* the same in lower case */
 };
 
-static bool is_digit(char c)
-{
-    return c >= '0' && c <= '9';
-}
-
 static const char *copy_digits(const char *at, char **out)
 {
-    for (const char *first = at; is_digit(*at) || (*at == '_' && at > first && is_digit(at[1])); at++)
+    for (const char *first = at;
+         isdigit((unsigned char)*at) || (*at == '_' && at > first && isdigit((unsigned char)at[1])); at++)
         if (*at != '_')
             *(*out)++ = *at;
     return at;
@@ -54,7 +51,7 @@ static const char *split_number(const char *at, struct parts *parts)
     }
     if (strpbrk(parts->mantissa, DIGITS) == NULL)
         return NULL;
-    if ((*at != 'e' && *at != 'E') || !is_digit(at[1 + (at[1] == '-' || at[1] == '+')]))
+    if ((*at != 'e' && *at != 'E') || !isdigit((unsigned char)at[1 + (at[1] == '-' || at[1] == '+')]))
         return at;
     char *end;
     const long exponent = strtol(at + 1, &end, 10);
@@ -121,7 +118,8 @@ static enum status ambiguous(const char *text, const char *why)
 static enum status refuse(const char *text, const char *expected)
 {
     const char *comma = strchr(text, ',');
-    if (comma != NULL && comma > text && is_digit(comma[-1]) && is_digit(comma[1 + strspn(comma + 1, " ")]))
+    if (comma != NULL && comma > text && isdigit((unsigned char)comma[-1]) &&
+        isdigit((unsigned char)comma[1 + strspn(comma + 1, " ")]))
         return ambiguous(text, "a comma can separate decimals, thousands or values: write one number, as in 1.5 or "
                                "1500");
     return fail(STATUS_FORMAT, "\"%s\" is not %s", text, expected);
@@ -199,7 +197,7 @@ void units_resolve_commas(char *text)
 {
     char *digits = text + (*text == '-' || *text == '+'), *comma = digits + strspn(digits, DIGITS), *end = comma;
     size_t groups = 0;
-    if (*comma != ',' || comma == digits || !is_digit(comma[1]))
+    if (*comma != ',' || comma == digits || !isdigit((unsigned char)comma[1]))
         return;
     for (; *digits != '0' && comma - digits <= 3 && *end == ',' && strspn(end + 1, DIGITS) == 3; end += 4)
         groups++;

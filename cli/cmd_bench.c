@@ -11,7 +11,6 @@
 #include "base/file.h"
 #include "base/list.h"
 #include "cli/bench/bench.h"
-#include "cli/common/counts.h"
 #include "cli/common/program.h"
 #include "cli/worker/library.h"
 
@@ -244,7 +243,7 @@ static enum status read_plan(struct plan *plan)
     const char *counts = option_text(plan->options, "workers"), *device = option_text(plan->options, "device");
     TRY(program_specs(option_text(plan->options, "allreduce"), &plan->specs, &plan->spec_count));
     if (counts != NULL)
-        TRY(counts_parse(counts, WORKERS_MOST, &plan->counts, &plan->count));
+        TRY(program_counts(counts, WORKERS_MOST, &plan->counts, &plan->count));
     TRY(read_settings(plan));
     if (plan->settings.ordinary && strcmp(device, "cpu") != 0)
         return fail(STATUS_USAGE, "--memory=ordinary allocates host memory, so it cannot be used with --device=%s",
@@ -498,7 +497,7 @@ static int launch(struct plan *plan, int argc, char **argv)
     int exit_code = 0;
     enum status status = plan->counts == NULL ? job_check_alone() : STATUS_OK;
     if (status >= 0 && plan->counts == NULL)
-        status = counts_parse("2", WORKERS_MOST, &plan->counts, &plan->count);
+        status = program_counts("2", WORKERS_MOST, &plan->counts, &plan->count);
     if (status >= 0)
         status = check_plan(plan);
     if (status < 0)

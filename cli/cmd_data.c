@@ -5,6 +5,7 @@
 #include <strings.h>
 
 #include "base/clock.h"
+#include "base/file.h"
 #include "base/memory.h"
 #include "base/text.h"
 #include "cli/common/program.h"
@@ -132,7 +133,7 @@ static enum status index_folder(struct region *scratch, const char *folder, bool
         *files += is_tar(names.name[i]);
         if (is_tar(names.name[i]))
             TRY(index_file(path));
-        else if (top && split_of(names.name[i]) != SPLIT_NONE && is_folder(path))
+        else if (top && split_of(names.name[i]) != SPLIT_NONE && file_is_folder(path))
             TRY(index_folder(scratch, path, false, files));
     }
     return *files > 0 || !top ? STATUS_OK : fail(STATUS_USAGE, "data %s: no tar files in this folder", folder);
@@ -144,7 +145,7 @@ static enum status run_index(const struct option_values *options, char **paths, 
     enum status status = allow_options(options, "index", " ");
     for (size_t i = 0; status >= 0 && i < count; i++) {
         size_t files = 0;
-        status = is_folder(paths[i]) ? index_folder(&scratch, paths[i], true, &files) : index_file(paths[i]);
+        status = file_is_folder(paths[i]) ? index_folder(&scratch, paths[i], true, &files) : index_file(paths[i]);
     }
     region_release(&scratch);
     return status;

@@ -4,7 +4,6 @@
 #include "algos/explain/explain.h"
 #include "algos/plan/plan.h"
 #include "algos/plan/traffic.h"
-#include "cli/common/counts.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
@@ -180,7 +179,7 @@ static enum status explain(const struct option_values *options)
     size_t spec_count = 0, platform_count = 1, count = 0;
     struct text text = {0};
     struct tensors tensors = {0};
-    TRY_TO(done, counts_parse(option_text(options, "workers"), SIM_WORKERS_MOST, &counts, &count));
+    TRY_TO(done, program_counts(option_text(options, "workers"), SIM_WORKERS_MOST, &counts, &count));
     TRY_TO(done, read_specs(options, &specs, &spec_count));
     TRY_TO(done, read_model(options, &tensors));
     if (option_given(options, "platform"))

@@ -15,6 +15,16 @@ static const char head[] =
     "  chakra   Chakra execution traces for ASTRA-sim, for size --bytes; one FILE.RANK.et per worker\n";
 
 static const struct option options_table[] = {
+    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithm (see chorale list)"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_INT,
+     .default_text = "4",
+     .min = 1,
+     .max = 16384,
+     .help = "number of workers"},
+    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
+    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
     {.key = "format",
      .type = OPTION_CHOICE,
      .default_text = "msccl",
@@ -111,5 +121,5 @@ done:
 
 int cmd_export(int argc, char **argv)
 {
-    return program_main(head, OPTION_TABLES(schedule_options, options_table), argc, argv, export_schedule);
+    return program_main(head, OPTION_TABLES(options_table), argc, argv, export_schedule);
 }

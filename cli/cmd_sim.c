@@ -11,7 +11,6 @@
 #include "base/memory.h"
 #include "base/names.h"
 #include "base/units.h"
-#include "cli/common/counts.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
@@ -518,7 +517,7 @@ static enum status read_grid(const struct run *run, struct grid *grid)
         grid->size_count = 1;
     }
     TRY(program_specs(option_text(run->options, "allreduce"), &grid->specs, &grid->spec_count));
-    TRY(counts_parse(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
+    TRY(program_counts(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
     for (size_t i = 0; i < grid->count; i++)
         TRY(inject_check_simulated(&run->inject, grid->counts[i]));
     return STATUS_OK;

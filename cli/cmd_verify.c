@@ -6,7 +6,6 @@
 #include "algos/verify/verify.h"
 #include "algos/verify/verify_method.h"
 #include "base/jobs.h"
-#include "cli/common/counts.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
 #include "comm/machine/host.h"
@@ -505,7 +504,7 @@ static enum status verify(const struct option_values *options)
     if (option_flag(options, "json"))
         proofs.rows = json_array();
     TRY_TO(done, read_specs(options, &proofs.specs, &proofs.spec_count));
-    TRY_TO(done, counts_parse(option_text(options, "workers"), VERIFY_MOST, &proofs.counts, &proofs.count));
+    TRY_TO(done, program_counts(option_text(options, "workers"), VERIFY_MOST, &proofs.counts, &proofs.count));
     status = verify_all(&proofs);
 done:
     text_release(&proofs.name);

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "base/sort.h"
 
 struct layer_samples {
     double forward[LAYER_TIMES_STEPS], backward[LAYER_TIMES_STEPS];
@@ -52,17 +53,11 @@ void layer_times_add(struct layer_times *times, const double *forward, const dou
     times->steps++;
 }
 
-static int compare(const void *a, const void *b)
-{
-    double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 static double median(const double *samples, size_t rows)
 {
     double column[LAYER_TIMES_STEPS];
     memcpy(column, samples, sizeof column);
-    qsort(column, rows, sizeof *column, compare);
+    qsort(column, rows, sizeof *column, compare_doubles);
     return rows % 2 ? column[rows / 2] : (column[rows / 2 - 1] + column[rows / 2]) / 2;
 }
 

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/names.h"
+#include "base/sort.h"
 #include "base/units.h"
 
 #define COUNT_FIELD(name)                                                                                              \
@@ -142,12 +143,6 @@ void measured_text(const struct measured *measured, struct text *text)
     }
 }
 
-static int by_value(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 static double quantile(const double *sorted, size_t count, double share)
 {
     const double at = share * (double)(count - 1);
@@ -157,7 +152,7 @@ static double quantile(const double *sorted, size_t count, double share)
 
 void fit_record_errors(struct fit_record *record, double *errors, size_t count)
 {
-    qsort(errors, count, sizeof *errors, by_value);
+    qsort(errors, count, sizeof *errors, compare_doubles);
     record->median = quantile(errors, count, 0.5);
     record->p95 = quantile(errors, count, 0.95);
 }

@@ -73,12 +73,7 @@ static enum status read_quoted(const char **at, struct text *field)
     }
 }
 
-enum status csv_next(const char **at, struct text *field, bool *last)
-{
-    return csv_next_until(at, ',', field, last);
-}
-
-enum status csv_next_until(const char **at, char separator, struct text *field, bool *last)
+enum status csv_next(const char **at, char separator, struct text *field, bool *last)
 {
     const char stops[] = {separator, '\r', '\n', '\0'};
     text_clear(field);

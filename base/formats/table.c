@@ -26,7 +26,7 @@ struct reader {
 static enum status read_cell(struct reader *reader, char **cell, bool *last)
 {
     reader->at += strspn(reader->at, " ");
-    TRY(csv_next_until(&reader->at, reader->table->separator, &reader->field, last));
+    TRY(csv_next(&reader->at, reader->table->separator, &reader->field, last));
     TRY(NEW_IN(&reader->table->memory, *cell, reader->field.length + 1));
     memcpy(*cell, text_string(&reader->field), reader->field.length);
     *cell = name_trim(*cell);
@@ -71,7 +71,7 @@ static char separator_of(struct reader *reader, const char *line, const char *co
         size_t cells = 0;
         for (const char *at = line; !last; cells++) {
             at += strspn(at, " ");
-            if (csv_next_until(&at, *separator, &reader->field, &last) < 0)
+            if (csv_next(&at, *separator, &reader->field, &last) < 0)
                 break;
             found = found || (reader->field.length > 0 && name_same(name_trim(reader->field.data), column));
         }

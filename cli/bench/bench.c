@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/memory.h"
+#include "base/sort.h"
 #include "cli/bench/bench_subject.h"
 #include "comm/bootstrap/together.h"
 #include "comm/machine/host.h"
@@ -88,12 +89,6 @@ enum status subject_call(struct subject *s, bool in_place)
         TRY(collective_wait(s->collective[k]));
     }
     return STATUS_OK;
-}
-
-static int compare_times(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
 }
 
 /* Replace each of this worker's `n` call times by its maximum over all workers. `all` is scratch memory. */
@@ -196,11 +191,11 @@ static enum status time_calls(struct subject *s, bool in_place, struct bench_hal
         TRY_TO(done, time_repeat(s, in_place, i, &timing));
     summarise(s, &timing, half);
     TRY_TO(done, job_allgather(job, &timing.own_mean, sizeof timing.own_mean, all));
-    qsort(all, (size_t)job_size(job), sizeof *all, compare_times);
+    qsort(all, (size_t)job_size(job), sizeof *all, compare_doubles);
     half->worker_least_s = all[0];
     half->worker_most_s = all[job_size(job) - 1];
     TRY_TO(done, slowest_of(job, timing.sample, timing.samples, all));
-    qsort(timing.sample, timing.samples, sizeof(double), compare_times);
+    qsort(timing.sample, timing.samples, sizeof(double), compare_doubles);
     half->p50_s = timing.sample[(timing.samples - 1) / 2]; /* nearest-rank quantiles */
     half->p99_s = timing.sample[(timing.samples * 99 + 99) / 100 - 1];
 done:

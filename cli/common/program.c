@@ -169,19 +169,14 @@ int program_main(const char *head, const struct option *const *tables, int argc,
     return status < 0 ? program_error(status) : 0;
 }
 
-const struct option schedule_options[] = {
-    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithm (see chorale list)"},
-    {.key = "workers",
-     .letter = 'n',
-     .type = OPTION_INT,
-     .default_text = "4",
-     .min = 1,
-     .max = 16384,
-     .help = "number of workers"},
-    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
-    {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
-    {.key = NULL},
-};
+enum status program_counts(const char *text, int most, int **counts, size_t *count)
+{
+    const enum status status = list_counts(text, most, counts, count);
+    if (status != STATUS_USAGE)
+        return status;
+    return fail(status, "-n %s: %s: expected numbers from 1 to %d, as in 4 or 2,3,5 or 1..64 or 1..64:x2", text,
+                status_message(), most);
+}
 
 enum status program_layout(const struct option_values *options, const struct platform *platform, int workers,
                            struct layout *layout)

@@ -57,8 +57,8 @@ enum status program_print_json(json_t *document) MUST_CHECK;
 /* Write `text` to stdout, flush, and release the text. */
 enum status program_print(struct text *text) MUST_CHECK;
 
-/* Options that select one schedule, for `chorale export`. */
-extern const struct option schedule_options[];
+/* Parse worker counts, such as "2,3,5" or "1..64:x2". Like list_counts(), with a message that names -n. */
+enum status program_counts(const char *text, int most, int **counts, size_t *count) MUST_CHECK;
 
 /* Assign the workers to nodes. Use --nodes if it is set, or else the simulated cluster `platform`. With neither, all
  * workers share one node. Release with layout_release(). */

@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "base/sort.h"
 #include "cli/doctor/links.h"
 
 #define SLOW_BANDWIDTH 0.6 /* an adapter at half of its rate or of its PCIe lanes must count as slow */
@@ -48,20 +49,14 @@ static void speeds_add(struct speeds *speeds, struct link_speed speed)
     speeds->bandwidth[speeds->count++] = speed.bandwidth;
 }
 
-static int by_value(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 /* Return the medians, and empty the list. The better of two middle values counts, so that half may be slow. */
 static struct link_speed speeds_take_median(struct speeds *speeds)
 {
     const size_t count = speeds->count;
     if (count == 0)
         return (struct link_speed){NAN, NAN};
-    qsort(speeds->latency, count, sizeof(double), by_value);
-    qsort(speeds->bandwidth, count, sizeof(double), by_value);
+    qsort(speeds->latency, count, sizeof(double), compare_doubles);
+    qsort(speeds->bandwidth, count, sizeof(double), compare_doubles);
     speeds->count = 0;
     return (struct link_speed){speeds->latency[(count - 1) / 2], speeds->bandwidth[count / 2]};
 }

@@ -39,11 +39,7 @@ static bool openmp_places(void)
 
 static enum bind bind_of(const struct option_values *options)
 {
-    static const char *const names[] = {"auto", "none", "core", "socket"};
-    int k = 0;
-    while (strcmp(names[k], option_text(options, "bind")) != 0)
-        k++;
-    return (enum bind)k;
+    return (enum bind)choice_index(option_find(options->table, "bind")->choices, option_text(options, "bind"));
 }
 
 static void choose_threads(const struct option_values *options, const struct job *job, const struct topology *topology,

@@ -224,7 +224,7 @@ enum status folder_subfolders(struct region *region, const char *path, struct na
     for (size_t i = 0; i < all.count; i++) {
         char inner[PATH_MAX];
         if (!is_archive_litter(all.name[i]) && snprintf(inner, sizeof inner, "%s/%s", path, all.name[i]) < PATH_MAX &&
-            is_folder(inner))
+            file_is_folder(inner))
             folders->name[folders->count++] = all.name[i];
     }
     return STATUS_OK;
@@ -234,12 +234,6 @@ bool path_has(const char *folder, const char *name)
 {
     char path[PATH_MAX];
     return snprintf(path, sizeof path, "%s/%s", folder, name) < PATH_MAX && file_exists(path);
-}
-
-bool is_folder(const char *path)
-{
-    struct stat about;
-    return stat(path, &about) == 0 && S_ISDIR(about.st_mode);
 }
 
 bool is_tar(const char *name)
@@ -369,6 +363,14 @@ enum status file_pread(int fd, const char *path, uint64_t offset, void *to, size
         length -= (size_t)got;
     }
     return STATUS_OK;
+}
+
+uint64_t load_le(const uint8_t *from, size_t bytes)
+{
+    uint64_t value = 0;
+    for (size_t i = bytes; i-- > 0;)
+        value = value << 8 | from[i];
+    return value;
 }
 
 enum status bytes_reserve(struct bytes *bytes, size_t length)

@@ -108,8 +108,7 @@ enum status folder_subfolders(struct region *region, const char *path, struct na
 /* Like asprintf(), but `region` owns the string. */
 enum status format_in(struct region *region, char **string, const char *format, ...) MUST_CHECK
     __attribute__((format(printf, 3, 4)));
-bool path_has(const char *folder, const char *name); /* FOLDER/NAME exists */
-bool is_folder(const char *path);
+bool path_has(const char *folder, const char *name);  /* FOLDER/NAME exists */
 bool ends_with(const char *name, const char *ending); /* ignores case */
 bool is_tar(const char *name);
 const char *base_name(const char *path);
@@ -135,6 +134,7 @@ enum status set_open_file(struct data_set *set, const char *path, struct data_fi
  * the cached labels and offsets could then be wrong. */
 enum status data_file_read(const struct data_file *file, uint64_t offset, void *to, size_t length) MUST_CHECK;
 
+uint64_t load_le(const uint8_t *from, size_t bytes); /* a little-endian number of up to 8 bytes */
 /* Read exactly `length` bytes. STATUS_FORMAT: the file ends early. */
 enum status file_pread(int fd, const char *path, uint64_t offset, void *to, size_t length) MUST_CHECK;
 enum status bytes_reserve(struct bytes *bytes, size_t length) MUST_CHECK; /* resizes the buffer to `length` */

@@ -70,7 +70,7 @@ static void expect_read(const char *text, const char *wanted)
     const char *at = text;
     while (*at != '\0') {
         bool last = false;
-        EXPECT_OK(csv_next(&at, &field, &last));
+        EXPECT_OK(csv_next(&at, ',', &field, &last));
         text_addf(&found, "%s;%s", text_string(&field), last ? "/" : "");
     }
     cr_expect_str_eq(text_string(&found), wanted);
@@ -96,7 +96,7 @@ Test(csv, reads_what_it_writes)
     const char *at = text_string(&row);
     for (size_t i = 0; i < 7; i++) {
         bool last = false;
-        EXPECT_OK(csv_next(&at, &field, &last));
+        EXPECT_OK(csv_next(&at, ',', &field, &last));
         cr_expect_str_eq(text_string(&field), words[i]);
         cr_expect_eq(last, i == 6);
     }
@@ -112,7 +112,7 @@ Test(csv, refuses_unbalanced_quotes)
         struct text field = {0};
         bool last = false;
         const char *at = torn[i];
-        EXPECT_FAIL(STATUS_FORMAT, "", csv_next(&at, &field, &last));
+        EXPECT_FAIL(STATUS_FORMAT, "", csv_next(&at, ',', &field, &last));
         text_release(&field);
     }
 }

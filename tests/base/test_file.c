@@ -223,7 +223,7 @@ Test(file, stays_unnamed_until_committed)
         EXPECT_OK(file_begin("kept", &writer));
         cr_assert_not_null(writer);
         EXPECT_OK(file_append(writer, "newer words", 11));
-        EXPECT_OK(file_rewrite_start(writer, "NEW", 3));
+        EXPECT_OK(file_write_at(writer, 0, "NEW", 3));
         expect_contents("kept", "old", 3);
         cr_expect_eq(entries(), 1);
         if (end == 0)

@@ -36,14 +36,6 @@ struct element {
     size_t length;
 };
 
-static uint64_t load_le(const uint8_t *from, size_t bytes)
-{
-    uint64_t value = 0;
-    for (size_t i = bytes; i-- > 0;)
-        value = value << 8 | from[i];
-    return value;
-}
-
 /* Remove the first element from the data of `within`. Returns false at the end, or if the element is truncated. */
 static bool next_element(struct element *within, struct element *element)
 {

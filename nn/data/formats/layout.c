@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/file.h"
 #include "nn/data/formats/tar_list.h"
 
 enum { FEW_FOLDERS = 4, PEEKED_TARS = 4 };
@@ -194,7 +195,7 @@ enum status layout_find(struct region *region, const char *path, struct layout *
         return STATUS_OK;
     for (size_t k = 0; k < sizeof usual / sizeof usual[0]; k++) {
         TRY(folder_source(region, layout->root, usual[k], &source));
-        if (is_folder(source.path))
+        if (file_is_folder(source.path))
             TRY(add_test(region, layout, &source));
     }
     TRY(add_tests(region, &folders, SPLIT_VALIDATION, layout));

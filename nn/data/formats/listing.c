@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/file.h"
 #include "nn/data/data.h"
 #include "nn/data/formats/tar_list.h"
 
@@ -84,7 +85,7 @@ static enum status list_classes(struct region *scratch, struct listing *list, st
             return fail(STATUS_FORMAT, "data %s: a dangling link among the class folders; fix or remove it", path);
         if (list->set->rules > DATA_RULES_JPEG && is_archive_litter(name))
             continue;
-        if (name[0] != '.' && is_folder(path))
+        if (name[0] != '.' && file_is_folder(path))
             classes->name[classes->count++] = name;
         else
             list->left[LEFT_LOOSE] += is_image(list, name);
@@ -170,7 +171,7 @@ static enum status add_folder(struct scan *scan, const struct level *level)
             continue;
         TRY(format_in(&scan->scratch, &path, "%s/%s", level->path, names.name[i]));
         TRY(format_in(&scan->scratch, &within, "%s%s/", level->within, names.name[i]));
-        if (list->set->rules > DATA_RULES_FLAT && is_folder(path))
+        if (list->set->rules > DATA_RULES_FLAT && file_is_folder(path))
             TRY(add_folder(scan, &(struct level){.above = level, .path = path, .within = within, .id = id_of(path)}));
         else if (scan->label >= 0) /* label files lie among unsorted images */
             list->left[LEFT_ENDING]++;

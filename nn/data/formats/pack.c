@@ -25,14 +25,6 @@ struct pack {
     uint8_t *meta; /* the file's bytes before the images */
 };
 
-static uint64_t load_le(const uint8_t *from, size_t bytes)
-{
-    uint64_t value = 0;
-    for (size_t i = bytes; i-- > 0;)
-        value = value << 8 | from[i];
-    return value;
-}
-
 static void store_le(uint8_t *to, uint64_t value, size_t bytes)
 {
     for (size_t i = 0; i < bytes; i++, value >>= 8)
@@ -100,7 +92,7 @@ static bool lay_out(struct header *header)
 
 static bool recognises(const char *path)
 {
-    return ends_with(path, ".pack") && file_exists(path) && !is_folder(path);
+    return ends_with(path, ".pack") && file_exists(path) && !file_is_folder(path);
 }
 
 static enum status damaged(const char *path, const char *what)
@@ -256,18 +248,6 @@ struct writer {
     const char *path;
 };
 
-static enum status write_at(const struct writer *writer, uint64_t offset, const uint8_t *bytes, size_t length)
-{
-    for (size_t done = 0; done < length;) {
-        const ssize_t wrote =
-            pwrite(file_descriptor(writer->file), bytes + done, length - done, (off_t)(offset + done));
-        if (wrote < 0 && errno != EINTR)
-            return fail(STATUS_IO, "write %s: %s", writer->path, strerror(errno));
-        done += wrote > 0 ? (size_t)wrote : 0;
-    }
-    return STATUS_OK;
-}
-
 /* Lay out the file on the assumption that every image can be decoded. */
 static enum status prepare(struct writer *writer)
 {
@@ -313,7 +293,7 @@ static enum status write_images(struct writer *writer, enum part part)
         }
         store_le(writer->meta + header->labels_at + number * LABEL_BYTES, (uint32_t)label, LABEL_BYTES);
         store_le(writer->hashes + number * HASH_BYTES, hash_quick(writer->image, bytes), HASH_BYTES);
-        TRY(write_at(writer, header->images_at + number++ * bytes, writer->image, bytes));
+        TRY(file_write_at(writer->file, header->images_at + number++ * bytes, writer->image, bytes));
     }
     return STATUS_OK;
 }
@@ -328,14 +308,14 @@ static enum status finish(struct writer *writer)
     (void)lay_out(header); /* can't fail: it succeeded in prepare() with at least as many images */
     for (uint64_t i = 0; from != header->images_at && i < count; i++) {
         TRY(file_pread(file_descriptor(writer->file), writer->path, from + i * bytes, writer->image, bytes));
-        TRY(write_at(writer, header->images_at + i * bytes, writer->image, bytes));
+        TRY(file_write_at(writer->file, header->images_at + i * bytes, writer->image, bytes));
     }
     if (ftruncate(file_descriptor(writer->file), (off_t)header->length) != 0)
         return fail(STATUS_IO, "write %s: %s", writer->path, strerror(errno));
     memcpy(writer->meta + header->hashes_at, writer->hashes, (size_t)count * HASH_BYTES);
     header->meta_hash = hash_bytes(HASH_START, writer->meta + HEADER, (size_t)header->images_at - HEADER);
     encode(header, writer->meta);
-    return write_at(writer, 0, writer->meta, (size_t)header->images_at);
+    return file_write_at(writer->file, 0, writer->meta, (size_t)header->images_at);
 }
 
 enum status pack_write(const struct data *data, const char *path, struct pack_written *written)

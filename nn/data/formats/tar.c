@@ -1,6 +1,7 @@
 /* tar.c - WebDataset: a folder of tar files (tar_index.h), optionally with class names in classes.txt. Each file name
  * must contain the word train, val or test, as in imagenet1k-validation-00.tar, or the files must lie in subfolders with
  * such names. Samples are ordered by shard name, then by position. */
+#include <ctype.h>
 #include <string.h>
 #include <strings.h>
 
@@ -31,11 +32,6 @@ static bool is_compressed(const char *name)
     return false;
 }
 
-static bool is_letter(char c)
-{
-    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z');
-}
-
 /* Classify a tar file as training or test data by its name. Use the last word that starts with "train", "val" or
  * "test". Returns PARTS, meaning neither, if there is no such word. */
 static enum part part_of(const char *name)
@@ -47,7 +43,8 @@ static enum part part_of(const char *name)
     enum part part = PARTS;
     for (const char *at = name; *at != '\0'; at++)
         for (size_t k = 0; k < sizeof words / sizeof words[0]; k++)
-            if ((at == name || !is_letter(at[-1])) && strncasecmp(at, words[k].word, strlen(words[k].word)) == 0)
+            if ((at == name || !isalpha((unsigned char)at[-1])) &&
+                strncasecmp(at, words[k].word, strlen(words[k].word)) == 0)
                 part = words[k].part;
     return part;
 }

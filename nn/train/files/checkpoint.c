@@ -142,7 +142,7 @@ enum status checkpoint_commit(struct checkpoint_writer *writer, struct checkpoin
                       writer->next, writer->count, length, writer->header_bytes);
         goto done;
     }
-    TRY_TO(done, file_rewrite_start(writer->file, text, length));
+    TRY_TO(done, file_write_at(writer->file, 0, text, length));
     struct file_writer *file = writer->file;
     writer->file = NULL;
     TRY_TO(done, file_commit(file));
@@ -484,8 +484,7 @@ void checkpoint_path(const char *folder, uint64_t step, int rank, struct text *p
 enum status checkpoint_folder(const char *path, struct text *folder)
 {
     const char *slash = strrchr(path, '/');
-    struct stat about;
-    if (stat(path, &about) == 0 && S_ISDIR(about.st_mode))
+    if (file_is_folder(path))
         text_add(folder, path);
     else if (slash == NULL)
         text_add(folder, ".");

@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/formats/json.h"
+#include "base/sort.h"
 #include "comm/bootstrap/together.h"
 
 enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
@@ -349,16 +350,10 @@ const struct metrics_totals *metrics_totals(const struct metrics *metrics)
     return &metrics->totals;
 }
 
-static int by_value(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 const double *metrics_sorted_times(struct metrics *metrics, size_t *count)
 {
     if (metrics->times > 0)
-        qsort(metrics->time, metrics->times, sizeof(double), by_value);
+        qsort(metrics->time, metrics->times, sizeof(double), compare_doubles);
     *count = metrics->times;
     return metrics->time;
 }
