@@ -10,10 +10,10 @@ static const struct cost_model truth = {.latency_s = 12e-6, .seconds_per_byte = 
 static enum status fit(const struct calibration_row *rows, size_t count, struct cost_model *out, double *median_error)
 {
     struct fit_record record = {0};
-    TRY(calibrate_record(rows, count, out, &record));
+    const enum status status = calibrate_record(rows, count, out, &record);
     if (median_error != NULL)
         *median_error = record.median;
-    return STATUS_OK;
+    return status;
 }
 
 static double cost_of(const char *text, int workers, size_t bytes, const struct cost_model *model)
