@@ -1,6 +1,7 @@
 /* groups.c - sorts workers into groups. */
 #include "algos/groups.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 enum status groups_create(struct region *memory, int workers, int count, const int *group_of, struct groups *groups)
@@ -23,6 +24,26 @@ enum status groups_create(struct region *memory, int workers, int count, const i
     groups->first[count] = workers;
     for (int rank = workers - 1; rank >= 0; rank--)
         groups->member[--groups->first[groups->of[rank]]] = rank;
+    return STATUS_OK;
+}
+
+enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub)
+{
+    int *number; /* new number of each real node, from 1; 0 = not seen yet */
+    TRY(layout_flat(count, sub));
+    enum status status = NEW(number, (size_t)real->nodes);
+    if (status < 0) {
+        layout_release(sub);
+        return status;
+    }
+    sub->nodes = 0;
+    for (int i = 0; i < count; i++) {
+        int *mine = &number[real->node_of[workers[i]]];
+        if (*mine == 0)
+            *mine = ++sub->nodes;
+        sub->node_of[i] = *mine - 1;
+    }
+    free(number);
     return STATUS_OK;
 }
 

@@ -22,6 +22,9 @@ static inline int group_size(const struct groups *groups, int group)
     return groups->first[group + 1] - groups->first[group];
 }
 
+/* Build the layout of a subset of the workers. Nodes are renumbered in order of first appearance. */
+enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub) MUST_CHECK;
+
 /* Interpret the option `over`, which is auto, workers or nodes. auto means nodes if there are several, and any of them
  * has several workers. */
 bool groups_are_nodes(const char *over, const struct layout *layout);

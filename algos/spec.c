@@ -305,12 +305,6 @@ static enum status find_name(const char *name, int depth, struct spec *spec)
     return STATUS_OK;
 }
 
-static enum status find_graph(const char *name, struct spec *spec)
-{
-    *spec = (struct spec){.kind = SPEC_GRAPH, .graph = graph_find(name)};
-    return spec->graph != NULL ? STATUS_OK : unknown_graph(name);
-}
-
 static enum status find_entry(const char *name, enum option_type type, int depth, struct spec *spec)
 {
     if (type == COLLECTIVE_NAMES) {
@@ -320,7 +314,10 @@ static enum status find_entry(const char *name, enum option_type type, int depth
     *spec = (struct spec){.kind = SPEC_GATHERING, .gathering = gathering_find(name)};
     if (spec->gathering != NULL)
         return depth > 0 ? STATUS_OK : misplaced_gathering(spec->gathering);
-    return type == OPTION_GRAPH ? find_graph(name, spec) : find_name(name, depth, spec);
+    if (type != OPTION_GRAPH)
+        return find_name(name, depth, spec);
+    *spec = (struct spec){.kind = SPEC_GRAPH, .graph = graph_find(name)};
+    return spec->graph != NULL ? STATUS_OK : unknown_graph(name);
 }
 
 /* Return a spec for the same catalogue entry, without options. */

@@ -23,10 +23,10 @@
  */
 #include <assert.h>
 #include <math.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "algos/algorithms/common.h"
+#include "algos/groups.h"
 #include "algos/spec.h"
 
 #define MAX_PIECES 256 /* maximum number of pieces that the vector is cut into when nodes differ in size */
@@ -52,9 +52,8 @@ struct kind {
 struct hierarchy {
     struct region *region; /* allocator for the arrays below; points to shape->memory */
     struct layout nodes;
-    int *local_of;     /* rank of a worker within its node                     */
-    int *member_first; /* index in `members` of each node's first worker */
-    int *members;
+    struct groups groups; /* the workers of each node */
+    int *local_of;        /* rank of a worker within its node */
     struct kind *kinds;
     int kind_count;
     int *kind_of; /* index into kinds for each node */
@@ -128,7 +127,7 @@ static enum status emit_intra(const struct shape *shape, int rank, uint32_t roun
     struct mapped mapped = {.outer = sink,
                             .outer_shape = shape,
                             .inner = intra,
-                            .ranks = h->members + h->member_first[node],
+                            .ranks = h->groups.member + h->groups.first[node],
                             .scale = shape->chunks / intra->chunks,
                             .strip = h->nodes.nodes > 1};
     return emit_mapped(&mapped, h->local_of[rank], t);
@@ -224,39 +223,14 @@ static enum status make_nodes(const struct shape_request *request, struct layout
 
 static enum status make_members(struct hierarchy *h)
 {
-    const size_t workers = (size_t)h->nodes.workers, nodes = (size_t)h->nodes.nodes;
-    TRY(NEW_IN(h->region, h->local_of, workers));
-    TRY(NEW_IN(h->region, h->member_first, nodes + 1));
-    TRY(NEW_IN(h->region, h->members, workers));
-    TRY(NEW_IN(h->region, h->kinds, nodes));
-    TRY(NEW_IN(h->region, h->kind_of, nodes));
-    for (size_t r = 0; r < workers; r++) /* Count node i's workers in member_first[i + 1]. */
-        h->local_of[r] = h->member_first[h->nodes.node_of[r] + 1]++;
-    for (size_t i = 0; i < nodes; i++)
-        h->member_first[i + 1] += h->member_first[i];
-    for (size_t r = 0; r < workers; r++)
-        h->members[h->member_first[h->nodes.node_of[r]] + h->local_of[r]] = (int)r;
-    return STATUS_OK;
-}
-
-/* Build the layout of a subset of the workers. Nodes are renumbered in order of first appearance. */
-static enum status sub_layout(const struct layout *real, const int *workers, int count, struct layout *sub)
-{
-    int *number; /* new number of each real node, from 1; 0 = not seen yet */
-    TRY(layout_flat(count, sub));
-    enum status status = NEW(number, (size_t)real->nodes);
-    if (status < 0) {
-        layout_release(sub);
-        return status;
-    }
-    sub->nodes = 0;
-    for (int i = 0; i < count; i++) {
-        int *mine = &number[real->node_of[workers[i]]];
-        if (*mine == 0)
-            *mine = ++sub->nodes;
-        sub->node_of[i] = *mine - 1;
-    }
-    free(number);
+    const struct layout *nodes = &h->nodes;
+    TRY(groups_create(h->region, nodes->workers, nodes->nodes, nodes->node_of, &h->groups));
+    TRY(NEW_IN(h->region, h->local_of, (size_t)nodes->workers));
+    TRY(NEW_IN(h->region, h->kinds, (size_t)nodes->nodes));
+    TRY(NEW_IN(h->region, h->kind_of, (size_t)nodes->nodes));
+    for (int node = 0; node < nodes->nodes; node++)
+        for (int local = 0; local < group_size(&h->groups, node); local++)
+            h->local_of[h->groups.member[h->groups.first[node] + local]] = local;
     return STATUS_OK;
 }
 
@@ -293,9 +267,9 @@ static enum status find_kind(struct hierarchy *h, const struct spec *intra, cons
 static enum status make_intra(struct hierarchy *h, const struct spec *intra, const struct shape_request *request)
 {
     for (int node = 0; node < h->nodes.nodes; node++) {
-        const int first = h->member_first[node], count = h->member_first[node + 1] - first;
+        const int first = h->groups.first[node], count = group_size(&h->groups, node);
         struct layout layout;
-        TRY(sub_layout(request->layout, h->members + first, count, &layout));
+        TRY(layout_of_members(request->layout, h->groups.member + first, count, &layout));
         TRY(find_kind(h, intra, request, &layout, &h->kind_of[node]));
     }
     return STATUS_OK;
@@ -307,8 +281,8 @@ static enum status make_inter(struct hierarchy *h, const struct spec *inter, con
     struct layout layout = {0};
     TRY(NEW_IN(h->region, leaders, (size_t)h->nodes.nodes));
     for (int node = 0; node < h->nodes.nodes; node++)
-        leaders[node] = h->members[h->member_first[node]];
-    TRY(sub_layout(request->layout, leaders, h->nodes.nodes, &layout));
+        leaders[node] = h->groups.member[h->groups.first[node]];
+    TRY(layout_of_members(request->layout, leaders, h->nodes.nodes, &layout));
     struct shape_request inner = *request;
     inner.layout = &layout;
     assert(h->kinds[0].shape->chunks >= 1);
@@ -360,7 +334,7 @@ static enum status make_teams(struct hierarchy *h)
             if (local < 0 || local >= intra->workers)
                 return fail(STATUS_INTERNAL, "%s: chunk %u is owned by worker %d, but there are only %d workers",
                             intra->algorithm->name, chunk, local, intra->workers);
-            const int owner = h->members[h->member_first[node] + local];
+            const int owner = h->groups.member[h->groups.first[node] + local];
             h->team[g * nodes + node] = owner;
             h->piece_first[owner + 2]++; /* Count the owner's pieces. The loops below turn counts into offsets. */
         }

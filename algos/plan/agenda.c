@@ -73,9 +73,7 @@ static enum status append(struct agenda *agenda, const struct pending *act)
 static enum status claim(struct agenda *agenda, struct pending *act, int vector, int *arena)
 {
     const int old = agenda->arena[vector];
-    if (vectors_in(agenda, old) > 1)
-        move_to_free_arena(agenda, vector);
-    *arena = agenda->arena[vector];
+    *arena = agenda_detach(agenda, vector);
     act->writes |= BIT(*arena);
     if (*arena == old || (act->task.act.kind != ACT_UPDATE && act->task.act.fragments == 1))
         return STATUS_OK;

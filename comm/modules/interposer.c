@@ -17,6 +17,7 @@
 #include <sys/queue.h>
 #include <unistd.h>
 
+#include "algos/groups.h"
 #include "algos/spec.h"
 #include "base/clock.h"
 #include "base/file.h"
@@ -346,21 +347,6 @@ static enum status find_members(MPI_Comm comm, int *ranks, int *indices, int siz
     return check(PMPI_Group_free(&all), "MPI_Group_free");
 }
 
-/* Build the node layout of these ranks. Nodes are numbered in order of first appearance. */
-static enum status find_nodes(const int *ranks, int size, struct layout *layout)
-{
-    const int *node_of = job_layout(ours.job)->node_of;
-    TRY(layout_flat(size, layout));
-    layout->nodes = 0;
-    for (int i = 0; i < size; i++) {
-        int first = 0;
-        while (node_of[ranks[first]] != node_of[ranks[i]])
-            first++;
-        layout->node_of[i] = first == i ? layout->nodes++ : layout->node_of[first];
-    }
-    return STATUS_OK;
-}
-
 static enum status make_team(MPI_Comm comm, int size, struct group *group)
 {
     enum status status = STATUS_OK;
@@ -371,7 +357,7 @@ static enum status make_team(MPI_Comm comm, int size, struct group *group)
     if (outside) {
         group->route = OUTSIDE;
     } else {
-        TRY_TO(done, find_nodes(ranks, size, &group->layout));
+        TRY_TO(done, layout_of_members(job_layout(ours.job), ranks, size, &group->layout));
         status = team_create(ours.comm, ranks, size, &group->team);
         if (status == STATUS_REFUSED) { /* too many communicators: all members fall back to MPI together */
             group->route = MANY;
