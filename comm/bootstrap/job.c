@@ -197,14 +197,6 @@ static void adopt_joined(struct job *job, const struct joined *joined)
     job->server = joined->server;
 }
 
-static enum status join_others(struct job *job, const struct environment *env, const struct job_options *options)
-{
-    struct joined joined;
-    TRY(join_hosted(env, options, job->deadline, job->host, &joined));
-    adopt_joined(job, &joined);
-    return STATUS_OK;
-}
-
 static void disconnect(struct job *job)
 {
     channel_close(job->channel);
@@ -304,10 +296,13 @@ static enum status join(struct job *job, const struct job_options *options)
         TRY(environment_read(&env));
     if (options->tolerate > 0)
         return join_tolerant(job, &env, options);
-    if (env.kind == LAUNCHER_CHORALE)
+    if (env.kind == LAUNCHER_CHORALE) {
         TRY(join_local(job, options));
-    else if (env.kind != LAUNCHER_NONE)
-        TRY(join_others(job, &env, options));
+    } else if (env.kind != LAUNCHER_NONE) {
+        struct joined joined;
+        TRY(join_hosted(&env, options, job->deadline, job->host, &joined));
+        adopt_joined(job, &joined);
+    }
     return discover_peers(job, options, env.kind != LAUNCHER_CHORALE);
 }
 

@@ -19,8 +19,7 @@
 struct server {
     struct launcher state;
     pthread_t thread;
-    atomic_bool settled; /* STOP was sent to the other workers */
-    bool stopped_self;   /* STOP was sent to rank 0; server thread only */
+    atomic_bool settled; /* STOP was sent to the other workers; the server thread then sends it to rank 0 */
 };
 
 static bool is_flushed(const struct launcher *state, int low)
@@ -37,7 +36,7 @@ static void end_step(struct server *server)
     struct launcher *state = &server->state;
     if (state->verdict.certainty == VERDICT_TENTATIVE && deadline_passed(state->verdict.due))
         state->verdict.certainty = VERDICT_FINAL;
-    if (state->verdict.certainty != VERDICT_FINAL || server->stopped_self)
+    if (state->verdict.certainty != VERDICT_FINAL || atomic_load(&server->settled))
         return;
     if (state->shutdown_since == NEVER) {
         state->shutdown_since = clock_ns();
@@ -47,14 +46,13 @@ static void end_step(struct server *server)
         return;
     atomic_store(&server->settled, true);
     members_stop(state, 0, 1);
-    server->stopped_self = true;
 }
 
 /* Returns true once all workers have left or have been notified of a failure. */
 static bool is_over(const struct server *server)
 {
     const struct launcher *state = &server->state;
-    if (server->stopped_self || state->members[0].state == MEMBER_STARTED)
+    if (atomic_load(&server->settled) || state->members[0].state == MEMBER_STARTED)
         return true;
     for (int i = 0; i < state->size; i++)
         if (state->members[i].state != MEMBER_LEFT)
@@ -69,7 +67,7 @@ static void *server_thread(void *argument)
     uint64_t close_due = NEVER; /* deadline for this thread to exit; set after server_close() is called */
     while (close_due == NEVER || !(is_over(server) || deadline_passed(close_due))) {
         members_watch(state, close_due == NEVER ? state->control_fd : -1, POLLIN, &state->control_ready);
-        members_poll(state, state->shutdown_since != NEVER && !server->stopped_self ? 0 : NEVER);
+        members_poll(state, state->shutdown_since != NEVER && !atomic_load(&server->settled) ? 0 : NEVER);
         if (state->control_ready)
             close_due = deadline_after(state->deadline);
         members_serve(state);

@@ -92,12 +92,8 @@ static enum status run_mean(struct comm *comm, void *context)
     const struct collective_request request = {
         .team = comm_world(comm), .name = "average model", .count = mean->count, .op = REDUCE_AVG};
     struct exchange_call call = {0};
-    enum status status;
     TRY(meetings_shape(comm_size(comm), &call.shape));
-    TRY_TO(done, exchange_call_create(comm, request, &call));
-    TRY_TO(done, collective_start(call.collective, mean->input, mean->output));
-    TRY_TO(done, collective_wait(call.collective));
-done:
+    const enum status status = exchange_call_run(comm, request, &call, mean->input, mean->output, NULL);
     exchange_call_release(&call);
     return status;
 }

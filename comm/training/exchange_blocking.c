@@ -113,30 +113,21 @@ enum status exchanges_add(void *context, double *values, size_t count)
     return STATUS_OK;
 }
 
-/* Create the collective of `call`, and run it in place. */
-static enum status run_call(struct exchanges *exchanges, struct collective_request request, struct exchange_call *call,
-                            float *vector, size_t count)
-{
-    request.count = count;
-    request.on_device = exchanges->request.device != NULL;
-    TRY(exchange_call_create(exchanges->request.comm, request, call));
-    enum status status = collective_start(call->collective, vector, vector);
-    if (status >= 0)
-        status = collective_wait(call->collective);
-    exchanges->lost = exchanges->lost || status < 0;
-    return status;
-}
-
 static enum status reduce_once(struct exchanges *exchanges, const char *what, float *vector, size_t count,
                                enum reduce_op op)
 {
-    const struct collective_request request = {.team = comm_world(exchanges->request.comm), .name = what, .op = op};
+    struct comm *comm = exchanges->request.comm;
+    const struct collective_request request = {.team = comm_world(comm),
+                                               .name = what,
+                                               .count = count,
+                                               .op = op,
+                                               .on_device = exchanges->request.device != NULL};
     struct exchange_call call = {0};
     if (exchanges->request.alive != NULL)
         return reduce_living(exchanges, request, vector, count);
     enum status status = mean_shape(exchanges, count, &call.shape);
     if (status >= 0)
-        status = run_call(exchanges, request, &call, vector, count);
+        status = exchange_call_run(comm, request, &call, vector, vector, &exchanges->lost);
     exchange_call_release(&call);
     return status;
 }

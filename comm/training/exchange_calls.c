@@ -8,13 +8,26 @@ void exchange_call_release(struct exchange_call *call)
     *call = (struct exchange_call){.shape = NULL};
 }
 
-enum status exchange_call_create(struct comm *comm, struct collective_request request, struct exchange_call *call)
+/* Create the collective of call->shape on `request.count` floats. */
+static enum status create_call(struct comm *comm, struct collective_request request, struct exchange_call *call)
 {
     const struct encoding encoding = {.wire = request.wire, .segment = comm_segment(comm)};
     request.shape = call->shape;
     request.dtype = DTYPE_F32;
     TRY(collective_create(&request, &call->collective));
     return traffic_of_shape(call->shape, team_rank(request.team), request.count, encoding, &call->bytes);
+}
+
+enum status exchange_call_run(struct comm *comm, struct collective_request request, struct exchange_call *call,
+                              const float *input, float *output, bool *lost)
+{
+    TRY(create_call(comm, request, call));
+    enum status status = collective_start(call->collective, input, output);
+    if (status >= 0)
+        status = collective_wait(call->collective);
+    if (status < 0 && lost != NULL)
+        *lost = true;
+    return status;
 }
 
 enum status exchange_call_traffic(const struct exchange_call *call, struct collective_traffic *traffic)
@@ -71,7 +84,7 @@ enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, ui
         spec_call_name(calls->spec, call->shape, &name);
         request.name = text_string(&name);
     }
-    const enum status status = exchange_call_create(calls->comm, request, call);
+    const enum status status = create_call(calls->comm, request, call);
     text_release(&name);
     return status;
 }

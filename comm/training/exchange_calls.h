@@ -42,9 +42,9 @@ enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, ui
 enum status exchange_calls_start(const struct exchange_calls *calls, size_t r, const struct act_task *task,
                                  const struct exchange_call *call, float *const vector[3], uint32_t *runs) MUST_CHECK;
 
-/* Create the collective of call->shape on `request.count` floats. */
-enum status exchange_call_create(struct comm *comm, struct collective_request request,
-                                 struct exchange_call *call) MUST_CHECK;
+/* Run call->shape once on `request.count` floats. If the running collective fails, set *lost, which may be NULL. */
+enum status exchange_call_run(struct comm *comm, struct collective_request request, struct exchange_call *call,
+                              const float *input, float *output, bool *lost) MUST_CHECK;
 /* Get the traffic of a finished call. Returns STATUS_INTERNAL if its bytes differ from the schedule's. */
 enum status exchange_call_traffic(const struct exchange_call *call, struct collective_traffic *traffic) MUST_CHECK;
 void exchange_call_release(struct exchange_call *call);

@@ -48,20 +48,13 @@ static enum status run_bucket(const struct meeting *meeting, struct collective_r
 {
     struct exchange_call call = {0};
     struct collective_traffic traffic;
-    enum status status;
     TRY((meeting->copies ? broadcast_shape : meetings_shape)(meeting->members, &call.shape));
-    TRY_TO(done, exchange_call_create(meeting->comm, request, &call));
-    status = collective_start(call.collective, vector, vector);
-    if (status >= 0)
-        status = collective_wait(call.collective);
-    if (status < 0 && meeting->lost != NULL)
-        *meeting->lost = true;
+    const enum status status = exchange_call_run(meeting->comm, request, &call, vector, vector, meeting->lost);
     if (status >= 0 && meeting->bytes != NULL) {
         collective_traffic(call.collective, &traffic);
         *meeting->bytes += traffic.bytes_sent;
         codec_statistics_add(meeting->encoded, &traffic.wire);
     }
-done:
     exchange_call_release(&call);
     return status;
 }

@@ -135,12 +135,10 @@ static enum status shm_possible(const struct survey *survey, int size)
 /* Like shm_possible(), with advice for a user who asked for shm. `raw` means that --provider was used. */
 static enum status shm_demanded(const struct survey *survey, int size, bool raw)
 {
-    char why[256];
     const enum status status = shm_possible(survey, size);
     if (status == STATUS_OK)
         return status;
-    (void)snprintf(why, sizeof why, "%s", status_message());
-    return fail(status, "%s: %s", why, raw ? "leave --provider out" : "use the transport auto");
+    return fail(status, "%s: %s", status_message(), raw ? "leave --provider out" : "use the transport auto");
 }
 
 static struct fabric_choice choice_of(const char *name, bool raw)
