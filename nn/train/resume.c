@@ -5,8 +5,8 @@
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
+#include "base/file.h"
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 
@@ -276,9 +276,8 @@ static enum status list_candidates(const struct trainer *trainer, struct candida
 {
     const bool named = trainer->settings->resume[0] != '\0';
     const char *path = named ? trainer->settings->resume : text_string(&trainer->folder);
-    struct stat about;
     *candidates = (struct candidates){.path = path, .count = 1};
-    if (named && (stat(path, &about) != 0 || !S_ISDIR(about.st_mode)))
+    if (named && !file_is_folder(path))
         return STATUS_OK;
     TRY(checkpoint_check_versions(path)); /* an older checkpoint must not silently take the place of a newer one */
     TRY(checkpoint_list(path, &candidates->step, &candidates->count));
@@ -489,9 +488,7 @@ static enum status restore_feedback(struct trainer *trainer, struct resumed *res
         return STATUS_OK;
     if (resumed->files == 0)
         return bad_header(resumed, "worker_files");
-    size_t buckets;
-    const struct bucket *bucket = exchanges_buckets(trainer->exchanges, &buckets);
-    TRY(checkpoint_upgrade_residuals(resumed->file[0], bucket, buckets));
+    TRY(checkpoint_upgrade_residuals(resumed->file[0], trainer->bucket, trainer->buckets));
     TRY(checkpoint_read(resumed->file[0], "residuals", feedback.residuals, feedback.count * sizeof(float)));
     return checkpoint_read(resumed->file[0], "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t));
 }

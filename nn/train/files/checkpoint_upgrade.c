@@ -7,6 +7,7 @@
 
 #include "algos/compat/spec_upgrade.h"
 #include "base/memory.h"
+#include "nn/train/files/metrics.h"
 
 #define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
@@ -147,16 +148,6 @@ static bool is_stored(const struct checkpoint *checkpoint, const struct member *
            (strstr(member->name, "_ema") == NULL || json_object_get(options, "ema") != NULL);
 }
 
-static json_t *member_json(const struct member *member, const double *values)
-{
-    if (member->values == 1)
-        return json_number(*values);
-    json_t *array = json_array();
-    for (size_t k = 0; k < member->values; k++)
-        (void)json_array_append_new(array, json_number(values[k])); /* the reader checks the length */
-    return array;
-}
-
 /* Add the members to `metrics`, and remove them from the *count values. */
 static enum status name_members(const struct checkpoint *checkpoint, double *values, size_t *count, json_t *metrics)
 {
@@ -165,7 +156,7 @@ static enum status name_members(const struct checkpoint *checkpoint, double *val
         const bool stored = is_stored(checkpoint, member);
         if (stored && used + member->values > *count)
             return invalid(checkpoint, "metrics");
-        TRY(set(metrics, member->name, stored ? member_json(member, values + used) : json_null()));
+        TRY(set(metrics, member->name, stored ? metrics_field_json(values + used, member->values) : json_null()));
         used += stored ? member->values : 0;
     }
     *count -= used;

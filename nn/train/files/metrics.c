@@ -155,8 +155,8 @@ enum status metrics_open(const struct metrics_request *request, struct metrics *
 
 static const struct step_accuracy not_evaluated = {NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN};
 
-/* Combine row i of all workers. Summing in rank order gives all workers the same bits. */
-static struct step_row combine(const struct metrics *metrics, size_t i)
+/* Combine row i of all workers, and add their bytes to *sent. Summing in rank order gives all workers the same bits. */
+static struct step_row combine(const struct metrics *metrics, size_t i, double *sent)
 {
     const size_t workers = (size_t)job_size(metrics->request.job);
     const struct step_row *own = &metrics->gathered[i];
@@ -170,6 +170,7 @@ static struct step_row combine(const struct metrics *metrics, size_t i)
         sum.comm_s += row->comm_s;
         sum.exposed_s += row->exposed_s;
         sum.bytes = row->bytes > sum.bytes ? row->bytes : sum.bytes;
+        *sent += row->bytes;
     }
     const double share = 1 / (double)workers;
     sum.loss *= share;
@@ -178,15 +179,6 @@ static struct step_row combine(const struct metrics *metrics, size_t i)
     sum.comm_s *= share;
     sum.exposed_s *= share;
     return sum;
-}
-
-static double mean_bytes(const struct metrics *metrics, size_t i)
-{
-    const size_t workers = (size_t)job_size(metrics->request.job);
-    double sum = 0;
-    for (size_t rank = 0; rank < workers; rank++)
-        sum += metrics->gathered[rank * metrics->pendings + i].bytes;
-    return sum / (double)workers;
 }
 
 static json_t *add_finite(json_t *object, const char *key, double value)
@@ -301,9 +293,10 @@ enum status metrics_gather(struct metrics *metrics)
         return STATUS_OK;
     TRY(job_allgather(metrics->request.job, metrics->pending, count * sizeof metrics->pending[0], metrics->gathered));
     for (size_t i = 0; i < count; i++) {
-        const struct step_row row = combine(metrics, i);
+        double sent = 0;
+        const struct step_row row = combine(metrics, i, &sent);
         TRY(add_to_totals(metrics, &row));
-        metrics->totals.sent += mean_bytes(metrics, i);
+        metrics->totals.sent += sent / job_size(metrics->request.job);
     }
     metrics->pendings = 0;
     metrics->gather_at = next_gathering(metrics);

@@ -108,6 +108,8 @@ enum status metrics_mark(struct metrics *metrics, struct metrics_mark *mark) MUS
 enum status metrics_save(struct metrics *metrics, struct metrics_mark *mark, const double **times,
                          size_t *count) MUST_CHECK;
 
+/* Return one field of a mark as a new JSON number, or as an array if it has several values. NULL if out of memory. */
+json_t *metrics_field_json(const double *values, size_t count);
 /* Return a mark as a new JSON object with named fields, or NULL if out of memory. */
 json_t *metrics_mark_json(const struct metrics_mark *mark);
 /* Read such an object. Returns false unless it is a possible mark after `steps` steps. */

@@ -56,8 +56,10 @@ static const struct field {
 };
 enum { FIELDS = sizeof fields / sizeof fields[0] };
 
-static json_t *array_json(const double *values, size_t count)
+json_t *metrics_field_json(const double *values, size_t count)
 {
+    if (count == 1)
+        return json_number(*values);
     json_t *array = json_array();
     for (size_t k = 0; k < count; k++)
         if (json_array_append_new(array, json_number(values[k])) != 0) {
@@ -72,8 +74,7 @@ json_t *metrics_mark_json(const struct metrics_mark *mark)
     json_t *object = json_object();
     for (const struct field *field = fields; field < fields + FIELDS; field++) {
         const double *values = (const void *)((const char *)mark + field->offset);
-        object = JSON_EXTEND(
-            object, {field->name, field->values > 1 ? array_json(values, field->values) : json_number(*values)});
+        object = JSON_EXTEND(object, {field->name, metrics_field_json(values, field->values)});
     }
     return object;
 }
