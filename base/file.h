@@ -12,6 +12,8 @@
  * UTF-16 becomes UTF-8, and "~/" means $HOME. Returns STATUS_FORMAT if the input exceeds `limit` bytes. Returns
  * STATUS_IO if reading fails or a pipe has no writer. On failure *data is NULL. */
 enum status file_read(const char *path, size_t limit, char **data, size_t *length) MUST_CHECK;
+/* The same with a limit of 64 MiB, in the form of a spec_reader (algos/spec.h). It ignores `context`. */
+enum status file_read_for_spec(void *context, const char *path, char **data, size_t *length) MUST_CHECK;
 /* Read a gzip or plain file into a NUL-terminated buffer that the caller frees. Returns STATUS_FORMAT if the file is
  * damaged, is truncated or decompresses to more than `limit` bytes. */
 enum status file_read_gzip(const char *path, size_t limit, unsigned char **data, size_t *length) MUST_CHECK;

@@ -278,16 +278,10 @@ enum status program_platforms(const char *text, struct platform **platforms, siz
     return status;
 }
 
-static enum status read_whole(void *context, const char *path, char **text, size_t *length)
-{
-    (void)context;
-    return file_read(path, PROGRAM_FILE_MOST, text, length);
-}
-
 enum status program_spec(const char *text, struct spec *spec)
 {
     TRY(spec_parse(text, spec));
-    enum status status = spec_read_files(spec, read_whole, NULL);
+    enum status status = spec_read_files(spec, file_read_for_spec, NULL);
     if (status < 0)
         spec_release(spec);
     return status;
@@ -298,7 +292,7 @@ enum status program_specs(const char *text, struct spec **specs, size_t *count)
     enum status status = STATUS_OK;
     TRY(spec_list_parse(text, specs, count));
     for (size_t i = 0; i < *count && status >= 0; i++)
-        status = spec_read_files(&(*specs)[i], read_whole, NULL);
+        status = spec_read_files(&(*specs)[i], file_read_for_spec, NULL);
     if (status < 0) {
         spec_list_release(*specs, *count);
         *specs = NULL;

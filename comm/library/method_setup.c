@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "algos/plan/plan_hash.h"
+#include "base/file.h"
 #include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
@@ -68,7 +69,7 @@ static enum status create_plan(chorale_method *method, const char *text, const s
 {
     struct spec spec;
     TRY(spec_parse(text, &spec));
-    enum status status = spec_read_files(&spec, runner_read_file, NULL);
+    enum status status = spec_read_files(&spec, file_read_for_spec, NULL);
     if (status >= 0)
         status = plan_create(&spec, layout, seed, &method->plan);
     spec_release(&spec);

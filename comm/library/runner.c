@@ -10,7 +10,6 @@
 
 #define ENTRIES_MOST 128
 #define SCRATCH_MOST ((size_t)512 << 20)
-#define FILE_MOST ((size_t)64 << 20)
 
 struct cached {
     TAILQ_ENTRY(cached) link;
@@ -72,18 +71,12 @@ static const struct wire_format *wire_of(const struct runner *runner, const stru
 
 /* ---- schedules ---- */
 
-enum status runner_read_file(void *context, const char *path, char **text, size_t *length)
-{
-    (void)context;
-    return file_read(path, FILE_MOST, text, length);
-}
-
 static enum status plan_mixing(const struct runner *runner, struct spec *spec, struct cached *entry)
 {
     struct mixing *mixing = NULL;
     enum status status;
     TRY(spec_parse_graph(entry->call.spec, spec));
-    TRY(spec_read_files(spec, runner_read_file, NULL));
+    TRY(spec_read_files(spec, file_read_for_spec, NULL));
     TRY(mixing_from_spec(spec, runner->layout, 0, &mixing));
     entry->period = mixing_period(mixing);
     const uint64_t turn = entry->period > 0 ? entry->call.step % entry->period : entry->call.step;
@@ -120,7 +113,7 @@ static enum status plan_collective(const struct runner *runner, struct spec *spe
     if (spec->kind != SPEC_SCHEDULE || spec->algorithm->goal != kinds[call->kind].goal)
         return fail(STATUS_REFUSED, "%s is not a schedule for this collective: use %s, or see `chorale list`",
                     call->spec, call_default_spec(call->kind));
-    TRY(spec_read_files(spec, runner_read_file, NULL));
+    TRY(spec_read_files(spec, file_read_for_spec, NULL));
     TRY(spec_shape_for(spec, &request, &entry->shape));
     return wire_format_check(wire_of(runner, call), call->dtype, call->op, entry->shape);
 }

@@ -52,8 +52,6 @@ const char *call_default_spec(enum call_kind kind);
 bool calls_are_alike(const struct call *a, const struct call *b); /* ignores the buffers and the step */
 size_t call_element_bytes(const struct call *call);               /* 1 for broadcast and allgather */
 
-enum status runner_read_file(void *context, const char *path, char **text, size_t *length); /* a spec_reader */
-
 void runner_init(struct runner *runner);
 void runner_release(struct runner *runner);
 /* Check that the call's spec supports the workers and the wire format. Thread-safe. */

@@ -29,9 +29,8 @@
 #include "comm/transport/transport.h"
 
 #define HOOK __attribute__((visibility("default")))
-#define STAGGER_NS UINT64_C(200000000) /* rank r waits r times this long before it prints a fatal error */
-#define FORWARD_NS UINT64_C(100000000) /* time for mpiexec to forward the error before MPI_Abort */
-#define FILE_MOST ((size_t)64 << 20)
+#define STAGGER_NS UINT64_C(200000000)    /* rank r waits r times this long before it prints a fatal error */
+#define FORWARD_NS UINT64_C(100000000)    /* time for mpiexec to forward the error before MPI_Abort */
 #define PRESENCE_NS UINT64_C(10000000000) /* timeout of check_presence() */
 #define PRESENCE_TAG 32767                /* the largest tag that every MPI supports */
 
@@ -119,12 +118,6 @@ static void must(enum status status)
 
 /* ---- opening ---- */
 
-static enum status read_whole(void *context, const char *path, char **text, size_t *length)
-{
-    (void)context;
-    return file_read(path, FILE_MOST, text, length);
-}
-
 static enum status read_spec(void)
 {
     const char *text = environment_variable("CHORALE_ALLREDUCE");
@@ -136,7 +129,7 @@ static enum status read_spec(void)
                     "%s: MPI_Allreduce needs an exact allreduce algorithm, such as ring or rhd; see "
                     "`chorale list`",
                     text);
-    return spec_read_files(&ours.spec, read_whole, NULL);
+    return spec_read_files(&ours.spec, file_read_for_spec, NULL);
 }
 
 /* Fail in MPI_Init if the algorithm cannot run on this node layout. */
