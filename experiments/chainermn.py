@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 
-from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Rows, markdown, write
 from chorale.plots import published
@@ -20,7 +19,7 @@ class Chainermn(Experiment):
     kind, timed = "Simulated", False
 
     def measure(self) -> Rows:
-        profile = (EXPERIMENTS / f"profiles/{published.PROFILE}.txt").read_text(encoding="utf-8")
+        profile = published.INPUTS["profile"].read_text(encoding="utf-8")
         rows = [{"workers": count, "published": round(share, 4)} for count, share in published.points().items()]
         for key, text in zip(COLUMNS, (profile, re.sub(r"(?m)^scaling.*", "", profile))):
             write(self.out / f"{key}.txt", text)

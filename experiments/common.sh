@@ -162,11 +162,3 @@ publish() {
     "${PYTHON:-python3}" "$peers/table.py" record --to="$root/docs/results.md" --from="$2" --section="$1" \
         --origin="${3:-Measured ${started%T*} at commit $commit on $machine, by}" --command="$invocation"
 }
-
-# run_study FILE: runs a training study of studies/ with the options that the script has read.
-run_study() {
-    need_program
-    describe
-    "$("$experiments/python.sh" matplotlib)" -B "$experiments/studies/$1" --program="$program" --out="$out" \
-        --workers="$workers" --steps="$steps" --seeds="$seeds" --only="$only"
-}

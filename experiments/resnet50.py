@@ -116,7 +116,7 @@ class Resnet50(peers.Comparison):
                      variants=["nchw", "nhwc", *["autocast"] * machine.has_bf16()])  # fmt: skip
         if self.args.steps <= self.skip:
             self.command.refuse(f"--steps={self.args.steps}: use a number above {self.skip}")
-        machine.install("dataset-fashion-mnist")  # If this fails, chorale train names other ways to get it.
+        self.install("dataset-fashion-mnist", needed=False)  # chorale train names other ways to get it.
         if not self.cuda and not self.args.python:
             self.install("python3-torch", "python3-torchvision", "libopenblas0-openmp")  # The reference BLAS is far slower.
         self.torch = self.python("torch", "torchvision")

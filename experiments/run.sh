@@ -10,6 +10,7 @@ accuracy) name=simulator ;;
 accuracy_train) name=top1 ;;
 compare) name=allreduce ;;
 time) name=time_to_accuracy ;;
+train_cpu) name=resnet50 && set -- --device=cpu "$@" ;;
 run) name=${1-} && shift $(($# > 0)) ;;
 esac
 [[ -f $folder/$name.py ]] || { echo "usage: run.sh NAME [OPTION...]: docs/experiments.md lists the names" >&2 && exit 2; }

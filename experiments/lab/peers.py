@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import csv
 import os
+import subprocess
 import time
 from typing import Any, Iterable, Sequence
+
+from chorale._places import EXPERIMENTS
 
 from . import machine, stats
 from .experiment import Experiment, Failure
@@ -77,9 +80,12 @@ class Comparison(Experiment):
         """Set the options that have no value yet."""
         self.args.update((key, value) for key, value in values.items() if self.args[key] is None)
 
-    def install(self, *packages: str) -> None:
-        if packages and (problem := machine.install(*packages)):
-            raise Failure(problem)
+    def install(self, *packages: str, needed: bool = True) -> None:
+        """Install the Debian packages that are missing. common.sh prints the cause of a failure, and its cure."""
+        script = 'me=$1; source "$0"; log=$2; install_packages "${@:3}"'
+        words = ["bash", "-c", script, str(EXPERIMENTS / "common.sh"), self.command.name, str(self.log), *packages]
+        if packages and subprocess.run(words, check=False).returncode != 0 and needed:
+            raise SystemExit(1)
 
     def rows_of(self, printed: str, code: int, sizes: Sequence[int] = (), **keys: Any) -> Rows:
         if code != 0:

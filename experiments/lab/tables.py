@@ -5,8 +5,9 @@ from __future__ import annotations
 import csv
 import io
 import os
-import pathlib
 from typing import Any, Dict, Iterable, List, Sequence
+
+from chorale.plots import runs
 
 Row = Dict[str, Any]
 Rows = List[Row]
@@ -14,9 +15,7 @@ Rows = List[Row]
 
 def write(path: str | os.PathLike[str], text: str) -> None:
     """Replace a file in one step, so that an interruption leaves no partial one."""
-    part = pathlib.Path(f"{path}.part")
-    part.write_text(text, encoding="utf-8")
-    part.replace(path)
+    runs.write(path, text.encode())
 
 
 def value_of(text: str) -> Any:
