@@ -111,8 +111,8 @@ class Scripts(unittest.TestCase):
 
     def test_imports_need_neither_matplotlib_nor_torch(self):
         modules = ", ".join(path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink())
-        probe = f"import sys; from chorale.plots import {modules}; print({{'matplotlib', 'torch'}} & set(sys.modules))"
-        self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "set()\n")
+        probe = f"import sys; from chorale.plots import {modules}; print(*map(sys.modules.get, ['matplotlib', 'torch']))"
+        self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "None None\n")
 
 
 if __name__ == "__main__":

@@ -176,9 +176,10 @@ class ChainerMN(Folder):
         command = "sim train --allreduce=chainermn-hierarchical --overlap=none --batch=32 -n 16 --platform=fdr-4gpu"
         result = json.loads(subprocess.check_output([PROGRAM, *command.split(), "--profile=titanx-fp32", "--json"]))
         self.assertAlmostEqual(predicted[16], 100 * 390.2 / result["step_ms"], places=3)
-        manual = " ".join(pathlib.Path(ROOT, "docs", "results.md").read_text(encoding="utf-8").split())
-        claim = f"On 128 GPUs it is {predicted[128]:.0f} %, against the published {points[128]:.0f} %"
-        self.assertTrue(claim in manual, (predicted, "see docs/results.md"))
+        manual = pathlib.Path(ROOT, "docs", "results.md").read_text(encoding="utf-8")
+        for n in points:
+            claim = f"| {n} | {points[n]:.0f} % | {predicted[n]:.0f} % ("
+            self.assertTrue(claim in manual, f"{claim}: run experiments/chainermn.py --record")
         self.assertLess(max(abs(points[n] / predicted[n] - 1) for n in points), 0.03)
         with mock.patch.object(published, "simulate", side_effect=AssertionError):
             self.assertEqual(self.draw()[1], [predicted])
