@@ -15,7 +15,7 @@ enum { PATH_BYTES = 4096, SCRIPT_BYTES = PATH_BYTES + 64, START_WORDS = 5 };
 
 /* bash runs this with python.sh as $0, and the script and its arguments after that. */
 static char launch[] =
-    "python=$(\"$BASH\" \"$0\" matplotlib); type \"$python\" &>/dev/null && exec \"$python\" \"$@\"; "
+    "python=${PYTHON:-$(\"$BASH\" \"$0\" matplotlib)}; type \"$python\" &>/dev/null && exec \"$python\" \"$@\"; "
     "echo \"chorale: $python: not found: set PYTHON to a Python 3 with matplotlib\" >&2; exit 1";
 
 /* `installed` is relative to PREFIX/share/chorale, and `source` to the checkout's folder experiments. */

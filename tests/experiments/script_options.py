@@ -109,6 +109,16 @@ class Scripts(unittest.TestCase):
                 found = output(sys.executable, "-Bc", probe, cwd=top / root / data / "sweep")
                 self.assertEqual(found, f"{top / root / package} {top / root / data} {top / root / program}/chorale\n")
 
+    def test_the_command_runs_the_named_python_itself(self):
+        def plot(python):
+            return subprocess.run([os.environ["CHORALE_PROGRAM"], "plot", "a b", "$HOME"], env={**os.environ, "PYTHON": python},
+                                  capture_output=True, text=True, timeout=200, check=False)
+
+        self.assertRegex(plot("echo").stdout, r"plots/plot.py a b \$HOME\n$")
+        done = plot("nosuch")
+        self.assertEqual((done.returncode, done.stderr.count("\n")), (1, 1))
+        self.assertIn("nosuch: not found: set PYTHON", done.stderr)
+
     def test_imports_need_neither_matplotlib_nor_torch(self):
         modules = ", ".join(path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink())
         probe = f"import sys; from chorale.plots import {modules}; print(*map(sys.modules.get, ['matplotlib', 'torch']))"
