@@ -171,9 +171,9 @@ class Allreduce(peers.Comparison):
         systems += [(name, "tcp") for name in (*MPIS, "ordinary") if "tcp" in networks]
         systems += [("bare", network) for network in networks if self.bare.exists() and args.in_place != "only"]
         torch = [("gloo", "tcp")] * ("gloo" in self.versions) + [(f"torch-{name}", "shm") for name in OURS if args.pytorch]
-        batches: dict[int, list[int]] = {}  # One bench measures the sizes that have the same number of calls.
+        batches: dict[int, list[int]] = {}  # One bench measures the small, the middle or the large sizes.
         for size in args.sizes:
-            batches.setdefault(self.calls(size, 1), []).append(size)
+            batches.setdefault((size > 4 * K) + (size > M), []).append(size)
         runs = [*((systems, sizes) for sizes in batches.values()), (torch, args.sizes)]  # Importing torch is slow.
         turns = ([(*system, workers, sizes) for system in some] for workers in args.workers for some, sizes in runs)
         for number, (system, network, workers, sizes) in alternate(args.rounds, *turns):

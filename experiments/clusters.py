@@ -200,7 +200,7 @@ class Clusters(Experiment):
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         titles = {"larger": ("simulator against real clusters, from their own log", "; the model was chosen on these"),
-                  "unfitted": ("the same with a bundled platform, without a log", "")}  # fmt: skip
+                  "unfitted": ("bundled DGX platforms on other clusters, without a log", "")}  # fmt: skip
         return [(title, f"**{middle}** median error of an allreduce", f"95th percentile: **{tail}**{more}")
                 for part, (title, more) in titles.items() for middle, tail in [errors(where(rows, part=part))]]  # fmt: skip
 

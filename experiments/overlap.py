@@ -34,9 +34,9 @@ class Overlap(Experiment):
 
     def cases(self) -> Iterator[Row]:
         words = self.args.words
-        if len(words) > 3 or not all(word.isdigit() and int(word) > 0 for word in words):
+        if len(words) > 3 or not all(word.isdigit() and int(word) > 0 for word in words if word):
             self.command.refuse(f"{' '.join(words)}: use up to three positive numbers: {self.arguments}")
-        rounds, steps, workers = [*map(int, words), *(5, 8, 2)[len(words) :]]
+        rounds, steps, workers = (int(word or usual) for word, usual in zip([*words, "", "", ""], (5, 8, 2)))
         return ({"round": number, "run": run, "steps": steps, "workers": 1 if run == ALONE else workers}
                 for number, run in alternate(rounds, list(RUNS)))  # fmt: skip
 

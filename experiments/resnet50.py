@@ -20,7 +20,7 @@ from chorale._places import EXPERIMENTS
 from chorale.lab import machine, peers
 from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, choice, whole
-from chorale.lab.tables import Row, Rows, from_csv, markdown, to_csv
+from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, to_csv
 
 TORCH = EXPERIMENTS / "bench/torch_train.py"
 # Each variant of PyTorch has a title, and options of torch_train.py.
@@ -172,7 +172,7 @@ class Resnet50(peers.Comparison):
         threads = " or ".join(map(str, sorted({row["threads"] for row in rows})))
         return [(f"ResNet-50 on {'a GPU' if rows[0].get('gpu') else 'the CPU'}, measured",
                  f"{leads[0]:.1f} to {leads[-1]:.1f} times the speed of {version}",
-                 f"{place}, {rows[0]['precision']}, {threads} thread{'s' * (threads != '1')}")]  # fmt: skip
+                 f"{place}, {' and '.join(groups(rows, 'precision'))}, {threads} thread{'s' * (threads != '1')}")]  # fmt: skip
 
     def finish(self, rows: Rows) -> None:
         if self.cuda:

@@ -29,7 +29,7 @@ class Scripts(Experiment):
         return ({"link": rate} for rate in self.args.rates)
 
     def measure(self, link: str) -> Rows:
-        python, platform, curves = self.python("torch"), self.out / f"{link}.txt", self.out / f"{link}.csv"
+        python, platform, curves = self.python("torch"), self.out / "platform.txt", self.out / "curves.csv"
         hosts = EXPERIMENTS / "hosts.sh", "once", 4, f"--rate={link}", "--"
         self.output(*hosts, self.program, "calibrate", "--largest=4M", f"--out={platform}")
         self.output(python, "-m", "chorale.simulate", "-n4", *(f"--method={spec}" for spec in self.args.methods),

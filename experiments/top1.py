@@ -7,16 +7,15 @@ means differ by more than one point, and with 77 without PyTorch."""
 from __future__ import annotations
 
 import json
-import sys
 import tempfile
 import time
 from statistics import mean, stdev
 from typing import Iterator
 
 from chorale._places import EXPERIMENTS
-from chorale.lab.experiment import Experiment, Failure
+from chorale.lab.experiment import SKIPPED, Experiment, Failure
 from chorale.lab.options import REAL, Option, whole
-from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, to_csv, where, write
+from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, to_csv, value_of, where, write
 
 SIDES = "chorale", "pytorch"
 
@@ -31,7 +30,7 @@ class Top1(Experiment):
     options = (
         Option("seeds", "3", "trainings per recipe and system", whole(1)),
         Option("data", None, "folder with WebDataset shards of 32 x 32 pixels; adds the recipe cifar-resnet18 to fashion-cnn"),
-        Option("epochs", None, "length of each training (default: the recipe's)", REAL),
+        Option("epochs", None, "length of each training (default: the recipe's)", lambda text: value_of(f"{REAL(text):g}")),
         Option("threads", "1", "threads of each training", whole(1)),
     )
     timed, folder, rows_file, table_file = False, "accuracy", "top1.csv", "top1.md"
@@ -40,8 +39,7 @@ class Top1(Experiment):
         try:
             self.torch = self.python("torch", "torchvision")
         except Failure:
-            print(f"{self.command.name}: skipped: no PyTorch (Debian: python3-torch, python3-torchvision)")
-            sys.exit(77)
+            raise Failure("skipped: no PyTorch (Debian: python3-torch, python3-torchvision)", SKIPPED) from None
 
     def cases(self) -> Iterator[Row]:
         recipes = ["fashion-cnn", *["cifar-resnet18"] * bool(self.args.data)]
@@ -80,6 +78,8 @@ class Top1(Experiment):
 
     def finish(self, rows: Rows) -> None:
         if max(map(abs, differences(rows).values())) > 1:
+            if self.args.record:  # A bad result is published too.
+                self.record(rows)
             raise Failure("the means differ by more than one point: more --seeds show whether that is chance")
 
 

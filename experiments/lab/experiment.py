@@ -28,10 +28,11 @@ from .options import FLAG, Option
 from .tables import Row, Rows
 
 Turn = TypeVar("Turn")
+SKIPPED = 77  # the exit code of a command that this machine cannot run
 
 
 class Failure(Exception):
-    """The message names the cause and the cure in one line."""
+    """Its arguments are one line with the cause and the cure, and the exit code if that is not 1."""
 
 
 def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]]:
@@ -65,11 +66,7 @@ class Experiment:
         return [{}]
 
     measure: Callable[..., Row | Iterable[Row]]  # It takes a case, and returns one row or several.
-
-    @staticmethod
-    def table(rows: Rows) -> str:
-        """Return Markdown that depends on nothing but the rows."""
-        raise NotImplementedError
+    table: Callable[[Rows], str]  # This static method returns Markdown that depends on nothing but the rows.
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
@@ -89,7 +86,8 @@ class Experiment:
         command = list(map(str, words))
         environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
         if not INSTALLED:
-            environment.update(PYTHONPATH=str(PACKAGE.parent), CHORALE_LIBRARY=str(self.program.with_name("libchorale.so.0")))
+            path = os.pathsep.join(filter(None, [str(PACKAGE.parent), os.environ.get("PYTHONPATH")]))
+            environment.update(PYTHONPATH=path, CHORALE_LIBRARY=str(self.program.with_name("libchorale.so.0")))
         environment.update((key, str(value)) for key, value in variables.items())
         done = subprocess.run(["timeout", "--foreground", "--kill-after=10", str(self.patience_s), *command], env=environment,
                               stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False)
@@ -102,7 +100,8 @@ class Experiment:
         done = self.attempt(*words, **variables)
         if done.returncode != 0:
             why = f"no end within {self.patience_s} s" if done.returncode == 124 else done.stderr.strip().rpartition("\n")[2]
-            raise Failure(f"{why or f'exit code {done.returncode}'}: the command is at the end of {self.log}")
+            raise Failure(f"{why or f'exit code {done.returncode}'}: the command is at the end of {self.log}",
+                          *[SKIPPED] * (done.returncode == SKIPPED))  # fmt: skip
         return done.stdout
 
     def chorale(self, *words: Any) -> Any:
@@ -111,10 +110,11 @@ class Experiment:
 
     def python(self, *modules: str) -> str:
         """Return the interpreter of --python or PYTHON, or else the first one that has these modules."""
-        done = self.attempt(EXPERIMENTS / "python.sh", *modules, PYTHON=self.args.get("python") or os.environ.get("PYTHON", ""))
+        named = self.args.get("python") or os.environ.get("PYTHON", "")
+        done = self.attempt(EXPERIMENTS / "python.sh", *modules, PYTHON=named)
         if done.returncode != 0:
             raise Failure(f"{done.stdout.strip()} lacks {' or '.join(modules)}: install that, or set PYTHON")
-        return done.stdout.strip()
+        return named or done.stdout.strip()
 
     def cached(self, key: Any, compute: Callable[[pathlib.Path], Any], shelf: str = "runs") -> tuple[Any, pathlib.Path]:
         """Return compute(folder) and its new folder, or the JSON value that it gave earlier for this key and program."""
@@ -142,7 +142,7 @@ class Experiment:
     # ---- the runner ----
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        self.path, self.typed = self.source(), list(arguments)
+        self.path, self.typed = self.source(), [word for word in arguments if not re.fullmatch(r"--[\w-]+=", word)]
         folder = pathlib.Path("results", self.folder or self.path.stem)
         shared = [Option("out", None, f"folder for the rows and the table (default {folder})"),
                   Option("program", None, "chorale to run (default: builds build/release/chorale)"),
@@ -151,13 +151,13 @@ class Experiment:
         usage = f"usage: {self.path.name} [options] {self.arguments}".strip() + f"\n{sys.modules[self.__module__].__doc__}"
         self.command = options.Command(self.path.name, usage, [*self.options, *(o for o in shared if o.key not in own)],
                                        words=bool(self.arguments), prefixes=True)  # fmt: skip
-        self.args = self.command.parse(arguments, lenient=True)
+        self.args = self.command.parse(self.typed, lenient=True)
         if INSTALLED and self.args.record is True:
             self.command.refuse("--record writes into a checkout: leave it out")
         self.program = self.find_program()
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
         options.PROGRAM = str(self.program)  # It reads values with units and ranges.
-        self.args = self.command.parse(arguments)
+        self.args = self.command.parse(self.typed)
         self.out = pathlib.Path(self.args.out or (folder if INSTALLED else ROOT / folder)).resolve()
         self.out.mkdir(parents=True, exist_ok=True)
         self.log = self.out / f"{self.path.stem}.log"
@@ -222,12 +222,15 @@ class Experiment:
 
     @classmethod
     def main(cls) -> None:
-        """Exits with 1 after a failure, 2 for wrong usage, and 130 after an interruption."""
+        """Exits with 1 after a failure, 2 for wrong usage, 77 if this machine lacks a means, and 130 after an interruption."""
         name = cls.source().name
         try:
             cls(sys.argv[1:]).run()
         except (Failure, Unreadable, pages.NoSection, OSError) as error:
-            sys.exit(f"{name}: {error}")
+            message, code = (*error.args, 1)[:2] if isinstance(error, Failure) else (error, 1)
         except KeyboardInterrupt:
-            print(f"{name}: interrupted: the same command resumes", file=sys.stderr)
-            sys.exit(130)
+            message, code = "interrupted: the same command resumes", 130
+        else:
+            return
+        print(f"{name}: {message}", file=sys.stderr)
+        sys.exit(code)

@@ -14,7 +14,6 @@ from . import pages, tables
 from .tables import Rows
 
 FOLDER, RESULTS, README = EXPERIMENTS / "recorded", ROOT / "docs/results.md", ROOT / "README.md"
-ABSENT = "No rows have been recorded."
 
 
 @functools.lru_cache(maxsize=None)
@@ -33,7 +32,7 @@ def bodies() -> dict[str, str]:
     for name in pages.names(RESULTS):
         path = FOLDER / f"{name}.csv"
         if not path.exists():
-            sections[name] = pages.wrapped(ABSENT)
+            sections[name] = pages.wrapped("No rows have been recorded.")
             continue
         rows = tables.from_csv(path.read_text(encoding="utf-8"))
         first, made_by = rows[0], experiment(rows[0]["experiment"])

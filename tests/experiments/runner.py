@@ -34,6 +34,8 @@ class Counting(Experiment):
             os.kill(os.getpid(), signal.SIGKILL)
         if os.environ["STOP"] == f"fail {case}":
             self.chorale("bench", "--allreduce=nosuch")
+        if os.environ["STOP"] == "lack":
+            self.output("sh", "-c", "echo $PYTHONPATH >&2; exit 77")
         with open(self.out / "calls", "a") as calls:
             calls.write(str(case))
         return {"square": self.args.scale * case * case}
@@ -117,9 +119,9 @@ class Runs(unittest.TestCase):
         shutil.copy(ROOT / "README.md", self.root)
         (self.root / "experiments/counting.py").write_text(COUNTING)
 
-    def call(self, script, *words, stop=""):
+    def call(self, script, *words, stop="", path=""):
         return subprocess.run([sys.executable, "-B", self.root / "experiments" / script, *words], capture_output=True, text=True,
-                              env={**os.environ, "PYTHONPATH": "", "STOP": stop}, timeout=600, check=False)
+                              env={**os.environ, "PYTHONPATH": path, "STOP": stop}, timeout=600, check=False)
 
     def calls(self):
         return (self.root / "results/counting/calls").read_text()
@@ -151,6 +153,14 @@ class Runs(unittest.TestCase):
             done = self.call("counting.py", word)
             self.assertEqual((done.returncode, done.stderr.count("\n")), (2, 1), done.stderr)
             self.assertIn(said, done.stderr)
+
+    def test_an_empty_value_means_the_default(self):
+        self.assertEqual(self.call("counting.py", "--scale=").stdout, "The sum is 30.\n")
+
+    def test_commands_keep_the_users_path_and_their_skip(self):
+        done = self.call("counting.py", stop="lack", path="/nowhere")
+        self.assertEqual(done.returncode, 77)
+        self.assertIn(f"{self.root.resolve()}/python:/nowhere: ", done.stderr)
 
     def test_record_keeps_rows_and_writes_both_pages(self):
         results, readme = self.root / "docs/results.md", self.root / "README.md"
