@@ -17,11 +17,15 @@ done
 case ${0##*/}:$1 in
 sinfo:*) echo 'all* 1' ;;
 squeue:*) [[ $* != *--jobs=7* ]] || echo 7 ;;
-sbatch:*) env -i PATH="$PATH" TESTED="$TESTED" SLURM_JOB_ID=7 SLURM_JOB_NUM_NODES=1 sh "${@: -1}" >"$log" 2>&1; echo 7 ;;
+sbatch:*)
+    env -i PATH="$PATH" TESTED="$TESTED" ITS_PATH="${PYTHONPATH-}" SLURM_JOB_ID=7 SLURM_JOB_NUM_NODES=1 sh "${@: -1}" >"$log" 2>&1
+    echo 7
+    ;;
 srun:--mpi=list) echo pmi2 ;;
 srun:*)
     while [[ $1 == -* ]]; do shift; done
-    exec env -u SLURM_JOB_ID "$TESTED" run -n "$tasks" -- "$@"
+    # The tested command stands in for srun's launcher. A wheel's command may need PYTHONPATH, which the job must not get.
+    exec env -u SLURM_JOB_ID PYTHONPATH="${ITS_PATH-${PYTHONPATH-}}" "$TESTED" run -n "$tasks" -- env -u PYTHONPATH "$@"
     ;;
 esac
 SLURM
