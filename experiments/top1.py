@@ -73,8 +73,8 @@ class Top1(Experiment):
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        return [("top-1, same recipe, measured", f"within {max(map(abs, differences(rows).values())):.1f} points of PyTorch",
-                 f"small data sets, means of {rows[-1]['seed']} seeds")]  # fmt: skip
+        return [("top-1, same recipe, measured", f"within {max(map(abs, differences(rows).values())):.2f} points of PyTorch",
+                 f"only the recipe {' and '.join(differences(rows))}; means of {rows[-1]['seed']} seeds")]  # fmt: skip
 
     def finish(self, rows: Rows) -> None:
         if max(map(abs, differences(rows).values())) > 1:
