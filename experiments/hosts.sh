@@ -9,6 +9,7 @@
 #   experiments/hosts.sh once N [options] -- COMMAND...             up, run and down, unseen by other processes
 #
 #   --rate=1gbit     rate of each host's link in each direction, with bursts of 128 KB (default: unlimited)
+#                    A list gives each host its own, as in --rate=1gbit,500mbit,1gbit.
 #                    Other spellings, such as 10Gbps or 100MB/s, need the program (see docs/values.md).
 #   --mtu=1500       MTU of the links
 #   --workers=2,0,2  workers on each host, or one number for all (default 1)
@@ -74,7 +75,7 @@ need_set() {
 # Turn `rate` into tc's syntax. The program knows the other spellings; it may be built, installed or on the PATH.
 read_rate() {
     local here program bits
-    [[ ! $rate =~ ^([1-9][0-9]*[kmgt]?bit)?$ ]] || return 0
+    [[ ! $rate =~ ^[1-9][0-9]*[kmgt]?bit$ ]] || return 0
     here=$(dirname "${BASH_SOURCE[0]}")
     for program in "${CHORALE:-}" "$here/../build/release/chorale" "$here/../../bin/chorale" "$(command -v chorale)"; do
         [[ -f $program && -x $program ]] || continue
@@ -84,6 +85,20 @@ read_rate() {
         return 0
     done
     usage "--rate=$rate: without a built chorale, expected a rate in tc syntax, as in --rate=1gbit"
+}
+
+# Parse --rate into the array `rates`, with one entry for all hosts or one for each.
+rates=()
+read_rates() {
+    local text=${rate//, /,} rate
+    [[ -n $text ]] || return 0
+    [[ ,$text, != *,,* ]] || usage "--rate=$text: a rate is missing between the commas"
+    while read -r rate; do
+        read_rate
+        rates+=("$rate")
+    done <<<"${text//,/$'\n'}"
+    [[ ${#rates[@]} -eq 1 || ${#rates[@]} == "$hosts" || ! $action =~ ^(up|once)$ ]] ||
+        usage "--rate=$text: expected one rate, or one for each of $hosts hosts"
 }
 
 # Parse --workers into the array `count`, one entry per host.
@@ -111,7 +126,7 @@ make_space() {
 
 # Give a host its own name, /dev/shm and /etc/hosts. Bind mounts keep the namespaces alive without a process.
 make_host() {
-    local n=$1 name
+    local n=$1 name rate=${rates[$1 - 1]:-${rates[0]:-}}
     name=$(space "$n")
     make_space "$name"
     ip -n "$name" link set lo up &&
@@ -383,7 +398,7 @@ while [[ $# -gt 0 ]]; do
 done
 [[ $set_name =~ ^[A-Za-z0-9_-]{1,32}$ ]] || usage "--set=$set_name: use only letters, digits, - and _"
 [[ $mtu =~ ^[1-9][0-9]{1,4}$ && $mtu -ge 68 && $mtu -le 65535 ]] || usage "--mtu=$mtu: expected 68 to 65535 bytes"
-read_rate
+read_rates
 folder=/run/chorale-hosts/$set_name
 case $action in
 up) up ;;

@@ -56,7 +56,7 @@ job() {
 # Invalid options must exit with 2, not 77. Numbers with leading zeros are decimal.
 invalid_options() {
     local words
-    for words in --rate=fast --rate=0bit --mtu=67 --mtu=65536; do
+    for words in --rate=fast --rate=0bit --rate=1gbit,1gbit --rate=1gbit, --mtu=67 --mtu=65536; do
         "$hosts" up 1 --set="$set_name-wrong" "$words" 2>out
         [[ $? -eq 2 ]] && grep -q -e "$words" out || return 1
     done
@@ -65,6 +65,14 @@ invalid_options() {
     # shellcheck disable=SC2016 # the inner shell expands it
     "$hosts" run --set="$set_name" --workers=010,08,0,0 -- sh -c 'echo "of $WORLD_SIZE"' >out 2>&1 &&
         [[ $(grep -c -x 'of 18' out) -eq 18 ]]
+}
+
+# Each host limits what it sends, and its port of the switch what it receives.
+own_rates() {
+    # shellcheck disable=SC2016 # the inner shell expands these
+    "$hosts" once 3 --rate='8mbit, 2MB/s,24mbit' -- sh -c \
+        'echo $(hostname) $({ tc qdisc show dev eth0; tc -n chorale-hosts-switch qdisc show dev $(hostname); } | grep -o "rate [^ ]*")' >out 2>&1 &&
+        [[ $(sort out | xargs) == "h1 rate 8Mbit rate 8Mbit h2 rate 16Mbit rate 16Mbit h3 rate 24Mbit rate 24Mbit" ]]
 }
 
 # bench itself fails if the bytes sent differ from the schedule.
@@ -244,6 +252,7 @@ interruption() {
 }
 
 check "invalid options" invalid_options
+CHORALE=$program check "a rate for each host" own_rates
 check "an interruption" interruption
 check "every exact schedule" all_schedules
 check "impairments" impaired
