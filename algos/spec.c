@@ -21,6 +21,14 @@ const struct option spec_common[] = {
     {.key = NULL},
 };
 
+static const struct option nccl_options[] = {
+    {.key = "algo",
+     .type = OPTION_CHOICE,
+     .choices = "ring|tree|collnetdirect|collnetchain|nvls|nvlstree",
+     .help = "in a simulation: use the times that were measured with this value of NCCL_ALGO"},
+    {.key = NULL},
+};
+
 const char *spec_name(const struct spec *spec)
 {
     if (spec->kind == SPEC_SCHEDULE)
@@ -153,6 +161,8 @@ static enum status begin_options(struct spec *spec)
         own = spec->graph->options;
     else if (spec->kind == SPEC_GATHERING)
         own = spec->gathering->options;
+    else if (strcmp(spec->external->name, "nccl") == 0)
+        own = nccl_options;
     const struct option *common = spec->kind == SPEC_GRAPH ? graph_common : spec_common;
     const bool allreduce = spec->kind == SPEC_SCHEDULE && spec->algorithm->goal == GOAL_ALLREDUCE;
     const size_t owns = table_length(own), commons = allreduce || spec->kind == SPEC_GRAPH ? table_length(common) : 0;

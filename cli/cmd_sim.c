@@ -213,7 +213,7 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
     struct sim_result result = {.time_s = 0};
     struct text decided = {0};
     const struct sim_request request = network_of(run, layout);
-    const char *library = spec->kind == SPEC_EXTERNAL ? spec->external->name : NULL;
+    const char *library = spec->kind == SPEC_EXTERNAL ? nccl_mpi_name(spec) : NULL;
     size_t sent;
     const enum status status = library != NULL ? nccl_mpi_exchange(&run->platform, library, layout, &run->wire,
                                                                    run->count, &result.time_s, &sent)

@@ -101,7 +101,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
         return fail(STATUS_REFUSED, "--device=%s: the module for this device does not support training",
                     option_text(options, "device"));
     if (settings->spec.kind == SPEC_EXTERNAL)
-        TRY(library_possible(settings->spec.external, settings->on_device ? plan->accelerator.name : NULL));
+        TRY(library_possible(&settings->spec, settings->on_device ? plan->accelerator.name : NULL));
     if (option_given(options, "init")) {
         TRY(init_read(options, false, &plan->weights));
         settings->weights = &plan->weights;

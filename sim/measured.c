@@ -16,12 +16,22 @@
     }
 enum { POINTS_PER_LINE = 7 };
 
+const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
+                                                            "mpi",
+                                                            "nccl:algo=ring",
+                                                            "nccl:algo=tree",
+                                                            "nccl:algo=collnetdirect",
+                                                            "nccl:algo=collnetchain",
+                                                            "nccl:algo=nvls",
+                                                            "nccl:algo=nvlstree"};
+
 static enum status read_library(const struct lines *lines, struct measured *measured)
 {
     struct field fields[] = {COUNT_FIELD("nodes"), COUNT_FIELD("workers")};
-    const int library = lines->count > 1 ? name_choose(lines->word[1], "nccl|mpi", NULL) : -1;
+    const int library = lines->count > 1 ? name_find(lines->word[1], measured_libraries, MEASURED_LIBRARIES) : -1;
     if (library < 0)
-        return lines_fail(lines, "unknown library: write library nccl or library mpi, then nodes= and workers=");
+        return lines_fail(lines,
+                          "unknown library: write library nccl, mpi or nccl:algo=ring, then nodes= and workers=");
     if (measured->curves == CURVES_MOST)
         return lines_fail(lines, "more than %d library lines: remove some node counts", CURVES_MOST);
     TRY(lines_fields(lines, 2, fields, 2));
@@ -29,7 +39,7 @@ static enum status read_library(const struct lines *lines, struct measured *meas
         return lines_fail(lines, "too few workers: use at least 2, and at least one per node");
     struct library_curve *curve = &measured->curve[measured->curves++];
     *curve = (struct library_curve){.nodes = (int)fields[0].value, .workers = (int)fields[1].value};
-    (void)snprintf(curve->library, sizeof curve->library, "%s", library == 0 ? "nccl" : "mpi");
+    (void)snprintf(curve->library, sizeof curve->library, "%s", measured_libraries[library]);
     return STATUS_OK;
 }
 

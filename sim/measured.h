@@ -8,11 +8,14 @@
 #include "base/lines.h"
 #include "base/text.h"
 
-enum { CURVE_POINTS = 48, CURVES_MOST = 16 };
+enum { CURVE_POINTS = 48, CURVES_MOST = 16, MEASURED_LIBRARIES = 8 };
+
+/* The specs that can have curves: "nccl", "mpi", and those such as "nccl:algo=ring" for runs that set NCCL_ALGO. */
+extern const char *const measured_libraries[MEASURED_LIBRARIES];
 
 /* A library's allreduce on one number of nodes. Sizes rise, and times do not fall. */
 struct library_curve {
-    char library[8]; /* "nccl" or "mpi" */
+    char library[24]; /* one of measured_libraries */
     int nodes, workers, points;
     double bytes[CURVE_POINTS], seconds[CURVE_POINTS];
 };

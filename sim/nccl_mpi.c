@@ -57,7 +57,18 @@ static struct nccl_mpi_time from_curve(const struct platform *platform, const st
                                   share(workers) * bytes / bandwidth};
 }
 
-bool nccl_mpi_is_known(const struct platform *platform, const char *library)
+const char *nccl_mpi_name(const struct spec *spec)
+{
+    const char *algo = spec->options.count > 0 ? option_text(&spec->options, "algo") : NULL;
+    for (int k = 0; algo != NULL && k < MEASURED_LIBRARIES; k++) {
+        const char *equals = strchr(measured_libraries[k], '=');
+        if (equals != NULL && strcmp(equals + 1, algo) == 0)
+            return measured_libraries[k];
+    }
+    return spec->external->name;
+}
+
+bool nccl_mpi_is_measured(const struct platform *platform, const char *library)
 {
     for (int k = 0; k < platform->measured.curves; k++)
         if (strcmp(platform->measured.curve[k].library, library) == 0)
@@ -73,8 +84,9 @@ static bool is_nearer(const struct library_curve *a, const struct library_curve 
     return fabs(log2((double)a->workers / workers)) < fabs(log2((double)b->workers / workers));
 }
 
-enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
-                             struct nccl_mpi_time *time)
+/* Interpolate between the curves of this name. Returns false if there is none. */
+static bool from_curves(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
+                        struct nccl_mpi_time *time)
 {
     const struct library_curve *below = NULL, *above = NULL;
     for (const struct library_curve *curve = platform->measured.curve;
@@ -87,17 +99,48 @@ enum status nccl_mpi_predict(const struct platform *platform, const char *librar
         (below == NULL || (below->nodes == 1 && nodes > 1))) /* One node says nothing of the network. */
         below = above;
     if (below == NULL)
-        return fail(
-            STATUS_REFUSED,
-            "%s is external, and platform %s has no times of this library: fit its benchmark with chorale calibrate "
-            "--from=LOG, or simulate an algorithm such as ring",
-            library, platform->name);
+        return false;
     *time = workers > 1 ? from_curve(platform, below, nodes, workers, bytes) : (struct nccl_mpi_time){0};
     if (above != NULL && below->nodes < nodes) {
         const struct nccl_mpi_time other = from_curve(platform, above, nodes, workers, bytes);
         const double weight = log2((double)nodes / below->nodes) / log2((double)above->nodes / below->nodes);
         time->overhead_s += weight * (other.overhead_s - time->overhead_s);
         time->transfer_s += weight * (other.transfer_s - time->transfer_s);
+    }
+    return true;
+}
+
+bool nccl_mpi_stands_for(const struct platform *platform, const char *name, const char *library)
+{
+    const size_t length = strlen(library);
+    return strncmp(name, library, length) == 0 &&
+           (name[length] == '\0' || (name[length] == ':' && !nccl_mpi_is_measured(platform, library)));
+}
+
+bool nccl_mpi_is_known(const struct platform *platform, const char *library)
+{
+    for (int k = 0; k < platform->measured.curves; k++)
+        if (nccl_mpi_stands_for(platform, platform->measured.curve[k].library, library))
+            return true;
+    return false;
+}
+
+enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
+                             struct nccl_mpi_time *time)
+{
+    if (!nccl_mpi_is_known(platform, library))
+        return fail(
+            STATUS_REFUSED,
+            "%s is external, and platform %s has no times of this library: fit its benchmark with chorale calibrate "
+            "--from=LOG, or simulate an algorithm such as ring",
+            library, platform->name);
+    *time = (struct nccl_mpi_time){INFINITY, 0};
+    for (int k = 0; k < MEASURED_LIBRARIES; k++) {
+        struct nccl_mpi_time one;
+        if (nccl_mpi_stands_for(platform, measured_libraries[k], library) &&
+            from_curves(platform, measured_libraries[k], nodes, workers, bytes, &one) &&
+            one.overhead_s + one.transfer_s < time->overhead_s + time->transfer_s)
+            *time = one;
     }
     return STATUS_OK;
 }

@@ -12,6 +12,7 @@
 #define CHORALE_SIM_NCCL_MPI_H
 
 #include "algos/codec.h"
+#include "algos/spec.h"
 #include "sim/logs/measurements.h"
 #include "sim/platform.h"
 
@@ -23,8 +24,16 @@ struct nccl_mpi_time {
     double overhead_s, transfer_s;
 };
 
+/* Return the entry of measured_libraries for a spec of the kind SPEC_EXTERNAL. It is the `library` of all functions. */
+const char *nccl_mpi_name(const struct spec *spec);
+/* True if the platform has curves of exactly this name. */
+bool nccl_mpi_is_measured(const struct platform *platform, const char *library);
+/* True if the curves called `name` serve to predict `library`. */
+bool nccl_mpi_stands_for(const struct platform *platform, const char *name, const char *library);
+/* True if nccl_mpi_predict() has an answer. */
 bool nccl_mpi_is_known(const struct platform *platform, const char *library);
-/* Predict from the nearest curves. Returns STATUS_REFUSED if the platform has no times of the library. */
+/* Predict from the nearest curves. If all logs of NCCL set NCCL_ALGO, "nccl" takes the fastest of them, as NCCL tries
+ * to. Returns STATUS_REFUSED if the platform has no times of the library. */
 enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
                              struct nccl_mpi_time *time) MUST_CHECK;
 /* Predict `count` floats in the format `wire` (may be NULL), which must be f32, f16 or bf16. *sent is a ring's bytes per worker. */

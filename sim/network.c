@@ -151,7 +151,7 @@ enum status network_exchange(struct network *network, const struct act_task *tas
 {
     const struct carrier *carrier = plan_carrier(network->plan, task->act.by);
     if (carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL)
-        return call_library(network, carrier->allreduce.external->name, count, ready_s);
+        return call_library(network, nccl_mpi_name(&carrier->allreduce), count, ready_s);
     const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to};
     const double first_s = make_relative(network, ready_s, network->aligns && carrier->averages);
     const double grain_s = TIME_GRAIN_S + TIME_ROUNDING * first_s;

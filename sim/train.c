@@ -4,6 +4,7 @@
 #include "algos/plan/traffic.h"
 #include "base/clock.h"
 #include "sim/asynchronous.h"
+#include "sim/nccl_mpi.h"
 
 enum {
     WARMUP_CYCLES = 2,    /* a result can be used one cycle after its exchange */
@@ -199,7 +200,7 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
         status = train_fixed(&training, deaths, result);
     for (const struct carrier *by = training.plan->carrier; by < training.plan->carrier + training.plan->carriers; by++)
         if (by->after_warmup && by->mixing == NULL && by->allreduce.kind == SPEC_EXTERNAL)
-            result->library = by->allreduce.external->name;
+            result->library = nccl_mpi_name(&by->allreduce);
     for (size_t b = 0; b < training.buckets; b++)
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));

@@ -381,7 +381,7 @@ static enum status find_library(struct subject *s)
     const struct external *external = s->spec->external;
     if (is_encoded(s->settings))
         return fail(STATUS_REFUSED, "%s does not support wire formats: leave out --wire=", external->name);
-    TRY(library_possible(external, s->settings->device));
+    TRY(library_possible(s->spec, s->settings->device));
     if (library_is_mpi(external) && dtype_is_half(s->settings->dtype))
         return fail(STATUS_REFUSED, "%s: MPI has no %s: use --dtype=f32, f64, i32 or i64", external->name,
                     dtype_name(s->settings->dtype));

@@ -17,8 +17,12 @@ static enum status no_mpi(const struct external *external)
                 external->name, external->name);
 }
 
-enum status library_possible(const struct external *external, const char *device)
+enum status library_possible(const struct spec *spec, const char *device)
 {
+    const struct external *external = spec->external;
+    if (!library_is_mpi(external) && option_given(&spec->options, "algo"))
+        return fail(STATUS_REFUSED, "nccl:algo= is for simulations: use --allreduce=nccl, and set NCCL_ALGO=%s",
+                    option_text(&spec->options, "algo"));
     if (library_is_mpi(external) && device != NULL)
         return fail(STATUS_REFUSED,
                     "chorale uses %s only with host memory, because not every MPI supports GPUs: leave out --device=%s",

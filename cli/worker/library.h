@@ -14,7 +14,7 @@ struct library {
 };
 
 /* Return STATUS_REFUSED if the library does not support `device` (NULL = host memory). Works before workers start. */
-enum status library_possible(const struct external *external, const char *device) MUST_CHECK;
+enum status library_possible(const struct spec *spec, const char *device) MUST_CHECK;
 /* True for MPI, false for NCCL. To use MPI, workers must run under mpiexec and set the WORKER_EXTERNAL flag. */
 bool library_is_mpi(const struct external *external);
 /* Open the library if needed. All workers must call this. Returns STATUS_REFUSED if the library is unusable. */
