@@ -2,7 +2,7 @@
 import contextlib
 import math
 import multiprocessing.util
-from typing import Any, Callable, Dict, Optional
+from typing import Any, Callable, Dict, List, Optional
 
 import torch
 from torch import Tensor
@@ -32,6 +32,17 @@ class Engine:
 
     def finish(self, steps: int) -> None:
         """Perform the acts that follow the last step."""
+
+    def updates_first(self, steps: int) -> bool:
+        """Return whether step(steps) begins with the plain update, by the worker's own gradient at the pass's weights.
+
+        Such an update may run the script's closure. Call this directly before step().
+        """
+        return True
+
+    def shared(self) -> Optional[List[Tensor]]:
+        """Return the model that all workers hold without communication, shaped like replica.values, or None."""
+        return None
 
     def is_alive(self) -> bool:
         return True
@@ -178,6 +189,9 @@ class Catalogue(Engine):
         self.loop.finish()
         self._run()
         self.show()
+
+    def updates_first(self, steps: int) -> bool:
+        return False  # The turns do not show the acts in advance.
 
     def is_alive(self) -> bool:
         return bool(self.loop.parameters(self._rank))
