@@ -145,6 +145,11 @@ static enum status read_value(const struct lines *lines, char *string, struct fi
 {
     double value;
     long long whole;
+    if (field->text != NULL) {
+        (void)snprintf(field->text, LINE_BYTES, "%s", string);
+        field->given = true;
+        return STATUS_OK;
+    }
     units_resolve_commas(string);
     if (field->whole && *field->dimension == '\0' && units_whole(string, &whole) == STATUS_OK)
         value = (double)whole;

@@ -46,6 +46,7 @@ struct field {
     bool whole, optional;
     bool given; /* set by lines_fields()                                                   */
     double value;
+    char *text; /* if not NULL, the value is copied into these LINE_BYTES bytes and not parsed */
 };
 
 /* Parse the line's key=value words into `fields`, starting at word[first]. Returns STATUS_FORMAT if a field is

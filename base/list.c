@@ -97,27 +97,27 @@ void list_release(struct text_list *list)
 /* ---- ranges ---- */
 
 struct series {
-    enum status (*read)(const char *text, size_t most, size_t *value);
-    size_t most;
-    long long factor; /* of a range that names none; 1 = consecutive numbers */
+    enum status (*read)(const char *text, const struct series *series, size_t *value);
+    long long least, most; /* of counts */
+    long long factor;      /* of a range that names none; 1 = consecutive numbers */
     size_t *value, count, capacity;
 };
 
-static enum status read_count(const char *text, size_t most, size_t *value)
+static enum status read_count(const char *text, const struct series *series, size_t *value)
 {
     long long whole;
     TRY(units_whole(text, &whole));
-    if (whole < 1)
-        return fail(STATUS_USAGE, "%lld is below 1", whole);
-    if ((size_t)whole > most)
+    if (whole < series->least)
+        return fail(STATUS_USAGE, "%lld is below %lld", whole, series->least);
+    if (whole > series->most)
         return fail(STATUS_USAGE, "%lld is above the limit", whole);
     *value = (size_t)whole;
     return STATUS_OK;
 }
 
-static enum status read_size(const char *text, size_t most, size_t *value)
+static enum status read_size(const char *text, const struct series *series, size_t *value)
 {
-    (void)most;
+    (void)series;
     return parse_size(text, value);
 }
 
@@ -150,8 +150,8 @@ static enum status add_item(struct series *series, char *item)
     char *last = cut_range(item);
     if (last != NULL)
         TRY(cut_factor(last, &factor));
-    TRY(series->read(item, series->most, &from));
-    TRY(series->read(last != NULL ? last : item, series->most, &to));
+    TRY(series->read(item, series, &from));
+    TRY(series->read(last != NULL ? last : item, series, &to));
     if (to < from)
         return fail(STATUS_USAGE, "the range ends before it begins");
     for (size_t value = from; value <= to; value = factor > 1 ? value * (size_t)factor : value + 1) {
@@ -159,7 +159,7 @@ static enum status add_item(struct series *series, char *item)
             return fail(STATUS_USAGE, "the list has more than the limit of %d entries", LIST_MOST);
         TRY(GROW(series->value, series->capacity, series->count + 1));
         series->value[series->count++] = value;
-        if (value == 0 || value > SIZE_MAX / (size_t)factor)
+        if ((value == 0 && factor > 1) || value > SIZE_MAX / (size_t)factor)
             break;
     }
     return STATUS_OK;
@@ -180,9 +180,9 @@ static enum status read_series(const char *text, struct series *series)
     return status == STATUS_FORMAT ? STATUS_USAGE : status;
 }
 
-enum status list_counts(const char *text, int most, int **counts, size_t *count)
+static enum status read_counts(const char *text, int least, int most, int **counts, size_t *count)
 {
-    struct series series = {.read = read_count, .most = (size_t)most, .factor = 1};
+    struct series series = {.read = read_count, .least = least, .most = most, .factor = 1};
     *counts = NULL;
     *count = 0;
     TRY(read_series(text, &series));
@@ -193,9 +193,19 @@ enum status list_counts(const char *text, int most, int **counts, size_t *count)
     return status;
 }
 
+enum status list_counts(const char *text, int most, int **counts, size_t *count)
+{
+    return read_counts(text, 1, most, counts, count);
+}
+
+enum status list_indices(const char *text, int most, int **indices, size_t *count)
+{
+    return read_counts(text, 0, most, indices, count);
+}
+
 enum status list_sizes(const char *text, size_t **sizes, size_t *count)
 {
-    struct series series = {.read = read_size, .most = SIZE_MAX, .factor = 2};
+    struct series series = {.read = read_size, .factor = 2};
     const enum status status = read_series(text, &series);
     *sizes = series.value;
     *count = series.count;

@@ -26,6 +26,8 @@ void list_release(struct text_list *list);
 
 /* Parse numbers and ranges within [1, most]. A..B steps by 1, and A..B:xF multiplies by F. The caller frees *counts. */
 enum status list_counts(const char *text, int most, int **counts, size_t *count) MUST_CHECK;
+/* The same within [0, most]. */
+enum status list_indices(const char *text, int most, int **indices, size_t *count) MUST_CHECK;
 /* Parse sizes in bytes and ranges of them. A..B doubles, and A..B:xF multiplies by F. The caller frees *sizes. */
 enum status list_sizes(const char *text, size_t **sizes, size_t *count) MUST_CHECK;
 

@@ -7,6 +7,7 @@
  *            \-- latency --> HEAD, port of the receiver free -- bytes --> DELIVERED: COMPLETE of the POST
  *                                                      REDUCE, processor free -- bytes --> COMPLETE
  *
+ * On an unequal platform, each further hop of the route has a HEAD event too. The latency precedes the second hop.
  * Messages and receives match in order within a channel (sender, receiver, lane). In rendezvous mode a LEAVE event
  * comes first. It makes simultaneous sends use the port in the sender's order, independent of the receivers' order.
  */
@@ -48,9 +49,11 @@ struct flight {
 /* A segment in transit from the sender's port to the receiver's. */
 struct message {
     uint32_t channel, round;
-    uint32_t post;            /* the matching receive, or NONE to match the channel's oldest receive on arrival */
-    uint32_t next;            /* link in the free list */
-    double occupies_s, bytes; /* `bytes` is the size before encoding */
+    uint32_t post; /* the matching receive, or NONE to match the channel's oldest receive on arrival */
+    uint32_t next; /* link in the free list */
+    int hop;       /* the one that the head reaches next */
+    size_t segment, elements;
+    double tail_s; /* how long after its head the segment's end arrives at that hop */
 };
 
 struct channel {
@@ -71,8 +74,7 @@ struct engine {
 
     struct region region; /* owns all arrays except those of `routes` and `events` */
     struct worker *worker;
-    /* The time when each port becomes free. route.h numbers them. */
-    double *transmit_free_s, *receive_free_s;
+    double *free_s; /* when each resource becomes free; route.h numbers them */
     struct event_queue events;
 
     struct flight *flight;
@@ -170,9 +172,10 @@ static double use_processor(struct engine *engine, int worker, double from_s, do
     return at->processor_free_s;
 }
 
-static struct sim_route route_of(const struct engine *engine, const struct channel *channel)
+static void route_of(const struct engine *engine, uint32_t channel, struct sim_route *route)
 {
-    return route_between(engine->exchange, channel->from, channel->to);
+    route_find(engine->request, engine->exchange->layout, engine->channel[channel].from, engine->channel[channel].to,
+               route);
 }
 
 static enum status push(struct engine *engine, double time_s, enum event_kind kind, uint32_t record)
@@ -201,27 +204,31 @@ static bool ends_unnoticed(const struct engine *engine, const struct action *sen
 /* Return true if this operation takes turns with those of the node's other workers. */
 static bool takes_turns(const struct engine *engine, const struct flight *flight)
 {
+    const int *node_of = engine->exchange->layout->node_of;
     return engine->platform->fair && !engine->rendezvous && flight->action.kind == ACTION_SEND &&
-           route_of(engine, &engine->channel[flight->channel]).leaves_node;
+           node_of[flight->worker] != node_of[flight->action.op.peer];
 }
 
 /* Start the transfer for operation `send`. `post` is the matching receive operation, or NONE if not yet known. */
 static enum status transfer(struct engine *engine, uint32_t send, uint32_t post, double from_s)
 {
     const struct flight *flight = &engine->flight[send];
-    const struct sim_route route = route_of(engine, &engine->channel[flight->channel]);
+    struct sim_route route;
+    route_of(engine, flight->channel, &route);
     const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
-    const double occupies_s = route_occupies_s(engine->exchange, &route, flight->action.segment, bytes);
-    const double begin_s = later(from_s, engine->transmit_free_s[route.from]);
-    engine->transmit_free_s[route.from] = begin_s + occupies_s;
+    const double occupies_s = hop_occupies_s(engine->exchange, route.hop, flight->action.segment, bytes);
+    const double begin_s = later(from_s, engine->free_s[route.hop[0].resource]);
+    engine->free_s[route.hop[0].resource] = begin_s + occupies_s;
     uint32_t index;
     TRY(message_new(engine, &index));
     engine->message[index] = (struct message){.channel = flight->channel,
                                               .round = flight->action.op.round,
                                               .post = post,
                                               .next = NONE,
-                                              .occupies_s = occupies_s,
-                                              .bytes = bytes_of(engine, &flight->action.src)};
+                                              .hop = 1,
+                                              .segment = flight->action.segment,
+                                              .elements = flight->action.src.count,
+                                              .tail_s = occupies_s};
     TRY(event_queue_push(&engine->events, begin_s + route.latency_s, flight->action.op.round, EVENT_HEAD, index));
     if (engine->rendezvous || takes_turns(engine, flight) || !ends_unnoticed(engine, &flight->action))
         return push(engine, begin_s + occupies_s, EVENT_COMPLETE, send);
@@ -396,13 +403,21 @@ static enum status on_complete(struct engine *engine, const struct event *event)
     return advance(engine, worker, event->time_s);
 }
 
+/* A hop is busy only for its own time. The segment's end cannot leave it before it has come through the slower ones. */
 static enum status on_head(struct engine *engine, const struct event *event)
 {
-    const struct message *message = &engine->message[event->record];
-    const struct sim_route route = route_of(engine, &engine->channel[message->channel]);
-    double *free_s = &engine->receive_free_s[route.to];
-    *free_s = later(event->time_s, *free_s) + message->occupies_s;
-    return event_queue_push(&engine->events, *free_s, message->round, EVENT_DELIVERED, event->record);
+    struct message *message = &engine->message[event->record];
+    struct sim_route route;
+    route_of(engine, message->channel, &route);
+    const struct hop *hop = &route.hop[message->hop++];
+    const double bytes = exchange_wire_bytes(engine->exchange, message->elements);
+    const double occupies_s = hop_occupies_s(engine->exchange, hop, message->segment, bytes);
+    const double begin_s = later(event->time_s, engine->free_s[hop->resource]);
+    engine->free_s[hop->resource] = begin_s + occupies_s;
+    message->tail_s = later(occupies_s, message->tail_s - (begin_s - event->time_s));
+    if (message->hop < route.hops)
+        return event_queue_push(&engine->events, begin_s, message->round, EVENT_HEAD, event->record);
+    return event_queue_push(&engine->events, begin_s + message->tail_s, message->round, EVENT_DELIVERED, event->record);
 }
 
 static enum status on_delivered(struct engine *engine, const struct event *event)
@@ -411,7 +426,7 @@ static enum status on_delivered(struct engine *engine, const struct event *event
     struct channel *channel = &engine->channel[message->channel];
     struct queue *queue = engine->rendezvous ? &channel->promised : &channel->posts;
     const uint32_t post = message->post != NONE ? message->post : queue_pop(engine, queue);
-    engine->delivered_bytes += message->bytes;
+    engine->delivered_bytes += (double)message->elements * (double)engine->exchange->size;
     engine->message[event->record].next = engine->free_message;
     engine->free_message = event->record;
     if (post == NONE) {
@@ -461,12 +476,10 @@ static enum status fail_deadlock(const struct engine *engine)
 
 static enum status engine_create(struct engine *engine)
 {
-    const size_t workers = (size_t)engine->shape->workers, ports = sim_ports(engine->exchange->layout);
-    TRY(NEW_IN(&engine->region, engine->worker, workers));
-    engine->transmit_free_s = engine->request->port_free_s;
-    if (engine->transmit_free_s == NULL)
-        TRY(NEW_IN(&engine->region, engine->transmit_free_s, ports));
-    engine->receive_free_s = engine->transmit_free_s + ports / 2;
+    TRY(NEW_IN(&engine->region, engine->worker, (size_t)engine->shape->workers));
+    engine->free_s = engine->request->port_free_s;
+    if (engine->free_s == NULL)
+        TRY(NEW_IN(&engine->region, engine->free_s, sim_resources(engine->platform, engine->exchange->layout)));
     return STATUS_OK;
 }
 

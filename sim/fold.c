@@ -4,7 +4,8 @@
 int fold_period(const struct sim_request *request, const struct layout *layout, const struct shape *shape)
 {
     const int workers = layout->workers, per_node = workers / layout->nodes, site = request->platform->site_nodes;
-    if (!shape_rotates(shape) || request->site_of != NULL || workers % layout->nodes != 0)
+    if (!shape_rotates(shape) || request->site_of != NULL || unequal_any(&request->platform->unequal) ||
+        workers % layout->nodes != 0)
         return workers;
     if (layout->nodes == 1)
         return 1;

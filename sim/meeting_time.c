@@ -107,8 +107,11 @@ static void add_copies(const struct training *training, const struct meetings_en
     for (const struct meeting_member *to = entry->member; to < entry->member + entry->members; to++) {
         if (!to->behind)
             continue;
-        const struct sim_route route = route_between(&exchange, entry->source, to->rank);
-        const double wire_s = route_occupies_s(&exchange, &route, 0, (double)bytes);
+        struct sim_route route;
+        double wire_s = 0;
+        route_find(exchange.request, exchange.layout, entry->source, to->rank, &route);
+        for (int h = 0; h < route.hops; h++)
+            wire_s = fmax(wire_s, hop_occupies_s(&exchange, &route.hop[h], 0, (double)bytes));
         cost->time_s += platform->send_overhead_s + route.latency_s + wire_s + platform->receive_overhead_s;
         cost->bytes += bytes;
         cost->messages++;

@@ -40,7 +40,7 @@ enum status network_init(struct network *network, const struct sim_request *requ
     const size_t workers = (size_t)plan->layout.workers;
     *network = (struct network){.request = *request, .plan = plan, .region = region, .workers = workers};
     network->request.layout = &plan->layout;
-    network->times = workers + sim_ports(&plan->layout);
+    network->times = workers + sim_resources(request->platform, &plan->layout);
     TRY(NEW_IN(region, network->free_s, network->times));
     TRY(NEW_IN(region, network->sent, workers));
     network->capacity = (size_t)fmin(CACHED_MOST, fmax(CACHED_LEAST, CACHED_TIMES / (double)network->times));

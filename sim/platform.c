@@ -9,9 +9,7 @@
 #include "base/names.h"
 
 #define PLATFORM_FILE_LIMIT ((size_t)1 << 20)
-#define LARGEST_NODE 1e6    /* workers */
-#define LONGEST_LATENCY 1e3 /* seconds */
-#define SLOWEST_REDUCE 1.0  /* seconds per byte */
+#define SLOWEST_REDUCE 1.0 /* seconds per byte */
 
 /* Parser state. Each *_line is the line where that keyword appeared, or 0. */
 struct reading {
@@ -44,7 +42,7 @@ static enum status read_node(struct reading *reading)
 static enum status read_far(struct reading *reading)
 {
     struct field fields[] = {
-        {.key = "nodes", .dimension = "", .min = 1, .max = LARGEST_NODE, .whole = true},
+        {.key = "nodes", .dimension = "", .min = 1, .max = LARGEST_NODE, .whole = true, .optional = true},
         {.key = "latency", .dimension = "s", .max = LONGEST_LATENCY},
         {.key = "bandwidth", .dimension = "B/s", .min = 1, .max = INFINITY, .optional = true},
     };
@@ -65,7 +63,8 @@ static enum status read_link(struct reading *reading)
     if (!intra && !name_same(name, "inter"))
         return lines_fail(
             &reading->lines,
-            "unknown link \"%s\": use intra (within a node) or inter (between nodes), or far (between sites)", name);
+            "unknown link \"%s\": use intra (within a node) or inter (between nodes), or far (between sites), or pair",
+            name);
     TRY(lines_once(&reading->lines, intra ? &reading->intra_line : &reading->inter_line,
                    intra ? "link intra" : "link inter"));
     struct field fields[] = {
@@ -159,6 +158,9 @@ static enum status read_line(struct reading *reading)
                                                                read_sharing, read_piece, read_beyond, read_messages};
     struct platform *platform = reading->platform;
     const char *word = reading->lines.word[0];
+    enum status status = unequal_read(&reading->lines, &platform->unequal);
+    if (status != STATUS_AGAIN)
+        return status;
     if (name_same(word, "reduce"))
         return read_cost(reading, &reading->reduce_line, "reduce", &platform->reduce_s_per_byte);
     if (name_same(word, "encode"))
@@ -170,14 +172,33 @@ static enum status read_line(struct reading *reading)
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
-    const enum status status = measured_read(&reading->lines, &platform->measured);
+    status = measured_read(&reading->lines, &platform->measured);
     if (status != STATUS_AGAIN)
         return status;
-    return lines_fail(
-        &reading->lines,
-        "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
-        "sharing, piece, beyond, encode, mix, fanout and messages, and those that chorale calibrate writes",
-        word);
+    return lines_fail(&reading->lines,
+                      "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
+                      "site, table, sharing, piece, beyond, encode, mix, fanout and messages, and those that chorale "
+                      "calibrate writes",
+                      word);
+}
+
+static enum status check_sites(const struct reading *reading)
+{
+    const struct unequal *unequal = &reading->platform->unequal;
+    if (reading->far_line != 0 && (reading->platform->site_nodes > 0) == (unequal->sites > 0))
+        return fail(STATUS_FORMAT, "%s:%d: %s", reading->lines.name, reading->far_line,
+                    unequal->sites > 0 ? "nodes= contradicts the named sites: remove it"
+                                       : "\"link\" lacks nodes=: add it, or lines such as \"site paris nodes=4\"");
+    for (int a = 0; reading->far_line == 0 && a < unequal->sites; a++) {
+        for (int b = 0; b < unequal->sites; b++) {
+            const struct pair *pair = unequal->pairs_of_nodes ? NULL : unequal_pair(unequal, a, b);
+            if (a != b && (pair == NULL || pair->link.latency_s < 0))
+                return fail(STATUS_FORMAT,
+                            "%s has no latency from %s to %s: add a line such as \"link far latency=20ms\"",
+                            reading->lines.name, unequal->site[a].name, unequal->site[b].name);
+        }
+    }
+    return STATUS_OK;
 }
 
 static enum status check_whole(const struct reading *reading)
@@ -196,6 +217,7 @@ static enum status check_whole(const struct reading *reading)
         if (required[i].line == 0)
             return fail(STATUS_FORMAT, "%s lacks a required line: add one such as \"%s\"", reading->lines.name,
                         required[i].example);
+    TRY(check_sites(reading));
     return measured_check(&reading->platform->measured, reading->lines.name);
 }
 
@@ -221,6 +243,45 @@ enum status platform_read(const char *path, struct platform *platform)
 enum status platform_layout(const struct platform *platform, int workers, struct layout *layout)
 {
     return layout_groups(workers, platform->node_workers, layout);
+}
+
+int platform_site(const struct platform *platform, int node)
+{
+    const struct unequal *unequal = &platform->unequal;
+    int site = 0;
+    if (unequal->sites == 0)
+        return platform->site_nodes > 0 ? node / platform->site_nodes : 0;
+    while (unequal->site[site].end <= node % unequal->site[unequal->sites - 1].end)
+        site++;
+    return site;
+}
+
+double platform_site_s_per_byte(const struct platform *platform, int site)
+{
+    const double own = site < platform->unequal.sites ? platform->unequal.site[site].seconds_per_byte : 0;
+    return own > 0 ? own : platform->far.seconds_per_byte;
+}
+
+static void scale_link(struct link *link, double latency, double per_byte)
+{
+    link->latency_s *= link->latency_s > 0 ? latency : 1;
+    link->seconds_per_byte *= per_byte;
+}
+
+void platform_scale_network(struct platform *platform, double latency, double per_byte)
+{
+    struct unequal *unequal = &platform->unequal;
+    scale_link(&platform->inter, latency, per_byte);
+    scale_link(&platform->far, latency, per_byte);
+    platform->fanout_s_per_byte *= per_byte;
+    for (int k = 0; k < platform->inter_pieces.count; k++)
+        platform->inter_pieces.seconds_per_byte[k] *= per_byte;
+    for (int n = 0; n < unequal->nodes; n++)
+        scale_link(&unequal->node[n], latency, per_byte);
+    for (int s = 0; s < unequal->sites; s++)
+        unequal->site[s].seconds_per_byte *= per_byte;
+    for (int p = 0; p < unequal->pairs; p++)
+        scale_link(&unequal->pair[p].link, latency, per_byte);
 }
 
 double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end)
@@ -279,8 +340,10 @@ static void add_pieces(struct text *text, const char *name, const struct pieces 
 
 static void add_optional_costs(const struct platform *platform, struct text *text)
 {
-    if (platform->site_nodes > 0) {
-        text_addf(text, "link far nodes=%d", platform->site_nodes);
+    if (platform->site_nodes > 0 || platform->unequal.sites > 0) {
+        text_add(text, "link far");
+        if (platform->site_nodes > 0)
+            text_addf(text, " nodes=%d", platform->site_nodes);
         add_value(text, "latency", platform->far.latency_s * 1e6, "us");
         if (platform->far.seconds_per_byte > 0)
             add_value(text, "bandwidth", 1e-9 / platform->far.seconds_per_byte, "GB/s");
@@ -319,5 +382,6 @@ void platform_text(const struct platform *platform, struct text *text)
     if (platform->fair)
         text_add(text, "sharing fair\n");
     add_optional_costs(platform, text);
+    unequal_text(&platform->unequal, text);
     measured_text(&platform->measured, text);
 }

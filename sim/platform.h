@@ -14,10 +14,7 @@
 #include "base/status.h"
 #include "base/text.h"
 #include "sim/measured.h"
-
-struct link {
-    double latency_s, seconds_per_byte;
-};
+#include "sim/unequal/unequal.h"
 
 enum { PIECES_MOST = 12 };
 
@@ -44,9 +41,9 @@ struct platform {
      * leave in the order of their sends. Rendezvous mode (sim.h) ignores this. */
     bool fair;
     bool whole_messages; /* The measured library does not split messages into segments. */
-    int site_nodes;      /* consecutive nodes that form a site; 0 = there is no far link */
-    /* Between sites. If it has a time per byte, a site's messages share one full-duplex port instead of using their
-     * nodes' interfaces. */
+    int site_nodes;      /* consecutive nodes that form a site; 0 = no sites, or those of `unequal` */
+    /* Between sites. If it has a time per byte, a site's messages share one full-duplex port. That replaces their
+     * nodes' interfaces, unless the platform has an unequal part. */
     struct link far;
     struct pieces intra_pieces, inter_pieces;
     struct beyond beyond;
@@ -56,11 +53,19 @@ struct platform {
      * that share an interface, or take turns on it, do not keep it busy. */
     double fanout_s_per_byte;
     struct measured measured;
+    struct unequal unequal;
 };
 
 /* Return the time of the bytes [begin, end) of a message. Those after the last piece cost `seconds_per_byte`. */
 double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end);
 bool platform_beyond_cache(const struct platform *platform, double bytes);
+/* Return a node's site. It is at most the node's number. */
+int platform_site(const struct platform *platform, int node);
+/* Return the time per byte of the port that a site's nodes share, or 0 if it has none. */
+double platform_site_s_per_byte(const struct platform *platform, int site);
+/* Multiply all latencies, and all times per byte, between nodes and between sites. 0 removes that cost. A platform owns
+ * no memory, so an assignment copies it. */
+void platform_scale_network(struct platform *platform, double latency, double per_byte);
 
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform) MUST_CHECK;

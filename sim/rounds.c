@@ -89,7 +89,7 @@ struct sweep {
     size_t chunk_elements, longer; /* quotient and remainder of rule 4 */
     struct worker *worker;         /* period + 1; the last one only ends the items */
     struct past *past[PAST];       /* a row of workers each, allocated on first use */
-    struct server *transmit, *receive;
+    struct server *port;
     bool *written; /* out of place: workers x chunks */
     struct item *item;
     size_t items, item_capacity;
@@ -277,10 +277,11 @@ static bool in_order(struct server *server, int64_t channel, double asked_s)
 static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
 {
     const struct exchange *exchange = sweep->exchange;
-    const struct sim_route route = route_between(exchange, rank, item->peer);
+    struct sim_route route;
+    route_find(exchange->request, exchange->layout, rank, item->peer, &route);
     const int64_t channel = channel_of(sweep, rank, item->peer);
     struct worker *worker = &sweep->worker[rank];
-    struct server *port = &sweep->transmit[route.from];
+    struct server *port = &sweep->port[route.hop[0].resource];
     struct peer *peer;
     struct past *past;
     for (const struct item *other = &sweep->item[worker->first_item]; other < item; other++)
@@ -301,7 +302,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
         peer->sent_s = later(peer->sent_s, clear_s);
         CERTIFY(in_order(port, channel, peer->sent_s));
         const double bytes = exchange_wire_bytes(exchange, count), begin_s = later(peer->sent_s, port->free_s);
-        const double occupies_s = route_occupies_s(exchange, &route, k, bytes);
+        const double occupies_s = hop_occupies_s(exchange, route.hop, k, bytes);
         port->free_s = begin_s + occupies_s;
         if (sweep->transits == sweep->transit_capacity)
             TRY(GROW_IN(&sweep->region, sweep->transit, sweep->transit_capacity, sweep->transits + 1));
@@ -356,7 +357,9 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
     const struct item *send = match(sweep, rank, item);
     const int64_t channel = channel_of(sweep, item->peer, rank);
     struct worker *worker = &sweep->worker[rank];
-    struct server *port = &sweep->receive[route_between(exchange, item->peer, rank).to];
+    struct sim_route route;
+    route_find(exchange->request, exchange->layout, item->peer, rank, &route);
+    struct server *port = &sweep->port[route.hop[1].resource];
     struct peer *peer;
     struct past *past;
     double done_s = 0;
@@ -415,12 +418,11 @@ static enum status sweep_rounds(struct sweep *sweep)
     const size_t period = (size_t)sweep->period, ports = sim_ports(exchange->layout);
     const size_t marks = exchange->params.aliased ? 0 : period * exchange->shape->chunks;
     TRY(NEW_IN(&sweep->region, sweep->worker, period + 1));
-    TRY(NEW_IN(&sweep->region, sweep->transmit, ports));
+    TRY(NEW_IN(&sweep->region, sweep->port, ports));
     if (marks > 0)
         TRY(NEW_IN(&sweep->region, sweep->written, marks));
-    sweep->receive = sweep->transmit + ports / 2;
     for (size_t i = 0; exchange->request->port_free_s != NULL && i < ports; i++)
-        sweep->transmit[i].free_s = exchange->request->port_free_s[i];
+        sweep->port[i].free_s = exchange->request->port_free_s[i];
     for (size_t r = 0; r < period; r++) {
         sweep->worker[r].loaded_s = sweep->worker[r].end_s = exchange->start_s != NULL ? exchange->start_s[r] : 0;
         CERTIFY(sweep->worker[r].loaded_s >= 0);
@@ -454,7 +456,7 @@ static void store(const struct sweep *sweep, struct sim_result *result)
     if (free_s == NULL)
         return;
     for (size_t i = 0; i < ports; i++)
-        free_s[i] = sweep->transmit[i].free_s;
+        free_s[i] = sweep->port[i].free_s;
     fold_spread(exchange, sweep->period, free_s);
     fold_spread(exchange, sweep->period, free_s + ports / 2);
 }
@@ -463,7 +465,7 @@ bool rounds_is_possible(const struct sim_request *request, const struct shape *s
 {
     return !request->events_only && request->overlap_reduction && shape->lanes == 1 && shape->rounds > 0 &&
            request->window <= PROGRESSION_OUTSTANDING && request->platform->send_overhead_s == 0 &&
-           request->platform->receive_overhead_s == 0;
+           request->platform->receive_overhead_s == 0 && !unequal_any(&request->platform->unequal);
 }
 
 enum status rounds_run(const struct exchange *exchange, struct sim_result *result)

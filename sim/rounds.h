@@ -3,7 +3,8 @@
  * Both ends of a message have the same round (rule 1 of schedule.h), so a round needs only times of earlier ones. This
  * engine books ports and processors in the order of the rounds, and the event engine in the order of time. It therefore
  * checks at each booking that both orders agree. This check is its certificate; it gives up at the first exception. It
- * also leaves lanes, local ops, rendezvous and processor time per message to the event engine. Results name it "sweep". */
+ * also leaves lanes, local ops, rendezvous, processor time per message and unequal platforms to the event engine. Results
+ * name it "sweep". */
 #ifndef CHORALE_SIM_ROUNDS_H
 #define CHORALE_SIM_ROUNDS_H
 

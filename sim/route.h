@@ -28,49 +28,34 @@ struct exchange {
     double *done_s;                 /* may be NULL */
 };
 
-/* The ports of one direction are numbered: the workers' first, then the nodes', then the sites'. */
+/* A resource that a message passes. It serves one segment at a time, and is busy only for its own time per byte. */
+struct hop {
+    /* Below sim_resources(). The sending ports come first: the workers', the nodes', and from workers + nodes on the
+     * sites'. The receiving ports follow in the same order, and then the platform's pairs. */
+    size_t resource;
+    double seconds_per_byte;
+    double least_s_per_byte;     /* of a site's port that replaces the interfaces, else 0 */
+    const struct pieces *pieces; /* may be NULL */
+    bool interface;              /* it pays the cost of fanning out */
+};
+
+/* Alone, a segment arrives after the latency and the time of its slowest hop. Without an unequal part, a platform has
+ * only routes of two hops with equal costs. */
 struct sim_route {
-    size_t from, to;
-    double latency_s, seconds_per_byte;
-    double least_s_per_byte; /* of a far link that is shared, else 0 */
-    const struct pieces *pieces;
+    int hops;
+    struct hop hop[5]; /* in order: interface, site, pair, site, interface */
+    double latency_s;
     bool leaves_node;
 };
 
 static inline int site_of(const struct sim_request *request, int node)
 {
-    const int nodes = request->platform->site_nodes;
-    return request->site_of != NULL ? request->site_of[node] : nodes > 0 ? node / nodes : 0;
+    return request->site_of != NULL ? request->site_of[node] : platform_site(request->platform, node);
 }
 
-static inline struct sim_route route_between(const struct exchange *exchange, int from, int to)
-{
-    const struct platform *platform = exchange->platform;
-    const int a = exchange->layout->node_of[from], b = exchange->layout->node_of[to];
-    const size_t workers = (size_t)exchange->layout->workers;
-    if (a == b)
-        return (struct sim_route){.from = (size_t)from,
-                                  .to = (size_t)to,
-                                  .latency_s = platform->intra.latency_s,
-                                  .seconds_per_byte = platform->intra.seconds_per_byte,
-                                  .pieces = &platform->intra_pieces};
-    struct sim_route route = {.from = workers + (size_t)a,
-                              .to = workers + (size_t)b,
-                              .latency_s = platform->inter.latency_s,
-                              .seconds_per_byte = platform->inter.seconds_per_byte,
-                              .pieces = &platform->inter_pieces,
-                              .leaves_node = true};
-    const int here = site_of(exchange->request, a), there = site_of(exchange->request, b);
-    if (here == there)
-        return route;
-    route.latency_s = platform->far.latency_s;
-    route.least_s_per_byte = platform->far.seconds_per_byte;
-    if (route.least_s_per_byte > 0) {
-        route.from = workers + (size_t)exchange->layout->nodes + (size_t)here;
-        route.to = workers + (size_t)exchange->layout->nodes + (size_t)there;
-    }
-    return route;
-}
+/* Find the route between two different workers. Of `request`, this reads the platform, site_of and node_number. */
+void route_find(const struct sim_request *request, const struct layout *layout, int from, int to,
+                struct sim_route *route);
 
 static inline double exchange_wire_bytes(const struct exchange *exchange, size_t elements)
 {
@@ -78,18 +63,18 @@ static inline double exchange_wire_bytes(const struct exchange *exchange, size_t
                                   : (double)elements * (double)exchange->size;
 }
 
-/* Return how long segment number `segment` of a message, with `bytes` on the wire, occupies both ports. */
-static inline double route_occupies_s(const struct exchange *exchange, const struct sim_route *route, size_t segment,
-                                      double bytes)
+/* Return how long segment number `segment` of a message, with `bytes` on the wire, occupies a hop. */
+static inline double hop_occupies_s(const struct exchange *exchange, const struct hop *hop, size_t segment,
+                                    double bytes)
 {
-    double seconds = bytes * route->seconds_per_byte;
-    if (route->pieces->count > 0) {
+    double seconds = bytes * hop->seconds_per_byte;
+    if (hop->pieces != NULL && hop->pieces->count > 0) {
         const double before = (double)segment * exchange_wire_bytes(exchange, exchange->params.segment);
-        seconds = pieces_seconds(route->pieces, route->seconds_per_byte, before, before + bytes);
+        seconds = pieces_seconds(hop->pieces, hop->seconds_per_byte, before, before + bytes);
     }
-    if (route->leaves_node)
+    if (hop->interface)
         seconds += bytes * exchange->fanout_s_per_byte;
-    return seconds > bytes * route->least_s_per_byte ? seconds : bytes * route->least_s_per_byte;
+    return later(seconds, bytes * hop->least_s_per_byte);
 }
 
 /* Report that `bytes` of the exchange have been delivered. */

@@ -13,6 +13,11 @@ size_t sim_ports(const struct layout *layout)
     return 2 * ((size_t)layout->workers + 2 * (size_t)layout->nodes);
 }
 
+size_t sim_resources(const struct platform *platform, const struct layout *layout)
+{
+    return sim_ports(layout) + (size_t)platform->unequal.pairs;
+}
+
 size_t sim_segment(const struct sim_request *request)
 {
     return request->platform->whole_messages ? 0 : request->segment;

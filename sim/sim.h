@@ -42,14 +42,17 @@ struct sim_request {
     bool out_of_place;              /* the output has its own buffer */
     bool events_only;               /* never use the fast engine */
     uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
-    const int *site_of; /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
-    /* The times when the sim_ports() ports become free, which a simulation reads and advances. NULL = all are free. */
+    const int *site_of;     /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
+    const int *node_number; /* the platform's number of each node; NULL = the layout's. It needs `site_of`. */
+    /* The times when the sim_resources() become free, which a simulation reads and advances. NULL = all are free. */
     double *port_free_s;
     struct sim_progress progress;
 };
 
 /* Return the number of ports. Each worker, node and site has one for sending and one for receiving. */
 size_t sim_ports(const struct layout *layout);
+/* Return the number of ports and of the platform's pairs, which are numbered after them. */
+size_t sim_resources(const struct platform *platform, const struct layout *layout);
 /* Return the request's segment size, or 0 if the platform sends whole messages. */
 size_t sim_segment(const struct sim_request *request);
 
