@@ -34,8 +34,8 @@ struct copy {
 
 struct reader {
     struct lines lines;
-    struct copy *copy;  /* [chunk * workers + worker] */
-    int *messages;      /* of each chunk so far */
+    struct copy *copy; /* [chunk * workers + worker] */
+    int *messages;     /* of each chunk so far */
     uint32_t *sent_in; /* each worker's latest round with a send, counted from 1 */
 };
 

@@ -261,7 +261,7 @@ static enum status compare_traffic(const struct subject *s, struct bench_row *ro
 
 static enum status predict(const struct subject *s, struct bench_row *row)
 {
-    if (s->settings->platform == NULL || s->library.external != NULL)
+    if (s->settings->platform == NULL)
         return STATUS_OK;
     const struct sim_request request = {.platform = s->settings->platform,
                                         .layout = &s->worker->layout,
@@ -270,6 +270,10 @@ static enum status predict(const struct subject *s, struct bench_row *row)
                                         .overlap_reduction = true,
                                         .wire = is_encoded(s->settings) ? s->settings->wire : NULL};
     double total_s = 0;
+    if (spec_is_exact(s->spec))
+        TRY(sim_bound(&request, s->count, dtype_size(s->settings->dtype), &row->bound));
+    if (s->library.external != NULL)
+        return STATUS_OK;
     for (size_t k = 0; k < s->period; k++) {
         struct sim_result result;
         TRY(sim_time(&request, s->shape[k], s->count, dtype_size(s->settings->dtype), &result));
@@ -336,7 +340,8 @@ static struct bench_row row_for(const struct subject *s)
                             .count = s->count,
                             .settings = s->settings,
                             .half = {none, none},
-                            .predicted_s = NAN};
+                            .predicted_s = NAN,
+                            .bound = {.time_s = NAN}};
     if (s->decided.length > 0)
         row.decided = text_string(&s->decided);
     row.decision_changed = strcmp(text_string(&s->decided), text_string(&s->decided_before)) != 0;

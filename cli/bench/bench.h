@@ -10,7 +10,7 @@
 #include "base/dtype.h"
 #include "base/formats/json.h"
 #include "cli/worker/worker.h"
-#include "sim/platform.h"
+#include "sim/invent/bound.h"
 
 enum bench_format { BENCH_NCCL, BENCH_OSU, BENCH_CSV, BENCH_JSON };
 
@@ -66,6 +66,7 @@ struct bench_row {
     size_t schedule_bytes, schedule_messages; /* expected from the schedule, maximum over workers */
     struct codec_statistics wire;             /* encoding errors of one call on random input */
     double predicted_s;                       /* simulated time; NAN without --platform */
+    struct bound bound;                       /* its time is NAN without --platform, and for inexact methods */
     const char *decided;                      /* the schedule chosen for this size (e.g. by `auto`), or NULL */
     bool decision_changed;                    /* `decided` differs from the previous row */
     bool has_files;

@@ -288,6 +288,8 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"schedule_bytes", count_json(row->counted, row->schedule_bytes)},
         {"schedule_messages", count_json(row->counted, row->schedule_messages)},
         {"predicted_us", json_number(row->predicted_s * 1e6)},
+        {"bound_us", json_number(row->bound.time_s * 1e6)},
+        {"bound_link", json_name(isfinite(row->bound.time_s) ? row->bound.link : NULL)},
         {"refused", json_name(row->refused)},
         {"equal_bits", answer_json(half->equal_bits)},
         {"deterministic", answer_json(half->deterministic)},
@@ -341,6 +343,8 @@ static void print_text(const struct bench_row *row)
         osu_row(row);
     else
         nccl_row(row);
+    if (row->bound.time_s > 0)
+        printf("# bound on this platform: %.2f us, set by %s\n", row->bound.time_s * 1e6, row->bound.link);
     print_repeats(row);
     print_overflows(row);
 }
