@@ -553,6 +553,11 @@ void channel_host(const struct channel *channel, bool other_end, char *text, siz
         (void)snprintf(text, bytes, "%s", host);
 }
 
+double channel_round_trip(const struct channel *channel)
+{
+    return address_round_trip(channel->fd);
+}
+
 enum status channel_goodbye(struct channel *channel)
 {
     TRY(channel_check(channel));

@@ -414,6 +414,11 @@ void job_control_addresses(const struct job *job, char *own, char *server, size_
     channel_host(job->channel, true, server, bytes);
 }
 
+double job_round_trip(const struct job *job)
+{
+    return job->channel != NULL ? channel_round_trip(job->channel) : (double)INFINITY;
+}
+
 enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all)
 {
     if (bytes > CONTROL_GATHER_BYTES)

@@ -102,6 +102,8 @@ double job_deadline(const struct job *job);  /* seconds */
 int job_universe(const struct job *job);
 /* The numeric IP addresses of this worker's end of the control connection and of the server's, or "" without one. */
 void job_control_addresses(const struct job *job, char *own, char *server, size_t bytes);
+/* The shortest round trip of that connection so far, in seconds, or INFINITY without one. */
+double job_round_trip(const struct job *job);
 
 /* Gather `bytes` (at most 64 KiB) from every worker, in rank order. Returns STATUS_MISMATCH if the sizes differ or a
  * worker has left, and STATUS_PEER_LOST if one has died. Returns STATUS_TIMEOUT and ends the job if a worker misses the

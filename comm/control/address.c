@@ -3,6 +3,7 @@
 #include "comm/control/address.h"
 
 #include <errno.h>
+#include <math.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
@@ -113,6 +114,15 @@ void address_tune(int fd)
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &probe, sizeof probe);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unanswered, sizeof unanswered);
+}
+
+double address_round_trip(int fd)
+{
+    enum { MIN_RTT = 37 }; /* the place of tcpi_min_rtt, which Linux has since 4.6 and glibc's struct tcp_info lacks */
+    uint32_t info[MIN_RTT + 1];
+    socklen_t bytes = sizeof info;
+    const bool known = getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, &bytes) == 0 && bytes == sizeof info;
+    return known && info[MIN_RTT] != UINT32_MAX ? info[MIN_RTT] * 1e-6 : (double)INFINITY;
 }
 
 /* Detect a socket that has connected to itself. This happens if the kernel picks the target port as source port. */

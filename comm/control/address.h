@@ -30,6 +30,8 @@ int address_listen(const struct addrinfo *address, int *fd);
 int address_connect(const struct addrinfo *list, uint64_t deadline, int *fd);
 /* Enable TCP_NODELAY and keepalive, so that reads fail within seconds when the peer becomes unreachable. */
 void address_tune(int fd);
+/* Return the shortest round trip that the kernel has seen on a TCP connection, in seconds, or INFINITY if it cannot tell. */
+double address_round_trip(int fd);
 /* Wait for poll() `events` or an error on the socket. Returns false once the deadline has passed. */
 bool address_wait(int fd, short events, uint64_t deadline);
 

@@ -15,6 +15,7 @@ struct host_facts {
     uint64_t shared_memory; /* free bytes in /dev/shm */
     uint64_t may_write;     /* `ulimit -f` allows a file of TRANSPORT_SHM_BYTES */
     uint64_t has_key;       /* `key` is in use in this process, not just a proposal */
+    double round_trip_s;    /* to the control server */
     char key[FABRIC_KEY_BYTES];
     char unloaded[224]; /* why libfabric could not be loaded, or "" */
 };
@@ -32,6 +33,7 @@ struct survey {
     bool one_network; /* all workers reach each other on the loopback interface */
     bool all_net;     /* all workers have the `net` provider; false if the request rules out TCP */
     uint64_t shared_memory;
+    double round_trip_s; /* the longest */
 };
 
 /* A process keeps its key. Only a job that contains all later ones may therefore choose it. */
@@ -57,6 +59,8 @@ static void survey_read(const struct host_facts *all, int size, struct survey *r
             result->one_network = false;
         if (all[i].shared_memory < result->shared_memory)
             result->shared_memory = all[i].shared_memory;
+        if (all[i].round_trip_s > result->round_trip_s)
+            result->round_trip_s = all[i].round_trip_s;
     }
 }
 
@@ -68,6 +72,7 @@ static enum status survey_hosts(struct job *job, struct libfabric *fi, struct su
     if (fabric_load(job, fi) < 0)
         (void)snprintf(mine.unloaded, sizeof mine.unloaded, "%s", status_message());
     mine.has_key = fabric_propose_key(mine.key);
+    mine.round_trip_s = job_round_trip(job);
     host_identify(&mine.identity);
     TRY(NEW(all, (size_t)size));
     enum status status = job_allgather(job, &mine, sizeof mine, all);
@@ -157,7 +162,7 @@ static void plan_add(struct fabric_plan *plan, const struct survey *survey, cons
         choice.name = name;
     }
     if (!survey->one_network)
-        fabric_tune_for_links(&choice);
+        fabric_tune_for_links(&choice, survey->round_trip_s);
     choice.with_node = choice.with_node || with_node;
     plan->choice[plan->choices++] = choice;
 }

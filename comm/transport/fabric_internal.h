@@ -156,8 +156,9 @@ const struct fabric_choice *fabric_named(const char *name);
 struct fabric_choice fabric_raw(const char *provider);
 /* Return the settings of libfabric's plain TCP provider, which is `net` before version 1.18. */
 struct fabric_choice fabric_plain_tcp(const struct libfabric *fi);
-void fabric_tune_for_links(struct fabric_choice *choice); /* for sockets between hosts */
-enum status fabric_unknown(const char *name);             /* returns STATUS_USAGE and suggests a name */
+/* Adapt a choice to sockets between hosts, whose longest round trip to the control server takes `round_trip_s`. */
+void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s);
+enum status fabric_unknown(const char *name); /* returns STATUS_USAGE and suggests a name */
 /* Call fi_getinfo() for a provider and an optional source address. If nothing matches, this succeeds with an empty list.
  * Release the list with fi_freeinfo(). */
 enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source,

@@ -27,6 +27,11 @@
 #define LINK_WINDOW 32
 #define LINK_AHEAD 2 /* limit on sends in flight per peer, so that control messages don't queue behind much data */
 
+/* Data beyond what a round trip needs only waits in queues, where it delays the acknowledgements of the other direction.
+ * This window of 1 MiB lasts for this round trip at 80 Gbit/s, which is more than one TCP connection carries. */
+#define NEAR_WINDOW 8
+#define NEAR_SECONDS 100e-6
+
 /* Up to this size an eager copy is cheaper than a rendezvous, which costs a round trip and wakes both ends. */
 #define NET_EAGER (((size_t)64 << 10) + WIRE_HEADER_BYTES)
 
@@ -102,12 +107,12 @@ struct fabric_choice fabric_plain_tcp(const struct libfabric *fi)
     return choice;
 }
 
-void fabric_tune_for_links(struct fabric_choice *choice)
+void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s)
 {
     if (choice->family != FAMILY_IP || choice->segment == 0)
         return;
     choice->segment = LINK_SEGMENT;
-    choice->window = LINK_WINDOW;
+    choice->window = round_trip_s <= NEAR_SECONDS ? NEAR_WINDOW : LINK_WINDOW;
     choice->ahead = LINK_AHEAD;
 }
 
