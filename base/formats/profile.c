@@ -17,6 +17,7 @@ struct reading {
     struct lines lines;
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
+    bool has_batch;
     int model_line, device_line, step_line, layer_line, scaling_line;
 };
 
@@ -27,7 +28,7 @@ static enum status read_model(struct reading *reading)
         {.key = "parameters", .dimension = "", .min = 1, .max = LARGEST_COUNT, .whole = true},
         {.key = "classes", .dimension = "", .min = 1, .max = 1e9, .whole = true, .optional = true},
         {.key = "image_size", .dimension = "", .min = 1, .max = 1e6, .whole = true, .optional = true},
-        {.key = "batch", .dimension = "", .min = 1, .max = 1e6, .whole = true, .optional = true},
+        {.key = "batch", .dimension = "", .min = 0, .max = 1e6, .whole = true, .optional = true},
     };
     TRY(lines_once(&reading->lines, &reading->model_line, "model"));
     TRY(lines_word(&reading->lines, 1, "name", profile->model, sizeof profile->model));
@@ -36,6 +37,7 @@ static enum status read_model(struct reading *reading)
     profile->classes = (int)fields[1].value;
     profile->image_size = (int)fields[2].value;
     profile->batch = (int)fields[3].value;
+    reading->has_batch = fields[3].given;
     return STATUS_OK;
 }
 
@@ -125,12 +127,13 @@ static enum status read_line(struct reading *reading)
                       "unknown word \"%s\": a profile has lines of model, device, step, layer and scaling", word);
 }
 
-static enum status check_layers(const struct profile *profile, const char *name)
+static enum status check_layers(const struct reading *reading, const char *name)
 {
+    const struct profile *profile = reading->profile;
     size_t parameters = 0;
     for (size_t i = 0; i < profile->layers; i++)
         parameters += profile->layer[i].parameters;
-    if (profile->batch == 0)
+    if (!reading->has_batch)
         return fail(STATUS_FORMAT, "%s has layer times but no batch size: add batch= to the model line", name);
     if (parameters != profile->parameters)
         return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree", name,
@@ -149,7 +152,7 @@ static enum status check_whole(const struct reading *reading)
     if (!profile->affine && profile->layers == 0)
         return fail(STATUS_FORMAT, "%s has no times: add a step line or layer lines", name);
     if (!profile->affine)
-        TRY(check_layers(profile, name));
+        TRY(check_layers(reading, name));
     double forward_s, backward_s;
     profile_times(profile, 1, &forward_s, &backward_s, NULL);
     if (!(forward_s + backward_s > 0))
@@ -190,7 +193,7 @@ void profile_release(struct profile *profile)
 void profile_times(const struct profile *profile, int batch, double *forward_s, double *backward_s, bool *scaled)
 {
     if (scaled != NULL)
-        *scaled = !profile->affine && batch != profile->batch;
+        *scaled = !profile->affine && profile->batch > 0 && batch != profile->batch;
     if (profile->affine) {
         double step_s = profile->fixed_s + profile->per_image_s * batch;
         *backward_s = step_s * profile->backward_share;

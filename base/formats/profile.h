@@ -19,7 +19,7 @@ struct profile_layer {
 struct profile {
     char model[32], device[128];
     size_t parameters;
-    int classes, image_size, batch; /* 0 = not given */
+    int classes, image_size, batch; /* 0 = not given; layer times then hold for any batch size */
     /* If true, the step time is fixed_s + batch * per_image_s. If false, it is the sum of the layer times. */
     bool affine;
     double fixed_s, per_image_s, backward_share;

@@ -147,6 +147,19 @@ Test(profile, layers_agree_with_the_model)
     expect_refused("add batch= to the model line", "model a parameters=300\n" DEVICE LAYERS);
 }
 
+Test(profile, layers_of_batch_0_do_not_scale)
+{
+    struct profile profile;
+    double forward_s, backward_s;
+    bool scaled = true;
+    cr_assert_eq(profile_parse("model a parameters=3 batch=0\n" DEVICE "layer b parameters=3 forward=1s backward=2s\n",
+                               "file", &profile),
+                 STATUS_OK);
+    profile_times(&profile, 32, &forward_s, &backward_s, &scaled);
+    cr_expect(forward_s == 1 && backward_s == 2 && !scaled);
+    profile_release(&profile);
+}
+
 Test(profile, refuses_overlong_input)
 {
     char text[2 * LINE_BYTES + 64];
