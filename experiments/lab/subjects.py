@@ -287,7 +287,7 @@ class Script(Subject):
         self.profile = probe(more)[1] / "profile.txt"
         self.options.update({"pass": second[0]["pass_s"], "ready": ",".join(second[0]["ready"].split())})
         self.score = "evaluation" if any(row["evaluation"] for row in second) else "training_loss"
-        count = re.findall(r"parameters=(\d+)", self.profile.read_text(encoding="utf-8"))[-1]
+        count = re.findall(r"parameters=(\d+)", self.profile.read_text(encoding="utf-8"))[0]
         self.title = (f"Learnt and timed: {' '.join([os.path.basename(self.words[0]), *self.words[1:]])}, {int(count):,} "
                       f"parameters, {1e3 * float(second[0]['pass_s']):g} ms per pass ({second[0]['pass_source']})")  # fmt: skip
 

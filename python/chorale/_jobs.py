@@ -19,9 +19,11 @@ from ._record import IN_METHOD, IN_SCRIPT, WARM_STEPS
 from ._run import Run
 
 DEADLOCK_SECONDS = 30
+ENDING_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 GRACE_SECONDS = 1  # After a failure, the worker that caused it has so long to say why.
 LEAST_FREE_BYTES = 64 << 20
 POLL_SECONDS = 0.1
+_FRAME = re.compile(r"\s*(frame )?#\d+")  # The stack of a C++ error would hide its message.
 
 
 def free_bytes() -> int:
@@ -99,6 +101,17 @@ class Job:
         return (f"worker {kinds.index(IN_METHOD)} waits in the method, and worker {kinds.index(IN_SCRIPT)} in a collective "
                 "of the script: give all workers the same number of steps and exchanges")
 
+    def delay(self) -> str:
+        """Name the worker that holds up the others, if there is one."""
+        for rank, process in enumerate(self.processes):
+            with contextlib.suppress(OSError):
+                if Path(f"/proc/{process.pid}/stat").read_text(errors="replace").rpartition(") ")[2][:1] == "T":
+                    return f" (worker {rank} is stopped: continue it with kill -CONT {process.pid})"
+        places, seconds = self._seen[0], time.monotonic() - self._seen[1]
+        if any(places) and not all(places) and seconds > DEADLOCK_SECONDS:
+            return f" (the others have waited {duration(seconds)} for worker {places.index(0)})"
+        return ""
+
     def receive(self, show: Callable[[str], None]) -> bool:
         """Read what the workers have written, and return whether the job has ended."""
         codes, now = [process.exitcode for process in self.processes], time.monotonic()
@@ -137,7 +150,8 @@ class Job:
         for rank, code in enumerate(codes):
             if code is not None and (code < 0 or not failure) and (code or rank not in self.run.ended):
                 errors = self._folder / f"errors{rank}"
-                tail = errors.read_text(errors="replace").splitlines()[-10:] if errors.exists() else []
+                lines = errors.read_text(errors="replace").splitlines() if errors.exists() else []
+                tail = [line for line in lines if line and not _FRAME.match(line)][-10:]
                 return None, "\n".join([
                     f"worker {rank} was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
                     if code == -signal.SIGKILL else
@@ -164,7 +178,7 @@ class Queue:
     def status(self) -> str:
         text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting) + self.later} done"
         length = max(job.run.declared or 0 for job in self.running) or max([0] + [job.run.steps for job in self.ended])
-        pace = max(job.step_seconds for job in self.running)
+        pace = 0 if any(job.delay() for job in self.running) else max(job.step_seconds for job in self.running)
         if length and pace:
             lanes = [max(0, length - job.run.steps) for job in self.running]
             for _ in range(len(self.waiting) + self.later):
@@ -172,7 +186,7 @@ class Queue:
             text += f", about {duration(max(lanes) * pace)} left"
         elif pace:
             text += ", time left unknown without --steps"
-        return text + "".join(f"; {job.name} at step {job.run.steps}" for job in self.running)
+        return text + "".join(f"; {job.name} at step {job.run.steps}{job.delay()}" for job in self.running)
 
     def _clear(self) -> None:
         if self.line_is_open:
@@ -184,7 +198,7 @@ class Queue:
         print(line, flush=True)
 
     def _report(self) -> None:
-        if time.monotonic() < self.next_report or not any(job.run.steps > WARM_STEPS for job in self.running):
+        if time.monotonic() < self.next_report or not any(job.run.steps > WARM_STEPS or job.delay() for job in self.running):
             return
         self._clear()
         self.line_is_open = terminal = sys.stderr.isatty()
@@ -195,7 +209,7 @@ class Queue:
     @contextlib.contextmanager
     def _uninterrupted(self) -> Iterator[None]:
         """Delay Ctrl-C. Python's fork handlers would swallow it, or some processes would not be stopped."""
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
         try:
             yield
         finally:

@@ -3,12 +3,13 @@
 The training reports to `current`, which ignores everything on a real worker. _run.py reads the events.
 """
 import contextlib
+import functools
 import os
 import pickle
 import re
 import time
 from pathlib import Path
-from typing import Any, ContextManager, Iterator, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, ContextManager, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
 
 ALLREDUCE, BROADCAST, ALLGATHER, REDUCE_SCATTER, MIX = range(5)
 IN_METHOD, IN_SCRIPT = 1, 2  # where a worker waits for its peers
@@ -39,8 +40,8 @@ class Silence:
     def write(self, kind: str, *values: Any) -> None:
         pass
 
-    def opened(self, training: int, **facts: Any) -> None:
-        """A training begins, with the fields of _run.Part."""
+    def opened(self, training: int, trained: List[Any], model: Any, **facts: Any) -> None:
+        """A training of these parameters begins, with the other fields of _run.Part."""
 
     def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
         """The training has made `steps` steps, and its next pass is over."""
@@ -83,6 +84,7 @@ class Record(Silence):
     """
 
     simulates = True
+    times_gradients = False  # Only a profile needs their order.
 
     def __init__(self, path: Path, rank: int, purpose: str, places: Any) -> None:
         self.rank, self.purpose, self._places, self._entered = rank, purpose, places, 0
@@ -96,7 +98,12 @@ class Record(Silence):
         self._buckets: List[Tuple[Call, float]] = []
         self._in_bucket = self._backward_ended = False
         self._own_steps, self._waited = 0, 0.0
-        self._began = self._busy()
+        self._gradients: Dict[int, float] = {}
+        self._schedstat: Optional[int] = None
+        with contextlib.suppress(OSError):
+            self._schedstat = os.open("/proc/self/schedstat", os.O_RDONLY)
+        self._began = self._backward_began = self._step_began = self._busy()
+        self._updated = 0.0  # the optimizer's time since _step_began
 
     def write(self, kind: str, *values: Any) -> None:
         self._events.append((kind, *values))
@@ -107,12 +114,12 @@ class Record(Silence):
             self._file.write(pickle.dumps(events))
 
     def _busy(self) -> float:
-        """Return a clock that stands while the worker waits for its peers or for a free core."""
+        """Return a clock that stands while the worker waits for its peers or for a free core, and while a method works."""
         if self.rank or self._own_steps > TIMED_STEPS:
             return 0.0
         queued = 0
-        with contextlib.suppress(OSError, IndexError, ValueError), open("/proc/self/schedstat", "rb", 0) as file:
-            queued = int(file.read().split()[1])
+        with contextlib.suppress(OSError, IndexError, ValueError):
+            queued = int(os.pread(self._schedstat, 80, 0).split()[1]) if self._schedstat is not None else 0
         return time.perf_counter() - queued / 1e9 - self._waited
 
     @contextlib.contextmanager
@@ -131,10 +138,14 @@ class Record(Silence):
     def waiting(self, place: int = 0) -> ContextManager[None]:
         return contextlib.nullcontext() if self.waits else self._waiting(place)
 
-    def opened(self, training: int, **facts: Any) -> None:
+    def opened(self, training: int, trained: List[Any], model: Any, **facts: Any) -> None:
         self.declared = self.declared or facts["declared"]
         if self.rank == 0:
-            self.write("opened", training, facts)
+            names = {id(p): name for name, p in model.named_parameters()}
+            tensors = {id(p): (names.get(id(p), "unnamed"), p.numel()) for p in trained}
+            self.write("opened", training, {**facts, "tensors": tensors})
+            for p in (p for p in trained if self.times_gradients and p.requires_grad):
+                p.register_hook(functools.partial(self._gradient, id(p)))
 
     def call(self, call: Call) -> None:
         if self.rank:
@@ -157,6 +168,20 @@ class Record(Silence):
         finally:
             self._in_bucket, self._backward_ended = False, last
 
+    def begin_backward(self) -> None:
+        self._gradients, self._backward_began = {}, self._busy()
+
+    def _gradient(self, key: int, _: Any) -> None:
+        """Backward has computed the gradient of the parameter with this id()."""
+        self._gradients[key] = self._busy() - self._backward_began
+
+    @contextlib.contextmanager
+    def updating(self) -> Iterator[None]:
+        """The optimizer's time belongs to the pass. The rest of a step depends on the method, so it does not."""
+        began = self._busy()
+        yield
+        self._updated += self._busy() - began
+
     def log(self, name: str, value: float) -> None:
         self.write("log", self.steps + bool(self.losses), name, value)
 
@@ -164,12 +189,14 @@ class Record(Silence):
         if lane in self._stepped or not self._stepped:
             now = self._busy()
             if self.rank == 0 and self._own_steps <= TIMED_STEPS:
-                self.write("pass", now - self._began, [self._buckets[-1][1] - at for _, at in self._buckets])
+                self.write("pass", now - self._began, [self._buckets[-1][1] - at for _, at in self._buckets], self._gradients)
+            self._gradients = {}
             self.steps = (self.steps if self._stepped else steps) + (not asynchronous)
             self._began, self._stepped, self._own_steps = now, set(), self._own_steps + 1
         self._stepped.add(lane)
+        self._step_began, self._updated = self._busy(), 0.0
         if self.losses:
-            self.write("loss", self.steps + asynchronous, sum(map(float, self.losses)))
+            self.write("loss", self.steps + asynchronous, sum(map(float, self.losses)), len(self.losses))
         if self._buckets:
             self.write("buckets", self.steps, [call for call, _ in self._buckets])
         self._events += [("call", self.steps, call) for call in self._calls]
@@ -179,6 +206,8 @@ class Record(Silence):
 
     def end_step(self, steps: Optional[int] = None) -> None:
         self.steps = steps or self.steps
+        self._waited += self._busy() - self._step_began - self._updated
+        self._step_began, self._updated = self._busy(), 0.0
         enough = self.purpose == "memory" or (self.purpose == "trial" and self.declared and self._own_steps >= TRIAL_STEPS)
         with self.waiting():
             if self.rank == 0:

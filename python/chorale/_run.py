@@ -6,9 +6,8 @@ import statistics
 from typing import Any, DefaultDict, Dict, List, Optional, Sequence, Tuple
 
 from . import _turns
+from ._profile import BACKWARD_SHARE, Pass
 from ._record import ALLREDUCE, MIX, Call
-
-BACKWARD_SHARE = 2 / 3  # of a pass that was not measured
 
 
 @dataclasses.dataclass
@@ -25,7 +24,7 @@ class Part:
     meetings: Optional[str]
     declared: Optional[int]  # the length of the loop
     first_step: int  # more than 0 after a resume
-    counts: Dict[int, int]  # the elements of each whole parameter, by a key that all parts share
+    tensors: Dict[int, Tuple[str, int]]  # the name and the elements of each whole parameter, by a key that all parts share
     steps: List[int] = dataclasses.field(default_factory=list)  # the steps of the run in which it stepped
 
 
@@ -49,6 +48,7 @@ class Run:
 
     def __init__(self, workers: int) -> None:
         self.workers, self.steps, self.private_bytes, self.has_enough = workers, 0, 0, False
+        self.backwards = 0  # the most calls of backward() in one pass
         self.parts: Dict[int, Part] = {}
         self.evaluations: Dict[int, float] = {}
         self.failures: List[Tuple[bool, float, Optional[str], str]] = []  # is a symptom, time, status, text
@@ -57,7 +57,7 @@ class Run:
         self._logs: DefaultDict[str, DefaultDict[int, list]] = collections.defaultdict(lambda: collections.defaultdict(list))
         self._calls: DefaultDict[int, List[Call]] = collections.defaultdict(list)
         self._buckets: DefaultDict[int, List[Call]] = collections.defaultdict(list)
-        self._passes: List[Tuple[float, List[float]]] = []
+        self._passes: List[Pass] = []
 
     def add(self, rank: int, kind: str, *values: Any) -> None:
         if kind == "opened":
@@ -68,6 +68,7 @@ class Run:
             self.steps, = values
         elif kind == "loss":
             self._losses[values[0]].append((rank, values[1]))
+            self.backwards = max(self.backwards, values[2])
         elif kind == "log":
             self._logs[values[1]][values[0]].append((rank, values[2]))
         elif kind == "evaluation":
@@ -78,7 +79,7 @@ class Run:
             self._calls[values[0]] += self._buckets[values[0]]  # Only one backward of a step overlaps.
             self._buckets[values[0]] = values[1]
         elif kind == "pass":
-            self._passes.append((values[0], values[1]))
+            self._passes.append(Pass(*values))
         elif kind == "memory":
             self.private_bytes = max(self.private_bytes, values[0])
         elif kind == "failure":
@@ -92,8 +93,12 @@ class Run:
         return next(iter(self.parts.values()))
 
     @property
+    def tensors(self) -> Dict[int, Tuple[str, int]]:
+        return {key: tensor for part in self.parts.values() for key, tensor in part.tensors.items()}
+
+    @property
     def parameters(self) -> int:
-        return sum({key: count for part in self.parts.values() for key, count in part.counts.items()}.values())
+        return sum(count for _, count in self.tensors.values())
 
     @property
     def declared(self) -> Optional[int]:
@@ -108,18 +113,18 @@ class Run:
 
     # ---- the pass ----
 
-    def _warm_passes(self) -> List[Tuple[float, List[float]]]:
+    def warm_passes(self) -> List[Pass]:
         """The first pass includes the start of the script."""
         return self._passes[2:] or self._passes[-1:]
 
     def pass_seconds(self) -> Optional[float]:
-        return statistics.median_low(seconds for seconds, _ in self._warm_passes()) if self._passes else None
+        return statistics.median_low(each.seconds for each in self.warm_passes()) if self._passes else None
 
     def ready(self) -> Optional[List[float]]:
         """The work after the last bucket cannot hide an exchange, so it counts as the start of the next pass."""
-        count = len(self._passes[-1][1]) if self._passes else 0
+        count = len(self._passes[-1].leads) if self._passes else 0
         shares = [[max(0.0, 1 - lead / seconds) for lead in leads]
-                  for seconds, leads in self._warm_passes() if len(leads) == count and seconds > 0]
+                  for seconds, leads, _ in self.warm_passes() if len(leads) == count and seconds > 0]
         return [round(statistics.median_low(column), 3) for column in zip(*shares)] if count > 1 and shares else None
 
     # ---- times ----

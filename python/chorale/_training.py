@@ -108,7 +108,7 @@ class Training:
         _record.current.opened(self.number, name=engine.name, wire=engine.wire, clock=engine.clock, start=start,
                                sizes=self.replica.sizes, replicas=len(self.ranks), spacing=_job.spacing(self.ranks),
                                meetings=engine.meetings, declared=self.length, first_step=self.steps - self.inherited,
-                               counts={id(p): p.numel() for p in self.replica.trained})
+                               trained=self.replica.trained, model=self.replica.model)
         if len(unfinished) > 1 or self.inherited:
             return
         if any(p.is_cuda for p in self.replica.trained):

@@ -19,7 +19,9 @@ import torch.distributed as dist
 from torch import Tensor
 
 from . import Error, PeerLost, _collectives, _job, _record, _sharded, _takeover
+from ._jobs import ENDING_SIGNALS
 from ._patch import around
+from ._replica import Replica
 
 _PR_SET_PDEATHSIG = 1
 
@@ -47,9 +49,11 @@ def _isolate(launcher: int, output: Optional[int], errors: Optional[Path]) -> No
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != launcher:
         os._exit(1)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    for number in ENDING_SIGNALS[1:]:
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.SIG_DFL)
     signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT, signal.SIGTERM])
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDING_SIGNALS)
     atexit._clear()
     multiprocessing.set_start_method(None, force=True)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -59,8 +63,21 @@ def _isolate(launcher: int, output: Optional[int], errors: Optional[Path]) -> No
     sys.stdout, sys.stderr = (open(number, "w", 1, errors="backslashreplace", closefd=False) for number in (1, 2))
 
 
-def _watch_losses(record: _record.Record) -> None:
+def _watch_passes(record: _record.Record) -> None:
     scaled: Dict[str, Any] = {}  # GradScaler's last result, its input and its factor
+    weight = 1.0  # If FSDP sums the workers' gradients, each worker's loss is only a share of the script's.
+
+    def divides(original: Callable, module: Any, factor: float) -> None:
+        nonlocal weight
+        original(module, factor)
+        state = module._get_fsdp_state()
+        for group in filter(None, getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]):
+            weight = group.mesh_info.mesh.size() / factor
+
+    modules = getattr(sys.modules.get("torch.distributed.fsdp"), "FSDPModule", None)
+    for name in "set_gradient_divide_factor", "set_reduce_scatter_divide_factor":
+        if hasattr(modules, name):
+            around(modules, name)(divides)
 
     @around(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler, "scale")
     def scale(original: Callable, scaler: Any, outputs: Any) -> Any:
@@ -71,10 +88,16 @@ def _watch_losses(record: _record.Record) -> None:
     @around(Tensor, "backward")
     def backward(original: Callable, loss: Tensor, *arguments: Any, **named: Any) -> Any:
         if loss.numel() == 1:
-            record.losses.append(scaled["loss"].detach().clone() if loss is scaled.get("result") else
-                                 loss.detach() / scaled.get("factor", 1))
+            record.losses.append(weight * (scaled["loss"].detach() if loss is scaled.get("result") else
+                                           loss.detach() / scaled.get("factor", 1)))
         scaled.clear()
+        record.begin_backward()
         return original(loss, *arguments, **named)
+
+    @around(Replica, "step")
+    def update(original: Callable, *arguments: Any, **named: Any) -> Any:
+        with record.updating():
+            return original(*arguments, **named)
 
 
 def _watch_groups(purpose: str) -> None:
@@ -133,7 +156,7 @@ def main(settings: _job.Settings, command: Sequence[str], module: bool, purpose:
     try:
         _takeover.install()
         _collectives.watch()
-        _watch_losses(record)
+        _watch_passes(record)
         _watch_groups(purpose)
         _seed(rank)
         _takeover.run(command, module)

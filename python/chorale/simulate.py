@@ -11,6 +11,7 @@ A script that runs under torchrun with DDP or FSDP2 needs no change. Any other s
 import argparse
 import contextlib
 import functools
+import itertools
 import math
 import os
 import re
@@ -22,12 +23,12 @@ import time
 from pathlib import Path
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set
 
-from . import Error, _command, _curves, _jobs, _turns
-from .plots import canvas, simulate_figure
-from ._run import BACKWARD_SHARE, Run, Timing
+from . import Error, _command, _curves, _jobs, _profile, _turns
+from .plots import canvas, runs, simulate_figure
+from ._run import Run, Timing
 
 _UNITS = {"": 1, "m": 1e3, "milli": 1e3, "u": 1e6, "\u03bc": 1e6, "micro": 1e6, "n": 1e9, "nano": 1e9, "min": 1 / 60}
-_SIZES = {"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "t": 1e12, "ki": 2**10, "mi": 2**20, "gi": 2**30, "ti": 2**40}
+_SIZES = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
 _UNMEASURED_WORKERS = 4  # So few start without an estimate of their memory, which would run the script once more.
 _STAND_IN: Dict[str, Any] = dict(sizes=[64] * 256, steps=100)  # Options are checked with this model, before the script runs.
 
@@ -55,7 +56,7 @@ def _bytes(text: str) -> int:
     found = re.fullmatch(r"(\d+\.?\d*) ?([kmgt]i?|)b?", text.strip().lower())
     if not found or not float(found[1]):
         raise argparse.ArgumentTypeError(f"{text!r} is not a size such as 8GiB")
-    return round(float(found[1]) * _SIZES[found[2]])
+    return round(float(found[1]) * _SIZES[found[2][:1]])
 
 
 def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
@@ -77,7 +78,8 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     add("--seed", type=_command.positive, default=1, help="seed of random partners and delays, not of the script (default 1)")
     add("--figure", type=Path, metavar="FILE", help="figure of the loss against time and bytes: .pdf, .png or .svg")
     add("--csv", type=Path, metavar="FILE", help="table of all steps (default: beside the figure, or simulated.csv)")
-    add("--profile-out", type=Path, metavar="FILE", help="write the model's size and its pass, for chorale sim and plan")
+    add("--profile-out", type=Path, metavar="FILE",
+        help="write the pass and the order of its gradients, for chorale sim and plan")
     add("--jobs", type=_command.positive, metavar="N", help="most trainings at once, if memory allows (default: fill the cores)")
     add("--memory", type=_bytes, metavar="SIZE", help="most memory for one training, such as 8GiB (default: all that is free)")
     options = parser.parse(argv)
@@ -130,15 +132,38 @@ def _plan(options: argparse.Namespace) -> List[_Task]:
 
 
 def _work(settings: Any, options: argparse.Namespace, purpose: str, folder: str, *place: Any) -> None:
-    from . import _worker
-    settings.folder = folder
+    from . import _record, _worker
+    settings.folder, _record.Record.times_gradients = folder, bool(options.profile_out)
     _worker.main(settings, options.command, options.module, purpose, *place)
+
+
+class _Files:
+    """Writes files whole or not at all. An earlier command's results are renamed, not replaced."""
+
+    def __init__(self) -> None:
+        self.written: List[Path] = []
+
+    def write(self, path: Path, text: str) -> None:
+        data, target = text.encode(errors="surrogateescape"), path.resolve()
+        try:
+            if path not in self.written and target.is_file() and target.stat().st_size and target.read_bytes() != data:
+                names = (target.with_suffix(f".{number}{target.suffix}") for number in itertools.count(1))
+                kept = target.rename(next(name for name in names if not os.path.lexists(name)))
+                _note(f"the earlier {path} is now {kept.name}")
+            if target.exists() and not target.is_file():  # such as /dev/stdout
+                path.write_bytes(data)
+            else:
+                runs.write(target, data)
+        except OSError as error:
+            raise OSError(f"cannot write {path}: {error.strerror}: free some space, or choose another path") from None
+        self.written += [path] * (path not in self.written)
 
 
 class _Study:
     """Runs the trainings. The CSV file is written after each, so a later crash loses nothing.
 
-    An asynchronous training needs the pass and the length of the loop, so it waits until another has shown them.
+    All trainings wait until the first has measured the pass, unless it is given. An asynchronous one also needs the
+    length of the loop.
     """
 
     def __init__(self, options: argparse.Namespace, tasks: List[_Task]) -> None:
@@ -147,7 +172,8 @@ class _Study:
         self.source = "given" if options.pass_seconds else "measured"
         self.length: Optional[int] = options.steps
         self.curves: List[_curves.Curve] = []
-        self.parameters, self.files, self.failed = 0, [options.csv], False
+        self.parameters, self.backwards, self.files, self.failed = 0, 0, _Files(), False
+        self.profiled: Optional[Run] = None
         self.starts: Set[int] = set()
 
     def _job(self, task: _Task, purpose: str = "training") -> _jobs.Job:
@@ -185,6 +211,8 @@ class _Study:
 
     def _learn(self, run: Run, complete: bool) -> None:
         timing, seconds, ready = self.timing, run.pass_seconds(), run.ready()
+        if seconds and not self.profiled:
+            self.profiled = run
         if complete and run.parts:
             self.length = self.length or run.declared or run.steps - run.first.first_step
         if self.source == "given" or not seconds or (timing.pass_seconds and (timing.ready or not ready)):
@@ -216,22 +244,25 @@ class _Study:
                 remaining.append(platform)
         self.curves.sort(key=lambda curve: (options.platforms.index(curve.platform), options.methods.index(curve.method)))
         if run.steps:
-            self.parameters = self.parameters or run.parameters
+            self.parameters, self.backwards = self.parameters or run.parameters, max(self.backwards, run.backwards)
             self.starts.add(run.first.start)
         if self.parameters:
-            _curves.write_csv(options.csv, self.curves, dict(
+            self.files.write(options.csv, _curves.csv_text(self.curves, dict(
                 workers=options.workers, pass_s=self.timing.pass_seconds, pass_source=self.source, inject=options.inject,
-                seed=options.seed, script=shlex.join(options.command), ready=" ".join(map(str, self.timing.ready or ()))))
+                seed=options.seed, script=shlex.join(options.command), ready=" ".join(map(str, self.timing.ready or ())))))
         if run.steps and run.first.meetings:
-            self.files.append(options.csv.with_suffix("." + re.sub(r"[^\w.=-]+", "_", job.name) + ".meetings.txt"))
-            self.files[-1].write_text(run.first.meetings)
+            name = re.sub(r"[^\w.=-]+", "_", job.name)
+            self.files.write(options.csv.with_suffix(f".{name}.meetings.txt"), run.first.meetings)
         return remaining
 
     def _release(self, queue: _jobs.Queue) -> None:
         """Queue the tasks that can start. If none can, a trial without exchanges measures the script."""
-        knows = self.timing.pass_seconds and self.length
-        queue.waiting += [self._job(task) for task in self.tasks if knows or not task.asynchronous]
-        self.tasks = [task for task in self.tasks if task.asynchronous and not knows]
+        from . import _job
+        ready = [task for task in self.tasks if not task.asynchronous or (self.timing.pass_seconds and self.length)]
+        if not self.timing.pass_seconds:  # Only synchronous DDP shows its buckets. The options' order must not matter.
+            ready = sorted(ready, key=lambda task: (not _job.allreduce_of(task.method), task.method))[:1]
+        queue.waiting += map(self._job, ready)
+        self.tasks = [task for task in self.tasks if task not in ready]
         queue.later = len(self.tasks)
         if self.tasks and not queue.waiting and not queue.running:
             queue.waiting.append(self._job(_Task("none", self.options.platforms), "trial"))
@@ -262,25 +293,23 @@ class _Study:
 
     def present(self) -> None:
         print(f"\n{self.title()}\n{_curves.table(self.curves)}\n")
-        print(textwrap.fill(f'"final" is the last {_curves.quantity(self.curves)}. {_curves.LIMITS}', 100), flush=True)
+        print(textwrap.fill(_curves.explanation(self.curves, self.backwards), 100), flush=True)
         if len(self.starts) > 1:
             _note("warning: the trainings started from different weights: one may have loaded another's checkpoint: "
                   "turn off resuming, and use a fixed seed")
         if not any(curve.evaluations or curve.logs for curve in self.curves):
             _note("the script has no evaluation: training losses favour workers that fit their own data: "
                   "call chorale.log(test_loss=...), or use Method(model, optimizer, evaluate=test_loss, every=20)")
-        if self.options.profile_out and self.timing.pass_seconds:
-            self.options.profile_out.write_text(
-                f"model script parameters={self.parameters}\n"
-                f"device a pass of {1e3 * self.timing.pass_seconds:g} ms ({self.source})\n"
-                f"step fixed={self.timing.pass_seconds!r}s per_image=0s backward={BACKWARD_SHARE:.3f}\n")
-            self.files.append(self.options.profile_out)
+        if self.options.profile_out and self.profiled and self.timing.pass_seconds:
+            self.files.write(self.options.profile_out, _profile.text(
+                self.profiled.warm_passes(), self.profiled.tensors, self.timing.pass_seconds, self.source))
         if self.options.figure and any(curve.values() or curve.logs for curve in self.curves):
             canvas.save(simulate_figure.figure(self.curves, self.title()), str(self.options.figure))
-            self.files.append(self.options.figure)
+            self.files.written.append(self.options.figure)
         elif self.options.figure:
             raise Error("cannot draw the figure: the script never calls loss.backward(): call chorale.log(loss=...)")
-        print(f"Wrote {', '.join(map(str, self.files))}")
+        if self.files.written:
+            print(f"Wrote {', '.join(map(str, self.files.written))}")
 
 
 def _simulate(options: argparse.Namespace) -> int:
@@ -309,18 +338,24 @@ def _simulate(options: argparse.Namespace) -> int:
     return int(study.failed)
 
 
+def _interrupt(number: int, _: Any) -> None:
+    raise KeyboardInterrupt(number)
+
+
 def main(argv: Optional[Sequence[str]] = None) -> int:
-    """Return 1 if a training failed or diverged, 2 for wrong options, and 130 after Ctrl-C."""
+    """Return 1 if a training failed or diverged, 2 for wrong options, and 128 plus the number of a signal that ends it."""
     with contextlib.suppress(ValueError):  # Only the main thread can do this.
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        for number in _jobs.ENDING_SIGNALS[1:]:
+            if signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores SIGHUP.
+                signal.signal(number, _interrupt)
     try:
         return _simulate(_parse(argv))
     except (Error, OSError) as error:
         _note(str(error))
         return 2 if isinstance(error, Error) and error.status != "script" else 1
-    except KeyboardInterrupt:
+    except KeyboardInterrupt as interrupt:
         _note("interrupted")
-        return 130
+        return 128 + (interrupt.args[0] if interrupt.args else signal.SIGINT)
 
 
 if __name__ == "__main__":

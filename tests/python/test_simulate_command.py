@@ -1,6 +1,8 @@
 """Tests `python3 -m chorale.simulate`: its options, processes, table, CSV file and figure."""
 import csv
+import errno
 import importlib.util
+import json
 import os
 import re
 import signal
@@ -113,7 +115,7 @@ class Command(unittest.TestCase):
     def test_script_without_evaluation(self):
         output = self.launch("-n 3 --pass=1 s.py", re.sub(", steps=.*", ")", SCRIPT))
         self.assertIn("evaluate=test_loss", output)
-        self.assertRegex(output, r"synchronous +6 +189000 ")
+        self.assertRegex(output, r"synchronous +6 +197400 ")
         self.assertEqual(self.column("training_loss"), [2100 * (100 - 2 * step) for step in range(6)])
 
     def test_failure_keeps_other_results(self):
@@ -139,6 +141,100 @@ class Command(unittest.TestCase):
                 return
             time.sleep(0.01)
         self.fail("the worker's child is alive")
+
+    def test_signals_give_their_code_and_leave_no_folder(self):
+        for number in signal.SIGTERM, signal.SIGHUP:
+            self.addCleanup(signal.signal, number, signal.signal(number, signal.SIG_DFL))
+            fault = f"os.kill(os.getppid(), {number:d}); time.sleep(200)"
+            with mock.patch.object(tempfile, "tempdir", str(self.folder)):
+                self.launch("-n 3 --method=local --pass=1 s.py", SCRIPT.replace("pass", fault), 128 + number)
+            self.assertEqual(os.listdir(self.folder), ["s.py"])
+
+    def test_stopped_worker_is_named(self):
+        def work(*_):
+            job = _jobs.Job("a", 3, lambda _, rank, *__: signal.raise_signal(signal.SIGSTOP) if rank == 1 else time.sleep(DEADLINE))
+            job.start()
+            os.waitid(os.P_PID, job.processes[1].pid, os.WSTOPPED | os.WNOWAIT)
+            text = job.delay()
+            job.stop(print)
+            return text
+        self.assertIn("worker 1 is stopped: continue it with kill -CONT", Job(1, work).results[0])
+
+    def test_earlier_results_are_kept(self):
+        for seconds in 1, 2, 3, 3:
+            self.launch(f"-n 3 --pass={seconds} s.py")
+        self.assertEqual({path.name: self.column("pass_s", path.name)[0] for path in self.folder.glob("*.csv")},
+                         {"simulated.1.csv": 1, "simulated.2.csv": 2, "simulated.csv": 3})
+
+    def test_full_disk_leaves_the_last_whole_table(self):
+        def replace(source, target, original=os.replace):
+            if os.path.exists(target):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            original(source, target)
+        with mock.patch.object(os, "replace", replace):
+            output = self.launch("-n 3 --method=ring --method=local --pass=1 --jobs=1 s.py", code=1)
+        self.assertIn("cannot write simulated.csv: No space left on device: free", output)
+        self.assertEqual((self.column("step"), sorted(os.listdir(self.folder))), (list(range(7)), ["s.py", "simulated.csv"]))
+
+    @needs_matplotlib
+    def test_names_stay_text(self):
+        name = "=1+$a_$b.txt"
+        (self.folder / name).write_text((EXAMPLES.parent / "platforms/ethernet-1g.txt").read_text())
+        self.launch(f"-n 3 --pass=1 --platform={name} --figure=a.svg s.py")
+        self.assertEqual(len(self.column("step", "a.csv", platform="'" + name)), 7)
+        self.assertIn(name, (self.folder / "a.svg").read_text())
+
+    def test_sizes_are_powers_of_1024(self):
+        self.assertEqual({simulate._bytes(text) for text in ("8GB", "8G", "8 GiB", "8589934592")}, {8 << 30})
+
+    def test_pass_leaves_out_the_method_in_any_order(self):
+        """The script's own clock makes a pass take 3 s, an update 2 s, and the method's work 100 s."""
+        script = ("import time, chorale._record as record; now = [0]; time.perf_counter = lambda: now[0]; time.now = now\n"
+                  "record.current._schedstat = None" + SCRIPT.replace("    optimizer.step()", "    now[0] += 3; optimizer.step()"))
+        script = script.replace("optimizer = torch.optim.SGD(", "class Slow(torch.optim.SGD):\n    def step(self):\n"
+                                "        now[0] += 2\noptimizer = Slow(")
+        (self.folder / "m.py").write_text("import time\ndef step(worker):\n    time.now[0] += 100\n")
+        for methods in "m.py", "m.py --method=ring", "ring --method=m.py":
+            output = self.launch(f"-n 3 --method={methods} s.py", script)
+            self.assertEqual(re.findall(r"--pass=\S+", output), ["--pass=5000ms"])
+            self.assertEqual(re.findall(r"\[(.*)\] trained", output)[0], "ring" if "ring" in methods else "m.py")
+
+    @unittest.skipUnless(importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2")
+    def test_loss_of_a_script_that_sums_over_its_workers(self):
+        script = """
+import torch, torch.distributed as dist
+from torch.distributed.fsdp import fully_shard
+dist.init_process_group("gloo")
+model = torch.nn.Linear(1, 1, bias=False)
+torch.nn.init.zeros_(model.weight)
+fully_shard(model, mesh=dist.init_device_mesh("cpu", (3, 1), mesh_dim_names=("replicas", "shards")))
+model.set_gradient_divide_factor(1.0)
+model.set_force_sum_reduction_for_comms(True)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
+for _ in range(2):
+    ((model(torch.ones(1, 1)) - 8).square().sum() / 6).backward()
+optimizer.step()
+"""
+        output = self.launch("-n 3 --method=synchronous --method=local --pass=1 s.py", script)
+        self.assertEqual([round(loss, 3) for loss in self.column("training_loss")], [64, 64])
+        self.assertRegex(output, r"sum\s+of\s+a\s+step's\s+2\s+calls")
+
+    def test_profile_has_the_order_of_the_gradients(self):
+        script = """
+import torch, chorale.torch
+model = torch.nn.ModuleDict(dict(unused=torch.nn.Linear(2, 1, bias=False), second=torch.nn.Linear(4, 4, bias=False),
+                                 tied=torch.nn.Embedding(50, 4), first=torch.nn.Linear(4, 4, bias=False)))
+optimizer = chorale.torch.Method(model, torch.optim.SGD(model.parameters(), lr=0.01))
+for step in range(5):
+    (model.second(model.first(model.tied(torch.arange(3)))) @ model.tied.weight.T).sum().backward()
+    optimizer.step()
+"""
+        self.launch("-n 3 --pass=0.3 --profile-out=p.txt s.py", script)
+        layers = re.findall(r"layer (\S+).weight parameters=(\d+)", (self.folder / "p.txt").read_text())
+        self.assertEqual(layers, [("unused", "2"), ("tied", "200"), ("first", "16"), ("second", "16")])
+        row = json.loads(execute("chorale", "sim", "train", "-n3", "--platform=ideal", "--allreduce=ring", "--json",
+                                  f"--profile={self.folder}/p.txt"))
+        self.assertAlmostEqual(row["step_ms"], 300, 3)
 
     def test_interrupt_during_a_start_stops_that_training(self):
         def work(*_):
@@ -191,6 +287,16 @@ class Presentation(unittest.TestCase):
             head, *rows = _curves.table([curve("a", fast), curve("b", slow), curve("c", fast[:1], "failed")]).splitlines()
             self.assertIn("s to 5.000", head)
             self.assertEqual([row.split()[5] for row in rows], ["10.00", "20.00", "-"])
+
+    def test_one_easy_batch_reaches_no_target(self):
+        def noisy(method, step_seconds, loss):
+            losses = {step: 0 if step == 10 else loss(step) for step in range(1, 101)}
+            return _curves.Curve(method, "net", "", "", [step * step_seconds for step in range(101)], [0] * 101, losses, {})
+        head, *rows = _curves.table([noisy("a", 2, lambda step: 9 if step <= 20 else 1),
+                                     noisy("b", 1, lambda step: 9 if step <= 70 else 4 + step % 2)]).splitlines()
+        self.assertIn("s to 4.500", head)
+        self.assertEqual(rows[0].split()[3:6:2], ["1.000", "46.00"])  # Three of the last five batches have the loss 1.
+        self.assertGreater(float(rows[1].split()[5]), 70)
 
     @needs_matplotlib
     def test_figure_is_readable_in_grey_and_after_divergence(self):
