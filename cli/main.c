@@ -20,6 +20,7 @@ static const struct {
     {"convert", cmd_convert, "write a checkpoint's model as a safetensors file, for PyTorch"},
     {"sim", cmd_sim, "predict allreduce and training times on a simulated cluster"},
     {"plan", cmd_plan, "rank the ways to train a model on a simulated cluster"},
+    {"invent", cmd_invent, "search for an allreduce that fits a cluster's links, and prove it"},
     {"sweep", cmd_sweep, "compare algorithms over worker counts, and rank them"},
     {"study", cmd_study, "compare training methods at equal simulated time, with tuning and seeds"},
     {"plot", cmd_plot, "draw a sweep, a study, a benchmark or training runs"},

@@ -1,0 +1,194 @@
+/* cmd_invent.c - chorale invent: searches for the fastest allreduce on a platform, and writes its schedule. */
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/plan/traffic.h"
+#include "base/file.h"
+#include "base/sort.h"
+#include "cli/bench/bench.h"
+#include "cli/common/predictions.h"
+#include "cli/common/program.h"
+#include "cli/common/progress.h"
+#include "comm/bootstrap/together.h"
+#include "sim/invent/invent.h"
+
+static const char head[] =
+    "usage: chorale invent --platform=FILE -n N --bytes=SIZE --out=FILE [options]\n"
+    "Packs trees onto a platform's links, proves them, and compares them with the tuned catalogue and with\n"
+    "the bound (docs/invent.md). Under a launcher, it measures the best candidates and chooses by that.\n";
+
+static const struct option options_table[] = {
+    {.key = "platform", .type = OPTION_STRING, .help = "the cluster: a file, or a name in experiments/platforms/"},
+    {.key = "workers",
+     .letter = 'n',
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 1 << 20,
+     .help = "number of workers, at most 128; omit it under mpirun, srun or torchrun"},
+    {.key = "bytes", .type = OPTION_SIZE, .default_text = "32M", .help = "size of the f32 vector, or of a bucket"},
+    {.key = "out", .type = OPTION_STRING, .help = "file for the schedule; it is not written if the catalogue wins"},
+    {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
+    {.key = NULL},
+};
+
+enum { TURNS = 3, SMALL_VOLUME = 4 << 20 };
+
+static enum status keep_time(void *time_s, const struct bench_row *row)
+{
+    *(double *)time_s = row->half[1].time_s;
+    return row->refused != NULL ? fail(STATUS_REFUSED, "%s", row->refused) : STATUS_OK;
+}
+
+/* The finalists take turns, so that a drift affects all of them. Every worker gets the same medians. */
+static enum status measure(const struct worker *worker, size_t bytes, struct invention *invention)
+{
+    const struct wire_format plain = {0};
+    struct bench_settings settings = {.sizes = &bytes,
+                                      .size_count = 1,
+                                      .end = bytes,
+                                      .iterations = 1,
+                                      .repeats = 1,
+                                      .volume = SMALL_VOLUME,
+                                      .dtype = DTYPE_F32,
+                                      .op = REDUCE_SUM,
+                                      .wire = &plain,
+                                      .in_place = true};
+    double time_s[INVENT_KNOWN + INVENT_SHAPES][TURNS] = {{0}};
+    size_t faults = 0;
+    for (int turn = 0; turn < TURNS; turn++)
+        for (int i = 0; i < invention->finalists; i++) {
+            struct spec spec;
+            settings.warmup = turn == 0; /* The first call also connects the workers. */
+            enum status status = finalist_spec(&invention->finalist[i], &spec);
+            if (status >= 0)
+                status = bench_spec(worker, &spec, &settings, keep_time, &time_s[i][turn], &faults);
+            spec_release(&spec);
+            TRY(status);
+        }
+    TRY(together_broadcast(worker->job, 0, time_s, sizeof time_s));
+    for (int i = 0; i < invention->finalists; i++) {
+        qsort(time_s[i], TURNS, sizeof(double), compare_doubles);
+        invention->finalist[i].measured_s = time_s[i][TURNS / 2];
+    }
+    return STATUS_OK;
+}
+
+static json_t *finalist_json(const struct finalist *finalist)
+{
+    return JSON_EXTEND(json_object(), {"allreduce", json_name(finalist->spec)},
+                       {"segment", json_count(finalist->segment)}, {"time_us", json_number(finalist->time_s * 1e6)},
+                       {"measured_us", json_number(finalist->measured_s * 1e6)}, {"shape", json_name(finalist->shape)});
+}
+
+static enum status print_result(const struct option_values *options, const struct invent_request *request,
+                                const struct invention *invention, const struct finalist *chosen)
+{
+    const struct sim_request *network = &request->network;
+    const struct bound *bound = &invention->bound;
+    const size_t bytes = request->count * sizeof(float);
+    const struct trust trust = trust_of(network->platform, NULL, network->layout, bytes);
+    const char *why = chosen->file.length == 0 ? invention->why_no_trees : NULL, *nodes = option_text(options, "nodes");
+    struct text text = {0};
+    if (option_flag(options, "json")) {
+        json_t *list = json_array();
+        for (int i = 0; i < invention->finalists; i++)
+            json_array_append_new(list, finalist_json(&invention->finalist[i]));
+        return program_print_json(
+            JSON_EXTEND(finalist_json(chosen), {"reason", json_name(why)}, {"proved", json_true()},
+                        {"bound_us", json_number(bound->time_s * 1e6)}, {"bound_link", json_name(bound->link)},
+                        {"platform", json_name(network->platform->name)},
+                        {"workers", json_integer(network->layout->workers)}, {"nodes", json_name(nodes)},
+                        {"bytes", json_count(bytes)}, {"trust", trust_json(&trust)}, {"candidates", list}));
+    }
+    text_addf(&text, "# platform %s, %d workers, %zu bytes: ", network->platform->name, network->layout->workers,
+              bytes);
+    trust_describe(&trust, &text);
+    text_addf(&text, "\n# %14s %8s %14s %10s  %s\n", "simulated us", "/ bound", "measured us", "segment", "allreduce");
+    for (const struct finalist *one = invention->finalist; one < invention->finalist + invention->finalists; one++) {
+        text_addf(&text, "%c %14.2f %8.2f ", one == chosen ? '*' : ' ', one->time_s * 1e6,
+                  one->time_s > 0 ? one->time_s / bound->time_s : 1);
+        text_addf(&text, isnan(one->measured_s) ? "             -" : "%14.2f", one->measured_s * 1e6);
+        text_addf(&text, " %10zu  %s\n", one->segment, one->shape != NULL ? one->shape : one->spec);
+    }
+    text_addf(&text, "bound: %.2f us, set by %s\n", bound->time_s * 1e6, bound->link);
+    text_addf(&text, why != NULL ? "no file was written: %s\n" : "proved, and written to %s\n",
+              why != NULL ? why : request->path);
+    text_addf(&text, "use --allreduce=%s --segment=%zu%s%s\n", chosen->spec, chosen->segment,
+              nodes != NULL ? " --nodes=" : "", nodes != NULL ? nodes : "");
+    return program_print(&text);
+}
+
+/* `worker` is NULL without a launcher. With one, all workers search alike, and one of each host writes the file. */
+static enum status invent(const struct option_values *options, const struct platform *platform,
+                          const struct layout *layout, const struct worker *worker)
+{
+    const size_t segment = option_given(options, "segment") ? option_size(options, "segment") : DEFAULT_SEGMENT;
+    const struct invent_request request = {.network = {.platform = platform,
+                                                       .layout = layout,
+                                                       .segment = worker != NULL ? comm_segment(worker->comm) : segment,
+                                                       .window = (unsigned)option_int(options, "window"),
+                                                       .overlap_reduction = true},
+                                           .count = option_size(options, "bytes") / sizeof(float),
+                                           .tunes_segment = worker == NULL && !option_given(options, "segment"),
+                                           .path = option_text(options, "out")};
+    const bool prints = worker == NULL || job_rank(worker->job) == 0;
+    const bool writes = worker == NULL || job_local_rank(worker->job) == 0;
+    const struct finalist *chosen = NULL;
+    struct invention invention = {0};
+    enum status status;
+    if (writes)
+        TRY(file_writable(request.path));
+    if (prints)
+        progress_begin(PROGRESS_REUSING, "invent: comparing schedules for %d workers", layout->workers);
+    TRY_TO(done, invent_search(&request, &invention));
+    if (worker != NULL)
+        TRY_TO(done, measure(worker, request.count * sizeof(float), &invention));
+    TRY_TO(done, invent_choose(&request, &invention, &chosen));
+    if (writes && chosen->file.length > 0)
+        TRY_TO(done, file_write_atomic(request.path, chosen->file.data, chosen->file.length));
+done:
+    progress_end();
+    if (status >= 0 && prints)
+        status = print_result(options, &request, &invention, chosen);
+    invention_release(&invention);
+    return status;
+}
+
+static enum status check_options(const struct option_values *options, struct platform *platform)
+{
+    const char *out = option_text(options, "out");
+    if (!option_given(options, "platform") || out == NULL || out[0] == '\0' ||
+        (worker_count(options) == 0 && !job_is_worker()))
+        return fail(STATUS_USAGE,
+                    "invent needs a platform, a worker count and a file: pass --platform=FILE -n N --out=FILE");
+    if (strpbrk(out, ",[] \t\r\n") != NULL)
+        return fail(STATUS_USAGE,
+                    "--out=%s: a spec cannot name this file: use a path without commas, brackets or spaces", out);
+    return program_platform(option_text(options, "platform"), platform);
+}
+
+int cmd_invent(int argc, char **argv)
+{
+    struct option_values options;
+    struct platform platform;
+    int exit_code = 0;
+    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, NULL, &exit_code))
+        return exit_code;
+    enum status status = check_options(&options, &platform);
+    if (status < 0) {
+        exit_code = program_refuse(status);
+    } else if (job_is_worker()) {
+        struct worker worker;
+        status = worker_open(&options, worker_count(&options), 0, &(struct accelerator){0}, &worker);
+        exit_code = worker_close(&worker, status < 0 ? status : invent(&options, &platform, &worker.layout, &worker));
+    } else {
+        struct layout layout = {0};
+        status = program_layout(&options, &platform, worker_count(&options), &layout);
+        status = status < 0 ? status : invent(&options, &platform, &layout, NULL);
+        exit_code = status < 0 ? program_error(status) : 0;
+        layout_release(&layout);
+    }
+    option_values_release(&options);
+    return exit_code;
+}

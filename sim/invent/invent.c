@@ -1,0 +1,329 @@
+/* invent.c - see invent.h. */
+#include "sim/invent/invent.h"
+
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/verify/verify.h"
+#include "sim/invent/pack.h"
+#include "sim/route.h"
+
+#define MESSAGE_S 1e-6    /* A gain must survive this cost of each send and each receive. */
+#define HOPELESS 1.25     /* A schedule is not simulated if one link is busy for this multiple of the best time. */
+#define EVENTS_TUNING 8e6 /* the budget for other segment sizes */
+#define EVENTS_CHEAP 5e4  /* Up to this cost, every spec is tried with every segment size. */
+#define PRICE_SCALE 0.03  /* of the bound */
+#define NOISE 1.02        /* Times rise and fall by this factor from one chunk count to the next. */
+enum { SPECS_MOST = 128, COMMON_SEGMENTS = 3 };
+enum { CHUNKS_MOST = 4096, CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
+
+static enum status copy_file(void *file, const char *path, char **text, size_t *length)
+{
+    (void)path;
+    *length = ((const struct text *)file)->length;
+    return memory_string(text, text_string(file));
+}
+
+enum status finalist_spec(const struct finalist *finalist, struct spec *spec)
+{
+    struct text file = finalist->file;
+    *spec = (struct spec){0};
+    TRY(spec_parse(finalist->spec, spec));
+    return spec_read_files(spec, copy_file, &file);
+}
+
+static enum status finalist_shape(const struct invent_request *request, const struct finalist *finalist,
+                                  struct shape **shape)
+{
+    struct spec spec;
+    enum status status = finalist_spec(finalist, &spec);
+    if (status >= 0)
+        status = spec_shape(&spec, request->network.layout, 0, request->count, shape);
+    spec_release(&spec);
+    return status;
+}
+
+/* Sums the time for which a schedule occupies each link. */
+struct loads {
+    struct sink sink;
+    const struct invent_request *request;
+    uint32_t chunks;
+    int rank;
+    double *busy_s, highest_s;
+};
+
+static enum status add_send(struct sink *sink, const struct op *op)
+{
+    struct loads *loads = (struct loads *)sink;
+    struct sim_route route;
+    if (op->kind != OP_SEND)
+        return STATUS_OK;
+    const double bytes = (double)(range_elements(&op->src, loads->request->count, loads->chunks) * sizeof(float));
+    route_find(&loads->request->network, loads->request->network.layout, loads->rank, op->peer, &route);
+    for (const struct hop *hop = route.hop; hop < route.hop + route.hops; hop++) {
+        loads->busy_s[hop->resource] += hop_occupies_s(&(struct exchange){0}, hop, 0, bytes);
+        loads->highest_s = fmax(loads->highest_s, loads->busy_s[hop->resource]);
+    }
+    return STATUS_OK;
+}
+
+/* Time a finalist as chorale sim allreduce does. The time is infinite if the spec is refused, or far above `best_s`. */
+static enum status simulate(const struct invent_request *request, const struct finalist *finalist, double best_s,
+                            struct sim_result *result)
+{
+    struct loads loads = {.sink = {.op = add_send}, .request = request};
+    struct sim_request network = request->network;
+    struct shape *shape = NULL;
+    enum status status;
+    *result = (struct sim_result){.time_s = INFINITY};
+    network.segment = finalist->segment;
+    TRY(NEW(loads.busy_s, sim_resources(network.platform, network.layout)));
+    TRY_TO(done, finalist_shape(request, finalist, &shape));
+    for (loads.chunks = shape->chunks; isfinite(best_s) && loads.rank < shape->workers; loads.rank++)
+        TRY_TO(done, shape_emit_all(shape, loads.rank, &loads.sink));
+    if (loads.highest_s <= HOPELESS * best_s)
+        status = sim_time(&network, shape, request->count, sizeof(float), result);
+done:
+    result->time_s = status >= 0 ? result->time_s : INFINITY;
+    shape_destroy(shape);
+    free(loads.busy_s);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+/* ---- the catalogue ---- */
+
+/* Append specs, one per line: all algorithms, other options, and hierarchies over nodes and over sites. */
+static void list_specs(const struct sim_request *network, struct text *specs)
+{
+    static const char *const intra[] = {"ring", "all-pairs", "rhd", "hierarchical"};
+    static const char *const inter[] = {"ring", "all-pairs", "rhd", "rd", "dbt", "multi-ring"};
+    const struct layout *layout = network->layout;
+    struct text sites = {0};
+    size_t count;
+    const struct algorithm *const *all = catalogue_algorithms(&count);
+    text_add(specs, "ring\n"); /* It wins ties. */
+    for (size_t i = 0; i < count; i++)
+        if (algorithm_in_all(all[i]) && all[i] != algorithm_find("ring"))
+            text_addf(specs, "%s\n", all[i]->name);
+    text_add(specs, "multi-ring:rings=3\nmulti-ring:rings=4\nmulti-ring:rings=8\nrhd:order=far\nrhd:fold=split\n"
+                    "chain:chunks=64\nbinary-tree:chunks=64\ndbt:chunks=64\ndual-root:chunks=64\n");
+    int runs = 0;
+    for (int r = 1, first = 0; r <= layout->workers; r++)
+        if (r == layout->workers || site_of(network, layout->node_of[r]) != site_of(network, layout->node_of[first])) {
+            text_addf(&sites, "%s%d", runs++ > 0 ? "+" : "", r - first);
+            first = r;
+        }
+    const bool shared = layout->nodes > 1 && layout->nodes < layout->workers;
+    for (size_t i = 0; i < sizeof intra / sizeof *intra; i++)
+        for (size_t k = 0; k < sizeof inter / sizeof *inter; k++) {
+            const bool nests = strcmp(intra[i], "hierarchical") == 0;
+            if (shared && !nests)
+                text_addf(specs, "hierarchical:intra=%s,inter=%s\n", intra[i], inter[k]);
+            if (runs > 1 && runs < layout->nodes && (shared || !nests))
+                text_addf(specs, "hierarchical:group=%s,intra=%s,inter=%s\n", text_string(&sites), intra[i], inter[k]);
+        }
+    specs->failed |= sites.failed;
+    text_release(&sites);
+}
+
+struct trial {
+    const char *spec;
+    size_t segment;
+    double time_s, events; /* `events` is for the request's segment size */
+};
+
+/* The sort is stable, so that the catalogue's order decides ties. */
+static void move_up(struct trial *trial, size_t index)
+{
+    const struct trial moved = trial[index];
+    for (; index > 0 && moved.time_s < trial[index - 1].time_s; index--)
+        trial[index] = trial[index - 1];
+    trial[index] = moved;
+}
+
+static struct finalist finalist_of(const char *spec, size_t segment, double time_s)
+{
+    struct finalist finalist = {.segment = segment, .time_s = time_s, .measured_s = NAN};
+    (void)snprintf(finalist.spec, sizeof finalist.spec, "%s", spec);
+    return finalist;
+}
+
+/* Try other segment sizes, for the fastest specs first. */
+static enum status tune_segments(const struct invent_request *request, struct trial *trial, size_t trials)
+{
+    static const size_t kibibytes[] = {1024, 64, 1 << 20, 4096, 512, 128, 32, 16, 4};
+    double left = EVENTS_TUNING;
+    for (size_t s = 0; s < sizeof kibibytes / sizeof *kibibytes; s++)
+        for (size_t i = 0; i < trials && isfinite(trial[i].time_s); i++) {
+            size_t segment = kibibytes[s] << 10;
+            while (segment > request->network.segment && segment / 2 >= request->count * sizeof(float))
+                segment /= 2; /* Real workers allocate whole segments. */
+            const double cost = trial[i].events * (double)request->network.segment / (double)segment;
+            const struct finalist one = finalist_of(trial[i].spec, segment, 0);
+            struct sim_result result;
+            if (cost > left || (s >= COMMON_SEGMENTS && cost > (i < INVENT_KNOWN ? 4 : 1) * EVENTS_CHEAP))
+                continue;
+            TRY(simulate(request, &one, INFINITY, &result));
+            left -= (double)result.events;
+            if (result.time_s < trial[i].time_s)
+                trial[i] = (struct trial){trial[i].spec, segment, result.time_s, trial[i].events};
+            move_up(trial, i);
+        }
+    return STATUS_OK;
+}
+
+/* Make the fastest specs the first finalists. */
+static enum status tune_catalogue(const struct invent_request *request, struct invention *invention)
+{
+    enum status status;
+    struct trial trial[SPECS_MOST];
+    struct text specs = {0};
+    size_t trials = 0;
+    char *rest = NULL;
+    list_specs(&request->network, &specs);
+    TRY_TO(done, text_check(&specs));
+    for (const char *spec;
+         trials < SPECS_MOST && (spec = strtok_r(trials == 0 ? specs.data : NULL, "\n", &rest)) != NULL;) {
+        const struct finalist one = finalist_of(spec, request->network.segment, 0);
+        struct sim_result result;
+        TRY_TO(done, simulate(request, &one, trials > 0 ? trial[0].time_s : INFINITY, &result));
+        trial[trials] = (struct trial){spec, one.segment, result.time_s, (double)result.events};
+        move_up(trial, trials++);
+    }
+    if (request->tunes_segment && sim_segment(&request->network) > 0)
+        TRY_TO(done, tune_segments(request, trial, trials));
+    for (size_t i = 0; i < trials && i < INVENT_KNOWN && isfinite(trial[i].time_s); i++)
+        invention->finalist[invention->known++] = finalist_of(trial[i].spec, trial[i].segment, trial[i].time_s);
+    invention->finalists = invention->known;
+    if (invention->known == 0)
+        status = fail(STATUS_REFUSED, "invent: no algorithm can be simulated at this size: use a larger --segment");
+done:
+    text_release(&specs);
+    return status;
+}
+
+/* ---- trees ---- */
+
+/* Real networks separate shapes and chunk sizes that the simulator ties. Here `chunks` divides the largest count. */
+static const struct packing shapes[INVENT_SHAPES] = {
+    {.name = "stars", .stars = true, .haste = 0.1, .chunks = 1},
+    {.name = "stars, with fewer chunks", .stars = true, .haste = 0.1, .chunks = 8},
+    {.name = "shallow trees", .haste = 2, .chunks = 2},
+    {.name = "deep trees", .haste = 0.5, .chunks = 4},
+};
+
+/* Pack trees of one shape, with ever fewer chunks until that costs time. The fastest file becomes *best. */
+static enum status pack_shape(const struct invent_request *request, struct packing packing, struct finalist *best)
+{
+    enum status status = STATUS_OK;
+    const uint32_t workers = (uint32_t)request->network.layout->workers;
+    const double most = fmin(fmin(CHUNKS_PER_WORKER * workers, packing.bytes / CHUNK_BYTES),
+                             fmin(CHUNKS_MOST, MESSAGES_MOST / 2.0 / workers));
+    struct sim_result result = {0};
+    *best = finalist_of("", request->network.segment, INFINITY);
+    best->shape = packing.name;
+    (void)snprintf(best->spec, sizeof best->spec, "trees:file=%s", request->path);
+    for (packing.chunks = workers << ilogb(fmax(1, most / workers / packing.chunks));
+         status >= 0 && packing.chunks > 0 && result.time_s <= NOISE * best->time_s; packing.chunks /= 2) {
+        struct finalist one = *best;
+        one.file = (struct text){0};
+        status = pack_trees(&packing, &one.file);
+        if (status >= 0)
+            status = simulate(request, &one, INFINITY, &result);
+        one.time_s = result.time_s;
+        const bool better = status >= 0 && one.time_s < best->time_s;
+        text_release(better ? &best->file : &one.file);
+        *best = better ? one : *best;
+    }
+    return status;
+}
+
+static bool gains(double time_s, double known_s)
+{
+    return time_s * (1 + INVENT_ERROR) < known_s;
+}
+
+/* Search on `costly`, the request with a cost per message, and keep the trees that gain on both. */
+static enum status add_trees(const struct invent_request *request, const struct invent_request *costly, bool differs,
+                             struct invention *invention)
+{
+    struct invention other = {0};
+    invention->why_no_trees = "trees gain no more than the simulator's error";
+    for (int i = 0; i < INVENT_SHAPES; i++) {
+        struct finalist *trees = &invention->finalist[invention->finalists];
+        struct packing packing = shapes[i];
+        struct sim_result result;
+        packing.network = &costly->network;
+        packing.bytes = (double)(request->count * sizeof(float));
+        packing.scale_s = PRICE_SCALE * fmax(invention->bound.time_s, invention->finalist[0].time_s / 2);
+        TRY(pack_shape(costly, packing, trees));
+        const double costly_s = result.time_s = trees->time_s;
+        if (differs && isfinite(costly_s))
+            TRY(simulate(request, trees, INFINITY, &result));
+        trees->time_s = result.time_s;
+        bool keeps = gains(trees->time_s, invention->finalist[0].time_s);
+        if (keeps && differs) {
+            if (other.known == 0)
+                TRY(tune_catalogue(costly, &other));
+            invention->why_no_trees = "the gain of trees does not survive 1 us per send and receive";
+            keeps = gains(costly_s, other.finalist[0].time_s);
+        }
+        invention->finalists += keeps;
+        if (!keeps)
+            text_release(&trees->file);
+    }
+    return STATUS_OK;
+}
+
+enum status invent_search(const struct invent_request *request, struct invention *invention)
+{
+    const struct platform *platform = request->network.platform;
+    const size_t workers = (size_t)request->network.layout->workers;
+    *invention = (struct invention){.why_no_trees = "the catalogue is within the simulator's error of the bound"};
+    if (workers > INVENT_WORKERS_MOST || request->count > INVENT_BYTES_MOST / sizeof(float) / workers)
+        return fail(STATUS_REFUSED,
+                    "invent: the limits are %d workers, and %zuG in all their vectors together: use fewer workers "
+                    "or bytes, or compare the catalogue with chorale sim allreduce",
+                    INVENT_WORKERS_MOST, INVENT_BYTES_MOST >> 30);
+    TRY(sim_bound(&request->network, request->count, sizeof(float), &invention->bound));
+    TRY(tune_catalogue(request, invention));
+    if (!gains(invention->bound.time_s, invention->finalist[0].time_s))
+        return STATUS_OK;
+    struct platform slower = *platform;
+    struct invent_request costly = *request;
+    slower.send_overhead_s = fmax(platform->send_overhead_s, MESSAGE_S);
+    slower.receive_overhead_s = fmax(platform->receive_overhead_s, MESSAGE_S);
+    costly.network.platform = &slower;
+    return add_trees(request, &costly, fmin(platform->send_overhead_s, platform->receive_overhead_s) < MESSAGE_S,
+                     invention);
+}
+
+enum status invent_choose(const struct invent_request *request, struct invention *invention,
+                          const struct finalist **chosen)
+{
+    const bool measured = !isnan(invention->finalist[0].measured_s);
+    struct verify_result proof;
+    struct shape *shape = NULL;
+    double best_s = INFINITY;
+    *chosen = invention->finalist;
+    for (const struct finalist *one = invention->finalist; one < invention->finalist + invention->finalists; one++) {
+        const double time_s =
+            (measured ? one->measured_s : one->time_s) * (one->file.length > 0 ? 1 + INVENT_ERROR : 1);
+        *chosen = time_s < best_s ? one : *chosen;
+        best_s = fmin(best_s, time_s);
+    }
+    if (invention->finalists > invention->known)
+        invention->why_no_trees = "the measured trees gain no more than the error";
+    TRY(finalist_shape(request, *chosen, &shape));
+    const enum status status = verify_shape(shape, &proof);
+    shape_destroy(shape);
+    return status >= 0 && !proof.ok ? fail(STATUS_INTERNAL, "%s is wrong: %s", (*chosen)->spec, proof.reason) : status;
+}
+
+void invention_release(struct invention *invention)
+{
+    for (int i = 0; i < INVENT_KNOWN + INVENT_SHAPES; i++)
+        text_release(&invention->finalist[i].file);
+}
