@@ -14,7 +14,7 @@
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
-#include "cli/common/tensors.h"
+#include "cli/common/workload.h"
 #include "cli/train/times.h"
 #include "sim/advice/advice.h"
 #include "sim/nccl_mpi.h"
@@ -23,7 +23,7 @@
 static const char head[] =
     "usage: chorale sim allreduce|train --allreduce=SPECS -n COUNTS --platform=FILE [options]\n"
     "Predicts the time of an allreduce or a training step on a simulated platform (docs/simulation.md).\n"
-    "Training uses the compute times of a profile. Nothing is measured.\n";
+    "Training uses the compute times of a profile, or --parameters and --step. Nothing is measured.\n";
 
 static const struct option options_table[] = {
     {.key = "allreduce",
@@ -35,7 +35,7 @@ static const struct option options_table[] = {
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "4",
-     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2"},
+     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; with --nodes, its workers"},
     {.key = "platform",
      .type = OPTION_STRING,
      .help = "clusters to simulate: platform files, or names in experiments/platforms/"},
@@ -101,10 +101,10 @@ enum { TARGETS_MOST = 32 };
 
 struct run {
     const struct option_values *options;
-    struct platform *platforms, platform; /* all of --platform, and the current one */
+    struct platform *platforms, *given; /* all of --platform, and the current one */
+    struct platform platform;           /* the same after --reduce-on and --shards */
     size_t platform_count;
-    struct profile profile;
-    struct tensors tensors;
+    struct workload model;
     size_t bucket;
     struct wire_format wire;
     struct inject inject;
@@ -160,7 +160,7 @@ static void note_trust(struct run *run, const char *library, const struct trust 
 static enum status note_better(struct run *run, const struct sim_train_request *request)
 {
     struct advice advice;
-    const enum status status = advice_exact(request, true, &advice);
+    const enum status status = advice_exact(&(struct advice_request){.train = *request}, true, &advice);
     const struct candidate *best = advice.exact.row;
     if (status >= 0 && best->result.step_s < MUCH_BETTER * run->hinted_s) {
         text_addf(&run->notes, "# on %d workers, --allreduce=%s --bucket=", request->workers, best->spec);
@@ -215,6 +215,10 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
     const struct sim_request request = network_of(run, layout);
     const char *library = spec->kind == SPEC_EXTERNAL ? nccl_mpi_name(spec) : NULL;
     size_t sent;
+    const bool bounded = library == NULL && spec_is_exact(spec);
+    struct bound bound = {.time_s = NAN};
+    if (bounded)
+        TRY(sim_bound(&request, run->count, sizeof(float), &bound));
     const enum status status = library != NULL ? nccl_mpi_exchange(&run->platform, library, layout, &run->wire,
                                                                    run->count, &result.time_s, &sent)
                                                : sim_period(run, spec, layout, &result, &decided);
@@ -231,12 +235,15 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
         json_t *row = prediction_json(&request, name, layout->workers, run->count, &result);
         json_object_set_new(row, "trust", trust_json(&trust));
         json_object_set_new(row, "decided", json_name(words));
+        json_object_set_new(row, "bound_us", json_number(bound.time_s * 1e6));
+        json_object_set_new(row, "bound_link", json_name(bounded ? bound.link : NULL));
         json_array_append_new(run->rows, row);
     } else if (status >= 0) {
         if (words != NULL)
             printf("# %s decided: %s\n", name, words);
-        printf("%-36s %6d %12zu %14.2f %12llu %8.2f\n", name, layout->workers, run->count * 4, result.time_s * 1e6,
+        printf("%-36s %6d %12zu %14.2f %12llu %8.2f", name, layout->workers, run->count * 4, result.time_s * 1e6,
                (unsigned long long)result.events, result.wall_s);
+        printf(bounded ? " %14.2f  %s\n" : "\n", bound.time_s * 1e6, bound.link);
     }
     text_release(&decided);
     return status;
@@ -249,19 +256,14 @@ static bool overlaps(const struct run *run)
 
 static struct sim_train_request training_of(const struct run *run, const struct spec *spec, const struct layout *layout)
 {
-    return (struct sim_train_request){.network = network_of(run, layout),
-                                      .spec = spec,
-                                      .profile = &run->profile,
-                                      .workers = layout->workers,
-                                      .batch = (int)option_int(run->options, "batch"),
-                                      .accumulate = (int)option_int(run->options, "accumulate"),
-                                      .steps = (int)option_int(run->options, "steps"),
-                                      .seed = (uint64_t)option_int(run->options, "seed"),
-                                      .tensor = run->tensors.size,
-                                      .tensors = run->tensors.count,
-                                      .bucket = run->bucket,
-                                      .overlap = overlaps(run),
-                                      .inject = &run->inject};
+    struct sim_train_request request = workload_request(&run->model, network_of(run, layout));
+    request.spec = spec;
+    request.steps = (int)option_int(run->options, "steps");
+    request.seed = (uint64_t)option_int(run->options, "seed");
+    request.bucket = run->bucket;
+    request.overlap = overlaps(run);
+    request.inject = &run->inject;
+    return request;
 }
 
 static enum status find_bandwidths(const struct run *run, const struct sim_train_request *request, double *gbit_per_s)
@@ -314,14 +316,14 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
     if (result.asynchronous && run->inject.checkpoint_steps > 0)
         program_note(NULL, TIMES_NO_RESTART);
     if (!run->json) {
-        const struct trust trust = trust_of(&run->platform, result.library, layout, result.bucket_bytes);
+        const struct trust trust = trust_of_training(&request, &result);
         note_trust(run, result.library, &trust);
-        if (is_synchronous(spec) && layout->workers >= run->hinted) {
+        if (is_synchronous(spec) && run->model.shards == 1 && layout->workers >= run->hinted) {
             run->hinted_s = layout->workers > run->hinted ? result.step_s : fmin(run->hinted_s, result.step_s);
             run->hinted = layout->workers;
             run->compute_s = result.compute_s;
         }
-        printf("%-36s %6d", name, layout->workers);
+        printf("%-36s %6d", name, layout->workers * run->model.shards);
         print_training(run, &result, gbit_per_s);
         return STATUS_OK;
     }
@@ -366,6 +368,9 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
     progress_begin(run->train ? PROGRESS_REUSING : PROGRESS_STEADY, "sim: %s on %d workers", text_string(&name),
                    workers);
     enum status status = program_layout(run->options, &run->platform, workers, &layout);
+    run->platform = *run->given;
+    if (status >= 0 && run->model.shards > 1)
+        status = costs_of_shard(run->model.shards, &layout, &run->platform);
     if (status >= 0 && !run->train && spec->kind != SPEC_EXTERNAL)
         status = check_wire(run, spec, &layout);
     if (status >= 0)
@@ -408,8 +413,11 @@ static void print_head(const struct run *run)
     if (wire_format_changes(&run->wire, DTYPE_F32))
         printf(", %s on the wire (%.3g of the bytes)", option_text(run->options, "wire"), wire_ratio(run));
     if (run->train) {
-        printf(", %s with the profile of %s, batch %lld per worker", run->profile.model, run->profile.device,
-               (long long)option_int(run->options, "batch"));
+        if (option_given(run->options, "profile"))
+            printf(", %s with the profile of %s, batch %lld per worker", run->model.profile.model,
+                   run->model.profile.device, (long long)option_int(run->options, "batch"));
+        else
+            printf(", %zu parameters", run->model.parameters);
         if (option_int(run->options, "accumulate") > 1)
             printf(", %lld batches per step", (long long)option_int(run->options, "accumulate"));
         if (run->bucket == BUCKET_TENSOR)
@@ -420,7 +428,8 @@ static void print_head(const struct run *run)
                (long long)option_int(run->options, "seed"));
         print_training_columns(run);
     } else {
-        printf("\n# %-34s %6s %12s %14s %12s %8s\n", "allreduce", "n", "bytes", "time us", "events", "wall s");
+        printf("\n# %-34s %6s %12s %14s %12s %8s %14s  %s\n", "allreduce", "n", "bytes", "time us", "events", "wall s",
+               "bound us", "set by");
     }
 }
 
@@ -459,27 +468,22 @@ static enum status parse_inject(struct run *run)
 
 static enum status read_files(struct run *run)
 {
-    const char *platform = option_text(run->options, "platform"), *profile = option_text(run->options, "profile");
+    const char *platform = option_text(run->options, "platform"), *reducer = option_text(run->options, "reduce-on");
     if (platform == NULL)
         return fail(
             STATUS_USAGE,
             "--platform is missing: pass --platform=FILE, or a name in experiments/platforms/ such as fdr-4gpu");
-    if (run->train && profile == NULL)
+    if (run->train && !option_given(run->options, "profile") && !option_given(run->options, "parameters"))
         return fail(STATUS_USAGE,
-                    "--profile is missing: pass --profile=FILE, or a name in experiments/profiles/ such as p100-fp32");
+                    "--profile is missing: pass --profile=FILE, a name in experiments/profiles/ such as p100-fp32, or "
+                    "--parameters=7B and --step=1.2s");
     TRY(bucket_parse(option_text(run->options, "bucket"), overlaps(run), &run->bucket));
     if (option_given(run->options, "wire"))
         TRY(wire_format_parse(option_text(run->options, "wire"), &run->wire));
     TRY(program_platforms(platform, &run->platforms, &run->platform_count));
-    if (!run->train)
-        return STATUS_OK;
-    char path[4096];
-    TRY(program_find("profiles", profile, path));
-    TRY(profile_read(path, &run->profile));
-    /* Buckets of equal size let the simulator reuse most of its work, so they are the default without layers. */
-    if (run->profile.layers == 0 && run->bucket != BUCKET_TENSOR && !option_flag(run->options, "whole-tensors"))
-        return STATUS_OK;
-    return tensors_read(path, &run->tensors);
+    for (size_t p = 0; reducer != NULL && strcmp(reducer, "gpu") == 0 && p < run->platform_count; p++)
+        (void)costs_on_gpu(&run->platforms[p]);
+    return run->train ? workload_read(run->options, run->bucket == BUCKET_TENSOR, &run->model) : STATUS_OK;
 }
 
 /* Without --wire, each training method uses its own default. */
@@ -513,11 +517,19 @@ static enum status read_grid(const struct run *run, struct grid *grid)
         if (grid->sizes[i] > SIM_BYTES_MOST)
             return fail(STATUS_USAGE, "--bytes=%s: the limit is %zuT", bytes, SIM_BYTES_MOST >> 40);
     if (run->train) {
-        grid->sizes[0] = run->profile.parameters * 4;
+        grid->sizes[0] = run->model.profile.parameters * 4;
         grid->size_count = 1;
     }
     TRY(program_specs(option_text(run->options, "allreduce"), &grid->specs, &grid->spec_count));
     TRY(program_counts(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
+    if (option_given(run->options, "nodes") && !option_given(run->options, "workers")) {
+        struct layout layout;
+        TRY(layout_parse(option_text(run->options, "nodes"), 0, &layout));
+        grid->counts[0] = layout.workers;
+        layout_release(&layout);
+        if (grid->counts[0] > SIM_WORKERS_MOST)
+            return fail(STATUS_USAGE, "--nodes: the simulator's limit is %d workers: use fewer", SIM_WORKERS_MOST);
+    }
     for (size_t i = 0; i < grid->count; i++)
         TRY(inject_check_simulated(&run->inject, grid->counts[i]));
     return STATUS_OK;
@@ -536,6 +548,10 @@ static enum status print_notes(struct run *run)
         layout_release(&layout);
     }
     run->hinted = 0;
+    if (run->train) {
+        workload_assumptions(&run->model, &run->notes);
+        workload_check_memory(&run->model, run->given, "# ", &run->notes);
+    }
     return status < 0 ? status : program_print(&run->notes);
 }
 
@@ -569,7 +585,8 @@ static enum status simulate(struct run *run)
     text_add(&run->costs, "allreduce,workers,bytes,time_us\n");
     program_warn(run->options);
     for (size_t p = 0; p < run->platform_count; p++) {
-        run->platform = run->platforms[p];
+        run->given = &run->platforms[p];
+        run->platform = *run->given;
         TRY_TO(done, sim_grid(run, &grid));
     }
     TRY_TO(done, text_check(&run->costs));
@@ -585,9 +602,8 @@ done:
     free(grid.counts);
     free(grid.sizes);
     free(run->platforms);
-    free(run->tensors.size);
     spec_list_release(grid.specs, grid.spec_count);
-    profile_release(&run->profile);
+    workload_release(&run->model);
     wire_format_release(&run->wire);
     return status;
 }

@@ -33,6 +33,9 @@ struct measured {
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 if unknown */
     struct fit_record library, schedules;
     char conditions[256];
+    /* No file sets these. They change the times of nccl_mpi_exchange(). */
+    bool no_overhead, no_transfer;
+    int side_by_side; /* if not 0, so many equal calls share the interfaces of each node */
 };
 
 /* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit or

@@ -145,6 +145,33 @@ enum status nccl_mpi_predict(const struct platform *platform, const char *librar
     return STATUS_OK;
 }
 
+/* Calls that run side by side count as one call of all their workers and bytes, but cross the links as small rings. */
+static enum status call_time(const struct platform *platform, const char *library, const struct layout *layout,
+                             double bytes, struct nccl_mpi_time *time)
+{
+    const struct measured *measured = &platform->measured;
+    const int calls = measured->side_by_side > 0 ? measured->side_by_side : 1, workers = calls * layout->workers;
+    TRY(nccl_mpi_predict(platform, library, layout->nodes, workers, calls * bytes, time));
+    time->overhead_s *= !measured->no_overhead;
+    time->transfer_s *= measured->no_transfer || workers == 1 ? 0 : share(layout->workers) / share(workers);
+    return STATUS_OK;
+}
+
+bool nccl_mpi_derives(const struct platform *platform)
+{
+    return platform->measured.curves > 0 && platform->measured.schedules.nodes == 0;
+}
+
+double nccl_mpi_further_s(const struct platform *platform, const struct layout *layout, double bytes, double seconds)
+{
+    const char *library = nccl_mpi_is_known(platform, "nccl") ? "nccl" : "mpi";
+    struct nccl_mpi_time least, time;
+    if (!nccl_mpi_derives(platform) || call_time(platform, library, layout, 1, &least) < 0 ||
+        call_time(platform, library, layout, bytes, &time) < 0)
+        return 0;
+    return fmax(0, time.overhead_s - fmin(least.overhead_s, fmax(0, seconds - time.transfer_s)));
+}
+
 enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
                               const struct wire_format *wire, size_t count, double *seconds, size_t *sent)
 {
@@ -154,7 +181,7 @@ enum status nccl_mpi_exchange(const struct platform *platform, const char *libra
         return fail(STATUS_REFUSED, "%s cannot add vectors in the wire format %s: use f16 or bf16", library,
                     wire->codec->name);
     const double bytes = encodes ? (double)wire_format_bound(wire, count) : (double)count * sizeof(float);
-    TRY(nccl_mpi_predict(platform, library, layout->nodes, layout->workers, bytes, &time));
+    TRY(call_time(platform, library, layout, bytes, &time));
     *seconds = time.overhead_s + time.transfer_s;
     *sent = (size_t)llround(share(layout->workers) * bytes);
     return STATUS_OK;

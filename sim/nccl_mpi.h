@@ -40,6 +40,13 @@ enum status nccl_mpi_predict(const struct platform *platform, const char *librar
 enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
                               const struct wire_format *wire, size_t count, double *seconds, size_t *sent) MUST_CHECK;
 
+/* True if the platform's links were derived from a library's times, and not fitted to chorale's own schedules. */
+bool nccl_mpi_derives(const struct platform *platform);
+/* Derived links lack most of the library's overhead. Return what a schedule must pay besides its own `seconds` for a
+ * vector of `bytes`: the overhead beyond that of the smallest vector, or more if its latencies were hidden. It is 0 on
+ * other platforms. */
+double nccl_mpi_further_s(const struct platform *platform, const struct layout *layout, double bytes, double seconds);
+
 /* Store the libraries' rows as curves of the platform, with their error on rows left out. Set the workers per node and,
  * for lack of better, both links. Rows need workers and nodes. platform->measured.node_bytes_per_s must be set before.
  * Append a line about the rows left out to `report`. Does nothing if no row is of nccl or mpi. */

@@ -3,6 +3,7 @@
 
 #include "base/clock.h"
 #include "sim/engine.h"
+#include "sim/nccl_mpi.h"
 #include "sim/rounds.h"
 #include "sim/work.h"
 
@@ -72,6 +73,15 @@ static void add_staging(const struct exchange *exchange, double seconds, struct 
         exchange->done_s[r] += seconds;
 }
 
+static double library_overhead_s(const struct exchange *exchange, const struct sim_result *result)
+{
+    double last_s = 0;
+    for (int r = 0; exchange->start_s != NULL && r < exchange->shape->workers; r++)
+        last_s = later(last_s, exchange->start_s[r]);
+    return nccl_mpi_further_s(exchange->platform, exchange->layout,
+                              exchange_wire_bytes(exchange, exchange->params.count), result->time_s - last_s);
+}
+
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                          const double *start_s, double *done_s, struct sim_result *result)
 {
@@ -114,6 +124,8 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         status = run(&exchange, &work, result);
     if (status >= 0 && beyond)
         add_staging(&exchange, work.largest * platform->beyond.stage_s_per_byte, result);
+    if (status >= 0 && nccl_mpi_derives(platform))
+        add_staging(&exchange, library_overhead_s(&exchange, result), result);
     result->wall_s = clock_seconds() - wall_s;
     layout_release(&own);
     return status;

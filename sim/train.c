@@ -204,6 +204,7 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
     for (size_t b = 0; b < training.buckets; b++)
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
+    result->images_per_s *= fmax(1, request->profile->shards);
     result->asynchronous = training.plan->gathering != NULL;
     result->totals.events = training.network.totals.events; /* also after a refusal */
     result->totals.wall_s = clock_seconds() - wall_s;

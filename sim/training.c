@@ -196,29 +196,39 @@ void training_restart(struct training *training, double time_s)
 
 /* ---- setting up ---- */
 
-static enum status cut_layers(struct training *training)
+/* Join the tensors into DDP's buckets, which end up at the back of the array. Returns the index of the first.
+ * DDP closes a bucket when it has reached the limit, whereas buckets_cut() stays below the limit. */
+static size_t join_as_ddp(size_t *tensor, size_t tensors, size_t bytes)
 {
-    const struct profile *profile = training->request->profile;
-    size_t *tensor, tensors = 0;
-    TRY(NEW_IN(&training->region, tensor, profile->layers));
-    for (size_t i = 0; i < profile->layers; i++)
-        if (profile->layer[i].parameters > 0)
-            tensor[tensors++] = profile->layer[i].parameters;
-    return buckets_cut(tensor, tensors, training->request->bucket, training->plan->facts.fragments, &training->bucket,
-                       &training->buckets);
+    size_t first = tensors - 1;
+    for (size_t t = first; t-- > 0;) {
+        if (tensor[first] < bucket_room(tensors - 1 - first, bytes / sizeof(float)))
+            tensor[first] += tensor[t];
+        else
+            tensor[--first] = tensor[t];
+    }
+    return first;
 }
 
-static enum status cut_model(struct training *training)
+enum status training_cut(const struct sim_train_request *request, bool library, uint32_t fragments,
+                         struct bucket **buckets, size_t *count)
 {
-    const struct sim_train_request *request = training->request;
-    const uint32_t fragments = training->plan->facts.fragments;
-    if (request->tensors > 0)
-        return buckets_cut(request->tensor, request->tensors, request->bucket, fragments, &training->bucket,
-                           &training->buckets);
-    if (request->profile->layers > 0)
-        return cut_layers(training);
-    return buckets_cut_anywhere(request->profile->parameters, request->bucket, fragments, &training->bucket,
-                                &training->buckets);
+    const struct profile *profile = request->profile;
+    const size_t most = request->tensors > 0 ? request->tensors : profile->layers, bytes = request->bucket;
+    size_t *tensor, tensors = 0;
+    if (most == 0)
+        return buckets_cut_anywhere(profile->parameters, bytes, fragments, buckets, count);
+    TRY(NEW(tensor, most));
+    for (size_t i = 0; i < most; i++) {
+        tensor[tensors] = request->tensors > 0 ? request->tensor[i] : profile->layer[i].parameters;
+        tensors += request->tensors > 0 || tensor[tensors] > 0;
+    }
+    const bool ddp = (library || profile->ddp) && fragments == 1 && bytes != BUCKET_WHOLE && bytes != BUCKET_TENSOR;
+    const size_t first = ddp ? join_as_ddp(tensor, tensors, bytes) : 0;
+    const enum status status =
+        buckets_cut(tensor + first, tensors - first, ddp ? BUCKET_TENSOR : bytes, fragments, buckets, count);
+    free(tensor);
+    return status;
 }
 
 static enum status time_buckets(struct training *training)
@@ -253,7 +263,8 @@ static enum status set_up(struct training *training)
     struct region *region = &training->region;
     TRY(create_plan(training->request, &training->plan));
     TRY(traffic_check_method(training->plan, training->request->network.wire));
-    TRY(cut_model(training));
+    TRY(training_cut(training->request, training->request->spec->kind == SPEC_EXTERNAL, training->plan->facts.fragments,
+                     &training->bucket, &training->buckets));
     if ((double)training->buckets * (double)training->workers > SIM_BUCKET_TIMES_MOST)
         return fail(
             STATUS_REFUSED,

@@ -30,6 +30,10 @@ struct training {
     uint64_t exchanges;         /* bucket exchanges in all steps, for progress reports */
 };
 
+/* Cut the request's model into buckets. They are those of PyTorch's DDP if the profile says so, or if `library` is true.
+ * The caller frees *buckets, even after a failure. */
+enum status training_cut(const struct sim_train_request *request, bool library, uint32_t fragments,
+                         struct bucket **buckets, size_t *count) MUST_CHECK;
 /* Check the request, and create the plan and the buckets. Call training_close() even after a failure. */
 enum status training_open(const struct sim_train_request *request, struct training *training) MUST_CHECK;
 void training_close(struct training *training);

@@ -114,17 +114,26 @@ static enum status read_scaling(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_buckets(struct reading *reading)
+{
+    const char *rule = lines_rest(&reading->lines, 1);
+    reading->profile->ddp = name_same(rule, "ddp");
+    return reading->profile->ddp ? STATUS_OK
+                                 : lines_fail(&reading->lines, "unknown kind of buckets \"%s\": use ddp", rule);
+}
+
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"model", "device", "step", "layer", "scaling"};
-    static enum status (*const readers[])(struct reading *) = {read_model, read_device, read_step, read_layer,
-                                                               read_scaling};
+    static const char *const words[] = {"model", "device", "step", "layer", "scaling", "buckets"};
+    static enum status (*const readers[])(struct reading *) = {read_model, read_device,  read_step,
+                                                               read_layer, read_scaling, read_buckets};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
     return lines_fail(&reading->lines,
-                      "unknown word \"%s\": a profile has lines of model, device, step, layer and scaling", word);
+                      "unknown word \"%s\": a profile has lines of model, device, step, layer, scaling and buckets",
+                      word);
 }
 
 static enum status check_layers(const struct reading *reading, const char *name)
@@ -213,9 +222,12 @@ double profile_backward_until(const struct profile *profile, int batch, size_t o
 {
     double forward_s = 0, backward_s = 0;
     size_t begin = profile->parameters;
-    profile_times(profile, batch, &forward_s, &backward_s, NULL);
-    if (profile->affine || profile->layers == 0)
+    if (profile->early)
+        return 0;
+    if (profile->affine || profile->layers == 0) {
+        profile_times(profile, batch, &forward_s, &backward_s, NULL);
         return begin > 0 ? backward_s * ((double)(begin - offset) / (double)begin) : backward_s;
+    }
     double until_s = 0, factor = profile->batch > 0 ? (double)batch / profile->batch : 1;
     for (size_t i = profile->layers; i-- > 0 && begin > offset;) {
         until_s += profile->layer[i].backward_s * factor;

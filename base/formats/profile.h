@@ -26,6 +26,10 @@ struct profile {
     double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
     struct profile_layer *layer;
     size_t layers;
+    bool ddp; /* PyTorch's DistributedDataParallel fills the buckets */
+    /* No file sets the remaining fields. */
+    int shards; /* if not 0, a simulated worker stands for so many, and `parameters` is the shard of one */
+    bool early; /* all gradients are ready when backward begins */
 };
 
 /* Fails with STATUS_IO or STATUS_FORMAT. Syntax errors name the file and line. Release with profile_release(). */

@@ -3,6 +3,7 @@
 
 #include "algos/plan/bucket.h"
 #include "algos/plan/traffic.h"
+#include "sim/advice/advice.h"
 
 const struct option prediction_options[] = {
     {.key = "nodes",
@@ -20,6 +21,31 @@ const struct option prediction_options[] = {
 };
 
 const struct option simulator_options[] = {
+    {.key = "parameters",
+     .type = OPTION_INT,
+     .min = 1,
+     .max = 1e13,
+     .help = "instead of a profile: the model's parameters, such as 7B"},
+    {.key = "step",
+     .type = OPTION_SECONDS,
+     .min = 1e-6,
+     .max = 1e6,
+     .help = "with --parameters: one worker's time for forward and backward, such as 1.2s"},
+    {.key = "shards",
+     .type = OPTION_INT,
+     .default_text = "1",
+     .min = 1,
+     .max = 65536,
+     .help = "consecutive workers that share one replica, as in FSDP; their own traffic must be part of the step"},
+    {.key = "gpu-memory",
+     .type = OPTION_SIZE,
+     .unit = "B",
+     .help = "memory of one GPU (default: from the device's name in the profile or platform, or else 80GB)"},
+    {.key = "reduce-on",
+     .type = OPTION_CHOICE,
+     .choices = "platform|gpu",
+     .help = "cost of reducing, encoding and mixing: the platform's, or at most a GPU's (default: platform, but plan "
+             "takes gpu where a GPU does that work)"},
     {.key = "batch",
      .type = OPTION_INT,
      .default_text = "32",
@@ -61,11 +87,12 @@ json_t *trust_json(const struct trust *trust)
 
 json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result)
 {
-    const struct trust trust =
-        trust_of(request->network.platform, result->library, request->network.layout, result->bucket_bytes);
+    const struct trust trust = trust_of_training(request, result);
+    const int shards = request->profile->shards > 0 ? request->profile->shards : 1;
     struct sim_result totals = result->totals;
     totals.time_s = result->step_s; /* The field time_us covers one step, not the whole run. */
-    json_t *row = prediction_json(&request->network, name, request->workers, request->profile->parameters, &totals);
+    json_t *row =
+        prediction_json(&request->network, name, request->workers * shards, request->profile->parameters, &totals);
     return JSON_EXTEND(
         row, {"step_ms", json_number(result->step_s * 1e3)}, {"compute_ms", json_number(result->compute_s * 1e3)},
         {"exposed_ms", json_number(result->exposed_s * 1e3)}, {"images_per_s", json_number(result->images_per_s)},
@@ -77,7 +104,7 @@ json_t *training_json(const struct sim_train_request *request, const char *name,
         {"counted_steps", json_count(result->counted_steps)}, {"cycle_start", json_count(result->cycle.start)},
         {"cycle_period", json_count(result->cycle.period)}, {"accumulate", json_integer(request->accumulate)},
         {"whole_tensors", json_boolean(request->tensors > 0)}, {"seed", json_count(request->seed)},
-        {"batch", json_integer(request->batch)},
+        {"batch", json_integer(request->batch)}, {"shards", json_integer(shards)},
         {"bucket_bytes", request->bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(request->bucket)},
         {"overlap", json_string(request->overlap ? "bucket" : "none")}, {"trust", trust_json(&trust)});
 }

@@ -33,7 +33,7 @@ def _layers(passes: Sequence[Pass], tensors: Dict[int, Tuple[str, int]]) -> List
 def text(passes: Sequence[Pass], tensors: Dict[int, Tuple[str, int]], seconds: float, source: str) -> str:
     """Describe a pass of `seconds`. `tensors` has the parameters' names and sizes, and `source` says where the time is from."""
     lines = [f"model script parameters={sum(size for _, size in tensors.values())} batch=0",
-             f"device a pass of {1e3 * seconds:g} ms ({source})"]
+             f"device a pass of {1e3 * seconds:g} ms ({source})", "buckets ddp"]
     layers = _layers([each for each in passes if each.seconds > 0], tensors)
     if not layers:
         lines += ["# The order of the gradients was not seen, so they are assumed to come evenly during backward.",

@@ -8,6 +8,7 @@
 
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
+#include "sim/nccl_mpi.h"
 
 /* Work is counted in simulated events, so that the advice does not depend on the machine's speed. */
 #define EVENTS_MOST 4.6e6 /* All exact candidates share this budget. */
@@ -15,15 +16,16 @@
 #define EVENTS_ONE 2.5e6  /* A candidate is skipped if it is expected to need more. */
 #define EVENTS_METHOD 3e6 /* On many workers, each inexact method has this budget. */
 #define EVENTS_QUICK 4e6  /* This budget replaces EVENTS_MOST for quick advice. */
+#define EVENTS_TODAY 2e7  /* DDP's defaults have this budget. */
 #define EVENTS_FREE 1e5   /* Such small work is done even when the budget is spent. */
 #define EVENTS_COSTLY 1e6 /* Work above this is costly. Once started, a simulation may always use this much. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
 #define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */
 #define SMALL_WORK 2e4        /* An algorithm with at most this many segments is simulated with every bucket size. */
-#define LEAST_TIE 0.01        /* Step times that differ by less than this fraction always tie. */
 #define MODEL_ERROR 0.07      /* The ratio of two schedules' times on the same links has this relative error. */
-#define SCALE_MOST 1024.0
+#define INVENTED 1.1          /* An invented schedule takes about this multiple of the bound. */
+#define INVENT_WORKERS_MOST 128
 #define CLEAR_LEAD 0.95
 #define HOPELESS 2.0           /* A candidate is skipped if its estimate exceeds this multiple of the best step time. */
 enum { OTHER_ALGORITHMS = 4 }; /* This many algorithms are simulated besides the baselines. */
@@ -37,8 +39,9 @@ static void sort_by(struct candidates *list, bool simulated)
         size_t k = i;
         for (; k > 0; k--) {
             const struct candidate *other = &list->row[k - 1];
-            if (simulated ? moved.result.step_s >= other->result.step_s
-                          : moved.estimate_s >= other->estimate_s * (1 - 1e-9))
+            const bool slower = simulated ? moved.result.step_s >= other->result.step_s
+                                          : moved.estimate_s >= other->estimate_s * (1 - 1e-9);
+            if (moved.derived == other->derived ? slower : moved.derived)
                 break;
             list->row[k] = *other;
         }
@@ -46,46 +49,63 @@ static void sort_by(struct candidates *list, bool simulated)
     }
 }
 
-/* Simulate a candidate and append it, unless the simulator refuses it. Subtract its events from *left. */
-static enum status simulate(const struct sim_train_request *base, struct candidate candidate, struct candidates *list,
-                            double *left)
+struct trust trust_of_training(const struct sim_train_request *request, const struct sim_train_result *result)
 {
-    struct sim_train_request request = *base;
+    const struct sim_request *network = &request->network;
+    const size_t bytes = wire_format_changes(network->wire, DTYPE_F32)
+                             ? wire_format_bound(network->wire, result->bucket_bytes / sizeof(float))
+                             : result->bucket_bytes;
+    return trust_of(network->platform, result->library, network->layout, bytes);
+}
+
+/* Simulate a candidate, and subtract its events from *left. If the simulator refuses it, its step_s is 0. */
+static enum status run(struct sim_train_request request, struct candidate *candidate, double *left)
+{
     struct wire_format wire = {0};
     struct spec spec;
     enum status status;
-    TRY(spec_parse(candidate.spec, &spec));
-    TRY_TO(done, wire_format_parse(candidate.wire, &wire));
+    TRY(spec_parse(candidate->spec, &spec));
+    TRY_TO(done, wire_format_parse(candidate->wire, &wire));
     request.spec = &spec;
-    request.bucket = candidate.bucket;
-    request.overlap = candidate.overlap;
-    request.steps = candidate.steps;
-    request.network.segment = candidate.segment > 0 ? candidate.segment : request.network.segment;
     request.network.wire = &wire;
     request.network.events_most = isfinite(*left) ? (uint64_t)fmax(*left, EVENTS_COSTLY) : 0;
-    status = sim_train(&request, &candidate.result);
-    *left -= (double)candidate.result.totals.events;
-    TRY_TO(done, status);
-    candidate.trust =
-        trust_of(base->network.platform, candidate.result.library, base->network.layout, candidate.result.bucket_bytes);
-    TRY_TO(done, GROW(list->row, list->capacity, list->count + 1));
-    list->row[list->count++] = candidate;
+    status = sim_train(&request, &candidate->result);
+    *left -= (double)candidate->result.totals.events;
+    if (status < 0)
+        candidate->result.step_s = 0;
+    else
+        candidate->trust = trust_of_training(&request, &candidate->result);
 done:
     wire_format_release(&wire);
     spec_release(&spec);
     return status == STATUS_REFUSED ? STATUS_OK : status;
 }
 
+static enum status append(struct candidates *list, const struct candidate *candidate)
+{
+    TRY(GROW(list->row, list->capacity, list->count + 1));
+    list->row[list->count++] = *candidate;
+    return STATUS_OK;
+}
+
+/* Simulate a candidate and append it, unless the simulator refuses it. */
+static enum status simulate(const struct advice_request *request, struct candidate candidate, struct candidates *list,
+                            double *left)
+{
+    TRY(run(candidate_request(request, &candidate), &candidate, left));
+    return candidate.result.step_s > 0 ? append(list, &candidate) : STATUS_OK;
+}
+
 /* ---- exact training ---- */
 
-static double buckets_of(const struct sim_train_request *request, const struct candidate *candidate)
+static double buckets_of(const struct advice_request *request, const struct candidate *candidate)
 {
-    const double bytes = (double)(request->profile->parameters * sizeof(float));
+    const double bytes = (double)(request->train.profile->parameters * sizeof(float));
     return candidate->overlap ? bytes / (double)candidate->bucket : 1;
 }
 
 /* Like simulate(). If the steady state could be too much work, the first step comes first, and may stand for it. */
-static enum status simulate_exact(const struct sim_train_request *request, struct candidate candidate,
+static enum status simulate_exact(const struct advice_request *request, struct candidate candidate,
                                   struct candidates *list, double *left)
 {
     const double most = fmax(fmin(*left, EVENTS_ONE), EVENTS_COSTLY);
@@ -94,7 +114,7 @@ static enum status simulate_exact(const struct sim_train_request *request, struc
         struct candidate first = candidate;
         first.steps = 1;
         TRY(simulate(request, first, list, left));
-        if (list->count == before || request->workers >= MANY_WORKERS ||
+        if (list->count == before || request->train.workers >= MANY_WORKERS ||
             STEADY_STEPS * (double)list->row[before].result.totals.events > most)
             return STATUS_OK;
     }
@@ -134,13 +154,13 @@ static void note_untried(const struct candidate *untried, const struct candidate
 /* The more events a candidate needs, the better its estimate must be. */
 static bool deserves(const struct candidate *candidate, int workers, int pass, double events, double best_s)
 {
-    if (events > EVENTS_COSTLY && workers >= MANY_WORKERS)
+    if ((events > EVENTS_COSTLY && workers >= MANY_WORKERS) || (events > EVENTS_FREE && candidate->derived && pass > 0))
         return candidate->estimate_s < best_s;
     return events <= EVENTS_FREE || (pass == 0 && candidate->baseline) || candidate->estimate_s <= HOPELESS * best_s;
 }
 
 /* First give each chosen algorithm its best bucket, then spend the rest of the work on their other buckets. */
-static enum status simulate_promising(const struct sim_train_request *request, bool quick, struct candidates *all,
+static enum status simulate_promising(const struct advice_request *request, bool quick, struct candidates *all,
                                       struct advice *advice)
 {
     struct candidates *done = &advice->exact;
@@ -156,7 +176,7 @@ static enum status simulate_promising(const struct sim_train_request *request, b
             const double events =
                 next->segments * EVENTS_PER_SEGMENT * fmin(buckets_of(request, next), DISTINCT_EXCHANGES);
             const size_t before = done->count;
-            if (!wanted || next->tie || !deserves(next, request->workers, pass, events, best_step_s(done)))
+            if (!wanted || next->tie || !deserves(next, request->train.workers, pass, events, best_step_s(done)))
                 continue;
             /* Some schedules never repeat an exchange, and would use up the work of the baselines. */
             double *work = !quick && pass == 0 && !next->baseline ? &others_left : &left;
@@ -176,73 +196,83 @@ static enum status simulate_promising(const struct sim_train_request *request, b
     return text_check(&advice->untried);
 }
 
-/* Find the factor on the closed form's costs with which it gives the simulated step. */
-static double scale_of(const struct sim_train_request *request, const struct candidate *candidate)
+/* Without a library's times, a ring stands for DDP's allreduce. The defaults are a candidate too, if they are measured. */
+static enum status simulate_today(const struct advice_request *request, struct advice *advice)
 {
-    double low = 1 / SCALE_MOST, high = SCALE_MOST;
-    while (high > low * 1.001) {
-        const double middle = sqrt(low * high);
-        *(candidate_estimate(request, candidate, middle, middle) < candidate->result.step_s ? &low : &high) = middle;
-    }
-    return low;
-}
-
-/* The simulated step with other latencies and times per byte. */
-static double step_with(const struct sim_train_request *request, const struct candidate *candidate, double latency,
-                        double per_byte)
-{
-    const double scale = candidate->scale;
-    return candidate->result.step_s + candidate_estimate(request, candidate, scale * latency, scale * per_byte) -
-           candidate_estimate(request, candidate, scale, scale);
-}
-
-/* Two candidates tie if errors could reverse their order. An error of the links affects all schedules alike. That of a
- * library's times is independent of it. */
-static bool ties(const struct sim_train_request *request, const struct candidate *best, const struct candidate *other)
-{
-    const double error = 1 + fmax(best->trust.error, other->trust.error);
-    const double own = best->result.library == other->result.library ? 1 + MODEL_ERROR : error;
-    for (int k = 0; k < 4; k++) {
-        const double latency = k % 2 ? error : 1 / error, per_byte = k / 2 ? error : 1 / error;
-        if (step_with(request, other, latency, per_byte) <= step_with(request, best, latency * own, per_byte * own))
-            return true;
-    }
-    return other->result.step_s <= best->result.step_s * (1 + LEAST_TIE);
-}
-
-static const char *limit_of(const struct sim_train_request *request, const struct candidate *best)
-{
-    if (best->result.efficiency >= ADVICE_NEAR_IDEAL)
-        return "nothing";
-    return step_with(request, best, 0, 1) < step_with(request, best, 1, 0) ? "latency" : "bandwidth";
-}
-
-static void find_changes(const struct sim_train_request *request, const struct candidates *list, struct text *text)
-{
-    static const struct {
-        const char *words;
-        double latency, per_byte;
-    } changes[] = {{"4 times the bandwidth", 1, 0.25},
-                   {"a quarter of the bandwidth", 1, 4},
-                   {"4 times the latency", 4, 1},
-                   {"a quarter of the latency", 0.25, 1}};
-    for (size_t k = 0; k < sizeof changes / sizeof *changes; k++) {
-        const struct candidate *leader = &list->row[0];
-        double leader_s = CLEAR_LEAD * step_with(request, leader, changes[k].latency, changes[k].per_byte);
-        for (const struct candidate *other = list->row + 1; other < list->row + list->count; other++) {
-            const double step_s = step_with(request, other, changes[k].latency, changes[k].per_byte);
-            leader = step_s < leader_s ? other : leader;
-            leader_s = fmin(leader_s, step_s);
+    const struct platform *platform = request->train.network.platform;
+    const char *spec = nccl_mpi_is_known(platform, "nccl")  ? "nccl"
+                       : nccl_mpi_is_known(platform, "mpi") ? "mpi"
+                                                            : "ring";
+    struct candidate *today = &advice->today;
+    *today = (struct candidate){.wire = "f32", .bucket = ADVICE_DDP_BUCKET, .overlap = true, .ddp = true};
+    today->steps = request->train.workers >= MANY_WORKERS && platform->measured.curves == 0;
+    (void)snprintf(today->spec, sizeof today->spec, "%s", spec);
+    for (const struct candidate *row = advice->exact.row; row < advice->exact.row + advice->exact.count; row++) {
+        if (strcmp(row->spec, spec) == 0 && row->bucket == today->bucket) {
+            *today = *row;
+            today->ddp = true;
+            return STATUS_OK;
         }
-        if (leader == &list->row[0])
-            continue;
-        text_addf(text, "with %s, %s --bucket=", changes[k].words, leader->spec);
-        bucket_describe(leader->bucket, text);
-        text_add(text, " would lead\n");
     }
+    TRY(run(candidate_request(request, today), today, &(double){EVENTS_TODAY}));
+    const bool measured = today->result.library == NULL || nccl_mpi_is_measured(platform, spec);
+    struct candidate row = *today;
+    row.ddp = today->result.library != NULL || (request->script && platform->measured.schedules.nodes == 0);
+    return today->result.step_s > 0 && measured ? append(&advice->exact, &row) : STATUS_OK;
 }
 
-enum status advice_exact(const struct sim_train_request *request, bool quick, struct advice *advice)
+static enum status find_limit(const struct advice_request *request, struct advice *advice)
+{
+    const struct candidate *best = advice->exact.row;
+    const struct sim_train_request whole = candidate_request(request, best);
+    double most = 0;
+    advice->limit = COSTS;
+    for (enum cost cost = 0; cost < COSTS; cost++) {
+        struct sim_train_request train = whole;
+        struct platform platform = *whole.network.platform;
+        struct profile profile = *whole.profile;
+        struct candidate without = *best;
+        train.network.platform = &platform;
+        train.profile = &profile;
+        if (cost_remove(cost, whole.network.layout, &platform, &profile))
+            TRY(run(train, &without, &(double){EVENTS_TODAY + (double)best->result.totals.events}));
+        advice->gain[cost] = without.result.step_s > 0 ? best->result.step_s / without.result.step_s - 1 : (double)NAN;
+        if (advice->gain[cost] > most && best->result.efficiency < ADVICE_NEAR_IDEAL) {
+            most = advice->gain[cost];
+            advice->limit = cost;
+        }
+    }
+    return STATUS_OK;
+}
+
+/* Inventing pays only on unequal networks. On others, its gains vanish once a message has a cost. */
+static enum status find_bound(const struct advice_request *request, struct advice *advice)
+{
+    const struct candidate *best = advice->exact.row;
+    const struct sim_train_request *train = &request->train;
+    const struct layout *layout = train->network.layout;
+    const size_t count = train->profile->parameters, bucket = best->result.bucket_bytes / sizeof(float);
+    struct bound one;
+    double forward_s, backward_s;
+    TRY(sim_bound(&train->network, count, sizeof(float), &advice->bound));
+    if (advice->limit != COST_BANDWIDTH || best->result.library != NULL || train->profile->shards > 0 ||
+        layout->workers > INVENT_WORKERS_MOST ||
+        !(unequal_any(&train->network.platform->unequal) || layout->workers % layout->nodes != 0))
+        return STATUS_OK;
+    TRY(sim_bound(&train->network, bucket, sizeof(float), &one));
+    profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
+    const double exposed_s = INVENTED * one.time_s * (double)count / (double)bucket - (best->overlap ? backward_s : 0);
+    const double gain = best->result.step_s / (best->result.compute_s + fmax(0, exposed_s)) - 1;
+    advice->invent_gain = gain > 2 * MODEL_ERROR ? fmin(gain, advice->gain[COST_BANDWIDTH]) : 0;
+    return STATUS_OK;
+}
+
+static void mark_tie(const struct advice *advice, struct candidate *row)
+{
+    row->tie = fabs(row->result.step_s - advice->exact.row[0].result.step_s) <= advice->reach_s;
+}
+
+enum status advice_exact(const struct advice_request *request, bool quick, struct advice *advice)
 {
     struct candidates all = {0};
     *advice = (struct advice){0};
@@ -253,17 +283,21 @@ enum status advice_exact(const struct sim_train_request *request, bool quick, st
     advice->estimated = all.count;
     free(all.row);
     TRY(status);
+    if (!quick)
+        TRY(simulate_today(request, advice));
     if (advice->exact.count == 0)
         return fail(STATUS_REFUSED,
                     "no algorithm can be simulated at this size: use fewer workers, or a larger --segment");
     sort_by(&advice->exact, true);
-    for (struct candidate *row = advice->exact.row; row < advice->exact.row + advice->exact.count; row++) {
-        row->scale = scale_of(request, row);
-        row->tie = ties(request, advice->exact.row, row);
-    }
-    advice->limit = limit_of(request, &advice->exact.row[0]);
-    find_changes(request, &advice->exact, &advice->changes);
-    return text_check(&advice->changes);
+    const struct sim_train_result *best = &advice->exact.row[0].result;
+    advice->reach_s = fmax(MODEL_ERROR * best->exposed_s, ADVICE_LEAST_GAIN * best->step_s);
+    mark_tie(advice, &advice->today);
+    for (size_t i = 0; i < advice->exact.count; i++)
+        mark_tie(advice, &advice->exact.row[i]);
+    if (quick)
+        return STATUS_OK;
+    TRY(find_limit(request, advice));
+    return find_bound(request, advice);
 }
 
 /* ---- methods that change what is learnt ---- */
@@ -276,29 +310,40 @@ struct way {
     int steps; /* if the algorithm is costly: one period, and the 2 steps that do not count; 0 for the steady state */
 };
 
-/* The best exact candidate that is not too costly for a method, which simulates several of its steps. */
+/* The best schedule that is not too costly for a method, which simulates several of its steps. No method runs on NCCL
+ * or MPI, so a library is the last resort. */
 static const struct candidate *affordable(const struct candidates *exact, double events)
 {
-    for (const struct candidate *row = exact->row; row < exact->row + exact->count; row++)
+    const struct candidate *first = NULL;
+    for (const struct candidate *row = exact->row; row < exact->row + exact->count; row++) {
+        if (row->result.library != NULL)
+            continue;
         if (row->steps == 0 || (double)row->result.totals.events <= events)
             return row;
-    return exact->row;
+        first = first != NULL ? first : row;
+    }
+    return first != NULL ? first : exact->row;
 }
 
-static struct candidate candidate_of(const struct sim_train_request *request, const struct way *way,
+static struct candidate candidate_of(const struct advice_request *request, const struct way *way,
                                      const struct candidate *inner)
 {
     enum { MIXING_SEGMENTS = 16, MEBIBYTE = 1 << 20 };
-    const size_t segment = request->profile->parameters * sizeof(float) / MIXING_SEGMENTS / MEBIBYTE * MEBIBYTE;
+    const struct sim_train_request *train = &request->train;
+    const size_t segment = train->profile->parameters * sizeof(float) / MIXING_SEGMENTS / MEBIBYTE * MEBIBYTE;
+    /* These methods gain nothing from small buckets. A script has only one, but equal buckets are quick to simulate. */
+    const size_t least = request->script ? ADVICE_DDP_BUCKET : BUCKET_OVERLAP;
     struct candidate made = *inner;
     made.wire = way->wire;
     made.steps = inner->steps > 0 ? way->steps : 0;
     if (way->method == NULL)
         return made;
-    if (made.overlap && made.bucket < BUCKET_OVERLAP)
-        made.bucket = BUCKET_OVERLAP; /* These methods gain nothing from small buckets. */
-    if (!way->inner && request->workers >= MANY_WORKERS && segment > request->network.segment &&
-        request->network.segment > 0)
+    made.bucket = made.overlap && made.bucket < least ? least : made.bucket;
+    made.overlap &= !request->script;
+    made.ddp = false;
+    made.method = true;
+    made.derived = nccl_mpi_derives(train->network.platform);
+    if (!way->inner && train->workers >= MANY_WORKERS && segment > train->network.segment && train->network.segment > 0)
         made.segment = segment; /* Long segments hardly change the time of a mixing. */
     (void)snprintf(made.spec, sizeof made.spec,
                    !way->inner                        ? "%.32s%.0s"
@@ -309,12 +354,12 @@ static struct candidate candidate_of(const struct sim_train_request *request, co
 }
 
 /* On many workers, the work is limited. A method that exceeds it gets a second try with a cheaper algorithm. */
-static enum status simulate_way(const struct sim_train_request *request, const struct way *way, struct advice *advice)
+static enum status simulate_way(const struct advice_request *request, const struct way *way, struct advice *advice)
 {
     const struct candidate *best = advice->exact.row, *cheap = affordable(&advice->exact, EVENTS_COSTLY / 4);
     const struct candidate *inner = way->method != NULL ? affordable(&advice->exact, EVENTS_ONE / 2) : best;
-    const double most =
-        request->workers >= MANY_WORKERS ? fmax(EVENTS_METHOD, (double)best->result.totals.events) : (double)INFINITY;
+    const double most = request->train.workers >= MANY_WORKERS ? fmax(EVENTS_METHOD, (double)best->result.totals.events)
+                                                               : (double)INFINITY;
     const struct candidate made = candidate_of(request, way, inner);
     const size_t before = advice->inexact.count;
     double left = most;
@@ -329,7 +374,7 @@ static enum status simulate_way(const struct sim_train_request *request, const s
     return text_check(&advice->untried);
 }
 
-enum status advice_inexact(const struct sim_train_request *request, struct advice *advice)
+enum status advice_inexact(const struct advice_request *request, struct advice *advice)
 {
     static const struct way ways[] = {{NULL, false, "bf16", 1},
                                       {"double-buffered:", true, "f32", 0},
@@ -340,8 +385,12 @@ enum status advice_inexact(const struct sim_train_request *request, struct advic
                                       {"gossip", false, "bf16", 0}};
     const struct candidate *best = &advice->exact.row[0];
     /* A method that needs more events is not simulated again with bf16. */
-    const double variant_most = request->workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
-    for (size_t k = 0; request->workers > 1 && k < sizeof ways / sizeof *ways; k++) {
+    const double variant_most = request->train.workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
+    /* A library is quick to simulate, and its best bucket depends on the wire format. */
+    for (const struct candidate *row = best + 1; row < best + advice->exact.count; row++)
+        if (row->result.library != NULL && request->train.workers > 1)
+            TRY(simulate(request, candidate_of(request, ways, row), &advice->inexact, &(double){INFINITY}));
+    for (size_t k = 0; request->train.workers > 1 && k < sizeof ways / sizeof *ways; k++) {
         const struct candidates *done = &advice->inexact;
         const struct candidate *plain = done->count > 0 ? &done->row[done->count - 1] : best;
         if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > variant_most &&
@@ -349,10 +398,9 @@ enum status advice_inexact(const struct sim_train_request *request, struct advic
             continue;
         TRY(simulate_way(request, &ways[k], advice));
     }
-    const double reach_s = fmax(MODEL_ERROR * best->result.exposed_s, LEAST_TIE * best->result.step_s);
     for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {
         row->extra_steps = best->result.step_s / row->result.step_s - 1;
-        row->tie = fabs(best->result.step_s - row->result.step_s) <= reach_s;
+        mark_tie(advice, row);
     }
     sort_by(&advice->inexact, true);
     return STATUS_OK;
@@ -363,6 +411,5 @@ void advice_release(struct advice *advice)
     free(advice->exact.row);
     free(advice->inexact.row);
     text_release(&advice->untried);
-    text_release(&advice->changes);
     *advice = (struct advice){0};
 }

@@ -429,6 +429,7 @@ enum status schedules_fit(const struct measurement *rows, size_t count, size_t s
     TRY_TO(done, NEW_IN(&memory, fit.row, count));
     TRY_TO(done, NEW_IN(&memory, fit.shares, count));
     TRY_TO(done, NEW_IN(&memory, fit.errors, count));
+    fit.platform.measured.schedules.nodes = 1; /* Fitted links carry no overhead of a library. */
     collect(&fit, rows, count, report);
     if (fit.rows > 0)
         status = fit_all(&fit, platform, report);

@@ -88,7 +88,8 @@ Test(plan, calibrate_asks_for_what_a_log_lacks)
 /* sim train is the oracle: it must repeat the winner, and no choice of a small grid may beat it. */
 Test(plan, the_winner_is_what_sim_train_confirms)
 {
-    static const char setting[] = "--nodes=3x3 -n 9 --platform=ethernet-25g --profile=v100-fp32 --batch=16 --json";
+    static const char setting[] =
+        "--nodes=3x3 -n 9 --platform=ethernet-25g --profile=v100-fp32 --batch=16 --reduce-on=platform --json";
     static const char *const buckets[] = {"1M", "4M", "25M", "all"};
     char words[400];
     size_t index;
@@ -121,7 +122,8 @@ Test(plan, the_winner_is_what_sim_train_confirms)
 /* Tiny segments make the steady state too costly. Such rows must be what sim train gives for the first step. */
 Test(plan, costly_candidates_are_simulated_for_one_step)
 {
-    static const char setting[] = "-n 16 --platform=ethernet-10g --profile=p100-fp32 --segment=16K --json";
+    static const char setting[] =
+        "-n 16 --platform=ethernet-10g --profile=p100-fp32 --segment=16K --reduce-on=gpu --json";
     char words[400];
     size_t index, checked = 0;
     json_t *row;
@@ -147,8 +149,8 @@ Test(plan, costly_candidates_are_simulated_for_one_step)
 Test(plan, ranks_each_schedule_once)
 {
     struct outcome outcome;
-    program_run("plan -n 8 --platform=ethernet-10g --parameters=200k --step=1ms", &outcome);
-    cr_expect(contains(outcome.out, "\nrecursive-halving-doubling ") && !contains(outcome.out, "bcube") &&
+    program_run("plan -n 8 --platform=ethernet-10g --parameters=200k --step=1ms --json", &outcome);
+    cr_expect(contains(outcome.out, "\"recursive-halving-doubling\"") && !contains(outcome.out, "bcube") &&
                   !contains(outcome.out, "binary-blocks"),
               "%s", outcome.out);
     outcome_release(&outcome);
@@ -170,12 +172,12 @@ Test(plan, names_the_limit)
     REFUSED("plan --platform=ideal --profile=a100-amp", 2, "-n");
 }
 
-Test(plan, says_first_when_exact_training_suffices)
+Test(plan, says_when_exact_training_suffices)
 {
     struct outcome outcome;
     program_run("plan -n 3 --platform=dgx-a100 --profile=a100-amp --batch=64", &outcome);
-    cr_expect(strncmp(outcome.out, "Exact training is within 5 % of ideal", 37) == 0 &&
-                  contains(outcome.out, "\nnccl "),
+    cr_expect(strncmp(outcome.out, "Today, with DDP's defaults: 9", 29) == 0 &&
+                  contains(outcome.out, "within 5 % of ideal"),
               "%s", outcome.out);
     outcome_release(&outcome);
     program_run("sim train --allreduce=naive -n 7 --platform=ethernet-10g --profile=p100-fp32", &outcome);

@@ -1,0 +1,30 @@
+/* workload.h - the model that chorale sim train and plan simulate, as their options describe it. */
+#ifndef CHORALE_CLI_COMMON_WORKLOAD_H
+#define CHORALE_CLI_COMMON_WORKLOAD_H
+
+#include "base/option.h"
+#include "cli/common/tensors.h"
+#include "sim/sim.h"
+
+struct workload {
+    const struct option_values *options; /* they include simulator_options and prediction_options */
+    struct profile profile;              /* of one shard */
+    struct tensors tensors;
+    size_t parameters; /* of the whole model */
+    int shards;
+    bool built_in; /* chorale train has this model */
+    bool gpu;      /* the profile's device is no CPU */
+};
+
+/* `tensors` asks for the tensors of a built-in model. Call workload_release() even after a failure. */
+enum status workload_read(const struct option_values *options, bool tensors, struct workload *workload) MUST_CHECK;
+void workload_release(struct workload *workload);
+/* Return a request with the model, the batch and the workers of network.layout. */
+struct sim_train_request workload_request(const struct workload *workload, struct sim_request network);
+/* Append a line that begins with `prefix` if the model and its optimizer cannot fit a GPU. */
+void workload_check_memory(const struct workload *workload, const struct platform *platform, const char *prefix,
+                           struct text *text);
+/* Append a line, which begins with "# ", for each assumption about the model. */
+void workload_assumptions(const struct workload *workload, struct text *text);
+
+#endif

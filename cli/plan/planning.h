@@ -1,0 +1,28 @@
+/* planning.h - the inputs and the result of chorale plan, and their two forms of output. */
+#ifndef CHORALE_CLI_PLAN_PLANNING_H
+#define CHORALE_CLI_PLAN_PLANNING_H
+
+#include "base/formats/json.h"
+#include "cli/common/workload.h"
+#include "sim/advice/advice.h"
+
+struct planning {
+    const struct option_values *options;
+    struct platform platform, on_gpu;
+    struct workload model;
+    struct layout layout; /* with --shards, that of the workers that hold the same shard */
+    struct text nodes;    /* the layout of all workers */
+    struct advice_request request;
+    struct advice advice;
+};
+
+/* Append the line that runs the user's model in this way. Appends nothing for a method over NCCL or MPI. */
+void planning_command(const struct planning *planning, const struct candidate *row, struct text *text);
+/* Append those of these options that the user gave. `keys` ends with NULL. */
+void planning_add_given(const struct planning *planning, const char *const *keys, struct text *text);
+json_t *planning_json(const struct planning *planning); /* a new reference, or NULL */
+/* Append the tables of the changes that gain time. */
+void planning_changes(const struct planning *planning, struct text *text);
+enum status planning_print(const struct planning *planning) MUST_CHECK;
+
+#endif

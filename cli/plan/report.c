@@ -1,0 +1,165 @@
+/* report.c - the advice of chorale plan as text: today, the changes that gain time, the limit and the assumptions. */
+#include <math.h>
+#include <string.h>
+
+#include "cli/common/program.h"
+#include "cli/plan/planning.h"
+#include "sim/nccl_mpi.h"
+
+enum { EXACT_SHOWN = 3 };
+
+static bool is_best_of_spec(const struct candidates *list, const struct candidate *row)
+{
+    const struct candidate *first = list->row;
+    while (strcmp(first->spec, row->spec) != 0)
+        first++;
+    return first == row;
+}
+
+static void add_row(const struct planning *planning, const struct candidate *row, bool exact, struct text *text)
+{
+    const double today_s = planning->advice.today.result.step_s;
+    text_addf(text, "%10.2f %9.1f %%", row->result.step_s * 1e3, 100 * row->result.efficiency);
+    text_addf(text, today_s > 0 ? " %+6ld %%" : "         ", lround(100 * (today_s / row->result.step_s - 1)));
+    if (exact)
+        text_add(text, row == planning->advice.exact.row ? "  best  " : row->tie ? "  tie   " : "        ");
+    else
+        text_addf(text, " %10.0f %%  ", 100 * row->extra_steps);
+    planning_command(planning, row, text);
+    text_add(text, "\n");
+}
+
+/* Append the best row of each spec that is faster than `bar_s`. A derived row must also clearly beat the measured ones.
+ * Each measured NCCL_ALGO appears, because a loss is advice too. Returns the number of rows. */
+static int add_table(const struct planning *planning, const struct candidates *list, double bar_s, const char *head,
+                     struct text *text)
+{
+    const bool exact = list == &planning->advice.exact;
+    const double derived_bar_s = list->count > 0 && !list->row->derived
+                                     ? fmin(bar_s, list->row->result.step_s - planning->advice.reach_s)
+                                     : bar_s;
+    bool derived = false;
+    int shown = 0;
+    for (const struct candidate *row = list->row; row < list->row + list->count; row++) {
+        const bool variant = strstr(row->spec, "nccl:algo=") != NULL;
+        const bool gains = row->result.step_s < (row->derived ? derived_bar_s : bar_s) &&
+                           (exact ? shown < EXACT_SHOWN : !variant || shown == 0);
+        if (!is_best_of_spec(list, row) || !(gains || (exact && variant)))
+            continue;
+        text_add(text, shown++ == 0 ? head : "");
+        if (row->derived && !derived)
+            text_add(text, "  Not measured, but derived from the library's times:\n");
+        derived = row->derived;
+        add_row(planning, row, exact, text);
+    }
+    return shown;
+}
+
+void planning_changes(const struct planning *planning, struct text *text)
+{
+    const struct advice *advice = &planning->advice;
+    const double today_s = advice->today.result.step_s > 0 ? advice->today.result.step_s : (double)INFINITY;
+    if (add_table(planning, &advice->exact, today_s / (1 + ADVICE_LEAST_GAIN),
+                  "Changes that keep training exact:\n   step ms  efficiency     gain        how\n", text) == 0)
+        text_add(text, "No simulated change that keeps training exact gains 1 %.\n");
+    (void)add_table(planning, &advice->inexact, advice->exact.row->result.step_s - advice->reach_s,
+                    "\nChanges to what is learnt. Each loses to exact training if it needs more than its extra steps:\n"
+                    "   step ms  efficiency     gain  extra steps  how\n",
+                    text);
+}
+
+static void add_limit(const struct advice *advice, struct text *text)
+{
+    static const char *const words[COSTS] = {"the bandwidth between nodes", "latency", "reduction",
+                                             "the link within a node", "the last gradient's lateness"};
+    const struct sim_train_result *best = &advice->exact.row->result;
+    if (best->efficiency >= ADVICE_NEAR_IDEAL)
+        text_add(text, "\nThe best exact way is within 5 % of ideal.\n");
+    if (advice->limit == COSTS)
+        return;
+    text_addf(
+        text,
+        "\nThe best exact way still waits %.2f ms per step. Its limit is %s.\nIt would gain %.0f %% without that cost",
+        best->exposed_s * 1e3, words[advice->limit], 100 * advice->gain[advice->limit]);
+    for (enum cost cost = 0; cost < COSTS; cost++)
+        if (cost != advice->limit && advice->gain[cost] >= ADVICE_LEAST_GAIN)
+            text_addf(text, ", %.0f %% without %s", 100 * advice->gain[cost], words[cost]);
+    text_add(text, ".\n");
+}
+
+/* The bound does not hold for a library's times. */
+static void add_bound(const struct planning *planning, struct text *text)
+{
+    const struct advice *advice = &planning->advice;
+    const struct sim_train_result *best = &advice->exact.row->result;
+    if (advice->limit == COSTS || best->library != NULL || advice->bound.time_s == 0)
+        return;
+    text_addf(text, "No allreduce of the whole gradient takes less than %.2f ms, a bound set by %s.\n",
+              advice->bound.time_s * 1e3, advice->bound.link);
+    if (advice->invent_gain > 0) {
+        text_addf(text, "A schedule made for this network may gain up to %.0f %%. To find out: chorale invent",
+                  100 * advice->invent_gain);
+        planning_add_given(planning, (const char *const[]){"platform", "workers", "nodes", NULL}, text);
+        text_addf(text, " --bytes=%zu --out=trees.txt\n", best->bucket_bytes);
+    }
+}
+
+static void add_trust(const char *name, const struct trust *trust, struct text *text)
+{
+    text_addf(text, "# %s: ", name);
+    trust_describe(trust, text);
+    text_add(text, "\n");
+}
+
+/* A note on the rows of chorale.launch, or on derived ones, is needed only if the tables show such a row. */
+static void add_notes(const struct planning *planning, struct text *text)
+{
+    const struct advice *advice = &planning->advice;
+    const struct candidate *best = advice->exact.row, *last = best + advice->exact.count - 1;
+    const bool launches = strstr(text_string(text), "chorale.launch") != NULL;
+    const bool derives = strstr(text_string(text), "but derived") != NULL;
+    text_addf(text, "\n# Simulated on platform %s, nodes %s: %zu parameters, %.2f ms of compute per step",
+              planning->platform.name, text_string(&planning->nodes), planning->model.parameters,
+              best->result.compute_s * 1e3);
+    text_addf(text,
+              planning->model.profile.batch > 0 || planning->model.profile.per_image_s > 0 ? " at --batch=%d.\n"
+                                                                                           : ".\n",
+              planning->request.train.batch);
+    if (planning->platform.measured.conditions[0] != '\0')
+        text_addf(text, "# Measured: %s\n", planning->platform.measured.conditions);
+    add_trust("The best exact way", &best->trust, text);
+    if (derives)
+        add_trust("chorale's schedules", &last->trust, text);
+    if (advice->today.result.library == NULL)
+        text_add(text,
+                 "# The platform has no times of NCCL, so a ring stands for DDP's allreduce. Over TCP, the real one "
+                 "can be several times slower.\n");
+    else if (!nccl_mpi_is_measured(&planning->platform, advice->today.spec))
+        text_add(text, "# All logs set NCCL_ALGO, so today assumes that NCCL takes the fastest of them by itself.\n");
+    if (planning->request.ddp != NULL)
+        text_add(text,
+                 "# Reductions on a GPU are not charged the platform's cost, unless you pass --reduce-on=platform.\n");
+    if (launches && planning->model.gpu)
+        text_add(text, "# chorale.launch reduces on the host. Its copies from and to a GPU are not simulated.\n");
+    if (planning->model.shards > 1)
+        text_add(text, "# Each worker is assumed to exchange its shard in parts of 25 MiB.\n");
+    workload_assumptions(&planning->model, text);
+    text_add(text, text_string(&advice->untried));
+}
+
+enum status planning_print(const struct planning *planning)
+{
+    const struct sim_train_result *today = &planning->advice.today.result;
+    struct text text = {0};
+    workload_check_memory(&planning->model, &planning->platform, "", &text);
+    if (today->step_s > 0)
+        text_addf(&text, "Today, with %s defaults: %.1f %% efficiency, %.2f ms per step.\n\n",
+                  planning->model.shards > 1 ? "FSDP's" : "DDP's", 100 * today->efficiency, today->step_s * 1e3);
+    else
+        text_add(&text, "DDP's defaults take too long to simulate here.\n\n");
+    planning_changes(planning, &text);
+    add_limit(&planning->advice, &text);
+    add_bound(planning, &text);
+    add_notes(planning, &text);
+    return program_print(&text);
+}

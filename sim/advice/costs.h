@@ -1,0 +1,22 @@
+/* costs.h - the costs that can limit a training step, and what a platform is without them or for another user.
+ *
+ * The functions change a copy of a platform or profile, which the caller then simulates. docs/planning.md defines the
+ * costs. */
+#ifndef CHORALE_SIM_ADVICE_COSTS_H
+#define CHORALE_SIM_ADVICE_COSTS_H
+
+#include "base/formats/profile.h"
+#include "sim/platform.h"
+
+enum cost { COST_BANDWIDTH, COST_LATENCY, COST_REDUCTION, COST_INTRA, COST_LATENESS, COSTS };
+extern const char *const cost_names[COSTS + 1]; /* the last is "nothing" */
+
+/* Return false, and change nothing, if a job on this layout cannot have the cost. */
+bool cost_remove(enum cost cost, const struct layout *layout, struct platform *platform, struct profile *profile);
+/* Lower the costs of reducing, encoding and mixing to those of a GPU. Returns false if none was higher. */
+bool costs_on_gpu(struct platform *platform);
+/* Describe one of the `shards` groups in which the workers with the same shard exchange. Consecutive workers form a
+ * replica. The group gets its share of the interfaces. Returns STATUS_USAGE if the groups would differ. */
+enum status costs_of_shard(int shards, struct layout *layout, struct platform *platform) MUST_CHECK;
+
+#endif
