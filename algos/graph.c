@@ -1,15 +1,17 @@
 /* graph.c - the options and row helpers that all gossip graphs share. */
 #include "algos/graph.h"
 
+#include "algos/groups.h"
+
 enum { SAMPLED_TURNS = 16 };
 
 const struct option graph_common[] = {
     {.key = "over",
      .type = OPTION_CHOICE,
-     .choices = "auto|workers|nodes",
+     .choices = OVER_CHOICES,
      .default_text = "auto",
-     .help = "vertices of the graph: workers, or nodes with an exact mean inside each; auto = nodes if there are "
-             "several and any has several workers"},
+     .help = "vertices of the graph: workers, or nodes or sites with an exact mean inside each; auto = nodes if "
+             "there are several and any has several workers"},
     {.key = NULL},
 };
 

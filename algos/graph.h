@@ -1,7 +1,7 @@
 /* graph.h - how a gossip graph is written. algos/graphs/ring.c is a complete example.
  *
  * A graph is a sequence of mixing matrices W(turn). One exchange computes x_i <- sum_j w_ij x_j, so row i lists the
- * vertices that vertex i receives from. A vertex is a worker, or a whole node with over=nodes (see mixing.h).
+ * vertices that vertex i receives from. A vertex is a worker, or a whole node or site (see mixing.h).
  * Choose peers with integer arithmetic, so that all workers compute the same graph.
  */
 #ifndef CHORALE_ALGOS_GRAPH_H
@@ -25,7 +25,7 @@ enum graph_trait {
 /* A graph set up for a number of vertices. */
 struct graph_instance {
     int vertices;
-    const char *unit; /* "workers" or "nodes", for messages */
+    const char *unit; /* "workers", "nodes" or "sites", for messages */
     uint64_t seed;    /* the run's seed, equal on all workers */
 
     /* setup() may set the remaining fields. */

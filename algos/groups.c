@@ -1,7 +1,6 @@
 /* groups.c - sorts workers into groups. */
 #include "algos/groups.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 enum status groups_create(struct region *memory, int workers, int count, const int *group_of, struct groups *groups)
@@ -11,7 +10,7 @@ enum status groups_create(struct region *memory, int workers, int count, const i
     TRY(NEW_IN(memory, groups->member, (size_t)workers));
     TRY(NEW_IN(memory, groups->first, (size_t)count + 1));
     for (int rank = 0; rank < workers; rank++) {
-        groups->of[rank] = group_of != NULL ? group_of[rank] : rank;
+        groups->of[rank] = group_of != NULL ? group_of[rank] : rank % count;
         groups->first[groups->of[rank]]++;
     }
     for (int g = 0, end = 0; g < count; g++) {
@@ -27,29 +26,16 @@ enum status groups_create(struct region *memory, int workers, int count, const i
     return STATUS_OK;
 }
 
-enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub)
+enum status groups_over(struct region *memory, const char *over, const struct layout *layout, struct groups *groups,
+                        const char **unit)
 {
-    int *number; /* new number of each real node, from 1; 0 = not seen yet */
-    TRY(layout_flat(count, sub));
-    enum status status = NEW(number, (size_t)real->nodes);
-    if (status < 0) {
-        layout_release(sub);
-        return status;
+    const bool shared = layout->nodes > 1 && layout->workers > layout->nodes;
+    if (strcmp(over, "sites") == 0) {
+        *unit = "sites";
+        return groups_create(memory, layout->workers, layout->sites > 0 ? layout->sites : 1, layout->site_of, groups);
     }
-    sub->nodes = 0;
-    for (int i = 0; i < count; i++) {
-        int *mine = &number[real->node_of[workers[i]]];
-        if (*mine == 0)
-            *mine = ++sub->nodes;
-        sub->node_of[i] = *mine - 1;
-    }
-    free(number);
-    return STATUS_OK;
-}
-
-bool groups_are_nodes(const char *over, const struct layout *layout)
-{
-    if (strcmp(over, "auto") == 0)
-        return layout->nodes > 1 && layout->workers > layout->nodes;
-    return strcmp(over, "nodes") == 0;
+    const bool nodes = strcmp(over, "nodes") == 0 || (strcmp(over, "auto") == 0 && shared);
+    *unit = nodes ? "nodes" : "workers";
+    return groups_create(memory, layout->workers, nodes ? layout->nodes : layout->workers,
+                         nodes ? layout->node_of : NULL, groups);
 }

@@ -13,7 +13,7 @@ struct groups {
     int *first;            /* each group's start in `member`; has count + 1 entries */
 };
 
-/* If `group_of` is NULL, each worker forms its own group. The arrays live in `memory`. */
+/* If `group_of` is NULL, each worker forms its own group, unless `count` is 1. The arrays live in `memory`. */
 enum status groups_create(struct region *memory, int workers, int count, const int *group_of,
                           struct groups *groups) MUST_CHECK;
 
@@ -22,11 +22,11 @@ static inline int group_size(const struct groups *groups, int group)
     return groups->first[group + 1] - groups->first[group];
 }
 
-/* Build the layout of a subset of the workers. Nodes are renumbered in order of first appearance. */
-enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub) MUST_CHECK;
+#define OVER_CHOICES "auto|workers|nodes|sites"
 
-/* Interpret the option `over`, which is auto, workers or nodes. auto means nodes if there are several, and any of them
- * has several workers. */
-bool groups_are_nodes(const char *over, const struct layout *layout);
+/* Group the workers as the option `over` says, and set *unit to "workers", "nodes" or "sites". auto means nodes if there
+ * are several, and any of them has several workers. */
+enum status groups_over(struct region *memory, const char *over, const struct layout *layout, struct groups *groups,
+                        const char **unit) MUST_CHECK;
 
 #endif

@@ -1,4 +1,4 @@
-/* layout.c - parses and prints node layouts. */
+/* layout.c - builds, parses and prints layouts. */
 #include "algos/layout.h"
 
 #include <errno.h>
@@ -35,11 +35,61 @@ enum status layout_copy(const struct layout *from, struct layout *to)
     TRY(layout_flat(from->workers, to));
     to->nodes = from->nodes;
     memcpy(to->node_of, from->node_of, (size_t)from->workers * sizeof(int));
+    return layout_set_sites(to, from->site_of);
+}
+
+/* Set number[i] from label[member[i]], in order of first appearance. `member` may be NULL. */
+static enum status renumber(const int *label, const int *member, int count, int *number, int *distinct)
+{
+    int *seen, most = 0; /* seen[label] is the label's new number plus 1, or 0 */
+    for (int i = 0; i < count; i++) {
+        number[i] = label[member != NULL ? member[i] : i];
+        most = number[i] > most ? number[i] : most;
+    }
+    TRY(NEW(seen, (size_t)most + 1));
+    *distinct = 0;
+    for (int i = 0; i < count; i++) {
+        if (seen[number[i]] == 0)
+            seen[number[i]] = ++*distinct;
+        number[i] = seen[number[i]] - 1;
+    }
+    free(seen);
     return STATUS_OK;
+}
+
+static enum status set_sites(struct layout *layout, const int *label, const int *member)
+{
+    int *site_of = NULL, sites = 0;
+    if (label != NULL)
+        TRY(NEW(site_of, (size_t)layout->workers));
+    const enum status status = label != NULL ? renumber(label, member, layout->workers, site_of, &sites) : STATUS_OK;
+    free(layout->site_of);
+    layout->sites = sites > 1 ? sites : 0;
+    layout->site_of = sites > 1 ? site_of : NULL;
+    if (sites <= 1)
+        free(site_of);
+    return status;
+}
+
+enum status layout_set_sites(struct layout *layout, const int *label)
+{
+    return set_sites(layout, label, NULL);
+}
+
+enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub)
+{
+    TRY(layout_flat(count, sub));
+    enum status status = renumber(real->node_of, workers, count, sub->node_of, &sub->nodes);
+    if (status >= 0)
+        status = set_sites(sub, real->site_of, workers);
+    if (status < 0)
+        layout_release(sub);
+    return status;
 }
 
 void layout_release(struct layout *layout)
 {
+    free(layout->site_of);
     free(layout->node_of);
     *layout = (struct layout){0};
 }
@@ -47,7 +97,9 @@ void layout_release(struct layout *layout)
 static enum status malformed(const char *text)
 {
     return fail(STATUS_USAGE,
-                "nodes %s: invalid layout: use 2x4 for two nodes of four workers, or 4+2 for unequal nodes", text);
+                "nodes %s: invalid layout: use 2x4 for two nodes of four workers, 4+2 for unequal nodes, or 2x4/1x4 "
+                "for two sites",
+                text);
 }
 
 /* Parse a positive integer and advance *text past it. */
@@ -65,54 +117,50 @@ static bool parse_number(const char **text, int *number)
     return true;
 }
 
-static enum status wrong_count(const char *text, long long there, int workers)
+/* Read the terms "4" and "2x4", and count their workers. If `layout` is not NULL, also place these. */
+static bool read_terms(const char *text, long long *workers, struct layout *layout)
 {
-    return fail(STATUS_USAGE, "node layout %s needs %lld workers, but there are %d", text, there, workers);
-}
-
-/* Parse "4+2+1". The first pass only counts the workers, so that the layout can be allocated. */
-static enum status parse_sum(const char *text, int workers, struct layout *layout)
-{
-    long long total = 0;
-    int size;
-    const char *rest = text;
-    for (bool more = true; more; rest += more) {
-        if (!parse_number(&rest, &size))
-            return malformed(text);
-        total += size;
-        more = *rest == '+';
+    int node = 0;
+    *workers = 0;
+    for (int site = 0;; site += *text++ == '/') {
+        int nodes = 1, size;
+        if (!parse_number(&text, &size))
+            return false;
+        if (*text == 'x') {
+            nodes = size;
+            text++;
+            if (!parse_number(&text, &size))
+                return false;
+        }
+        const long long first = *workers;
+        *workers += (long long)nodes * size;
+        for (long long r = first; layout != NULL && r < *workers; r++) {
+            layout->node_of[r] = node + (int)((r - first) / size);
+            layout->site_of[r] = site;
+        }
+        if (*workers > INT32_MAX || (*text != '+' && *text != '/'))
+            return *workers <= INT32_MAX && *text == '\0';
+        node += nodes;
     }
-    if (*rest != '\0' || total > INT32_MAX)
-        return malformed(text);
-    if (workers > 0 && total != workers)
-        return wrong_count(text, total, workers);
-    TRY(layout_flat((int)total, layout));
-    rest = text;
-    int next = 0, node = 0;
-    while (parse_number(&rest, &size)) {
-        for (int i = 0; i < size; i++)
-            layout->node_of[next++] = node;
-        node++;
-        rest += *rest == '+';
-    }
-    layout->nodes = node;
-    return STATUS_OK;
 }
 
 enum status layout_parse(const char *text, int workers, struct layout *layout)
 {
+    long long total;
     *layout = (struct layout){0};
-    const char *rest = text;
-    int nodes, each;
-    if (!parse_number(&rest, &nodes) || *rest != 'x')
-        return parse_sum(text, workers, layout);
-    rest++;
-    if (!parse_number(&rest, &each) || *rest != '\0')
+    if (!read_terms(text, &total, NULL))
         return malformed(text);
-    const long long total = (long long)nodes * each;
     if (workers > 0 && total != workers)
-        return wrong_count(text, total, workers);
-    return total > INT32_MAX ? malformed(text) : layout_groups((int)total, each, layout);
+        return fail(STATUS_USAGE, "node layout %s needs %lld workers, but there are %d", text, total, workers);
+    TRY(layout_flat((int)total, layout));
+    enum status status = NEW(layout->site_of, (size_t)total);
+    if (status >= 0 && read_terms(text, &total, layout)) {
+        layout->nodes = layout->node_of[total - 1] + 1;
+        status = layout_set_sites(layout, layout->site_of);
+    }
+    if (status < 0)
+        layout_release(layout);
+    return status;
 }
 
 void layout_describe(const struct layout *layout, struct text *text)
@@ -134,4 +182,27 @@ void layout_describe(const struct layout *layout, struct text *text)
             text_addf(text, "%s%d", i > 0 ? "+" : "", sizes[i]);
     }
     free(sizes);
+}
+
+void layout_describe_sites(const struct layout *layout, struct text *text)
+{
+    int *member = NULL;
+    if (layout->sites == 0)
+        layout_describe(layout, text);
+    else if (NEW(member, (size_t)layout->workers) < 0)
+        text->failed = true;
+    for (int s = 0; member != NULL && s < layout->sites; s++) {
+        struct layout site;
+        int count = 0;
+        for (int r = 0; r < layout->workers; r++)
+            if (layout->site_of[r] == s)
+                member[count++] = r;
+        text_add(text, s > 0 ? "/" : "");
+        if (layout_of_members(layout, member, count, &site) >= 0)
+            layout_describe(&site, text);
+        else
+            text->failed = true;
+        layout_release(&site);
+    }
+    free(member);
 }

@@ -10,6 +10,7 @@
 #include "base/names.h"
 #include "base/units.h"
 #include "cli/common/program.h"
+#include "sim/platform.h"
 
 static const char head[] =
     "usage: chorale parse KIND TEXT\n"
@@ -28,6 +29,7 @@ static const char head[] =
     "  wire         a wire format, such as bfloat16\n"
     "  platform, profile, recipe\n"
     "               the path of a file, or of a bundled one such as 10GbE or V100\n"
+    "  network      a platform's own lines, with its tables written out\n"
     "  option       key=value for each given option of bench, train, sim, verify, explain or export\n";
 
 static enum status add_real(struct text *out, const char *text, double value, int digits)
@@ -162,7 +164,20 @@ static enum status add_file(const char *folder, const char *text, struct text *o
 
 static enum status platform(const char *text, struct text *out)
 {
-    return add_file("platforms", text, out);
+    struct platform rate;
+    if (!platform_is_rate(text))
+        return add_file("platforms", text, out);
+    TRY(platform_read(text, &rate));
+    text_addf(out, "%s\n", rate.name);
+    return STATUS_OK;
+}
+
+static enum status network(const char *text, struct text *out)
+{
+    struct platform read;
+    TRY(program_platform(text, &read));
+    platform_text(&read, out);
+    return STATUS_OK;
 }
 
 static enum status profile(const char *text, struct text *out)
@@ -215,9 +230,10 @@ static enum status parse_value(const char *kind, const char *text)
     static const struct {
         const char *name;
         enum status (*add)(const char *text, struct text *out);
-    } kinds[] = {{"counts", counts}, {"whole", whole},       {"number", number},   {"size", size},    {"sizes", sizes},
-                 {"rate", rate},     {"rates", rates},       {"time", seconds},    {"list", items},   {"specs", specs},
-                 {"wire", wire},     {"platform", platform}, {"profile", profile}, {"recipe", recipe}};
+    } kinds[] = {{"counts", counts},   {"whole", whole},   {"number", number},  {"size", size},
+                 {"sizes", sizes},     {"rate", rate},     {"rates", rates},    {"time", seconds},
+                 {"list", items},      {"specs", specs},   {"wire", wire},      {"platform", platform},
+                 {"profile", profile}, {"recipe", recipe}, {"network", network}};
     enum { KINDS = sizeof kinds / sizeof kinds[0] };
     const char *names[KINDS];
     struct text out = {0};

@@ -76,7 +76,7 @@ class Cell:
         """Say how a method exchanged, where its spec does not."""
         row, over = self.row, self.row["gossip_over"]
         found = [f"allreduce by {row['schedule']}"] if row["schedule"] and "inner=" not in self.spec else []
-        found += [f"between {over}" + ", after an exact mean in each" * (over == "nodes")] if over else []
+        found += [f"between {over}" + ", after an exact mean in each" * (over != "workers")] if over else []
         return found + ["one exchange gives the exact mean"] * (row["gossip_exact"] == "yes")
 
     @property

@@ -63,6 +63,9 @@ enum status sim_bandwidth(const struct sim_train_request *request, double effici
         return fail(STATUS_USAGE, "an efficiency of %g is out of range: use a value between 0 and 1", efficiency);
     if (layout != NULL ? layout->nodes == 1 : request->workers <= request->network.platform->node_workers)
         return fail(STATUS_REFUSED, "cannot vary the link between nodes: the job has one node: use more workers");
+    if (request->network.platform->unequal.nodes > 0)
+        return fail(STATUS_REFUSED,
+                    "cannot vary the link between nodes: some have their own: remove the lines with node=");
     TRY(probe(&search, 0, &fast));
     if (search.result.library != NULL)
         return fail(STATUS_REFUSED,

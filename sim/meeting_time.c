@@ -1,4 +1,5 @@
-/* meeting_time.c - a mean is simulated bucket by bucket, once for each way in which its members share nodes. */
+/* meeting_time.c - a mean is simulated bucket by bucket, once for each way in which its members share nodes
+ * and have links. */
 #include "sim/meeting_time.h"
 
 #include <math.h>
@@ -7,18 +8,34 @@
 #include "sim/route.h"
 
 struct mean_cost {
-    int members, *node_of, *site_of;
+    int members, *node_of, *site_of, *like;
     struct sim_result result;
 };
 
 enum status meeting_timer_init(struct meeting_timer *timer, struct training *training)
 {
     *timer = (struct meeting_timer){.training = training};
-    TRY(NEW_IN(&training->region, timer->interface_free_s, 2 * training->workers));
+    TRY(NEW_IN(&training->region, timer->interface_free_s, 2 * training->workers + PAIRS_MOST));
+    TRY(NEW_IN(&training->region, timer->like, training->workers));
     TRY(NEW_IN(&training->region, timer->site, training->workers));
     TRY(NEW_IN(&training->region, timer->site_of, training->workers));
     TRY(NEW_IN(&training->region, timer->members.node_of, training->workers));
     return NEW_IN(&training->region, timer->node, training->workers);
+}
+
+static int first_like(const struct platform *platform, int node)
+{
+    const struct unequal *unequal = &platform->unequal;
+    const struct link own = unequal_node(unequal, node);
+    const int site = platform_site(platform, node);
+    if (!unequal_any(unequal) || unequal->pairs_of_nodes)
+        return unequal->pairs_of_nodes ? node : 0;
+    int like = 0;
+    while (unequal_node(unequal, like).latency_s != own.latency_s ||
+           unequal_node(unequal, like).seconds_per_byte != own.seconds_per_byte ||
+           platform_site(platform, like) != site)
+        like++;
+    return like;
 }
 
 static void place_members(struct meeting_timer *timer, const struct meetings_entry *entry)
@@ -44,6 +61,7 @@ static void place_members(struct meeting_timer *timer, const struct meetings_ent
         if (k == timer->sites)
             timer->site[timer->sites++] = site;
         timer->site_of[i] = k;
+        timer->like[i] = first_like(timer->training->request->network.platform, timer->node[i]);
     }
 }
 
@@ -59,6 +77,7 @@ static enum status simulate_mean(const struct meeting_timer *timer, struct regio
     TRY(network_init(&network, &training->request->network, &team, scratch));
     network.request.progress.call = NULL;
     network.request.site_of = timer->site_of;
+    network.request.node_number = timer->like;
     for (size_t b = 0; b < training->buckets; b++)
         TRY(network_exchange(&network, &task, training->bucket[b].count, ready_s));
     *result = network.totals;
@@ -78,7 +97,8 @@ static enum status find_mean(struct meeting_timer *timer, struct sim_result *res
         *result = timer->cache[k].result;
         if (timer->cache[k].members == cost.members &&
             memcmp(timer->cache[k].node_of, timer->members.node_of, bytes) == 0 &&
-            memcmp(timer->cache[k].site_of, timer->site_of, site_bytes) == 0)
+            memcmp(timer->cache[k].site_of, timer->site_of, site_bytes) == 0 &&
+            memcmp(timer->cache[k].like, timer->like, site_bytes) == 0)
             return STATUS_OK;
     }
     const enum status status = simulate_mean(timer, &scratch, &cost.result);
@@ -88,6 +108,8 @@ static enum status find_mean(struct meeting_timer *timer, struct sim_result *res
     memcpy(cost.node_of, timer->members.node_of, bytes);
     TRY(NEW_IN(region, cost.site_of, (size_t)timer->members.nodes));
     memcpy(cost.site_of, timer->site_of, site_bytes);
+    TRY(NEW_IN(region, cost.like, (size_t)timer->members.nodes));
+    memcpy(cost.like, timer->like, site_bytes);
     TRY(GROW_IN(region, timer->cache, timer->capacity, timer->cached + 1));
     timer->cache[timer->cached++] = cost;
     *result = cost.result;
@@ -118,6 +140,14 @@ static void add_copies(const struct training *training, const struct meetings_en
     }
 }
 
+/* A shared link is busy only while bytes pass, so the latencies of its meetings overlap. Return the meeting's end. */
+static double pass_shared(double *free_s, double begin_s, double duration_s, double busy_s)
+{
+    const double passes_s = busy_s > 0 ? fmax(*free_s, begin_s) : begin_s;
+    *free_s = passes_s + fmin(duration_s, busy_s);
+    return passes_s + duration_s;
+}
+
 /* Each network interface serves its meetings in turn. A meeting ends when all of its interfaces have served it. */
 static double occupy_interfaces(struct meeting_timer *timer, double begin_s, double duration_s, double member_bytes)
 {
@@ -127,13 +157,18 @@ static double occupy_interfaces(struct meeting_timer *timer, double begin_s, dou
         *free_s = fmax(*free_s, begin_s) + duration_s;
         end_s = fmax(end_s, *free_s);
     }
-    /* A site's shared link is busy only while bytes pass, so the latencies of its meetings overlap. */
-    const struct link *far = &timer->training->request->network.platform->far;
-    for (int k = 0; timer->sites > 1 && far->seconds_per_byte > 0 && k < timer->sites; k++) {
-        double *free_s = &timer->interface_free_s[timer->training->workers + (size_t)timer->site[k]];
-        const double passes_s = fmax(*free_s, begin_s);
-        *free_s = passes_s + fmin(duration_s, member_bytes * far->seconds_per_byte);
-        end_s = fmax(end_s, passes_s + duration_s);
+    const struct platform *platform = timer->training->request->network.platform;
+    const struct unequal *unequal = &platform->unequal;
+    double *site_free_s = timer->interface_free_s + timer->training->workers;
+    double *pair_free_s = site_free_s + timer->training->workers;
+    for (int k = 0; timer->sites > 1 && k < timer->sites; k++) { /* The bytes go from each site to the next. */
+        const int site = timer->site[k];
+        const struct pair *pair = unequal_pair(unequal, site, timer->site[(k + 1) % timer->sites]);
+        end_s = fmax(end_s, pass_shared(&site_free_s[site], begin_s, duration_s,
+                                        member_bytes * platform_site_s_per_byte(platform, site)));
+        if (pair != NULL && !unequal->pairs_of_nodes)
+            end_s = fmax(end_s, pass_shared(&pair_free_s[pair - unequal->pair], begin_s, duration_s,
+                                            member_bytes * pair->link.seconds_per_byte));
     }
     return end_s;
 }

@@ -7,9 +7,10 @@
 
 struct meeting_timer {
     struct training *training;  /* its region owns all memory, and its network counts the totals */
-    double *interface_free_s;   /* of each node; those of the sites follow from index `workers` on */
+    double *interface_free_s;   /* of each node; those of the sites follow from index `workers` on, then the pairs */
     struct layout members;      /* the nodes of the latest entry's members */
     int *node;                  /* the platform's number for each node of `members` */
+    int *like;                  /* the first node of the platform that has the same links as that one */
     int *site_of, *site, sites; /* the same for sites: of each node of `members`, and the platform's number */
     struct mean_cost *cache;
     size_t cached, capacity;

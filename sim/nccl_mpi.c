@@ -121,13 +121,18 @@ bool nccl_mpi_is_known(const struct platform *platform, const char *library)
 {
     for (int k = 0; k < platform->measured.curves; k++)
         if (nccl_mpi_stands_for(platform, platform->measured.curve[k].library, library))
-            return true;
+            return !unequal_any(&platform->unequal);
     return false;
 }
 
 enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
                              struct nccl_mpi_time *time)
 {
+    if (unequal_any(&platform->unequal))
+        return fail(STATUS_REFUSED,
+                    "%s is external, and its measured times cannot follow the nodes, sites or pairs of platform %s: "
+                    "simulate an algorithm such as ring",
+                    library, platform->name);
     if (!nccl_mpi_is_known(platform, library))
         return fail(
             STATUS_REFUSED,

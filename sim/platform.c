@@ -2,9 +2,11 @@
 #include "sim/platform.h"
 
 #include <math.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/file.h"
 #include "base/lines.h"
 #include "base/names.h"
 
@@ -15,6 +17,7 @@
 struct reading {
     struct lines lines;
     struct platform *platform;
+    bool is_file;
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
     int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line;
 };
@@ -161,6 +164,9 @@ static enum status read_line(struct reading *reading)
     enum status status = unequal_read(&reading->lines, &platform->unequal);
     if (status != STATUS_AGAIN)
         return status;
+    if (name_same(word, "table"))
+        return reading->is_file ? unequal_read_table(&reading->lines, &platform->unequal)
+                                : lines_fail(&reading->lines, "only a platform file can name a table: use link pair");
     if (name_same(word, "reduce"))
         return read_cost(reading, &reading->reduce_line, "reduce", &platform->reduce_s_per_byte);
     if (name_same(word, "encode"))
@@ -221,9 +227,9 @@ static enum status check_whole(const struct reading *reading)
     return measured_check(&reading->platform->measured, reading->lines.name);
 }
 
-enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform)
+static enum status parse(const char *text, const char *name, bool is_file, struct platform *platform)
 {
-    struct reading reading = {.lines = {.name = name_for_messages, .next = text}, .platform = platform};
+    struct reading reading = {.lines = {.name = name, .next = text}, .platform = platform, .is_file = is_file};
     enum status status;
     *platform = (struct platform){0};
     while ((status = lines_next(&reading.lines)) == STATUS_OK)
@@ -231,81 +237,44 @@ enum status platform_parse(const char *text, const char *name_for_messages, stru
     return status < 0 ? status : check_whole(&reading);
 }
 
+enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform)
+{
+    return parse(text, name_for_messages, false, platform);
+}
+
+bool platform_is_rate(const char *name)
+{
+    double rate;
+    const enum status status = parse_quantity(name, "B/s", &rate);
+    const bool meant = status >= 0 || (status == STATUS_USAGE && strchr(name, '/') != NULL); /* 1mb/s is ambiguous. */
+    return meant && name_lower(name[strlen(name) - 1]) != 'e' && !file_is_plain(name);
+}
+
+/* All other figures are those of the bundled Ethernet platforms. */
+static enum status read_rate(const char *text, struct platform *platform)
+{
+    struct text name = {0};
+    double rate = 0;
+    TRY(parse_quantity(text, "B/s", &rate));
+    if (!(rate >= 1 && rate <= FASTEST_RATE))
+        return fail(STATUS_USAGE, "platform %s: the rate is out of range: use one such as 940Mbit/s", text);
+    *platform = (struct platform){
+        .node_workers = 1, .intra = {2e-6, 1 / 5e9}, .inter = {25e-6, 1 / rate}, .reduce_s_per_byte = 0.25e-9};
+    text_add_real(&name, 8 * rate / (8 * rate < 1e9 ? 1e6 : 1e9), 9);
+    (void)snprintf(platform->name, sizeof platform->name, "%s%sbit/s", text_string(&name), 8 * rate < 1e9 ? "M" : "G");
+    text_release(&name);
+    return STATUS_OK;
+}
+
 enum status platform_read(const char *path, struct platform *platform)
 {
     char *text = NULL;
+    if (platform_is_rate(path))
+        return read_rate(path, platform);
     TRY(lines_load(path, PLATFORM_FILE_LIMIT, &text));
-    const enum status status = platform_parse(text, path, platform);
+    const enum status status = parse(text, path, true, platform);
     free(text);
     return status;
-}
-
-enum status platform_layout(const struct platform *platform, int workers, struct layout *layout)
-{
-    return layout_groups(workers, platform->node_workers, layout);
-}
-
-int platform_site(const struct platform *platform, int node)
-{
-    const struct unequal *unequal = &platform->unequal;
-    int site = 0;
-    if (unequal->sites == 0)
-        return platform->site_nodes > 0 ? node / platform->site_nodes : 0;
-    while (unequal->site[site].end <= node % unequal->site[unequal->sites - 1].end)
-        site++;
-    return site;
-}
-
-double platform_site_s_per_byte(const struct platform *platform, int site)
-{
-    const double own = site < platform->unequal.sites ? platform->unequal.site[site].seconds_per_byte : 0;
-    return own > 0 ? own : platform->far.seconds_per_byte;
-}
-
-static void scale_link(struct link *link, double latency, double per_byte)
-{
-    link->latency_s *= link->latency_s > 0 ? latency : 1;
-    link->seconds_per_byte *= per_byte;
-}
-
-void platform_scale_network(struct platform *platform, double latency, double per_byte)
-{
-    struct unequal *unequal = &platform->unequal;
-    scale_link(&platform->inter, latency, per_byte);
-    scale_link(&platform->far, latency, per_byte);
-    platform->fanout_s_per_byte *= per_byte;
-    for (int k = 0; k < platform->inter_pieces.count; k++)
-        platform->inter_pieces.seconds_per_byte[k] *= per_byte;
-    for (int n = 0; n < unequal->nodes; n++)
-        scale_link(&unequal->node[n], latency, per_byte);
-    for (int s = 0; s < unequal->sites; s++)
-        unequal->site[s].seconds_per_byte *= per_byte;
-    for (int p = 0; p < unequal->pairs; p++)
-        scale_link(&unequal->pair[p].link, latency, per_byte);
-}
-
-double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end)
-{
-    double seconds = 0;
-    for (int k = 0; k < pieces->count && begin < end; k++) {
-        const double until = fmax(begin, fmin(end, pieces->until[k]));
-        seconds += (until - begin) * pieces->seconds_per_byte[k];
-        begin = until;
-    }
-    return seconds + (end - begin) * seconds_per_byte;
-}
-
-bool platform_beyond_cache(const struct platform *platform, double bytes)
-{
-    return platform->beyond.cache > 0 && bytes > platform->beyond.cache;
-}
-
-void platform_cost_model(const struct platform *platform, int workers, struct cost_model *model)
-{
-    const struct link *link = workers <= platform->node_workers ? &platform->intra : &platform->inter;
-    model->latency_s = link->latency_s;
-    model->seconds_per_byte = link->seconds_per_byte;
-    model->reduce_s_per_byte = platform->reduce_s_per_byte;
 }
 
 static void add_value(struct text *text, const char *key, double value, const char *unit)

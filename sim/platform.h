@@ -66,14 +66,25 @@ double platform_site_s_per_byte(const struct platform *platform, int site);
 /* Multiply all latencies, and all times per byte, between nodes and between sites. 0 removes that cost. A platform owns
  * no memory, so an assignment copies it. */
 void platform_scale_network(struct platform *platform, double latency, double per_byte);
+/* Return the longest latency and the lowest rate that the first `nodes` nodes have within a site, or between sites. */
+struct link platform_worst_link(const struct platform *platform, int nodes, bool far);
 
+/* True if `name` is a rate such as 940Mbit/s, and no file. 10GbE is none, because it names a bundled platform. */
+bool platform_is_rate(const char *name);
+#define PLATFORM_RATE_ASSUMES                                                                                          \
+    "one worker per node, this payload rate in each direction, 25 us of latency, and sums at 4 GB/s"
+/* Read a file. A rate in its place describes equal nodes. */
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
+/* Unlike platform_read(), this refuses a line `table`, which names another file. */
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform) MUST_CHECK;
-/* Distribute `workers` workers over the platform's nodes. */
+/* Give the nodes of a layout the platform's sites, unless the layout has its own. */
+enum status platform_place(const struct platform *platform, struct layout *layout) MUST_CHECK;
+/* Distribute `workers` workers over the platform's nodes and sites. */
 enum status platform_layout(const struct platform *platform, int workers, struct layout *layout) MUST_CHECK;
 /* Append the platform in the format that platform_parse() reads. */
 void platform_text(const struct platform *platform, struct text *text);
-/* Get the parameters for the cost formulas. Uses the intra link if one node holds all workers, else the inter link. */
+/* Get the parameters for the cost formulas. Uses the intra link if one node holds all workers, else the inter link.
+ * A platform with an unequal part counts as if all links were its worst. */
 void platform_cost_model(const struct platform *platform, int workers, struct cost_model *model);
 
 #endif

@@ -13,6 +13,9 @@
  * because the formulas omit that messages to different nodes slow each other down. The constants were chosen by
  * simulating the bundled platforms.
  *
+ * On several sites, the workers of a site share one port in the same way. The candidates then include hierarchies with
+ * fewer rounds between the sites. Earlier releases ignore sites.
+ *
  * The defaults were measured with two workers and ordinary memory on an EPYC (Zen 3). Latency and bandwidth are the
  * medians of five fits by `chorale calibrate`. The overhead is set so that a round costs the measured 0.75 us.
  * The reduction cost is set so that two workers switch to a ring at 120 KB, the measured crossover. Other networks need
@@ -52,6 +55,8 @@ static const struct option auto_options[] = {
            "latency per message between nodes (default: latency; at least 25 if workers share a node)"),
     FIGURE("inter-bandwidth", NULL, "GB/s", 1e-6,
            "bandwidth per node and direction (default: bandwidth; at most 3 if workers share a node)"),
+    FIGURE("far-latency", "20000", "us", 0, "latency per message between sites"),
+    FIGURE("far-bandwidth", "0.118", "GB/s", 1e-6, "bandwidth per site and direction"),
     {.key = "release",
      .type = OPTION_CHOICE,
      .default_text = "current",
@@ -164,13 +169,19 @@ static enum status form_seconds(const struct shape_request *request, const struc
         shares_interfaces(request) && shape->algorithm == algorithm_find("hierarchical") ? HIERARCHY_SHARE : 1;
     const struct cost_model interface = interface_of(request);
     size_t messages = 0;
-    double lost_s = 0;
+    double lost_s = 0, far_s = 0;
     TRY(shape_traffic(shape, 0, request->count, 1, NULL, &messages));
     *seconds = shape->algorithm->cost(shape, &model, bytes_of(request)) +
                2 * (double)messages * option_real(options, "overhead") * 1e-6;
     if (*seconds * share < limit_s && knows_nodes(request))
         TRY(costs_between_nodes(shape, request->layout, &model, &interface, bytes_of(request), &lost_s));
-    *seconds = (*seconds + lost_s) * share;
+    if (*seconds * share < limit_s && request->layout->sites > 0) {
+        const struct layout sites = layout_sites_as_nodes(request->layout);
+        const struct cost_model far = {.latency_s = option_real(options, "far-latency") * 1e-6,
+                                       .seconds_per_byte = 1e-9 / option_real(options, "far-bandwidth")};
+        TRY(costs_between_nodes(shape, &sites, &interface, &far, bytes_of(request), &far_s));
+    }
+    *seconds = (*seconds + lost_s + far_s) * share;
     return STATUS_OK;
 }
 
@@ -208,7 +219,10 @@ static enum status choose_by_form(const struct shape_request *request, struct ch
         if (algorithm_in_all(algorithms[i]) && (algorithms[i]->traits & TRAIT_SIZE_DEPENDENT) == 0 &&
             algorithms[i]->cost != NULL)
             TRY(consider_spec(request, algorithms[i]->name, NULL, choice));
-    return STATUS_OK;
+    if (request->layout->sites == 0)
+        return STATUS_OK;
+    TRY(consider_spec(request, "hierarchical:inter=all-pairs", NULL, choice));
+    return consider_spec(request, "hierarchical:inter=allgather-reduce", NULL, choice);
 }
 
 static enum status consider_curve(const struct shape_request *request, const struct cost_curve *curve,
@@ -254,7 +268,11 @@ static enum status auto_shape(const struct shape_request *request, struct shape 
     shape->state = choice;
     choice->seconds = INFINITY;
     choice->margin = is_release(request, "e98d41f") ? 0 : 1e-12; /* The margin ignores differences due to rounding. */
-    const enum status status = choose(request, choice);
+    const struct layout *real = request->layout;
+    const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
+    struct shape_request seen = *request;
+    seen.layout = is_release(request, "current") ? real : &nodes;
+    const enum status status = choose(&seen, choice);
     if (status < 0) {
         auto_release(shape);
         return status;

@@ -21,18 +21,20 @@
  * Rounds over workers: 2 ceil(lg p) + chunks - 1. Sent: at most 2n bytes by any worker, so that large vectors take about
  * 2 n beta + O(alpha lg p). Source: P. Sanders, J. Speck, J. L. Traeff, Parallel Computing 35(12), 2009; NCCL 2.4.
  */
+#include <string.h>
+
 #include "algos/algorithms/over.h"
 #include "algos/algorithms/pipelined_tree.h"
 
 static const struct option double_options[] = {
     TREE_CHUNKS_OPTION,
-    OVER_OPTION("vertices of the trees: workers, or nodes with a chain inside each"),
+    OVER_OPTION("vertices of the trees: workers, or nodes or sites with a chain inside each"),
     {.key = NULL},
 };
 
 struct trees {
     struct groups vertices;
-    bool over_nodes;
+    const char *unit; /* of the vertices */
     uint32_t height;
     struct tree_position *at[2]; /* each worker's position in tree A and in tree B */
 };
@@ -102,13 +104,11 @@ static struct pipelined_tree tree_of(const struct shape *shape)
 
 static enum status double_shape(const struct shape_request *request, struct shape *shape)
 {
-    const struct layout *layout = request->layout;
     struct trees *trees;
     TRY(NEW_IN(&shape->memory, trees, 1));
     shape->state = trees;
-    trees->over_nodes = over_nodes(request);
-    TRY(groups_create(&shape->memory, shape->workers, trees->over_nodes ? layout->nodes : shape->workers,
-                      trees->over_nodes ? layout->node_of : NULL, &trees->vertices));
+    TRY(groups_over(&shape->memory, option_text(request->options, "over"), request->layout, &trees->vertices,
+                    &trees->unit));
     for (int tree = 0; tree < 2; tree++) {
         TRY(NEW_IN(&shape->memory, trees->at[tree], (size_t)shape->workers));
         for (int rank = 0; rank < shape->workers; rank++)
@@ -140,8 +140,9 @@ static void double_describe(const struct shape *shape, struct text *text)
 {
     const struct trees *trees = shape->state;
     const int count = trees->vertices.count;
-    if (trees->over_nodes)
-        text_addf(text, "trees over %d node%s, a chain inside each", count, plural((size_t)count));
+    if (strcmp(trees->unit, "workers") != 0)
+        text_addf(text, "trees over %d %.*s, a chain inside each", count, (int)strlen(trees->unit) - (count == 1),
+                  trees->unit);
 }
 
 const struct algorithm algorithm_double_binary_tree = {

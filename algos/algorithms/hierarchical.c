@@ -14,6 +14,9 @@
  * and gather phases, the whole schedule can serve as A in another hierarchy. With several nodes, A's OP_FINAL flags are
  * dropped, because B completes the sum.
  *
+ * On several sites, B runs between the sites, and A within them. If the nodes of a site have several workers each, A
+ * runs within the nodes, and another hierarchy takes B's place. Below, a "node" is any group in which A runs.
+ *
  * A and B share the same lanes (streams of ops). With one lane, data dependencies keep the phases in order. With more
  * lanes, a FENCE separates the phases.
  *
@@ -40,6 +43,12 @@ static const struct option hierarchical_options[] = {
     {.key = "group",
      .type = OPTION_STRING,
      .help = "workers per node, e.g. 4, or a list such as 4+2 (default: the real nodes)"},
+    {.key = "over",
+     .type = OPTION_CHOICE,
+     .choices = "auto|nodes|sites",
+     .default_text = "auto",
+     .help =
+         "what inter connects; with sites, intra also runs among a site's nodes; auto = sites if there are several"},
     {.key = NULL},
 };
 
@@ -58,6 +67,8 @@ struct hierarchy {
     int kind_count;
     int *kind_of; /* index into kinds for each node */
     struct shape *inter;
+    int sites;  /* that B connects; 0 if it connects nodes */
+    bool nests; /* `inter` is a hierarchy over the sites */
     uint32_t pieces;
     uint32_t begin, end; /* The inter-node algorithm runs in rounds [begin, end). */
     int *team;           /* team[g * nodes + i] is the rank in node i that owns piece g of the vector. */
@@ -202,12 +213,15 @@ static void hierarchical_release(struct shape *shape)
     layout_release(&h->nodes);
 }
 
-static enum status make_nodes(const struct shape_request *request, struct layout *nodes)
+static enum status make_nodes(struct hierarchy *h, const struct shape_request *request)
 {
     const char *group = option_text(request->options, "group");
-    const int workers = request->layout->workers;
+    const struct layout *real = request->layout, sites = layout_sites_as_nodes(real);
+    const int workers = real->workers;
+    struct layout *nodes = &h->nodes;
+    h->nests = h->sites > 0 && real->sites < real->nodes && real->nodes < workers;
     if (group == NULL)
-        return layout_copy(request->layout, nodes);
+        return layout_copy(h->sites > 0 && !h->nests ? &sites : real, nodes);
     if (strpbrk(group, "+x") == NULL) {
         long long size;
         if (parse_int(group, &size) < 0 || size < 1 || size > INT32_MAX)
@@ -287,7 +301,8 @@ static enum status make_inter(struct hierarchy *h, const struct spec *inter, con
     inner.layout = &layout;
     assert(h->kinds[0].shape->chunks >= 1);
     inner.count = request->count / h->kinds[0].shape->chunks; /* elements per inter-node allreduce, for equal nodes */
-    const enum status status = spec_shape_for(inter, &inner, &h->inter);
+    const enum status status = h->nests ? shape_create(algorithm_find("hierarchical"), &inner, &h->inter)
+                                        : spec_shape_for(inter, &inner, &h->inter);
     layout_release(&layout);
     return status;
 }
@@ -379,19 +394,20 @@ static enum status refuse_inexact(const char *key, const struct spec *spec)
     return fail(STATUS_REFUSED, "hierarchical: %s=%s does not compute the sum", key, spec->algorithm->name);
 }
 
-static enum status hierarchical_shape(const struct shape_request *request, struct shape *shape)
+static enum status compose(const struct shape_request *request, int sites, struct shape *shape)
 {
     enum status status;
     struct spec intra = {0}, inter = {0};
     struct hierarchy *h;
     TRY(NEW_IN(&shape->memory, h, 1));
     h->region = &shape->memory;
+    h->sites = sites;
     shape->state = h;
     TRY_TO(out, spec_nested(request, "intra", &intra));
     TRY_TO(out, spec_nested(request, "inter", &inter));
     TRY_TO(out, refuse_inexact("intra", &intra));
     TRY_TO(out, refuse_inexact("inter", &inter));
-    TRY_TO(out, make_nodes(request, &h->nodes));
+    TRY_TO(out, make_nodes(h, request));
     TRY_TO(out, make_members(h));
     TRY_TO(out, make_intra(h, &intra, request));
     TRY_TO(out, make_inter(h, &inter, request));
@@ -406,15 +422,28 @@ out:
     return status;
 }
 
+/* over=auto takes the nodes if the sizes of the sites do not suit the two algorithms. */
+static enum status hierarchical_shape(const struct shape_request *request, struct shape *shape)
+{
+    const char *over = option_text(request->options, "over");
+    const bool ignores = strcmp(over, "nodes") == 0 || option_text(request->options, "group") != NULL;
+    const int sites = ignores ? 0 : request->layout->sites;
+    const enum status status = compose(request, sites, shape);
+    return status == STATUS_REFUSED && sites > 0 && strcmp(over, "auto") == 0 ? compose(request, 0, shape) : status;
+}
+
 /* Describe the first node's intra-node schedule, and the inter-node schedule. */
 static void hierarchical_describe(const struct shape *shape, struct text *text)
 {
     const struct hierarchy *h = shape->state;
     struct text intra = {0}, inter = {0};
+    const size_t before = text->length;
+    if (h->sites > 0 && !h->nests)
+        text_addf(text, "over %d sites", h->sites);
     if (shape_describe(intra_of(h, 0), &intra))
-        text_addf(text, "intra %s", text_string(&intra));
+        text_addf(text, "%sintra %s", text->length > before ? "; " : "", text_string(&intra));
     if (shape_describe(h->inter, &inter))
-        text_addf(text, "%sinter %s", intra.length > 0 ? "; " : "", text_string(&inter));
+        text_addf(text, "%sinter %s", text->length > before ? "; " : "", text_string(&inter));
     text_release(&intra);
     text_release(&inter);
 }

@@ -16,6 +16,8 @@
  * for n/k bytes. With one port the rings contend, and there is no closed form.
  * Source: NCCL's channels; UCC (bidirectional ring).
  */
+#include <string.h>
+
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/over.h"
 
@@ -26,7 +28,7 @@ static const struct option multi_ring_options[] = {
      .min = 1,
      .max = 64,
      .help = "number of rings; with more than 2, workers also send to non-adjacent ranks"},
-    OVER_OPTION("where the strides apply: to all workers, or within nodes"),
+    OVER_OPTION("where the strides apply: to all workers, or within nodes or sites"),
     {.key = NULL},
 };
 
@@ -82,13 +84,9 @@ static enum status make_tour(struct region *memory, const struct groups *nodes, 
 
 static enum status group_workers(const struct shape_request *request, struct shape *shape, struct groups *nodes)
 {
-    struct layout flat;
-    if (over_nodes(request))
-        return groups_create(&shape->memory, shape->workers, request->layout->nodes, request->layout->node_of, nodes);
-    TRY(layout_flat(shape->workers, &flat));
-    const enum status status = groups_create(&shape->memory, shape->workers, 1, flat.node_of, nodes);
-    layout_release(&flat);
-    return status;
+    const char *unit;
+    TRY(groups_over(&shape->memory, option_text(request->options, "over"), request->layout, nodes, &unit));
+    return strcmp(unit, "workers") == 0 ? groups_create(&shape->memory, shape->workers, 1, NULL, nodes) : STATUS_OK;
 }
 
 static enum status multi_ring_shape(const struct shape_request *request, struct shape *shape)

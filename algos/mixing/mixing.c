@@ -1,6 +1,7 @@
-/* mixing.c - sets up a gossip graph over workers or nodes, and applies its matrices to numbers. */
+/* mixing.c - sets up a gossip graph over workers, nodes or sites, and applies its matrices to numbers. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "algos/mixing/mixing_internal.h"
 
@@ -95,15 +96,14 @@ enum status mixing_require(const struct mixing *mixing, unsigned needs)
 
 /* ---- create, destroy ---- */
 
-static enum status set_up(struct mixing *mixing, const struct shape_request *request, bool over_nodes)
+static enum status set_up(struct mixing *mixing, const struct shape_request *request)
 {
     const struct graph *graph = mixing->graph;
-    const struct layout *layout = request->layout;
-    const int n = over_nodes ? layout->nodes : layout->workers;
     struct graph_instance *instance = &mixing->instance;
-    *instance = (struct graph_instance){
-        .vertices = n, .unit = over_nodes ? "nodes" : "workers", .seed = request->seed, .period = 1};
-    TRY(groups_create(&instance->memory, layout->workers, n, over_nodes ? layout->node_of : NULL, &mixing->groups));
+    *instance = (struct graph_instance){.seed = request->seed, .period = 1};
+    TRY(groups_over(&instance->memory, option_text(request->options, "over"), request->layout, &mixing->groups,
+                    &instance->unit));
+    const int n = instance->vertices = mixing->groups.count;
     TRY(NEW_IN(&instance->memory, mixing->edges, (size_t)n));
     if (graph->setup != NULL)
         TRY(graph->setup(request, instance));
@@ -114,9 +114,9 @@ static enum status set_up(struct mixing *mixing, const struct shape_request *req
                     lack_of(missing));
     if (instance->period == 0) /* A sample of turns cannot establish further traits. */
         mixing->traits = graph->traits | GRAPH_COLUMN_STOCHASTIC;
-    (void)snprintf(mixing->description, sizeof mixing->description, "%s%s%s over %d %s%s%s", graph->name,
-                   instance->choice[0] != '\0' ? " " : "", instance->choice, n, over_nodes ? "node" : "worker",
-                   plural((size_t)n), over_nodes ? ", exact mean inside each" : "");
+    (void)snprintf(mixing->description, sizeof mixing->description, "%s%s%s over %d %.*s%s", graph->name,
+                   instance->choice[0] != '\0' ? " " : "", instance->choice, n, (int)strlen(instance->unit) - (n == 1),
+                   instance->unit, strcmp(instance->unit, "workers") != 0 ? ", exact mean inside each" : "");
     return STATUS_OK;
 }
 
@@ -125,19 +125,20 @@ enum status mixing_from_spec(const struct spec *graph, const struct layout *layo
 {
     const struct shape_request request = {
         .layout = layout, .options = &graph->options, .attachments = graph->attachments, .seed = seed};
-    const bool over_nodes = groups_are_nodes(option_text(&graph->options, "over"), layout);
     *mixing = NULL;
     if (layout->workers < 1)
         return fail(STATUS_USAGE, "gossip on the graph %s needs at least 1 worker", graph->graph->name);
     TRY(NEW(*mixing, 1));
     (*mixing)->graph = graph->graph;
-    const enum status status = set_up(*mixing, &request, over_nodes);
+    const enum status status = set_up(*mixing, &request);
     if (status >= 0)
         return STATUS_OK;
+    const char *unit = (*mixing)->instance.unit;
     mixing_destroy(*mixing);
     *mixing = NULL;
-    return fail_context(status, "graph %s%s", graph->graph->name,
-                        over_nodes && status == STATUS_REFUSED ? " over nodes (the alternative is over=workers)" : "");
+    if (status == STATUS_REFUSED && strcmp(unit, "workers") != 0)
+        return fail_context(status, "graph %s over %s (the alternative is over=workers)", graph->graph->name, unit);
+    return fail_context(status, "graph %s", graph->graph->name);
 }
 
 enum status mixing_create(const struct shape_request *request, const char *key, struct mixing **mixing)

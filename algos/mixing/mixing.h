@@ -6,6 +6,7 @@
  *   w_ij = g_ab * (size of the smallest node) / (size of a * size of b).
  *
  * The workers of a node share the rest of each column equally. W therefore has the traits of G, even for unequal nodes.
+ * With over=sites, sites take the place of nodes.
  */
 #ifndef CHORALE_ALGOS_MIXING_H
 #define CHORALE_ALGOS_MIXING_H

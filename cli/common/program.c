@@ -182,9 +182,10 @@ enum status program_layout(const struct option_values *options, const struct pla
                            struct layout *layout)
 {
     const char *nodes = option_text(options, "nodes");
-    if (nodes != NULL)
-        return layout_parse(nodes, workers, layout);
-    return platform != NULL ? platform_layout(platform, workers, layout) : layout_flat(workers, layout);
+    if (nodes == NULL)
+        return platform != NULL ? platform_layout(platform, workers, layout) : layout_flat(workers, layout);
+    TRY(layout_parse(nodes, workers, layout));
+    return platform != NULL ? platform_place(platform, layout) : STATUS_OK;
 }
 
 static int is_text(const struct dirent *entry)
@@ -258,8 +259,14 @@ enum status program_find(const char *folder, const char *text, char path[4096])
 enum status program_platform(const char *text, struct platform *platform)
 {
     char path[4096];
-    TRY(program_find("platforms", text, path));
-    return platform_read(path, platform);
+    if (!platform_is_rate(text)) {
+        TRY(program_find("platforms", text, path));
+        return platform_read(path, platform);
+    }
+    TRY(platform_read(text, platform));
+    if (!job_is_worker())
+        program_note(NULL, "a rate as a platform assumes " PLATFORM_RATE_ASSUMES);
+    return STATUS_OK;
 }
 
 enum status program_platforms(const char *text, struct platform **platforms, size_t *count)

@@ -64,11 +64,26 @@ void times_release(struct times *times)
 
 /* ---- nodes ---- */
 
+static bool same_numbers(const int *a, const int *b, int count)
+{
+    return a == NULL || b == NULL ? a == b : memcmp(a, b, (size_t)count * sizeof(int)) == 0;
+}
+
+const struct layout *times_layout(const struct times *times)
+{
+    const struct layout *first = &times->column->layout;
+    for (const struct time_column *column = times->column; column < times->column + times->columns; column++)
+        if (column->layout.sites > 0 && same_numbers(first->node_of, column->layout.node_of, first->workers))
+            return &column->layout;
+    return first;
+}
+
 static enum status compare_schedules(const struct method_plan *plan, const struct layout *layout, bool *equal)
 {
     struct method_plan *other;
     uint64_t ours = HASH_START, theirs = HASH_START;
-    *equal = memcmp(plan->layout.node_of, layout->node_of, (size_t)layout->workers * sizeof(int)) == 0;
+    *equal = same_numbers(plan->layout.node_of, layout->node_of, layout->workers) &&
+             same_numbers(plan->layout.site_of, layout->site_of, layout->workers);
     if (*equal || spec_is_size_dependent(&plan->spec))
         return STATUS_OK;
     TRY(plan_hash(plan, 1, &ours));
@@ -79,16 +94,18 @@ static enum status compare_schedules(const struct method_plan *plan, const struc
     return status;
 }
 
-enum status times_check_nodes(const struct times *times, const struct method_plan *plan)
+enum status times_check_nodes(struct times *times, const struct method_plan *plan)
 {
-    for (const struct time_column *column = times->column; column < times->column + times->columns; column++) {
+    for (struct time_column *column = times->column; column < times->column + times->columns; column++) {
         struct text ours = {0}, theirs = {0};
         bool equal;
+        if (plan->layout.sites == 0 || column->layout.sites == 0) /* Time the schedules that were trained with. */
+            TRY(layout_set_sites(&column->layout, plan->layout.site_of));
         TRY(compare_schedules(plan, &column->layout, &equal));
         if (equal)
             continue;
-        layout_describe(&plan->layout, &ours);
-        layout_describe(&column->layout, &theirs);
+        layout_describe_sites(&plan->layout, &ours);
+        layout_describe_sites(&column->layout, &theirs);
         const enum status status =
             fail(STATUS_REFUSED,
                  "--platform=%s: this --allreduce can compute other bits on its nodes %s than on %s: use --nodes=%s, "

@@ -39,8 +39,11 @@ struct times {
 /* Read --platform, --nodes and --inject. */
 enum status times_open(struct times *times, const struct option_values *options, int workers) MUST_CHECK;
 void times_release(struct times *times);
-/* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. */
-enum status times_check_nodes(const struct times *times, const struct method_plan *plan) MUST_CHECK;
+/* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. If `plan` or a
+ * platform has no sites, that platform is timed with the sites of `plan`. */
+enum status times_check_nodes(struct times *times, const struct method_plan *plan) MUST_CHECK;
+/* Return the layout to train with: the first platform's nodes, and the first sites that a platform gives them. */
+const struct layout *times_layout(const struct times *times);
 /* `name` is a path or a bundled profile. `measured` means that it is the profile.txt of the run's folder. */
 enum status times_read_profile(struct times *times, const char *name, bool measured) MUST_CHECK;
 /* Fill all columns. This function sets the request's platform, layout, profile, tensors, steps and injection. */

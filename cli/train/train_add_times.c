@@ -49,7 +49,8 @@ static enum status read_settings(struct finished_run *run)
     request->overlap = strcmp(overlap, "bucket") == 0;
     TRY(program_spec(spec, &run->spec));
     TRY(wire_format_parse(wire, &run->wire));
-    TRY(layout_parse(nodes, request->workers, &run->layout));
+    const char *sites = json_string_value(json_object_get(run->settings, "sites"));
+    TRY(layout_parse(sites != NULL ? sites : nodes, request->workers, &run->layout));
     return plan_create(&run->spec, &run->layout, request->seed, &run->plan);
 }
 

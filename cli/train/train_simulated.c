@@ -139,7 +139,7 @@ static enum status open_times(struct simulated_run *run)
     if (settings->spec.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
-    settings->layout = &run->times.column->layout;
+    settings->layout = times_layout(&run->times);
     settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));
     if (run->plan->gathering != NULL && run->times.columns > 1)

@@ -10,7 +10,9 @@
 #include "base/clock.h"
 #include "base/memory.h"
 #include "cli/common/program.h"
+#include "comm/bootstrap/environment.h"
 #include "comm/transport/transport.h"
+#include "sim/platform.h"
 
 #define STAGGER_NS UINT64_C(200000000) /* under MPI, rank r waits r times this long before it prints an error */
 #define DRAIN_NS UINT64_C(100000000)   /* pause before aborting, or MPICH's mpiexec loses our output */
@@ -68,7 +70,8 @@ const struct option worker_options[] = {
     {.key = "nodes",
      .group = "network",
      .type = OPTION_STRING,
-     .help = "use this node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: the real one)"},
+     .help = "use this node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites (default: the real "
+             "one)"},
     {.key = "inject",
      .group = "network",
      .type = OPTION_STRING,
@@ -270,32 +273,53 @@ static enum status join(const struct job_options *options, unsigned wants, struc
     return external_job(worker->library, options, &worker->job);
 }
 
+static enum status place_sites(struct layout *layout)
+{
+    const char *name = environment_variable("CHORALE_PLATFORM");
+    struct platform platform;
+    if (name == NULL)
+        return STATUS_OK;
+    const enum status status = program_platform(name, &platform);
+    return status < 0 ? fail_context(status, "CHORALE_PLATFORM") : platform_place(&platform, layout);
+}
+
 /* --nodes describes the full job, whose nodes hold consecutive workers. Remove the workers that are missing. */
 static enum status parse_nodes(const char *nodes, const struct job *job, struct layout *layout)
 {
-    TRY(layout_parse(nodes, job_full_size(job), layout));
-    layout->workers = job_size(job);
-    layout->nodes = 0;
-    for (int rank = 0, previous = -1; rank < layout->workers; rank++) {
-        const int node = layout->node_of[job_worker(job, rank)];
-        layout->nodes += node != previous;
-        layout->node_of[rank] = layout->nodes - 1;
-        previous = node;
-    }
-    return STATUS_OK;
+    struct layout full;
+    int *member = NULL;
+    enum status status;
+    TRY(layout_parse(nodes, job_full_size(job), &full));
+    TRY_TO(done, place_sites(&full));
+    TRY_TO(done, NEW(member, (size_t)job_size(job)));
+    for (int rank = 0; rank < job_size(job); rank++)
+        member[rank] = job_worker(job, rank);
+    status = layout_of_members(&full, member, job_size(job), layout);
+done:
+    free(member);
+    layout_release(&full);
+    return status;
+}
+
+/* Sites come from --nodes, or else from CHORALE_SITE, or else from CHORALE_PLATFORM. */
+static enum status find_layout(const char *nodes, struct job *job, struct layout *layout)
+{
+    const struct layout *real = job_layout(job);
+    TRY(nodes != NULL ? parse_nodes(nodes, job, layout) : layout_copy(real, layout));
+    if (nodes == NULL)
+        TRY(place_sites(layout));
+    else if (real->sites > 0 && strchr(nodes, '/') == NULL)
+        TRY(layout_set_sites(layout, real->site_of));
+    return job_agree_on_sites(job, layout);
 }
 
 /* A worker keeps its cores and its device for all generations of the job. */
 static enum status open_generation(const struct option_values *options, unsigned wants,
                                    const struct accelerator *accelerator, struct worker *worker)
 {
-    const char *nodes = option_text(options, "nodes");
     double deadline = 0;
     TRY(worker_deadline(options, &deadline));
-    if (nodes != NULL)
-        TRY(parse_nodes(nodes, worker->job, &worker->layout));
-    else
-        TRY(layout_copy(job_layout(worker->job), &worker->layout));
+    TRY(find_layout(option_text(options, "nodes"), worker->job, &worker->layout));
     if (worker->placement.cpus == NULL)
         TRY(placement_make(options, worker->job, (wants & WORKER_COMPUTES) != 0, &worker->placement));
     else

@@ -10,6 +10,7 @@
 #include <sys/prctl.h>
 
 #include "base/clock.h"
+#include "base/hash.h"
 #include "base/memory.h"
 #include "base/text.h"
 #include "base/units.h"
@@ -82,6 +83,7 @@ static enum status join_local(struct job *job, const struct job_options *options
 struct neighbour {
     struct host_identity identity;
     int64_t local_rank; /* from the launcher; -1 = unknown */
+    uint64_t site;      /* the hash of CHORALE_SITE; 0 if that is unset */
     struct host_cpus cpus;
 };
 
@@ -157,6 +159,19 @@ static enum status number_nodes(const struct neighbour *all, int size, struct la
     return STATUS_OK;
 }
 
+static enum status number_sites(const struct neighbour *all, struct layout *layout)
+{
+    TRY(NEW(layout->site_of, (size_t)layout->workers));
+    for (int rank = 0; rank < layout->workers; rank++) {
+        if ((all[rank].site == 0) != (all[0].site == 0))
+            return fail(STATUS_MISMATCH, "CHORALE_SITE is set on only one of the ranks 0 and %d: set it on all or none",
+                        rank);
+        while (all[layout->site_of[rank]].site != all[rank].site)
+            layout->site_of[rank]++;
+    }
+    return layout_set_sites(layout, layout->site_of);
+}
+
 /* True if this worker prints the error when rank 0 dies. Rank 1 does, and so does the lowest rank on each host. */
 static bool is_reporter(const struct job *job, const struct neighbour *all)
 {
@@ -169,7 +184,9 @@ static bool is_reporter(const struct job *job, const struct neighbour *all)
 
 static enum status discover_peers(struct job *job, const struct job_options *options, bool hosted)
 {
-    struct neighbour mine = {.local_rank = job->local_rank};
+    const char *site = environment_variable("CHORALE_SITE");
+    struct neighbour mine = {.local_rank = job->local_rank,
+                             .site = site != NULL ? hash_bytes(HASH_START, site, strlen(site)) : 0};
     struct neighbour *all = NULL;
     TRY(NEW(all, (size_t)job->size));
     (void)job_remove_stale(); /* free up /dev/shm before the transport checks how much space it has */
@@ -180,6 +197,8 @@ static enum status discover_peers(struct job *job, const struct job_options *opt
     enum status status = job_allgather(job, &mine, sizeof mine, all);
     if (status == STATUS_OK)
         status = number_nodes(all, job->size, &job->layout);
+    if (status == STATUS_OK)
+        status = number_sites(all, &job->layout);
     if (status == STATUS_OK)
         check_local_rank(job, all, count_locals(job, all), options);
     if (status == STATUS_OK && hosted && job->channel != NULL)
@@ -376,6 +395,21 @@ int job_share_size(const struct job *job)
 bool job_is_crowded(const struct job *job)
 {
     return job->crowded;
+}
+
+enum status job_agree_on_sites(struct job *job, const struct layout *layout)
+{
+    const uint64_t mine =
+        layout->sites > 0 ? hash_bytes(HASH_START, layout->site_of, (size_t)layout->workers * sizeof(int)) : 0;
+    uint64_t *all;
+    TRY(NEW(all, (size_t)job->size));
+    enum status status = job_allgather(job, &mine, sizeof mine, all);
+    for (int rank = 1; status >= 0 && rank < job->size; rank++)
+        if (all[rank] != all[0])
+            status = fail(STATUS_MISMATCH,
+                          "ranks 0 and %d disagree about the sites: give all workers the same CHORALE_PLATFORM", rank);
+    free(all);
+    return status;
 }
 
 const struct layout *job_layout(const struct job *job)

@@ -109,6 +109,8 @@ double job_round_trip(const struct job *job);
  * worker has left, and STATUS_PEER_LOST if one has died. Returns STATUS_TIMEOUT and ends the job if a worker misses the
  * deadline, which starts when the first one arrives. */
 enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all) MUST_CHECK;
+/* Returns STATUS_MISMATCH unless all workers pass the same sites. This calls job_allgather(). */
+enum status job_agree_on_sites(struct job *job, const struct layout *layout) MUST_CHECK;
 enum status job_barrier(struct job *job) MUST_CHECK;
 
 /* End a loop early on all workers, which need not be in lockstep. Every worker calls this after each step, with rising

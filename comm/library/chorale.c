@@ -7,8 +7,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "comm/bootstrap/environment.h"
 #include "comm/bootstrap/job.h"
 #include "comm/library/group.h"
+#include "comm/library/method.h"
 #include "comm/transport/transport.h"
 
 #define MESSAGE_BYTES 1024
@@ -23,7 +25,8 @@ struct chorale_group {
     LIST_ENTRY(chorale_group) link;
     struct job *job;
     struct runner runner;
-    struct layout placed; /* set by chorale_place() */
+    struct layout layout;
+    bool placed; /* by chorale_place() */
     struct queue *queue;
     struct text description;
     _Atomic double deadline; /* for new calls */
@@ -311,6 +314,18 @@ static enum status join_launcher(struct job_options options, struct job **job)
     return STATUS_OK;
 }
 
+/* Sites come from CHORALE_SITE, or else from CHORALE_PLATFORM. */
+static enum status place_sites(chorale_group *group)
+{
+    const char *name = environment_variable("CHORALE_PLATFORM");
+    struct platform platform;
+    TRY(layout_set_sites(&group->layout, job_layout(group->job)->site_of));
+    if (name == NULL)
+        return STATUS_OK;
+    const enum status status = method_read_platform(name, &platform);
+    return status < 0 ? fail_context(status, "CHORALE_PLATFORM") : platform_place(&platform, &group->layout);
+}
+
 static enum status open_comm(chorale_group *group, const chorale_options *options)
 {
     const struct fabric_request fabric = {.job = group->job,
@@ -318,10 +333,13 @@ static enum status open_comm(chorale_group *group, const chorale_options *option
                                           .interface = options->interface};
     struct comm_request request = {.job = group->job, .deadline = job_deadline(group->job)};
     const bool solo = job_size(group->job) == 1 && strcmp(fabric.name, "auto") == 0;
+    TRY(layout_copy(job_layout(group->job), &group->layout));
+    TRY(place_sites(group));
+    TRY(job_agree_on_sites(group->job, &group->layout));
     TRY(solo ? solo_open(&request.transport) : fabric_open(&fabric, &request.transport));
     TRY(comm_open(&request, &group->runner.comm));
     atomic_store(&group->deadline, request.deadline);
-    group->runner.layout = job_layout(group->job);
+    group->runner.layout = &group->layout;
     comm_describe(group->runner.comm, &group->description);
     text_add(&group->description, ", wire ");
     wire_format_canonical(&group->runner.wire, &group->description);
@@ -361,7 +379,7 @@ static enum status destroy(chorale_group *group, enum status status)
     comm_close(group->runner.comm);
     wire_format_release(&group->runner.wire);
     job_destroy(group->job);
-    layout_release(&group->placed);
+    layout_release(&group->layout);
     text_release(&group->description);
     pthread_mutex_destroy(&group->failing);
     free(group);
@@ -390,11 +408,13 @@ int chorale_open(const chorale_options *options, chorale_group **out)
 int chorale_place(chorale_group *group, int node_workers)
 {
     TRY(check_group(group));
-    if (node_workers < 1 || group->placed.workers > 0 || group->runner.entries > 0)
+    if (node_workers < 1 || group->placed || group->runner.entries > 0)
         return fail(STATUS_USAGE, "place: the group is in use, or a node has no worker: call this once, after opening");
-    TRY(layout_groups(job_size(group->job), node_workers, &group->placed));
-    group->runner.layout = &group->placed;
-    return STATUS_OK;
+    for (int rank = 0; rank < group->layout.workers; rank++)
+        group->layout.node_of[rank] = rank / node_workers;
+    group->layout.nodes = (group->layout.workers - 1) / node_workers + 1;
+    group->placed = true;
+    return place_sites(group);
 }
 
 int chorale_rank(const chorale_group *group)

@@ -29,10 +29,10 @@ static struct platform share_of(struct platform platform, int spacing)
     platform.node_workers /= on_node;
     if (spacing > on_node && platform.site_nodes > 0)
         platform.site_nodes = (int)fmax(1, (double)platform.site_nodes * on_node / spacing);
-    platform.inter.seconds_per_byte *= on_node;
-    for (int k = 0; k < platform.inter_pieces.count; k++)
-        platform.inter_pieces.seconds_per_byte[k] *= on_node;
-    platform.far.seconds_per_byte *= spacing;
+    const double fanout_s_per_byte = platform.fanout_s_per_byte;
+    platform_scale_network(&platform, 1, on_node);
+    platform.fanout_s_per_byte = fanout_s_per_byte;
+    platform.far.seconds_per_byte *= (double)spacing / on_node;
     return platform;
 }
 
@@ -150,6 +150,11 @@ int chorale_method_times_with(chorale_method *method, int shards, const chorale_
         return fail(STATUS_REFUSED, "%s: further collectives would change who meets whom: use fixed partners",
                     method->facts.method);
     TRY(check_calls(&calls));
+    if (shards > method->platform.node_workers && unequal_any(&method->platform.unequal))
+        return fail(
+            STATUS_REFUSED,
+            "platform %s: its nodes or sites differ, so a replica cannot span several nodes: use at most %d shards",
+            method->platform.name, method->platform.node_workers);
     TRY(method_request(method, method->facts.steps, &profile, &request));
     const struct platform platform = share_of(method->platform, shards);
     request.network.platform = &platform;

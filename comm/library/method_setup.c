@@ -215,9 +215,11 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
 enum status method_twin(const chorale_method *method, const char *spec, chorale_method **twin)
 {
     const chorale_method_options options = {.tensor_sizes = method->tensor, .tensors = method->tensors};
+    const struct layout *real = &method->plan->layout; /* Earlier releases ignored sites. */
+    const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     TRY(NEW(*twin, 1));
     TRY(copy_tensors(*twin, &options));
-    TRY(create_plan(*twin, spec, &method->plan->layout, method->plan->seed));
+    TRY(create_plan(*twin, spec, &nodes, method->plan->seed));
     TRY(plan_exchanges(*twin, method->facts.wire));
     TRY(find_facts(*twin));
     return identify(*twin);

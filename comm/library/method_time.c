@@ -22,7 +22,7 @@ enum status method_read_platform(const char *name, struct platform *platform)
 {
     const char *names[PLATFORMS];
     int index;
-    if (strchr(name, '/') != NULL || file_is_plain(name))
+    if (strchr(name, '/') != NULL || file_is_plain(name) || platform_is_rate(name))
         return platform_read(name, platform);
     for (size_t i = 0; i < PLATFORMS; i++)
         names[i] = platforms[i].name;

@@ -59,7 +59,9 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
     *twin = NULL;
     if (header->version == 1)
         header->first_version = 1;
-    if (header->first_version < 1 || header->first_version >= STATE_VERSION || belongs_to(method, header))
+    const bool sees_sites = method->plan->layout.sites > 0 && method->plan->gathering == NULL;
+    if (header->first_version < 1 || header->first_version >= STATE_VERSION ||
+        (!sees_sites && belongs_to(method, header)))
         return STATUS_OK;
     enum status status = open_former(method, release_of(header->first_version), twin);
     if (status >= 0 && method->former == NULL && belongs_to(*twin, header)) {

@@ -22,6 +22,12 @@ class NotBuilt(Exception):
     """The program, which reads values with units or ranges, is missing or older than this script."""
 
 
+def names_table(platform: str) -> bool:
+    """True if a platform file takes figures from another file, which `plain("network", platform)` writes out."""
+    with open(platform, "rb") as file:
+        return any(line.lower().split()[:1] == [b"table"] for line in file)
+
+
 def plain(kind: str, *text: str) -> list[str]:
     """Return the lines of `chorale parse KIND TEXT`, so that values are spelt here as in every command."""
     try:

@@ -19,7 +19,7 @@ from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Sequence, Tup
 
 from .experiment import Experiment, Failure
 from .grid import Cell, filled, placeholders
-from .options import plain
+from .options import names_table, plain
 
 Series = List[Tuple[int, float, float, float]]  # steps, simulated seconds, bytes sent per worker, and the value
 Values = Dict[str, Any]
@@ -66,6 +66,8 @@ def identity(words: Sequence[str]) -> list[Any]:
                 small = state.st_size <= HASHED_BYTES
                 found.append(hashlib.sha256(pathlib.Path(name).read_bytes()).hexdigest() if small else
                              (state.st_size, state.st_mtime_ns))  # fmt: skip
+                if word == f"--platform={name}" and names_table(name):
+                    found.append(plain("network", name))
     return found
 
 

@@ -62,6 +62,6 @@ class Forms:
         if "mixing" not in traits.get(spec.partition(":")[0], ()):
             return {}
         text = output_of([self.program, "explain", f"--allreduce={spec}", *layout])[1]
-        over = re.search(r"^decided .* over \d+ (node|worker)", text, re.MULTILINE)
+        over = re.search(r"^decided .* over \d+ (node|site|worker)", text, re.MULTILINE)
         exact = re.search(r"^exact after +1$", text, re.MULTILINE)
         return {"gossip_over": f"{over[1]}s", "gossip_exact": "yes" if exact else "no"} if over else {}

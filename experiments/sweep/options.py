@@ -133,7 +133,8 @@ def file_of(kind):
 
     def parse(text):
         path = located(text)
-        return path if path and os.path.isfile(path) else os.path.abspath(plain(kind, text)[0])
+        found = path if path and os.path.isfile(path) else plain(kind, text)[0]
+        return os.path.abspath(found) if os.path.isfile(found) else found  # A platform may be a rate.
 
     return parse
 

@@ -9,6 +9,7 @@ import subprocess
 import zlib
 
 from chorale._places import PROGRAM
+from chorale.lab.options import names_table, plain
 from options import ROOT
 
 BUILT = PROGRAM
@@ -23,8 +24,8 @@ BUILD_ID = re.compile(rb"(?s)(?<=\x14\0\0\0\x03\0\0\0GNU\0).{20}")
 
 
 def stem(path):
-    """Return the file name without folder and extension."""
-    return os.path.splitext(os.path.basename(path))[0]
+    """Return the file name without folder and extension. A rate is its own name."""
+    return path if path.endswith("bit/s") else os.path.splitext(os.path.basename(path))[0]
 
 
 def read(path):
@@ -69,7 +70,12 @@ class Program:
         """Copy an input file, so that later edits do not affect the sweep. Return the copy's path."""
         folder = os.path.join(os.path.dirname(self.path), name)
         os.makedirs(folder)
-        return shutil.copy(path, folder)
+        if name != "platform" or os.path.isfile(path) and not names_table(path):
+            return shutil.copy(path, folder)
+        copy = os.path.join(folder, stem(path).replace("/", "p") + ".txt")
+        with open(copy, "w", encoding="utf-8") as file:
+            file.write("\n".join([*plain("network", path), ""]))
+        return copy
 
     @staticmethod
     def _hash(ours, others):

@@ -79,6 +79,17 @@ static void describe_nodes(const struct train_settings *settings, struct text *t
     layout_describe(settings->layout, text);
 }
 
+static void describe_layout(const struct train_settings *settings, struct text *text)
+{
+    layout_describe_sites(settings->layout, text);
+}
+
+static void describe_sites(const struct train_settings *settings, struct text *text)
+{
+    if (settings->layout->sites > 0)
+        describe_layout(settings, text);
+}
+
 static void describe_inject(const struct train_settings *settings, struct text *text)
 {
     if (settings->inject != NULL)
@@ -287,7 +298,9 @@ static const struct setting table[] = {
 
     /* These values are not parsed here. They are listed so that they are compared and saved like the options above. */
     {.option.key = "seed", FIELD(seed), .uses = RESULT, VALUE(INT, NULL)},
-    {.option.key = "nodes", CUSTOM(describe_nodes), .uses = RESULT},
+    {.option.key = "nodes", CUSTOM(describe_layout), .uses = COMPARED},
+    {.option.key = "nodes", CUSTOM(describe_nodes), .uses = SUMMARY},
+    {.option.key = "sites", CUSTOM(describe_sites), .uses = SUMMARY},
     {.option.key = "inject", CUSTOM(describe_inject), .uses = WORKERS | SUMMARY},
     {.option.key = "allreduce: contents of its files", CUSTOM(describe_spec_files), .uses = COMPARED},
 };

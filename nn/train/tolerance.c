@@ -143,9 +143,11 @@ static enum status check_fewer_workers(const struct train_settings *settings)
     struct layout layout = *settings->layout;
     for (int lost = 1; lost <= settings->tolerate; lost++) {
         layout.workers--;
-        layout.nodes = 0;
-        for (int rank = 0; rank < layout.workers; rank++)
+        layout.nodes = layout.sites = 0;
+        for (int rank = 0; rank < layout.workers; rank++) {
             layout.nodes += layout.node_of[rank] == layout.nodes;
+            layout.sites += layout.site_of != NULL && layout.site_of[rank] == layout.sites;
+        }
         const enum status status = check_layout(settings, &layout);
         if (status < 0)
             return fail_context(status, "--tolerate=%d could leave %d workers", settings->tolerate, layout.workers);

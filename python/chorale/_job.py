@@ -34,6 +34,7 @@ class Settings:
     # The rest is for simulated workers.
     folder: Optional[str] = None  # The workers meet here.
     node_workers: int = 0
+    platform: Optional[str] = None  # It gives the workers their sites.
     length: Optional[int] = None  # the steps that an earlier training made
     clock: Dict[str, Any] = dataclasses.field(default_factory=dict)  # the options that time an asynchronous run
 
@@ -116,6 +117,8 @@ def group(ranks: Optional[Sequence[int]] = None) -> chorale.Group:
             store = chorale._Folder(f"{settings.folder}/{name}.")
         elif dist.is_initialized():
             store = Store(dist.PrefixStore(name, dist.distributed_c10d._get_default_store()), rank, size)
+        if settings.platform:
+            os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
         options = Options()
         groups[key] = chorale.open(*((store, rank, size) if store else ()), transport=options.transport,
                                    interface=options.interface, wire=chosen_wire(),

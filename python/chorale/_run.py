@@ -144,6 +144,8 @@ class Run:
         found = [loop.facts.schedules for loop in loops]
         if self.first.spacing > 1 or any(collective == MIX for _, _, collective in own):
             found.append(min(loops[0].facts.node_workers, self.workers))
+            with self._loop(self.first, platform, timing, method="gossip:graph=[ring:over=sites]", wire="f32") as sites:
+                found.append(sites.facts.schedules)
         for loop in loops:
             loop.close()
         return found
