@@ -15,49 +15,90 @@
 #include "sim/fit/schedules.h"
 #include "sim/nccl_mpi.h"
 
-enum { FILE_MOST = 1 << 28 /* bytes */, NODES_ENOUGH = 4 };
+enum { FILE_MOST = 1 << 28 /* bytes */ };
 
-/* Take the next entry of --workers. A single entry serves all files. */
-static enum status next_workers(const char *path, const struct option_values *options, size_t *used, int *workers)
+static bool name_has_number(const char *path, int number)
 {
-    int *counts = NULL;
+    const char *at = strrchr(path, '/') != NULL ? strrchr(path, '/') : path;
+    for (; (at = strpbrk(at, "123456789")) != NULL; at += strspn(at, "0123456789"))
+        if (strtol(at, NULL, 10) == number)
+            return true;
+    return false;
+}
+
+/* Take the next entry of --workers. A single entry serves all files. A pattern sorts 32 before 8, so a file whose name
+ * has another entry, and neither its own workers nor its nodes, is out of order. */
+static enum status next_workers(const char *path, const struct option_values *options, size_t *used, int *workers,
+                                struct text *notes)
+{
+    int *counts = NULL, named = 0;
     size_t count = 0;
     if (option_given(options, "workers"))
         TRY(list_counts(option_text(options, "workers"), MEASURED_WORKERS_MOST, &counts, &count));
     const size_t at = count == 1 ? 0 : (*used)++;
     *workers = at < count ? counts[at] : 0;
+    for (size_t k = 0; k < count; k++)
+        named = name_has_number(path, counts[k]) ? counts[k] : named;
     free(counts);
-    return *workers > 0 ? STATUS_OK
-                        : fail(STATUS_USAGE,
-                               "%s does not say how many workers ran: pass -n 16 and --node-workers=8, or -n 16,32 for "
-                               "two such files",
-                               path);
+    if (*workers == 0)
+        return fail(
+            STATUS_USAGE,
+            "%s does not say how many workers ran: pass -n 16 and --node-workers=8, or -n 16,32 for two such files",
+            path);
+    const int nodes = *workers / (int)fmax(1, (double)option_int(options, "node-workers"));
+    if (named > 0 && !name_has_number(path, *workers) && !name_has_number(path, nodes) &&
+        !option_flag(options, "force"))
+        return fail(
+            STATUS_USAGE,
+            "-n gives %d workers to %s, whose name says %d: list the counts in the order of the files, or pass --force",
+            *workers, path, named);
+    text_addf(notes, "%.200s: %d workers, from -n\n", path, *workers);
+    return STATUS_OK;
 }
 
 /* Complete a file's rows from the options, and drop those outside --smallest and --largest. */
 static enum status complete_rows(const char *path, const struct option_values *options, size_t first, size_t *used,
                                  struct measurements *list)
 {
-    const int per_node = option_given(options, "node-workers") ? (int)option_int(options, "node-workers") : 0;
-    size_t kept = first;
+    const int per_node = (int)option_int(options, "node-workers"), last = list->row[list->count - 1].workers;
+    size_t kept = first, alone = 0;
     int workers = 0;
     for (size_t i = first; i < list->count; i++) {
         struct measurement row = list->row[i];
         if (row.workers == 0 && row.nodes > 0 && per_node > 0)
             row.workers = (int)fmin((double)row.nodes * per_node, MEASURED_WORKERS_MOST);
         if (row.workers == 0 && row.nodes == 0 && workers == 0)
-            TRY(next_workers(path, options, used, &workers));
+            TRY(next_workers(path, options, used, &workers, &list->notes));
         row.workers = row.workers > 0 ? row.workers : workers;
         if (row.workers > 0 && row.nodes > row.workers)
             return fail(STATUS_USAGE, "%s has %d workers on %d nodes: give the workers of all nodes together", path,
                         row.workers, row.nodes);
-        if (per_node > 0 && row.workers > 0)
-            row.nodes = (row.workers + per_node - 1) / per_node;
+        const int nodes = per_node > 0 ? (row.workers + per_node - 1) / per_node : row.nodes;
+        if (row.nodes > 0 && row.nodes != nodes && !row.unpaused && !option_flag(options, "force"))
+            return fail(STATUS_USAGE,
+                        "--node-workers=%d contradicts %s, which has %d workers on %d node%s: drop the option, or pass "
+                        "--force if the host names mislead",
+                        per_node, path, row.workers, row.nodes, plural((size_t)row.nodes));
+        row.nodes = nodes;
+        if (row.nodes == 0 && last > 0 && last != row.workers)
+            return fail(
+                STATUS_USAGE,
+                "%s has runs of %d and of %d workers, without their whole lists of ranks: pass --node-workers=N", path,
+                row.workers, last);
         if (row.nodes == 0 || row.workers == 0)
-            return fail(STATUS_USAGE, "%s does not say how many workers share a node: pass --node-workers=N", path);
+            return fail(
+                STATUS_USAGE,
+                "%s does not say how many workers share a node, or its hosts have equal names: pass --node-workers=N",
+                path);
+        alone += row.workers == 1;
         if (row.bytes >= option_size(options, "smallest") && row.bytes <= option_size(options, "largest"))
             list->row[kept++] = row;
     }
+    if (alone > 0)
+        text_addf(&list->notes, "%.200s: the fit skips %zu row%s of one worker\n", path, alone, plural(alone));
+    if (kept < list->count)
+        text_addf(&list->notes, "%.200s: skipped %zu row%s outside --smallest and --largest\n", path,
+                  list->count - kept, plural(list->count - kept));
     list->count = kept;
     return STATUS_OK;
 }
@@ -151,33 +192,30 @@ static void set_conditions(const struct measurements *list, struct measured *mea
     }
 }
 
-/* -n is for logs without a worker count. One that contradicts every row shows a misread log or a mistake. */
+/* -n is for logs without a worker count. An entry that contradicts every row shows a misread log or a mistake. */
 static enum status check_workers(const struct measurements *list, const struct option_values *options)
 {
-    int *counts = NULL;
+    int *counts = NULL, missing = 0;
     size_t count = 0;
-    bool found = !option_given(options, "workers") || list->count == 0;
-    if (!found)
+    if (option_given(options, "workers"))
         TRY(list_counts(option_text(options, "workers"), MEASURED_WORKERS_MOST, &counts, &count));
-    for (size_t i = 0; i < list->count && count > 0; i++)
-        found |= list->row[i].workers == counts[0];
+    for (size_t k = 0; k < count; k++) {
+        bool found = false;
+        for (size_t i = 0; i < list->count; i++)
+            found |= list->row[i].workers == counts[k];
+        missing = found ? missing : counts[k];
+    }
     free(counts);
-    return found ? STATUS_OK
-                 : fail(STATUS_USAGE,
-                        "-n %s: the log shows an allreduce of %d workers: drop -n, or check that it is a log of an "
-                        "allreduce",
-                        option_text(options, "workers"), list->row[0].workers);
+    return missing == 0 ? STATUS_OK
+                        : fail(STATUS_USAGE,
+                               "-n %d: the log shows an allreduce of %d workers: drop this count, or put each run into "
+                               "its own file",
+                               missing, list->row[0].workers);
 }
 
 static enum status judge_library(const struct measured *measured, struct text *report)
 {
     const double rate = measured->node_bytes_per_s;
-    for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
-        if (rate > 0 && curve->nodes >= NODES_ENOUGH && nccl_mpi_bandwidth(curve) > 2 * rate)
-            return fail(STATUS_USAGE,
-                        "--node-rate: %d nodes reached %.0f Gbit/s, far more than this rate: give the sum over all "
-                        "interfaces of a node",
-                        curve->nodes, nccl_mpi_bandwidth(curve) * 8e-9);
     if (measured->library.nodes == 1 && rate == 0)
         return fail(STATUS_USAGE, "the logs are of one node, so they say nothing about the network: add a log of 4 "
                                   "nodes, or pass --node-rate=800Gbit/s");
@@ -193,11 +231,21 @@ static enum status judge_library(const struct measured *measured, struct text *r
                       "the log of %d workers ends at %.0f MiB, so larger vectors may come out several times too slow: "
                       "measure up to 1 GiB\n",
                       curve->workers, largest / 0x1p20);
+        if (curve->bytes[0] >= NCCL_MPI_SIZE_LEAST)
+            text_addf(report,
+                      "the log of %d workers begins at %.0f MiB, so the latency and smaller vectors are not measured: "
+                      "measure from 8 B\n",
+                      curve->workers, curve->bytes[0] / 0x1p20);
+        if (nccl_mpi_exceeds(measured, curve))
+            text_addf(report,
+                      "%d nodes reached %.0f Gbit/s, so --node-rate does not limit them: NVLink may join them, or the "
+                      "rate is not the sum over all interfaces\n",
+                      curve->nodes, nccl_mpi_bandwidth(curve) * 8e-9);
     }
     if (measured->library.nodes == 1)
         text_add(report,
                  "the logs are of one node, so times between nodes rest on --node-rate alone: add a log of 4 nodes\n");
-    else if (measured->library.nodes < NODES_ENOUGH)
+    else if (measured->library.nodes < NCCL_MPI_NODES_ENOUGH)
         text_addf(report, "so few nodes flatter the network: add a log of 4 nodes%s\n",
                   rate > 0 ? "" : ", or pass --node-rate");
     return STATUS_OK;
@@ -212,9 +260,10 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     TRY(check_workers(list, options));
     TRY(read_rate(list, options, &platform->measured.node_bytes_per_s));
     set_conditions(list, &platform->measured);
+    text_add(report, text_string(&list->notes));
     if (list->failed)
         text_add(report, "a log has wrong sums, so this cluster may also train wrongly\n");
-    TRY(nccl_mpi_fit(list->row, list->count, platform, report));
+    TRY(nccl_mpi_fit(list->row, list->count, option_flag(options, "force"), platform, report));
     if (platform->measured.curves > 0)
         TRY(judge_library(&platform->measured, report));
     platform->fair = strstr(list->conditions, "tcp") != NULL;

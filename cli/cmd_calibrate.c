@@ -41,6 +41,9 @@ static const struct option options_table[] = {
      .help = "workers per node, if the logs do not state it"},
     {.key = "select", .type = OPTION_STRING, .help = "COLUMN=VALUE: read only such rows of a table"},
     {.key = "keep-wrong", .type = OPTION_FLAG, .help = "use a log even if its check found wrong sums"},
+    {.key = "force",
+     .type = OPTION_FLAG,
+     .help = "fit even if runs or options contradict each other, or if the fit misses its rows"},
     {.key = "rows", .type = OPTION_FLAG, .help = "write the rows that were read as CSV, and fit nothing"},
     {.key = "bench",
      .type = OPTION_STRING,
@@ -60,6 +63,9 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
+#define MEDIAN_MOST 0.2 /* the errors of a fit of schedules on its own rows */
+#define P95_MOST 0.75
+#define COARSE 3              /* The three parameters of --bench may miss by so many times as much. */
 enum { FILE_MOST = 1 << 28 }; /* bytes */
 
 struct rows {
@@ -133,6 +139,16 @@ static double rounded(double value)
     return parse_real(text, &result) == STATUS_OK ? result : value;
 }
 
+static enum status check_errors(const struct option_values *options, double median, double p95, double slack)
+{
+    if ((median <= slack * MEDIAN_MOST && p95 <= slack * P95_MOST) || option_flag(options, "force"))
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "the fit misses its own rows by %.0f %% in the median, and by %.0f %% in the 95th percentile: "
+                "measure on idle hosts, fit each run by itself, or pass --force",
+                100 * median, 100 * p95);
+}
+
 static enum status write_text(const struct option_values *options, struct text *text)
 {
     const char *out = option_text(options, "out");
@@ -199,6 +215,8 @@ static enum status fit_bench(const struct option_values *options)
     TRY_TO(done, records_of_bench(text, path, &all));
     TRY_TO(done, collect_rows(all, options, &rows));
     status = calibrate_record(rows.row, rows.count, &model, &record);
+    if (status >= 0)
+        status = check_errors(options, record.median, record.p95, COARSE);
     status = status < 0 ? fail_context(status, "%s", path) : write_link(options, &model, &record, &rows);
 done:
     free(rows.row);
@@ -225,12 +243,15 @@ static enum status fit_logs(const struct option_values *options, const struct me
     struct platform platform;
     struct text report = {0}, text = {0};
     if (option_flag(options, "rows")) {
+        (void)fputs(text_string(&list->notes), stderr);
         calibrate_rows(list, &text);
         return write_text(options, &text);
     }
     progress_begin(PROGRESS_REUSING, "calibrate: fitting %zu rows", list->count);
     enum status status = calibrate_platform(list, options, &platform, &report);
     progress_end();
+    if (status >= 0)
+        status = check_errors(options, platform.measured.schedules.own_median, platform.measured.schedules.own_p95, 1);
     if (status >= 0) {
         for (struct link *link = &platform.intra; link != NULL;
              link = link == &platform.intra ? &platform.inter : NULL) {

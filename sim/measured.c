@@ -25,11 +25,24 @@ const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
                                                             "nccl:algo=nvls",
                                                             "nccl:algo=nvlstree"};
 
+const char *measured_library(const char *name)
+{
+    const int index = name_find(name, measured_libraries, MEASURED_LIBRARIES);
+    return index >= 0 ? measured_libraries[index] : NULL;
+}
+
+const char *measured_forced(const char *algo)
+{
+    char name[40];
+    (void)snprintf(name, sizeof name, "nccl:algo=%s", algo);
+    return measured_library(name) != NULL ? measured_library(name) : measured_libraries[0];
+}
+
 static enum status read_library(const struct lines *lines, struct measured *measured)
 {
     struct field fields[] = {COUNT_FIELD("nodes"), COUNT_FIELD("workers")};
-    const int library = lines->count > 1 ? name_find(lines->word[1], measured_libraries, MEASURED_LIBRARIES) : -1;
-    if (library < 0)
+    const char *library = lines->count > 1 ? measured_library(lines->word[1]) : NULL;
+    if (library == NULL)
         return lines_fail(lines,
                           "unknown library: write library nccl, mpi or nccl:algo=ring, then nodes= and workers=");
     if (measured->curves == CURVES_MOST)
@@ -39,7 +52,7 @@ static enum status read_library(const struct lines *lines, struct measured *meas
         return lines_fail(lines, "too few workers: use at least 2, and at least one per node");
     struct library_curve *curve = &measured->curve[measured->curves++];
     *curve = (struct library_curve){.nodes = (int)fields[0].value, .workers = (int)fields[1].value};
-    (void)snprintf(curve->library, sizeof curve->library, "%s", measured_libraries[library]);
+    (void)snprintf(curve->library, sizeof curve->library, "%s", library);
     return STATUS_OK;
 }
 
@@ -80,8 +93,14 @@ static enum status read_fit(const struct lines *lines, struct measured *measured
     if (kind < 0)
         return lines_fail(lines, "unknown fit: write fit library or fit schedules");
     TRY(lines_fields(lines, 2, fields, 6));
-    *(kind == 0 ? &measured->library : &measured->schedules) = (struct fit_record){
-        (int)fields[0].value, (int)fields[1].value, fields[2].value, fields[3].value, fields[4].value, fields[5].value};
+    *(kind == 0 ? &measured->library : &measured->schedules) = (struct fit_record){(int)fields[0].value,
+                                                                                   (int)fields[1].value,
+                                                                                   fields[2].value,
+                                                                                   fields[3].value,
+                                                                                   fields[4].value,
+                                                                                   fields[5].value,
+                                                                                   0,
+                                                                                   0};
     return STATUS_OK;
 }
 

@@ -12,6 +12,8 @@ enum { CURVE_POINTS = 48, CURVES_MOST = 16, MEASURED_LIBRARIES = 8 };
 
 /* The specs that can have curves: "nccl", "mpi", and those such as "nccl:algo=ring" for runs that set NCCL_ALGO. */
 extern const char *const measured_libraries[MEASURED_LIBRARIES];
+const char *measured_library(const char *name); /* the entry of which `name` is a spelling, or NULL */
+const char *measured_forced(const char *algo);  /* the entry for a value of NCCL_ALGO; "nccl" if it has none */
 
 /* A library's allreduce on one number of nodes. Sizes rise, and times do not fall. */
 struct library_curve {
@@ -25,6 +27,7 @@ struct fit_record {
     int nodes, workers;       /* the most; 0 if there was no such fit */
     double smallest, largest; /* bytes */
     double median, p95;
+    double own_median, own_p95; /* of the final fit of schedules on its own rows; a file does not store them */
 };
 
 struct measured {

@@ -7,6 +7,7 @@
 #define PAYLOAD 0.93       /* the share of the nominal rate that an allreduce can reach */
 #define LEVELS_IN_NODE 0.7 /* the launch and the path within a node cost as much as this many levels of a tree */
 #define KNEE 8388608.0     /* bytes; larger vectors are pipelined, so their overhead stops growing with the nodes */
+#define GPU_RATE 12.5e9    /* bytes per second that one GPU reaches, if its node does */
 
 /* The bytes that cross a link of a ring, per byte of the vector. */
 static double share(int workers)
@@ -25,6 +26,27 @@ double nccl_mpi_bandwidth(const struct library_curve *curve)
 double nccl_mpi_rate(const struct measured *measured)
 {
     return measured->node_bytes_per_s > 0 ? PAYLOAD * measured->node_bytes_per_s : (double)INFINITY;
+}
+
+/* Any algorithm must move the bytes of a ring of nodes. */
+bool nccl_mpi_exceeds(const struct measured *measured, const struct library_curve *curve)
+{
+    return measured->node_bytes_per_s > 0 &&
+           nccl_mpi_bandwidth(curve) / share(curve->workers) * share(curve->nodes) > measured->node_bytes_per_s;
+}
+
+/* Return the bus bandwidth that a curve suggests for a layout. */
+static double bandwidth_for(const struct platform *platform, const struct library_curve *curve, int nodes, int workers)
+{
+    const double part = ceil((double)workers / nodes) / ceil((double)curve->workers / curve->nodes);
+    double bandwidth = nccl_mpi_bandwidth(curve);
+    if (nodes == 1)
+        return curve->nodes > 1 ? fmax(bandwidth, 1 / platform->intra.seconds_per_byte) : bandwidth;
+    if ((nodes != curve->nodes || workers != curve->workers) && !nccl_mpi_exceeds(&platform->measured, curve))
+        bandwidth = fmin(bandwidth, nccl_mpi_rate(&platform->measured));
+    if (part < 1 && strcmp(curve->library, "mpi") != 0 && !nccl_mpi_exceeds(&platform->measured, curve))
+        bandwidth = fmax(bandwidth * part, fmin(bandwidth, GPU_RATE));
+    return bandwidth;
 }
 
 /* Interpolate one value per point over the logarithm of the size. */
@@ -47,14 +69,14 @@ static struct nccl_mpi_time from_curve(const struct platform *platform, const st
         overhead[k] = fmax(0, curve->seconds[k] - share(curve->workers) * curve->bytes[k] / bandwidth);
         growing[k] = most = k == 0 || curve->bytes[k] <= KNEE ? fmax(most, overhead[k]) : most;
     }
-    const double growth = (log2(nodes) + LEVELS_IN_NODE) / (log2(curve->nodes) + LEVELS_IN_NODE),
+    const double growth = strcmp(curve->library, "nccl:algo=ring") == 0
+                              ? (workers - 1.0) / (curve->workers - 1)
+                              : (log2(nodes) + LEVELS_IN_NODE) / (log2(curve->nodes) + LEVELS_IN_NODE),
                  own = at_size(curve, overhead, bytes);
-    if (nodes > curve->nodes)
-        bandwidth = fmin(bandwidth, nccl_mpi_rate(&platform->measured));
-    else if (nodes == 1 && curve->nodes > 1)
-        bandwidth = fmax(bandwidth, 1 / platform->intra.seconds_per_byte);
-    return (struct nccl_mpi_time){growth < 1 ? own * growth : own + at_size(curve, growing, bytes) * (growth - 1),
-                                  share(workers) * bytes / bandwidth};
+    const double overhead_s = growth < 1 ? own * growth : own + at_size(curve, growing, bytes) * (growth - 1);
+    return (struct nccl_mpi_time){workers > 1 ? overhead_s : 0,
+                                  share(workers) * bytes / bandwidth_for(platform, curve, nodes, workers), curve,
+                                  curve};
 }
 
 const char *nccl_mpi_name(const struct spec *spec)
@@ -76,6 +98,13 @@ bool nccl_mpi_is_measured(const struct platform *platform, const char *library)
     return false;
 }
 
+/* Return how unlike a curve's nodes are to those of a layout. One node says nothing of the network, and vice versa. */
+static double unlikeness(const struct library_curve *curve, int nodes, int workers)
+{
+    const double part = ceil((double)workers / nodes) / ceil((double)curve->workers / curve->nodes);
+    return fabs(log2(part)) + ((curve->nodes == 1) != (nodes == 1) ? 100 : 0);
+}
+
 /* True if `a` is a better source than `b`, which may be NULL: nearer in nodes, or else in workers. */
 static bool is_nearer(const struct library_curve *a, const struct library_curve *b, int nodes, int workers)
 {
@@ -84,33 +113,39 @@ static bool is_nearer(const struct library_curve *a, const struct library_curve 
     return fabs(log2((double)a->workers / workers)) < fabs(log2((double)b->workers / workers));
 }
 
-/* Interpolate between the curves of this name. Returns false if there is none. */
+/* Interpolate between the curves of this name whose nodes are most alike. Returns false if there is none. */
 static bool from_curves(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
                         struct nccl_mpi_time *time)
 {
     const struct library_curve *below = NULL, *above = NULL;
+    double least = INFINITY;
     for (const struct library_curve *curve = platform->measured.curve;
          curve < platform->measured.curve + platform->measured.curves; curve++) {
         const struct library_curve **side = curve->nodes <= nodes ? &below : &above;
-        if (strcmp(curve->library, library) == 0 && is_nearer(curve, *side, nodes, workers))
-            *side = curve;
+        const double unlike = unlikeness(curve, nodes, workers);
+        if (strcmp(curve->library, library) != 0 || unlike > least)
+            continue;
+        if (unlike < least)
+            below = above = NULL;
+        least = unlike;
+        *side = is_nearer(curve, *side, nodes, workers) ? curve : *side;
     }
-    if (above != NULL &&
-        (below == NULL || (below->nodes == 1 && nodes > 1))) /* One node says nothing of the network. */
-        below = above;
+    below = below != NULL ? below : above;
     if (below == NULL)
         return false;
-    *time = workers > 1 ? from_curve(platform, below, nodes, workers, bytes) : (struct nccl_mpi_time){0};
+    *time = from_curve(platform, below, nodes, workers, bytes);
     if (above != NULL && below->nodes < nodes) {
         const struct nccl_mpi_time other = from_curve(platform, above, nodes, workers, bytes);
         const double weight = log2((double)nodes / below->nodes) / log2((double)above->nodes / below->nodes);
         time->overhead_s += weight * (other.overhead_s - time->overhead_s);
         time->transfer_s += weight * (other.transfer_s - time->transfer_s);
+        time->to = above;
     }
     return true;
 }
 
-bool nccl_mpi_stands_for(const struct platform *platform, const char *name, const char *library)
+/* True if the curves called `name` serve to predict `library`. */
+static bool stands_for(const struct platform *platform, const char *name, const char *library)
 {
     const size_t length = strlen(library);
     return strncmp(name, library, length) == 0 &&
@@ -120,7 +155,7 @@ bool nccl_mpi_stands_for(const struct platform *platform, const char *name, cons
 bool nccl_mpi_is_known(const struct platform *platform, const char *library)
 {
     for (int k = 0; k < platform->measured.curves; k++)
-        if (nccl_mpi_stands_for(platform, platform->measured.curve[k].library, library))
+        if (stands_for(platform, platform->measured.curve[k].library, library))
             return !unequal_any(&platform->unequal);
     return false;
 }
@@ -139,10 +174,10 @@ enum status nccl_mpi_predict(const struct platform *platform, const char *librar
             "%s is external, and platform %s has no times of this library: fit its benchmark with chorale calibrate "
             "--from=LOG, or simulate an algorithm such as ring",
             library, platform->name);
-    *time = (struct nccl_mpi_time){INFINITY, 0};
+    *time = (struct nccl_mpi_time){.overhead_s = INFINITY};
     for (int k = 0; k < MEASURED_LIBRARIES; k++) {
         struct nccl_mpi_time one;
-        if (nccl_mpi_stands_for(platform, measured_libraries[k], library) &&
+        if (stands_for(platform, measured_libraries[k], library) &&
             from_curves(platform, measured_libraries[k], nodes, workers, bytes, &one) &&
             one.overhead_s + one.transfer_s < time->overhead_s + time->transfer_s)
             *time = one;

@@ -6,8 +6,10 @@
  *
  * B is the curve's best bus bandwidth among its three largest sizes. The overhead o(s) is the rest of the measured time,
  * and stands for protocols and channels. g(s) is the largest overhead up to min(s, 8 MiB). It grows with the depth of a
- * tree, so a library that is forced to use a ring comes out too fast for small vectors. The form and its constants were
- * chosen on the public logs in docs/results.md. All functions are pure. */
+ * tree, or with p - 1 for nccl:algo=ring. The form and its constants were chosen on the public logs in docs/results.md.
+ *
+ * With fewer workers per node than the curve has, NCCL's B and the nominal rate shrink in proportion, because each GPU
+ * tends to have its own interface. They do not fall below 100 Gbit/s. All functions are pure. */
 #ifndef CHORALE_SIM_NCCL_MPI_H
 #define CHORALE_SIM_NCCL_MPI_H
 
@@ -18,18 +20,18 @@
 
 #define NCCL_MPI_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
 #define NCCL_MPI_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
+enum { NCCL_MPI_NODES_ENOUGH = 4 }; /* fewer flatter the network */
 
-/* The two parts of a predicted time. */
+/* The two parts of a predicted time, and the curves behind it. */
 struct nccl_mpi_time {
     double overhead_s, transfer_s;
+    const struct library_curve *from, *to; /* of the platform; they differ if the time is interpolated */
 };
 
 /* Return the entry of measured_libraries for a spec of the kind SPEC_EXTERNAL. It is the `library` of all functions. */
 const char *nccl_mpi_name(const struct spec *spec);
 /* True if the platform has curves of exactly this name. */
 bool nccl_mpi_is_measured(const struct platform *platform, const char *library);
-/* True if the curves called `name` serve to predict `library`. */
-bool nccl_mpi_stands_for(const struct platform *platform, const char *name, const char *library);
 /* True if nccl_mpi_predict() has an answer. */
 bool nccl_mpi_is_known(const struct platform *platform, const char *library);
 /* Predict from the nearest curves. If all logs of NCCL set NCCL_ALGO, "nccl" takes the fastest of them, as NCCL tries
@@ -49,10 +51,13 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
 
 /* Store the libraries' rows as curves of the platform, with their error on rows left out. Set the workers per node and,
  * for lack of better, both links. Rows need workers and nodes. platform->measured.node_bytes_per_s must be set before.
- * Append a line about the rows left out to `report`. Does nothing if no row is of nccl or mpi. */
-enum status nccl_mpi_fit(const struct measurement *rows, size_t count, struct platform *platform,
+ * Append lines about the fit to `report`. Does nothing if no row is of nccl or mpi. Unless `force` is set, returns
+ * STATUS_REFUSED if runs of one layout disagree, or if a curve misses its own rows. */
+enum status nccl_mpi_fit(const struct measurement *rows, size_t count, bool force, struct platform *platform,
                          struct text *report) MUST_CHECK;
 double nccl_mpi_bandwidth(const struct library_curve *curve); /* B, in bytes per second */
 double nccl_mpi_rate(const struct measured *measured); /* what an allreduce reaches of the nominal rate, or infinity */
+/* True if the curve's nodes exchanged more than their interfaces can carry, as in a rack that NVLink joins. */
+bool nccl_mpi_exceeds(const struct measured *measured, const struct library_curve *curve);
 
 #endif

@@ -129,7 +129,8 @@ static void try_log(const char *text)
     bool whole = taken(measurements_parse(text, "fuzzed", &list), text);
     for (size_t i = 0; i < list.count; i++)
         whole = whole && list.row[i].nodes > 0 && list.row[i].nodes <= list.row[i].workers;
-    if (whole && taken(nccl_mpi_fit(list.row, list.count, &platform, &report), text) && platform.measured.curves > 0) {
+    if (whole && taken(nccl_mpi_fit(list.row, list.count, false, &platform, &report), text) &&
+        platform.measured.curves > 0) {
         platform_text(&platform, &written);
         require(platform_parse(text_string(&written), "fitted", &platform) >= 0, "a fit does not read back", text);
     }
@@ -211,6 +212,22 @@ static const struct seed {
      "cluster,nodes,workers,bytes,time_us,in_place_us\na,1,2,8,5,4\na,2,4,8,9,\na,2,4,4096,20,19\na,3,6,4096,25,26\n"},
     {try_log,
      "[{\"allreduce\": \"mpi\", \"workers\": 3, \"bytes\": 8, \"time_us\": 2, \"placement\": {\"nodes\": \"2+1\"}}]"},
+    {try_log,
+     "export NCCL_ALGO=Ring\n# Rank 0 Pid 1 on a device 0 [0:1:0] G\n# Rank 1 Pid 1 on b device 0 [0:1:0] G\n"
+     "# size count type redop root cputime algbw busbw #wrong i_min cputime algbw busbw #wrong i_min\n"
+     "8000 2 float sum -1 7.0 0.40 0.40 0 5 7.0 0.40 0.40 0 5\n8000000 2 float sum -1 7.0 9.00 9.00 0 5\n# Avg bus\n"},
+    {try_log,
+     "Mon Mar  2 10:11:12 2026<stdout>:# Benchmarking Multi-Allreduce\n# ( 2 groups of 3 processes each running "
+     "simultaneous )\nGroup #bytes Min Latency(us) t_avg[usec] defects\n0 8 1.0 2.0 0\nx\n1\xc2\xa0 16 1.0 2.50 0\n"
+     "all_reduce over 4 ranks\n| payload | busbw | algbw |\n| 1MiB | 3.00GBps | 2.00GBps |"},
+    {try_log, "collective, ranks, rankspernode, gpusperrank, Size (KiB), inplace, time, algbw, #wrong\n"
+              "AllReduce, 2, 4, 2, 2, 1, 0, 9, 0.1, 0\nAllReduce, 2, 4, 2, 2, 1, 1, 8, 0.1, 0\n"
+              "nodes,gpus,size,time_ms,nccl_algo\n2,4,1M,2ms,Tree\n2,4,1M,2.1,Tree\n2,4,1G,900,Tree\n"},
+    {try_log, "{\"args\": [\"all_reduce_perf\"], \"env\": [\"NCCL_ALGO=Tree\"], \"config\": {\"devices\": [{\"rank\": "
+              "0, \"hostname\": "
+              "\"a\"}, {\"rank\": 1, \"hostname\": \"b\"}]}, \"results\": [{\"size\": 8000, \"type\": \"float\", "
+              "\"root\": \"-1\", "
+              "\"in_place\": {\"time\": 8, \"alg_bw\": 1, \"bus_bw\": 1, \"nwrong\": 0}}]}"},
     {try_costs, "Title\n\nAllreduce;workers;bytes;time_us\nring;2;1.024;12,25\n;;;\n\"rhd\";2;8;1.234,5"},
     {try_costs, "allreduce,workers,bytes,time_us,refused\r\n# note\r\nring, 2, \"1,024\", 12.25,\r\n"},
     {try_costs, "{\"rows\": [{\"allreduce\": \"ring\", \"workers\": \"2\", \"bytes\": 1e3, \"time_us\": 2.5}]}"},

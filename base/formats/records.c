@@ -15,13 +15,26 @@ enum { TIME = 3, WRONG, REFUSED, COLUMNS = 9 };
 static const char *const columns[COLUMNS] = {"allreduce", "workers", "bytes", "time_us", "wrong",
                                              "refused",   "wire",    "dtype", "inject"};
 
+bool record_is_called(const char *key, const char *names)
+{
+    for (; *names != '\0'; names += *names == '|') {
+        char name[64] = "";
+        const size_t length = strcspn(names, "|");
+        memcpy(name, names, length < sizeof name ? length : sizeof name - 1);
+        if (name_same(key, name))
+            return true;
+        names += length;
+    }
+    return false;
+}
+
 const json_t *record_member(const json_t *row, const char *names)
 {
     const char *key;
     json_t *value;
     json_object_foreach((json_t *)row, key, value)
     {
-        if (name_choose(key, names, NULL) >= 0 && !json_is_null(value) &&
+        if (record_is_called(key, names) && !json_is_null(value) &&
             (!json_is_string(value) || json_string_length(value) > 0))
             return value;
     }
@@ -147,25 +160,59 @@ enum status records_of_bench(const char *text, const char *name, json_t **rows)
     return status;
 }
 
+static bool is_numeric(const char *cell)
+{
+    return cell[0] >= '0' && cell[0] <= '9';
+}
+
+/* Concatenated tables repeat the header, possibly with other columns. A row of units is no header. */
+static bool is_header(const struct table *table, const struct table_row *line)
+{
+    bool words = line->cells > 1 && line + 1 < table->row + table->rows && line[1].cells >= line->cells;
+    for (size_t k = 0; k < line->cells; k++)
+        words = words && line->cell[k][0] != '\0' && !is_numeric(line->cell[k]) &&
+                name_choose(line->cell[k], "us|(us)|[us]|ms|(ms)|[ms]", NULL) < 0;
+    return words && line[1].cells <= line->cells + (table_column(line, "rankspernode") < line->cells);
+}
+
 static enum status add_table_rows(const struct table *table, json_t *rows)
 {
     const struct table_row *head = &table->row[0];
-    for (const struct table_row *line = head + 1; line < head + table->rows; line++) {
+    for (const struct table_row *line = head + 1; line < table->row + table->rows; line++) {
+        if (is_header(table, line)) {
+            head = line;
+            continue;
+        }
+        /* rccl-tests writes the nodes before the ranks, and leaves them out of its header. */
+        const bool rccl = line->cells == head->cells + 1 && table_column(head, "rankspernode") < head->cells;
+        const size_t unnamed = rccl ? table_column(head, "ranks") : line->cells;
+        if (!rccl && line->cells > head->cells && is_numeric(line->cell[head->cells]))
+            return fail(STATUS_FORMAT,
+                        "line %zu has more cells than the header: name all columns, and quote numbers with commas",
+                        line->line);
         json_t *row = json_object();
         if (json_array_append_new(rows, row) != 0)
             return fail(STATUS_NO_MEMORY, "no memory for the rows of a table");
-        for (size_t k = 0; k < line->cells && k < head->cells; k++) /* A cell such as 2025_03_19 names a run. */
-            if (add_cell(table, head->cell[k], line->cell[k], strchr(line->cell[k], '_') != NULL, row) < 0)
+        for (size_t k = 0; k < line->cells && k < head->cells; k++) {
+            const char *cell = line->cell[k + (k >= unnamed)];
+            if (add_cell(table, head->cell[k], cell, strchr(cell, '_') != NULL, row) < 0) /* 2025_03_19 names a run. */
                 return fail_context(STATUS_USAGE, "line %zu", line->line);
+        }
     }
     return STATUS_OK;
 }
 
 enum status records_of_table(const char *text, json_t **rows)
 {
-    struct table table = {0};
-    const bool tabular = !read_json(text, rows, NULL) && table_parse(text, "the table", "bytes", &table) >= 0;
-    const enum status status = tabular ? add_table_rows(&table, *rows) : STATUS_OK;
-    table_release(&table);
+    static const char *const sizes[] = {"bytes", "size|size_bytes|size_kb|size_mb|message_size|msg_size"};
+    enum status status = STATUS_OK;
+    bool found = read_json(text, rows, NULL);
+    for (size_t k = 0; k < sizeof sizes / sizeof *sizes && !found; k++) {
+        struct table table;
+        status = table_parse(text, "the table", sizes[k], &table);
+        found = table.separator != 0;
+        status = !found ? STATUS_OK : status < 0 ? status : add_table_rows(&table, *rows);
+        table_release(&table);
+    }
     return status;
 }

@@ -5,18 +5,21 @@
 #ifndef CHORALE_BASE_RECORDS_H
 #define CHORALE_BASE_RECORDS_H
 
+#include <stdbool.h>
+
 #include "base/formats/json.h"
 
 /* Read the JSON or the CSV of chorale bench. A CSV needs the columns allreduce, workers, bytes and time_us, and keeps
  * only these and wrong, wire, dtype and inject. Its header may repeat, and rows without a time or with `refused` are
  * dropped. Returns STATUS_FORMAT for other text and for truncated rows. Messages begin with `name`. */
 enum status records_of_bench(const char *text, const char *name, json_t **rows) MUST_CHECK;
-/* Read JSON, or all columns of any table that has the column bytes. Other text gives no rows. */
+/* Read JSON, or all columns of any table that has the column bytes or size. Other text gives no rows. */
 enum status records_of_table(const char *text, json_t **rows) MUST_CHECK;
 /* Prefix the latest error with `name`, and with the line or the number of row `index`. Returns STATUS_FORMAT. */
 enum status records_blame(const json_t *rows, size_t index, const char *name);
 
 /* `names` lists a member's possible names as "a|b". A missing, null or empty member gives NULL or NaN. */
+bool record_is_called(const char *key, const char *names); /* unlike name_choose(), without its slow synonyms */
 const json_t *record_member(const json_t *row, const char *names);
 const char *record_word(const json_t *row, const char *names);
 double record_number(const json_t *row, const char *names); /* 2, 2.0 and "2" are the same number */

@@ -73,7 +73,10 @@ static char separator_of(struct reader *reader, const char *line, const char *co
             at += strspn(at, " ");
             if (csv_next(&at, *separator, &reader->field, &last) < 0)
                 break;
-            found = found || (reader->field.length > 0 && name_same(name_trim(reader->field.data), column));
+            if (reader->field.length == 0)
+                continue;
+            reader->field.data[strcspn(reader->field.data, "([")] = '\0'; /* A unit may follow. */
+            found = found || name_choose(name_trim(reader->field.data), column, NULL) >= 0;
         }
         if (found && cells > 1)
             return *separator;

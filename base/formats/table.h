@@ -24,8 +24,9 @@ struct table {
     struct region memory;
 };
 
-/* `name` is the file's name for messages. Returns STATUS_FORMAT if no row has the cell `column`, or for a misplaced
- * quote. Call table_release() even after a failure. */
+/* `name` is the file's name for messages. Returns STATUS_FORMAT if no row has the cell `column`, which may list
+ * names as "a|b", or for a misplaced quote.
+ * Call table_release() even after a failure. */
 enum status table_parse(const char *text, const char *name, const char *column, struct table *table) MUST_CHECK;
 void table_release(struct table *table);
 

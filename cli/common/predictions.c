@@ -82,7 +82,8 @@ json_t *prediction_json(const struct sim_request *request, const char *name, int
 json_t *trust_json(const struct trust *trust)
 {
     return JSON_EXTEND(json_object(), {"basis", json_string(trust->basis)},
-                       {"within_range", json_boolean(trust->within)}, {"error", json_number(trust->error)});
+                       {"within_range", json_boolean(trust->within)}, {"error", json_number(trust->error)},
+                       {"unmeasured", json_name(trust->unmeasured)});
 }
 
 json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result)

@@ -8,12 +8,13 @@
 #include "sim/platform.h"
 
 struct trust {
-    const char *basis; /* "fitted", "derived" from another library's times, or "data sheet" */
-    bool within;       /* the nodes, workers and bytes lie in the measured range */
-    double error;      /* relative */
+    const char *basis;      /* "fitted", "derived" from another library's times, or "data sheet" */
+    bool within;            /* the nodes, workers and bytes lie in the measured range */
+    double error;           /* relative */
+    const char *unmeasured; /* "layout", "size" or "algorithm" if no log has a like one, else NULL */
 };
 
-/* `library` is "nccl" or "mpi", or NULL for chorale's own schedules. `bytes` is the size of one exchange. */
+/* `library` is one of measured_libraries, or NULL for chorale's own schedules. `bytes` is the size of one exchange. */
 struct trust trust_of(const struct platform *platform, const char *library, const struct layout *layout, size_t bytes);
 /* Append words such as "fitted, within the measured range; expect an error of about 10 %". */
 void trust_describe(const struct trust *trust, struct text *text);

@@ -7,10 +7,11 @@
 #include "base/memory.h"
 #include "sim/nccl_mpi.h"
 
-static bool is_library(const struct measurement *row)
-{
-    return row->workers > 1 && (strcmp(row->allreduce, "nccl") == 0 || strcmp(row->allreduce, "mpi") == 0);
-}
+#define APART 1.5       /* two times that differ by this factor disagree */
+#define FAR_APART 10.0  /* the public logs in docs/results.md have spikes of up to 7 times */
+#define IMPOSSIBLE 1e13 /* bytes per second; several times the rate of any link between GPUs */
+#define MISREAD "if a point marks thousands, or if the unit is another, correct the rows; or else pass --force"
+enum { SIZES_APART = 3 }; /* in a row; fewer can be spikes */
 
 static int compare_runs(const struct measurement *a, const struct measurement *b)
 {
@@ -22,7 +23,80 @@ static int by_run_and_size(const void *first, const void *second)
 {
     const struct measurement *a = first, *b = second;
     const int runs = compare_runs(a, b);
-    return runs != 0 ? runs : (a->bytes > b->bytes) - (a->bytes < b->bytes);
+    if (runs != 0 || a->bytes != b->bytes)
+        return runs != 0 ? runs : a->bytes > b->bytes ? 1 : -1;
+    return (measurement_seconds(a) > measurement_seconds(b)) - (measurement_seconds(a) < measurement_seconds(b));
+}
+
+/* Of the sorted rows of one layout, the fastest of each size counts. Refuse if they are of different conditions. The
+ * upper quartile stands for the slow runs, so that many samples may have outliers. */
+static enum status check_repeats(const struct measurement *row, size_t count, bool force, struct text *report)
+{
+    const struct measurement *fast = NULL, *slow = NULL;
+    int repeated = 0, apart = 0;
+    double most = 1;
+    for (size_t first = 0, end = 0; first < count && (force || apart < SIZES_APART); first = end) {
+        while (end < count && row[end].bytes == row[first].bytes)
+            end++;
+        if (end - first == 1)
+            continue;
+        fast = &row[first];
+        slow = &row[first + 3 * (end - first) / 4];
+        most = fmax(most, measurement_seconds(slow) / measurement_seconds(fast));
+        apart = measurement_seconds(slow) > APART * measurement_seconds(fast) ? apart + 1 : 0;
+        repeated++;
+    }
+    if (fast == NULL)
+        return STATUS_OK;
+    if (!force && (apart == SIZES_APART || apart == repeated))
+        return fail(
+            STATUS_REFUSED,
+            "two runs of %d workers disagree: %zu B take %.4g us in %s, and %.4g us in %s: pass only one, or put "
+            "a line such as NCCL_ALGO=Ring above each run that set it, or take the fastest with --force",
+            row->workers, fast->bytes, measurement_seconds(fast) * 1e6, fast->origin, measurement_seconds(slow) * 1e6,
+            slow->origin);
+    text_addf(report, "%s on %d workers: the fastest of several runs counts; others are up to %ld %% slower\n",
+              row->allreduce, row->workers, lround(100 * (most - 1)));
+    return STATUS_OK;
+}
+
+/* A curve lowers each time to those of larger sizes. Refuse if it then misses half of its sizes, or a twentieth and more
+ * than one by far. */
+static enum status check_rising(const struct measurement *row, size_t count)
+{
+    const struct measurement *least = NULL, *high = NULL, *low = NULL;
+    int sizes = 0, missed = 0, far = 0;
+    for (size_t i = count; i-- > 0;) {
+        if (i > 0 && row[i - 1].bytes == row[i].bytes)
+            continue;
+        least = least == NULL || measurement_seconds(&row[i]) < measurement_seconds(least) ? &row[i] : least;
+        const double ratio = measurement_seconds(&row[i]) / measurement_seconds(least);
+        if (high == NULL || ratio > measurement_seconds(high) / measurement_seconds(low)) {
+            high = &row[i];
+            low = least;
+        }
+        sizes++;
+        missed += ratio > APART;
+        far += ratio > FAR_APART;
+        if ((double)row[i].bytes > IMPOSSIBLE * measurement_seconds(&row[i]))
+            return fail(STATUS_REFUSED, "%s: %zu B cannot take only %g us: " MISREAD, row[i].origin, row[i].bytes,
+                        measurement_seconds(&row[i]) * 1e6);
+    }
+    if (high != NULL && (2 * missed > sizes || (far > 1 && 20 * far > sizes)))
+        return fail(STATUS_REFUSED,
+                    "the fit misses %d of %d sizes, because the time falls from %g us in %s to %g us in %s: " MISREAD,
+                    missed, sizes, measurement_seconds(high) * 1e6, high->origin, measurement_seconds(low) * 1e6,
+                    low->origin);
+    return STATUS_OK;
+}
+
+/* Return the end of the rows that have the library and the layout of rows[first]. */
+static size_t end_of_curve(const struct measurement *rows, size_t count, size_t first)
+{
+    size_t end = first;
+    while (end < count && compare_runs(&rows[first], &rows[end]) == 0)
+        end++;
+    return end;
 }
 
 /* Make a curve of sorted rows, from the largest size down. No size may cost more than a larger one. Of sizes closer than
@@ -30,7 +104,7 @@ static int by_run_and_size(const void *first, const void *second)
 static void make_curve(const struct measurement *row, size_t count, struct library_curve *curve)
 {
     *curve = (struct library_curve){.nodes = row->nodes, .workers = row->workers};
-    (void)snprintf(curve->library, sizeof curve->library, "%.4s", row->allreduce);
+    (void)snprintf(curve->library, sizeof curve->library, "%s", measured_library(row->allreduce));
     const double range = (double)row[count - 1].bytes / (double)row[0].bytes;
     const double spacing = count > CURVE_POINTS ? pow(range, 1.0 / (CURVE_POINTS - 1)) : 1;
     double least_s = INFINITY;
@@ -51,8 +125,7 @@ static enum status make_curves(const struct measurement *rows, size_t count, str
 {
     measured->curves = 0;
     for (size_t first = 0, end = 0; first < count; first = end) {
-        while (end < count && compare_runs(&rows[first], &rows[end]) == 0)
-            end++;
+        end = end_of_curve(rows, count, first);
         if (measured->curves == CURVES_MOST)
             return fail(STATUS_REFUSED, "the logs have more than %d worker counts: leave some out", CURVES_MOST);
         make_curve(&rows[first], end - first, &measured->curve[measured->curves++]);
@@ -62,7 +135,16 @@ static enum status make_curves(const struct measurement *rows, size_t count, str
 
 static double smallest_overhead(const struct library_curve *curve)
 {
-    return fmax(0, curve->seconds[0] - curve->bytes[0] / nccl_mpi_bandwidth(curve));
+    return fmax(0, curve->seconds[0] -
+                       2.0 * (curve->workers - 1) / curve->workers * curve->bytes[0] / nccl_mpi_bandwidth(curve));
+}
+
+/* True if `a` is a better source of the links than `b`: it has more nodes, or else more workers, or else it is faster. */
+static bool is_better(const struct library_curve *a, const struct library_curve *b)
+{
+    if (a->nodes != b->nodes || a->workers != b->workers)
+        return a->nodes != b->nodes ? a->nodes > b->nodes : a->workers > b->workers;
+    return nccl_mpi_bandwidth(a) >= nccl_mpi_bandwidth(b);
 }
 
 /* Our own schedules get the library's bus bandwidth, which includes its reductions. The latencies spread its smallest
@@ -71,14 +153,16 @@ static void derive_links(struct platform *platform)
 {
     const struct library_curve *first = &platform->measured.curve[0], *last = first, *one = NULL;
     for (const struct library_curve *curve = first; curve < first + platform->measured.curves; curve++) {
-        last = curve->nodes >= last->nodes ? curve : last;
-        one = curve->nodes == 1 ? curve : one;
+        last = is_better(curve, last) ? curve : last;
+        one = curve->nodes == 1 && (one == NULL || is_better(curve, one)) ? curve : one;
     }
     platform->node_workers = (last->workers + last->nodes - 1) / last->nodes;
     const double within = 2.0 * (platform->node_workers - 1), between = 2 * log2(last->nodes),
                  total_s = smallest_overhead(last);
     platform->inter.latency_s = platform->intra.latency_s = total_s / (within + between);
-    platform->inter.seconds_per_byte = 1 / fmin(nccl_mpi_bandwidth(last), nccl_mpi_rate(&platform->measured));
+    const double rate =
+        nccl_mpi_exceeds(&platform->measured, last) ? (double)INFINITY : nccl_mpi_rate(&platform->measured);
+    platform->inter.seconds_per_byte = 1 / fmin(nccl_mpi_bandwidth(last), rate);
     platform->intra.seconds_per_byte = 1 / nccl_mpi_bandwidth(one != NULL ? one : last);
     if (one == NULL || one == last)
         return;
@@ -120,7 +204,8 @@ static enum status test_fit(const struct measurement *rows, size_t count, struct
         errors[i] = fabs((time.overhead_s + time.transfer_s) / measurement_seconds(&unseen[i]) - 1);
     }
     fit_record_errors(record, errors, unseens);
-    text_addf(report, "%s: error on %zu rows left out (", rows[0].allreduce, unseens);
+    text_addf(report, "%.*s: error on %zu rows left out (", (int)strcspn(rows[0].allreduce, ":"), rows[0].allreduce,
+              unseens);
     text_addf(report, by_nodes ? "those of %d nodes" : "every other size, up to %d nodes", record->nodes);
     text_addf(report, "): median %ld %%, 95th percentile %ld %%\n", lround(100 * record->median),
               lround(100 * record->p95));
@@ -129,7 +214,8 @@ done:
     return status;
 }
 
-enum status nccl_mpi_fit(const struct measurement *all, size_t count, struct platform *platform, struct text *report)
+enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force, struct platform *platform,
+                         struct text *report)
 {
     struct fit_record record = {.smallest = INFINITY};
     struct measurement *rows;
@@ -137,7 +223,7 @@ enum status nccl_mpi_fit(const struct measurement *all, size_t count, struct pla
     enum status status = STATUS_OK;
     TRY(NEW(rows, count));
     for (const struct measurement *row = all; row < all + count; row++) {
-        if (!is_library(row))
+        if (row->workers < 2 || measured_library(row->allreduce) == NULL)
             continue;
         rows[kept++] = *row;
         record = (struct fit_record){.nodes = (int)fmax(record.nodes, row->nodes),
@@ -148,6 +234,11 @@ enum status nccl_mpi_fit(const struct measurement *all, size_t count, struct pla
     if (kept == 0)
         goto done;
     qsort(rows, kept, sizeof *rows, by_run_and_size);
+    for (size_t first = 0, end = 0; first < kept; first = end) {
+        end = end_of_curve(rows, kept, first);
+        TRY_TO(done, check_repeats(&rows[first], end - first, force, report));
+        TRY_TO(done, force ? STATUS_OK : check_rising(&rows[first], end - first));
+    }
     platform->measured.library = record;
     TRY_TO(done, make_curves(rows, kept, &platform->measured));
     derive_links(platform);

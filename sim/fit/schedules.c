@@ -118,7 +118,7 @@ static bool shape_rows(struct fit *fit, const struct measurement *all, size_t co
     bool sound = false;
     for (const struct measurement *measured = all; measured < all + count; measured++) {
         struct row row = {.measured = measured, .count = (measured->bytes + sizeof(float) - 1) / sizeof(float)};
-        if (measured->workers < 2 || name_choose(measured->allreduce, "nccl|mpi", NULL) >= 0)
+        if (measured->workers < 2 || measured_library(measured->allreduce) != NULL)
             continue;
         if (!shape_row(fit, &row)) {
             note_skipped(measured->allreduce, "the simulator has no such exact schedule (see chorale list)", report);
@@ -416,6 +416,8 @@ static enum status fit_all(struct fit *fit, struct platform *platform, struct te
     add_errors(&all, report);
     *platform = fit->platform;
     platform->measured.schedules = fit->record;
+    platform->measured.schedules.own_median = all.median;
+    platform->measured.schedules.own_p95 = all.p95;
     complete_links(fit, platform, report);
     return STATUS_OK;
 }

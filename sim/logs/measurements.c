@@ -6,52 +6,85 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "base/names.h"
 #include "sim/logs/readers.h"
 
 #define BYTES_MOST 0x1p46
 #define SECONDS_LEAST 1e-9
 #define SECONDS_MOST 1e6
 
-/* Return the length of a colour code, or of a label such as "[1,0]<stdout>:". Open MPI puts one before each write, even
- * within a word. */
+static const char *const skip_reasons[SKIPS] = {
+    [SKIP_OTHER] = "of other collectives or benchmarks",
+    [SKIP_UNTITLED] = "without a title that names an allreduce, such as \"# OSU MPI Allreduce Latency Test\"",
+    [SKIP_UNREADABLE] = "cut off, unlike the heading, or without a size and a time (columns bytes and time_us)",
+    [SKIP_ALONE] = "of one GPU (under mpirun or srun, nccl-tests must be built with MPI=1)",
+    [SKIP_IMPRECISE] = "without a time of the GPU, whose bandwidth has too few digits to give one",
+    [SKIP_ENCODED] = "with a wire format",
+    [SKIP_UNSELECTED] = "outside --select"};
+
+/* Files that we recognise but cannot use. */
+static const struct {
+    const char *mark, *advice;
+} foreign[] = {
+    {"Benchmarking: ", "oneCCL's benchmark times neither NCCL nor MPI: to use it as MPI, write a CSV with the columns "
+                       "library (mpi), bytes and time_us"},
+    {"BusBW (Gbps)", "the output of DeepSpeed's ds_bench is not read: run all_reduce_perf, or write its sizes and "
+                     "durations into a CSV with the columns bytes and time_us"},
+    {"\"numCycle\":", "the JSON lines of rccl-tests are not read: pass its CSV or its log"},
+    {"bits/sec", "iperf measures a link, not an allreduce: give its rate to chorale plan, as in --platform=940Mbit/s"},
+    {"#iterations",
+     "perftest (ib_write_bw) measures a link, not an allreduce: run all_reduce_perf, or give the rate to "
+     "chorale plan, as in --platform=100Gbit/s"}};
+
+/* Return the length of a colour code, or of a label such as "[1,0]<stdout>:" or "Mon Mar  2 10:11:12 2026<stdout>:".
+ * Open MPI puts one before each write, even within a word. */
 static size_t noise_at(const char *text)
 {
     if (text[0] == '\033' && text[1] == '[') {
         const size_t length = 2 + strspn(text + 2, "0123456789;");
         return length + (isalpha((unsigned char)text[length]) != 0);
     }
-    const char *end = text[0] == '[' ? text + 1 + strcspn(text + 1, "[] \n") : text;
-    const bool label = strncmp(end, "]<stdout>:", 10) == 0 || strncmp(end, "]<stderr>:", 10) == 0;
-    return end > text && label ? (size_t)(end - text) + 10 : 0;
+    const bool dated = isupper((unsigned char)text[0]) && strnlen(text, 24) == 24 && text[13] == ':' && text[16] == ':';
+    const char *end = text + (dated && memchr(text, '\n', 24) == NULL ? 24 : 0);
+    if (*end == '[') {
+        end += 1 + strcspn(end + 1, "[] \n");
+        end += *end == ']';
+    }
+    const bool label = *end == '<' && (strncmp(end, "<stdout>:", 9) == 0 || strncmp(end, "<stderr>:", 9) == 0);
+    return label ? (size_t)(end - text) + 9 : 0;
 }
 
-/* Labels at the start of a line: "0:" of srun, "[0]" of MPICH, "node1:" of pdsh, or a time stamp. */
+/* Labels at the start of a line: "0:" of srun, "[0]" of MPICH, "node1:" of pdsh, or a date. */
 static bool is_label(const char *word)
 {
     const size_t length = strlen(word);
     return word[length - 1] == ':' || (word[0] == '[' && word[length - 1] == ']') ||
-           (length >= 10 && word[4] == '-' && word[7] == '-') || (length >= 8 && word[2] == ':' && word[5] == ':');
+           (length >= 10 && word[4] == '-' && word[7] == '-');
 }
 
-bool log_next(struct log_line *line)
+bool log_next(struct log_line *line, struct measurements *list)
 {
     const char *at = line->next;
     if (*at == '\0')
         return false;
     text_clear(&line->storage);
     while (*at != '\0' && *at != '\n' && *at != '\r') {
-        const size_t noise = noise_at(at), length = noise > 0 ? noise : 1 + strcspn(at + 1, "[\033\r\n");
+        const size_t noise = noise_at(at);
+        const bool wide = (unsigned char)*at > 127; /* Logs from web pages have no-break spaces. */
+        const size_t blank = wide && name_blanks(at) > 0 ? 2U + (*at == '\xe2') : 0;
         if (noise == 0)
-            text_add_bytes(&line->storage, at, length);
-        at += length;
+            text_add_bytes(&line->storage, blank > 0 ? " " : at, 1);
+        at += noise > 0 ? noise : blank > 0 ? blank : 1;
     }
     line->ended = *at != '\0';
     line->next = at + (at[0] == '\r' && at[1] == '\n' ? 2 : line->ended);
-    line->number++;
+    list->at++;
     line->words = 0;
-    char *rest = NULL, *word = line->storage.length > 0 ? strtok_r(line->storage.data, " \t", &rest) : NULL;
-    for (; word != NULL && line->words < LOG_WORDS; word = strtok_r(NULL, " \t", &rest))
-        if (line->words > 0 || !is_label(word))
+    char *rest = NULL, *word = line->storage.length > 0 ? strtok_r(line->storage.data, " \t|", &rest) : NULL;
+    for (; word != NULL && line->words < LOG_WORDS; word = strtok_r(NULL, " \t|", &rest))
+        if (line->words <= 3 && strlen(word) >= 8 && word[2] == ':' && word[5] == ':')
+            line->words = 0; /* The words before a time of day are its date. */
+        else if (line->words > 0 || !is_label(word))
             line->word[line->words++] = word;
     return true;
 }
@@ -71,7 +104,13 @@ double log_number(const char *word)
     return number && isfinite(value) ? value : (double)NAN;
 }
 
-enum status measurements_failed(struct measurements *list, const char *unit, size_t number)
+enum status measurements_skip(struct measurements *list, enum skip reason, size_t rows)
+{
+    list->skipped[reason] += rows;
+    return STATUS_OK;
+}
+
+enum status measurements_failed(struct measurements *list)
 {
     list->failed = true;
     if (list->keep_wrong)
@@ -79,7 +118,7 @@ enum status measurements_failed(struct measurements *list, const char *unit, siz
     return fail(STATUS_REFUSED,
                 "%s %zu: the benchmark's check failed with wrong sums: repair the cluster and measure again, or use "
                 "the times anyway with --keep-wrong",
-                unit, number);
+                list->unit, list->at);
 }
 
 static bool is_time(double seconds)
@@ -90,10 +129,13 @@ static bool is_time(double seconds)
 enum status measurements_add(struct measurements *list, const char *allreduce, double bytes, struct measurement row)
 {
     if (!(bytes >= 1 && bytes <= BYTES_MOST) || !is_time(row.time_s))
-        return STATUS_OK;
+        return measurements_skip(list, SKIP_UNREADABLE, 1);
     if (strlen(allreduce) >= sizeof row.allreduce)
         return fail(STATUS_FORMAT, "the name %.40s... is too long for an algorithm: remove its rows", allreduce);
     (void)snprintf(row.allreduce, sizeof row.allreduce, "%s", allreduce);
+    const size_t length = strlen(list->name);
+    (void)snprintf(row.origin, sizeof row.origin, "%s %s %zu", list->name + (length > 64 ? length - 64 : 0), list->unit,
+                   list->at);
     row.bytes = (size_t)bytes;
     row.in_place_s = is_time(row.in_place_s) ? row.in_place_s : (double)NAN;
     TRY(GROW(list->row, list->capacity, list->count + 1));
@@ -105,6 +147,8 @@ static enum status read_log(const char *text, enum status (*reader)(struct log_l
                             struct measurements *list)
 {
     struct log_line line = {.next = text};
+    list->unit = "line";
+    list->at = 0;
     enum status status = reader(&line, list);
     if (status >= 0)
         status = text_check(&line.storage);
@@ -112,25 +156,51 @@ static enum status read_log(const char *text, enum status (*reader)(struct log_l
     return status;
 }
 
+static enum status explain_nothing(const char *text, const struct measurements *list)
+{
+    size_t most = 0;
+    for (size_t k = 0; k < sizeof foreign / sizeof *foreign; k++)
+        if (strstr(text, foreign[k].mark) != NULL && list->skipped[SKIP_ALONE] == 0)
+            return fail(STATUS_FORMAT, "%s", foreign[k].advice);
+    for (size_t k = 0; k < SKIPS; k++)
+        most = list->skipped[k] > list->skipped[most] ? k : most;
+    if (list->skipped[most] > 0)
+        return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s",
+                    list->skipped[most], plural(list->skipped[most]), skip_reasons[most]);
+    return fail(
+        STATUS_FORMAT,
+        "no finished allreduce on several workers was found: pass the output of all_reduce_perf, osu_allreduce, "
+        "IMB-MPI1 or chorale bench --json, or a CSV with the columns bytes and time_us");
+}
+
 enum status measurements_parse(const char *text, const char *name, struct measurements *list)
 {
     const size_t before = list->count;
-    enum status status = read_log(text, read_nccl_tests, list);
+    struct text log = {0};
+    list->name = name;
+    memset(list->skipped, 0, sizeof list->skipped);
+    nccl_json_as_log(text, &log);
+    enum status status = text_check(&log);
     if (status >= 0)
-        status = read_log(text, read_mpi_benchmark, list);
+        status = read_log(log.length > 0 ? log.data : text, read_nccl_tests, list);
+    text_release(&log);
+    if (status >= 0)
+        status = read_log(text, read_printed_tables, list);
     if (status >= 0 && list->count == before)
         status = read_time_table(text, list);
     if (status >= 0 && list->count == before)
-        status = fail(
-            STATUS_FORMAT,
-            "no finished allreduce on several workers was found: pass the output of all_reduce_perf, osu_allreduce, "
-            "IMB-MPI1 or chorale bench --json, or a CSV with the columns bytes and time_us");
+        status = explain_nothing(text, list);
+    for (size_t k = 0; k < SKIPS; k++)
+        if (list->skipped[k] > 0)
+            text_addf(&list->notes, "%.200s: skipped %zu row%s %s\n", name, list->skipped[k], plural(list->skipped[k]),
+                      skip_reasons[k]);
     return status < 0 ? fail_context(status, "%s", name) : STATUS_OK;
 }
 
 void measurements_release(struct measurements *list)
 {
     free(list->row);
+    text_release(&list->notes);
     *list = (struct measurements){0};
 }
 

@@ -1,7 +1,7 @@
 /* measurements.h - reads the allreduce times in a benchmark's output.
  *
- * The readers know nccl-tests, rccl-tests, the OSU and Intel MPI benchmarks, chorale bench, and tables with the columns
- * bytes and time_us (docs/planning.md). They neither print nor keep state. */
+ * The readers know nccl-tests, rccl-tests, the OSU and Intel MPI benchmarks, all_reduce_bench.py, chorale bench, and
+ * tables of sizes and times (docs/planning.md). They neither print nor keep state. */
 #ifndef CHORALE_SIM_LOGS_MEASUREMENTS_H
 #define CHORALE_SIM_LOGS_MEASUREMENTS_H
 
@@ -13,8 +13,21 @@
 
 enum { MEASURED_WORKERS_MOST = 1 << 20 };
 
+/* The reasons to skip a row. */
+enum skip {
+    SKIP_OTHER,
+    SKIP_UNTITLED,
+    SKIP_UNREADABLE,
+    SKIP_ALONE,
+    SKIP_IMPRECISE,
+    SKIP_ENCODED,
+    SKIP_UNSELECTED,
+    SKIPS
+};
+
 struct measurement {
-    char allreduce[128]; /* "nccl" (RCCL too), "mpi", or the name of an algorithm */
+    char allreduce[128]; /* one of measured_libraries (RCCL counts as NCCL), or the name of an algorithm */
+    char origin[96];     /* the file and its line or row, for messages */
     int workers, nodes;  /* 0 if the file does not tell */
     size_t bytes;
     double time_s, in_place_s; /* the second is NaN if the file has only one time */
@@ -32,6 +45,10 @@ struct measurements {
     bool failed;             /* a check of a benchmark failed */
     const char *select;      /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
     bool keep_wrong;         /* the caller accepts failed checks */
+    struct text notes;       /* one line for each file and reason with skipped rows */
+
+    const char *name, *unit; /* while a file is read: its name, and "line" or "row" */
+    size_t at, skipped[SKIPS];
 };
 
 /* Append the rows of `text`. Returns STATUS_REFUSED if a check of the benchmark failed, and STATUS_FORMAT if the text

@@ -3,6 +3,7 @@
  * A row is "size count type op [root]", then "time algbw busbw wrong" out of place and in place. It is printed in three
  * parts, and debug lines can come between them. The bandwidths are redundant, so they reveal what a log does not say:
  * algbw = size / time gives the unit of time, and busbw / algbw = 2 (p - 1) / p gives the collective and the workers p.
+ * The heading, unless it was filtered out, tells of further columns, and of times that are not the GPU's.
  *
  * Source: doc/PERFORMANCE.md of github.com/NVIDIA/nccl-tests. */
 #include <math.h>
@@ -14,23 +15,41 @@
 #include "base/memory.h"
 #include "base/names.h"
 #include "sim/logs/readers.h"
+#include "sim/measured.h"
 
 #define PRINTED 0.0051 /* the rounding error of a bandwidth with two decimals, in GB/s */
+
+enum { HALF = 4 /* the usual words of a half */, PER_ITERATION = 4 /* those that -I adds */ };
 
 struct reading {
     struct measurements *list;
     struct region memory;
-    bool other;     /* the heading names another collective */
+    const char *library;  /* follows NCCL_ALGO */
+    bool once, announced; /* NCCL_ALGO was set for one run only; no row has followed it yet */
+
+    struct run {
+        bool other;                 /* the title names another collective */
+        bool headed, root, cputime; /* there is a heading; it has these columns */
+        int extra;                  /* the columns between the two halves */
+    } run;
+
     uint64_t *host; /* hashes of the distinct hosts in the list of ranks */
-    size_t hosts, capacity;
-    int listed, ranks, first_host; /* lines of that list, its highest rank + 1, and the ranks on host[0] */
+    size_t capacity;
+    struct ranks {
+        size_t hosts;
+        int listed, count, first_host; /* lines of that list, its highest rank + 1, and the ranks on host[0] */
+        uint64_t device;               /* the hash of the device of rank 0 */
+        bool varied, repeated;         /* the devices of host[0] can be told apart; that of rank 0 comes again */
+        bool used;                     /* a row has followed */
+    } ranks;
 
     size_t first;                   /* the first row of the current table */
     double least_ratio, most_ratio; /* the bounds that its rows set on busbw / algbw */
-    bool milliseconds;
+    bool milliseconds, other;       /* the second is set if its rows show another collective */
 
     double bytes, time[2], value[3]; /* the unfinished row; bytes is 0 if there is none */
     int halves, values;
+    bool checked; /* its first half counts wrong elements */
 };
 
 /* The bounds of the worker count for a ratio of 2 (p - 1) / p. */
@@ -39,33 +58,39 @@ static double workers_for(double ratio)
     return ratio < 2 ? 2 / (2 - ratio) : (double)INFINITY;
 }
 
-static int nodes_of(const struct reading *reading, int workers)
+static int nodes_of(const struct ranks *ranks, int workers)
 {
-    if (reading->listed == workers)
-        return (int)reading->hosts;
-    const bool whole_host = reading->listed == reading->ranks && reading->hosts > 1; /* only the list's end is cut */
-    return whole_host && workers % reading->first_host == 0 ? workers / reading->first_host : 0;
+    if (ranks->varied && ranks->repeated) /* Ranks cannot share a GPU, so several hosts have one name. */
+        return 0;
+    if (ranks->listed == workers)
+        return (int)ranks->hosts;
+    const bool whole_host = ranks->listed == ranks->count && ranks->hosts > 1; /* only the list's end is cut */
+    return whole_host && workers % ranks->first_host == 0 ? workers / ranks->first_host : 0;
 }
 
-/* Give the table's rows their unit and workers, or drop them if they are no allreduce. */
+/* Give the table's rows their unit and workers, or skip them if they are no allreduce. */
 static enum status end_table(struct reading *reading)
 {
     struct measurements *list = reading->list;
+    const int ranks = reading->ranks.count;
     const double fewest = fmax(2, ceil(workers_for(reading->least_ratio) - 1e-9)),
                  most = floor(workers_for(reading->most_ratio) + 1e-9);
     int workers = fewest == most && most <= MEASURED_WORKERS_MOST ? (int)most : 0;
-    if (reading->ranks >= fewest && reading->ranks <= most)
-        workers = reading->ranks;
-    if (reading->other || fewest > most || (reading->listed == reading->ranks && reading->ranks > 2 && most == 2))
-        list->count = reading->first; /* The last case is a reduce, whose ratio is 1. */
-    else if (list->count > reading->first && reading->ranks > most)
+    if (ranks >= fewest && ranks <= most)
+        workers = ranks;
+    const bool reduce = reading->ranks.listed == ranks && ranks > 2 && most == 2; /* Its ratio is 1. */
+    if (reading->run.other || reading->other || fewest > most || reduce) {
+        TRY(measurements_skip(list, ranks == 1 && most < 2 ? SKIP_ALONE : SKIP_OTHER, list->count - reading->first));
+        list->count = reading->first;
+    } else if (list->count > reading->first && ranks > most) {
         return fail(STATUS_REFUSED,
-                    "the log lists %d ranks, but its bus bandwidths are those of at most %.0f: measure one group, "
-                    "without NCCL_TESTS_SPLIT",
-                    reading->ranks, most);
+                    "the log lists %d ranks, but the table that ends in line %zu is of at most %.0f: put each run into "
+                    "its own file, or measure without NCCL_TESTS_SPLIT",
+                    ranks, list->at, most);
+    }
     for (size_t i = reading->first; i < list->count; i++) {
         list->row[i].workers = workers;
-        list->row[i].nodes = workers > 0 ? nodes_of(reading, workers) : 0;
+        list->row[i].nodes = workers > 0 ? nodes_of(&reading->ranks, workers) : 0;
         list->row[i].time_s *= reading->milliseconds ? 1000 : 1;
         list->row[i].in_place_s *= reading->milliseconds ? 1000 : 1;
         list->tool = "nccl-tests";
@@ -73,7 +98,7 @@ static enum status end_table(struct reading *reading)
     reading->first = list->count;
     reading->least_ratio = 0;
     reading->most_ratio = INFINITY;
-    reading->milliseconds = false;
+    reading->milliseconds = reading->other = false;
     return STATUS_OK;
 }
 
@@ -81,9 +106,14 @@ static enum status end_row(struct reading *reading)
 {
     const struct measurement row = {.time_s = reading->time[0] * 1e-6,
                                     .in_place_s = reading->halves > 1 ? reading->time[1] * 1e-6 : (double)NAN};
-    const double bytes = reading->halves > 0 ? reading->bytes : 0;
+    const double bytes = reading->bytes;
+    const bool timed = reading->halves > 0;
     reading->bytes = reading->halves = reading->values = 0;
-    return measurements_add(reading->list, "nccl", bytes, row);
+    if (bytes == 0)
+        return STATUS_OK;
+    if (!timed || isnan(row.time_s))
+        return measurements_skip(reading->list, timed ? SKIP_IMPRECISE : SKIP_UNREADABLE, 1);
+    return measurements_add(reading->list, reading->library, bytes, row);
 }
 
 static bool explains(double bytes, double time_us, double algbw)
@@ -94,10 +124,13 @@ static bool explains(double bytes, double time_us, double algbw)
 /* Take the last three numbers as time, algbw and busbw, if they agree with the size. */
 static bool take_half(struct reading *reading)
 {
-    const double time = reading->value[0], algbw = reading->value[1], busbw = reading->value[2];
+    const double algbw = reading->value[1], busbw = reading->value[2];
+    double time = reading->value[0];
     if (reading->values < 3 || reading->halves == 2 || !(time > 0 && busbw >= 0 && busbw <= 2 * algbw + 3 * PRINTED))
         return false;
-    if (!explains(reading->bytes, time, algbw)) {
+    if (reading->run.cputime) { /* With -C, only the bandwidths are those of the GPU. */
+        time = algbw >= ALGBW_LEAST ? reading->bytes / algbw * 1e-3 : (double)NAN;
+    } else if (!explains(reading->bytes, time, algbw)) {
         if (!explains(reading->bytes, time * 1000, algbw))
             return false;
         reading->milliseconds = true;
@@ -111,7 +144,7 @@ static bool take_half(struct reading *reading)
     return true;
 }
 
-static bool is_type(const char *word)
+bool log_is_type(const char *word)
 {
     static const char *const types[] = {"float", "double", "half", "bfloat", "int", "uint", "char", "f8", "fp8"};
     for (size_t i = 0; i < sizeof types / sizeof *types; i++)
@@ -126,12 +159,21 @@ static enum status begin_row(struct reading *reading, const struct log_line *lin
     struct measurements *list = reading->list;
     for (int k = 0; k + 3 < line->words; k++) {
         const double bytes = log_number(line->word[k]);
-        if (!(bytes >= 0) || !(log_number(line->word[k + 1]) >= 0) || !is_type(line->word[k + 2]))
+        if (!(bytes >= 0) || !(log_number(line->word[k + 1]) >= 0) || !log_is_type(line->word[k + 2]))
             continue;
         TRY(end_row(reading));
         if (list->count > reading->first && bytes < (double)list->row[list->count - 1].bytes)
             TRY(end_table(reading));
-        reading->bytes = name_begins(line->word[k + 3], "none") ? 0 : bytes;
+        const int rest = log_has(line, "NCCL") ? 0 : line->words - k - 4;
+        if (!reading->run.headed)
+            reading->run.extra = rest == 1 + 2 * (HALF + PER_ITERATION) ? PER_ITERATION : 0;
+        const bool root =
+            reading->run.headed ? reading->run.root && rest > 0 : rest == 1 + 2 * (HALF + reading->run.extra);
+        reading->other |= name_begins(line->word[k + 3], "none") || (root && log_number(line->word[k + 4]) >= 0);
+        reading->announced = false;
+        reading->ranks.used = true;
+        reading->bytes = bytes;
+        TRY(measurements_skip(list, SKIP_UNREADABLE, bytes == 0));
         *from = k + 4;
         break;
     }
@@ -147,7 +189,11 @@ static enum status read_row(struct reading *reading, const struct log_line *line
         const double value = log_number(line->word[k]);
         if (take_half(reading)) { /* This word counts the wrong elements. Old versions print a small error. */
             if (value >= 1)
-                TRY(measurements_failed(reading->list, "line", (size_t)line->number));
+                TRY(measurements_failed(reading->list));
+            /* sendrecv has the columns and the ratio of an allreduce on 2 GPUs, but checks nothing in place. */
+            reading->other |= reading->halves == 2 && reading->checked && strcmp(line->word[k], "N/A") == 0;
+            reading->checked = !isnan(value);
+            k += reading->run.extra;
         } else if (!isnan(value) && (reading->values > 0 || value > 0)) {
             if (reading->values == 3)
                 memmove(reading->value, reading->value + 1, (size_t)--reading->values * sizeof(double));
@@ -158,56 +204,99 @@ static enum status read_row(struct reading *reading, const struct log_line *line
     return reading->halves == 2 ? end_row(reading) : STATUS_OK;
 }
 
-/* "Rank 3 Group 0 Pid 17 on HOST device 3 [0x07] NAME" */
+static uint64_t hash_word(uint64_t hash, const char *word)
+{
+    return hash_bytes(hash, word, strlen(word));
+}
+
+/* "Rank 3 Group 0 Pid 17 on HOST device 3 [0000:07:00] NAME". Old versions print only the bus, as in [0x07]. */
 static enum status read_rank(struct reading *reading, const struct log_line *line, int at, int device)
 {
+    struct ranks *ranks = &reading->ranks;
     const double rank = log_number(line->word[at + 1]);
-    const uint64_t host = hash_bytes(HASH_START, line->word[device - 1], strlen(line->word[device - 1]));
+    const char *bus = device + 2 < line->words ? line->word[device + 2] : "";
+    const uint64_t host = hash_word(HASH_START, line->word[device - 1]),
+                   gpu = hash_word(hash_word(host, bus), bus[0] != '\0' ? line->word[device + 1] : "");
     size_t h = 0;
     if (!(rank >= 0 && rank < MEASURED_WORKERS_MOST))
         return STATUS_OK;
-    if (rank == 0) {
+    if (rank == 0 && !ranks->used && ranks->hosts == 1 && ranks->listed == ranks->count && reading->host[0] != host)
+        return fail(STATUS_REFUSED,
+                    "line %zu: several hosts have a rank 0, so each ran alone: rebuild nccl-tests with MPI=1, "
+                    "or remove the unfinished run before this line",
+                    reading->list->at);
+    if (rank == 0 || ranks->used) {
         struct text name = {0};
         TRY(end_row(reading));
         TRY(end_table(reading));
-        reading->hosts = 0;
-        reading->listed = reading->ranks = reading->first_host = 0;
+        *ranks = (struct ranks){.device = gpu, .varied = strchr(bus, ':') != NULL};
         for (int k = device + 3; k < line->words; k++)
             text_addf(&name, k > device + 3 ? " %s" : "%s", line->word[k]);
         (void)snprintf(reading->list->conditions, sizeof reading->list->conditions, "%s", text_string(&name));
         text_release(&name);
     }
-    while (h < reading->hosts && reading->host[h] != host)
+    while (h < ranks->hosts && reading->host[h] != host)
         h++;
     TRY(GROW_IN(&reading->memory, reading->host, reading->capacity, h + 1));
     reading->host[h] = host;
-    reading->hosts += h == reading->hosts;
-    reading->first_host += h == 0;
-    reading->listed++;
-    reading->ranks = (int)fmax(reading->ranks, rank + 1);
+    ranks->hosts += h == ranks->hosts;
+    ranks->first_host += h == 0;
+    ranks->varied |= h == 0 && gpu != ranks->device;
+    ranks->repeated |= ranks->listed++ > 0 && gpu == ranks->device;
+    ranks->count = (int)fmax(ranks->count, rank + 1);
     return STATUS_OK;
+}
+
+/* "NCCL_ALGO=Ring" holds for the rest of the file. In a command or in NCCL's debug line, it holds for one run. */
+static void read_algo(struct reading *reading, const struct log_line *line, int at)
+{
+    const char *equals = strstr(line->word[at], "NCCL_ALGO=");
+    const bool debug = log_has(line, "INFO") && log_has(line, "environment");
+    const char *value = equals != NULL ? strchr(equals, '=') + 1 : debug ? line->word[line->words - 1] : "";
+    char algo[24];
+    if ((equals == NULL && !debug && !log_has(line, "unset")) || (line->word[0][0] == '#' && log_has(line, "export")))
+        return;
+    value += strspn(value, "\"'");
+    (void)snprintf(algo, sizeof algo, "%.*s", (int)strcspn(value, "\"'.;)"), value);
+    /* A script that is printed before its output names several values, and does not show which run has which. */
+    const bool unclear = reading->announced && !debug && reading->library != measured_forced(algo);
+    reading->library = measured_forced(unclear ? "" : algo);
+    reading->announced |= algo[0] != '\0';
+    reading->once = debug || log_has(line, "_perf");
 }
 
 static enum status read_line(struct reading *reading, const struct log_line *line)
 {
-    const int rank = log_find(line, "Rank"), device = log_find(line, "device");
-    if (log_find(line, "bounds") >= 0 && log_find(line, "FAILED") >= 0)
-        return measurements_failed(reading->list, "line", (size_t)line->number);
+    const int rank = log_find(line, "Rank"), device = log_find(line, "device"), algo = log_find(line, "NCCL_ALGO");
+    const int algbw = log_find(line, "algbw");
+    const bool begins = log_has(line, "Collective") && log_has(line, "starting"),
+               ends = log_has(line, "Avg") && log_has(line, "bus"), heading = algbw > 0 && log_has(line, "type");
+    if (algo >= 0)
+        read_algo(reading, line, algo);
+    if (log_has(line, "bounds") && log_has(line, "FAILED"))
+        return measurements_failed(reading->list);
     if (rank >= 0 && device > rank + 3 && strcmp(line->word[device - 2], "on") == 0)
         return read_rank(reading, line, rank, device);
-    if (log_find(line, "Collective") < 0 || log_find(line, "starting") < 0)
+    if (!begins && !ends && !heading)
         return read_row(reading, line);
     TRY(end_row(reading));
     TRY(end_table(reading));
-    reading->other = log_find(line, "all_reduce") < 0;
+    reading->library = ends && reading->once ? "nccl" : reading->library;
+    reading->run = (struct run){.other = begins ? !log_has(line, "all_reduce") : heading && reading->run.other,
+                                .headed = heading,
+                                .root = log_has(line, "root"),
+                                .cputime = log_has(line, "cputime")};
+    for (int k = algbw + HALF; heading && k < line->words; k++)
+        if (strcmp(line->word[k], "algbw") == 0)
+            reading->run.extra = k - algbw - HALF;
     return STATUS_OK;
 }
 
 enum status read_nccl_tests(struct log_line *line, struct measurements *list)
 {
-    struct reading reading = {.list = list, .first = list->count, .most_ratio = INFINITY};
+    struct reading reading = {.list = list, .library = "nccl", .first = list->count, .most_ratio = INFINITY};
     enum status status;
-    while (log_next(line))
+    while (log_next(line, list))
         TRY_TO(done, read_line(&reading, line));
     TRY_TO(done, end_row(&reading));
     status = end_table(&reading);

@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 
+#include "base/formats/json.h"
 #include "sim/logs/measurements.h"
 
 enum { LOG_WORDS = 48 };
@@ -13,23 +14,35 @@ struct log_line {
     const char *next;
     struct text storage;
     char *word[LOG_WORDS];
-    int words, number;
+    int words;
     bool ended; /* by a newline; the last line of a cut file has none */
 };
 
-bool log_next(struct log_line *line); /* false at the end of the text */
+/* Advance the line and list->at. Returns false at the end of the text. */
+bool log_next(struct log_line *line, struct measurements *list);
 /* Return the index of the first word that contains `part`, or -1. */
 int log_find(const struct log_line *line, const char *part);
+static inline bool log_has(const struct log_line *line, const char *part)
+{
+    return log_find(line, part) >= 0;
+}
 /* Return the value of a word, or NaN if it is no finite number. */
 double log_number(const char *word);
-/* Append a row. Rows without bytes or without a positive time are skipped. */
+bool log_is_type(const char *word); /* of the elements, as nccl-tests prints it */
+
+/* Append a row, or count it as skipped if it lacks bytes or a positive time. */
 enum status measurements_add(struct measurements *list, const char *allreduce, double bytes,
                              struct measurement row) MUST_CHECK;
-/* Report a failed check in the "line" or "row" `number`. */
-enum status measurements_failed(struct measurements *list, const char *unit, size_t number) MUST_CHECK;
+enum status measurements_skip(struct measurements *list, enum skip reason, size_t rows); /* always STATUS_OK */
+enum status measurements_failed(struct measurements *list) MUST_CHECK; /* reports a failed check at list->at */
 
+#define ALGBW_LEAST 0.1 /* GB/s; with two decimals, a smaller bandwidth is too coarse to give the time */
+
+void nccl_json_as_log(const char *text, struct text *log);
 enum status read_nccl_tests(struct log_line *line, struct measurements *list) MUST_CHECK;
-enum status read_mpi_benchmark(struct log_line *line, struct measurements *list) MUST_CHECK;
+enum status read_printed_tables(struct log_line *line, struct measurements *list) MUST_CHECK;
 enum status read_time_table(const char *text, struct measurements *list) MUST_CHECK;
+/* Interpret one row of any table. Its members are named as in the table's heading. */
+enum status read_record(const json_t *row, const char *tool, struct measurements *list) MUST_CHECK;
 
 #endif

@@ -1,4 +1,5 @@
-/* time_table.c - interprets the rows of a CSV or of JSON, such as those of chorale bench. */
+/* time_table.c - interprets a table's rows by the names of their columns. They come from a CSV, from JSON such as
+ * chorale bench's, or from printed_tables.c. */
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
@@ -7,23 +8,84 @@
 #include "base/formats/records.h"
 #include "base/names.h"
 #include "sim/logs/readers.h"
+#include "sim/measured.h"
 
-#define TIME_COLUMNS "time_us|time(us)|median_us|latency_us"
-
-/* A size may have a unit, as in 4K. */
-static double bytes_of(const json_t *row)
+static double parse_as(const char *word, const char *dimension)
 {
     size_t bytes = 0;
-    const char *word = record_word(row, "bytes");
-    return word != NULL && parse_size(word, &bytes) == STATUS_OK ? (double)bytes : record_number(row, "bytes");
+    double value = NAN;
+    if (strcmp(dimension, "B") == 0)
+        return parse_size(word, &bytes) == STATUS_OK ? (double)bytes : (double)NAN;
+    return parse_quantity(word, dimension, &value) == STATUS_OK ? value : (double)NAN;
+}
+
+/* Return the first value in a column called one of `names`, or NaN. Its unit is that of the cell, as in "4.07ms", or
+ * that of the heading, as in "time_us", "Time (ms)" or "t_avg[usec]", or else `usual`. */
+static double quantity(const json_t *row, const char *names, const char *dimension, double usual)
+{
+    const char *key;
+    json_t *cell;
+    json_object_foreach((json_t *)row, key, cell)
+    {
+        const char *heading = key + (key[0] == '#');
+        for (size_t cut = strnlen(heading, 40); cut > 0; cut--) {
+            char name[48], one[48];
+            const char *unit = heading + cut + strspn(heading + cut, "([_ ");
+            if (strchr("([_ ", heading[cut]) == NULL)
+                continue;
+            (void)snprintf(name, sizeof name, "%.*s", (int)cut, heading);
+            if (!record_is_called(name, names))
+                continue;
+            (void)snprintf(one, sizeof one, "1%.*s", (int)strcspn(unit, ")]"), unit);
+            const double scale = *unit != '\0' ? parse_as(one, dimension) : usual, number = record_number(row, key);
+            const double value =
+                isnan(number) && json_is_string(cell) ? parse_as(json_string_value(cell), dimension) : number * scale;
+            if (!isnan(value) && (*unit == '\0' || !isnan(scale)))
+                return value;
+        }
+    }
+    return NAN;
+}
+
+static double bytes_of(const json_t *row)
+{
+    const double bytes = quantity(row, "bytes", "B", 1);
+    return isnan(bytes) ? quantity(row, "size|message_size|msg_size|payload", "B", 1) : bytes;
+}
+
+/* Tables in the manner of nccl-tests have the column algbw, and microseconds. */
+static double seconds_of(const json_t *row)
+{
+    double seconds = quantity(row, "time|median|latency", "s", NAN);
+    if (isnan(seconds))
+        seconds = quantity(row, "avg|mean|t_avg|avg_latency|avg_time|duration", "s", NAN);
+    return isnan(seconds) && record_member(row, "algbw") != NULL ? record_number(row, "time") * 1e-6 : seconds;
+}
+
+static bool is_other_collective(const json_t *row)
+{
+    static const char *const columns[] = {"collective", "coll", "name", "op", "operation", "test", "benchmark", "tool"};
+    static const char *const others[] = {"gather", "scatter", "alltoall", "bcast", "broadcast", "sendrecv", "reduce"};
+    for (size_t c = 0; c < sizeof columns / sizeof *columns; c++) {
+        char plain[64] = "";
+        size_t length = 0;
+        for (const char *at = record_word(row, columns[c]); at != NULL && *at != '\0' && length < sizeof plain - 1;
+             at++)
+            if (strchr("_- ", *at) == NULL)
+                plain[length++] = name_lower(*at);
+        for (size_t k = 0; k < sizeof others / sizeof *others; k++)
+            if (strstr(plain, others[k]) != NULL && strstr(plain, "allreduce") == NULL)
+                return true;
+    }
+    return false;
 }
 
 /* A missing count is 0. */
-static enum status count_of(const json_t *row, const char *names, size_t number, int *count)
+static enum status count_of(const json_t *row, const char *names, const struct measurements *list, int *count)
 {
     double value = 0;
     if (record_member(row, names) != NULL && record_whole(row, names, 0, MEASURED_WORKERS_MOST, &value) < 0)
-        return fail_context(STATUS_FORMAT, "row %zu", number);
+        return fail_context(STATUS_FORMAT, "%s %zu", list->unit, list->at);
     *count = (int)value;
     return STATUS_OK;
 }
@@ -42,7 +104,7 @@ static bool is_selected(const json_t *row, const char *select)
 /* Rows of different clusters or conditions must not share a fit. */
 static enum status check_alike(const json_t *first, const json_t *row)
 {
-    static const char *const columns[] = {"cluster", "run", "inject"};
+    static const char *const columns[] = {"cluster", "run", "inject", "collective"};
     for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
         const json_t *a = record_member(first, columns[k]), *b = record_member(row, columns[k]),
                      *known = a != NULL ? a : b;
@@ -58,8 +120,11 @@ static enum status check_alike(const json_t *first, const json_t *row)
 static const char *allreduce_of(const json_t *row)
 {
     const char *name = record_word(row, "allreduce|algorithm"), *tool = record_word(row, "tool|library");
-    if (name != NULL)
-        return name_choose(name, "nccl|rccl", NULL) >= 0 ? "nccl" : name_same(name, "mpi") ? "mpi" : name;
+    const char *forced = record_word(row, "nccl_algo");
+    if (name != NULL && name_choose(name, "nccl|rccl", NULL) < 0 && (tool == NULL || !name_begins(tool + 1, "ccl")))
+        return measured_library(name) != NULL ? measured_library(name) : name;
+    if (name != NULL || forced != NULL)
+        return measured_forced(forced != NULL ? forced : name);
     return tool != NULL && (name_begins(tool, "osu") || name_begins(tool, "imb") || strstr(tool, "MPI") != NULL ||
                             name_same(tool, "mpi"))
                ? "mpi"
@@ -78,21 +143,35 @@ static void read_segment(const json_t *row, struct measurements *list)
         list->segment = bytes;
 }
 
-static enum status read_row(const json_t *row, size_t number, struct measurements *list)
+enum status read_record(const json_t *row, const char *tool, struct measurements *list)
 {
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype"),
-               *transport = record_word(row, "transport");
+               *transport = record_word(row, "transport"), *allreduce = allreduce_of(row);
     const char *placement = record_word(json_object_get(row, "placement"), "nodes");
-    struct measurement made = {.time_s = record_number(row, TIME_COLUMNS) * 1e-6,
-                               .in_place_s = record_number(row, "in_place_us") * 1e-6,
-                               .unpaused = transport != NULL};
+    const double bytes = bytes_of(row), algbw = quantity(row, "algbw", "B/s", NAN);
+    struct measurement made = {
+        .time_s = seconds_of(row), .in_place_s = quantity(row, "in_place", "s", NAN), .unpaused = transport != NULL};
     struct layout layout;
-    if (record_number(row, "wrong") > 0)
-        TRY(measurements_failed(list, "row", number));
+    int per_node = 0, per_rank = 0;
+    if (record_number(row, "wrong|#wrong|defects") > 0)
+        TRY(measurements_failed(list));
     if (wire != NULL && dtype != NULL && strcmp(wire, dtype) != 0)
-        return STATUS_OK;
-    TRY(count_of(row, "workers|ranks|gpus", number, &made.workers));
-    TRY(count_of(row, "nodes", number, &made.nodes));
+        return measurements_skip(list, SKIP_ENCODED, 1);
+    if (isnan(made.time_s) && algbw < ALGBW_LEAST * 1e9)
+        return measurements_skip(list, SKIP_IMPRECISE, 1);
+    if (bytes < 1000 && bytes > floor(bytes))
+        return fail(STATUS_FORMAT,
+                    "%s %zu: a size is no whole number of bytes: remove the marks between thousands, or "
+                    "name the unit, as in size (MiB)",
+                    list->unit, list->at);
+    made.time_s = isnan(made.time_s) ? bytes / algbw : made.time_s;
+    TRY(count_of(row, "workers|ranks|gpus", list, &made.workers));
+    TRY(count_of(row, "nodes", list, &made.nodes));
+    TRY(count_of(row, "ranks_per_node", list, &per_node));
+    TRY(count_of(row, "gpus_per_rank", list, &per_rank));
+    made.nodes = made.nodes == 0 && per_node > 0 ? (made.workers + per_node - 1) / per_node : made.nodes;
+    if (per_rank > 1 && record_member(row, "workers|gpus") == NULL)
+        made.workers = (int)fmin((double)made.workers * per_rank, MEASURED_WORKERS_MOST);
     if (placement != NULL && layout_parse(placement, made.workers, &layout) >= 0) {
         made.nodes = layout.nodes;
         layout_release(&layout);
@@ -106,24 +185,39 @@ static enum status read_row(const json_t *row, size_t number, struct measurement
     if (transport != NULL)
         (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", transport,
                        inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
-    list->tool = transport != NULL ? "chorale bench" : "a table";
-    return measurements_add(list, allreduce_of(row), bytes_of(row), made);
+    list->tool = transport != NULL ? "chorale bench" : tool;
+    struct measurement *last = list->count > 0 ? &list->row[list->count - 1] : NULL;
+    const bool in_place = json_is_true(record_member(row, "in_place")) || record_number(row, "in_place") == 1 ||
+                          (record_word(row, "in_place") != NULL && name_same(record_word(row, "in_place"), "true"));
+    if (in_place && last != NULL && measured_library(allreduce) != NULL && strcmp(last->allreduce, allreduce) == 0 &&
+        (double)last->bytes == bytes && last->workers == made.workers && isnan(last->in_place_s) &&
+        made.time_s >= 1e-9) {
+        last->in_place_s = made.time_s; /* The two rows are of one run. */
+        return STATUS_OK;
+    }
+    return measurements_add(list, allreduce, bytes, made);
 }
 
 static enum status read_rows(const json_t *rows, struct measurements *list)
 {
     const json_t *first = NULL;
-    for (size_t i = 0; i < json_array_size(rows); i++) {
-        const json_t *row = json_array_get(rows, i);
-        if (isnan(bytes_of(row)) && record_number(row, TIME_COLUMNS) > 0)
-            return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", i + 1);
-        if (isnan(bytes_of(row)) || !is_selected(row, list->select))
+    list->unit = "row";
+    if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
+        memset(list->skipped, 0, sizeof list->skipped);
+    for (list->at = 1; list->at <= json_array_size(rows); list->at++) {
+        const json_t *row = json_array_get(rows, list->at - 1);
+        const bool sized = !isnan(bytes_of(row)), selected = is_selected(row, list->select);
+        if (!sized && seconds_of(row) > 0)
+            return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", list->at);
+        if (!sized || !selected || is_other_collective(row)) {
+            TRY(measurements_skip(list, !sized ? SKIP_UNREADABLE : !selected ? SKIP_UNSELECTED : SKIP_OTHER, 1));
             continue;
+        }
         first = first != NULL ? first : row;
         TRY(check_alike(first, row));
-        TRY(read_row(row, i + 1, list));
+        TRY(read_record(row, "a table", list));
     }
-    if (first == NULL && json_array_size(rows) > 0 && list->select != NULL)
+    if (first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
         return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
     return STATUS_OK;
 }

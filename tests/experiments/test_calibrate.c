@@ -91,7 +91,7 @@ Test(calibrate, the_fit_uses_the_segments_that_bench_names)
 
 Test(calibrate, measures_its_own_job_under_a_launcher)
 {
-    expect_script("\"$CHORALE\" run -n 3 -- \"$CHORALE\" calibrate --nodes=2+1 --largest=2K >mine.txt; "
+    expect_script("\"$CHORALE\" run -n 3 -- \"$CHORALE\" calibrate --nodes=2+1 --largest=2K --force >mine.txt; "
                   "grep -c '^platform' mine.txt; grep -o '^fit schedules nodes=2 workers=3' mine.txt",
                   "1\nfit schedules nodes=2 workers=3\n");
 }
