@@ -42,7 +42,7 @@ static const struct option options_table[] = {
      .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2"},
     {.key = "nodes",
      .type = OPTION_STRING,
-     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2; must match -n"},
+     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites; must match -n"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

@@ -186,7 +186,7 @@ target_link_libraries(limited_fabric PRIVATE chorale_flags ${CMAKE_DL_LIBS} Thre
 target_include_directories(limited_fabric SYSTEM PRIVATE ${FABRIC_INCLUDE_DIRS})
 target_compile_definitions(limited_fabric PRIVATE REAL_LIBFABRIC="${real_libfabric}")
 set_target_properties(limited_fabric PROPERTIES OUTPUT_NAME fabric SUFFIX .so.1 LIBRARY_OUTPUT_DIRECTORY limited)
-foreach(script providers networks)
+foreach(script providers networks sites)
     chorale_test(experiments.${script} ${CMAKE_CURRENT_SOURCE_DIR}/experiments/${script}.py ${CMAKE_BINARY_DIR})
 endforeach()
 

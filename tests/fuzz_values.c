@@ -111,6 +111,39 @@ static void try_spec(const char *text)
     spec_list_release(specs, count);
 }
 
+static void require_read_back(struct platform *platform, const char *text)
+{
+    struct text written = {0};
+    const int sites = platform->unequal.sites, pairs = platform->unequal.pairs;
+    platform_text(platform, &written);
+    require(platform_parse(text_string(&written), "written", platform) >= 0, "a platform does not read back", text);
+    require(platform->unequal.sites == sites && platform->unequal.pairs == pairs, "a platform has changed", text);
+    text_release(&written);
+}
+
+static void try_network(const char *text)
+{
+    struct platform platform;
+    if (taken(platform_parse(text, "fuzzed", &platform), text))
+        require_read_back(&platform, text);
+}
+
+static void try_pairs(const char *text)
+{
+    struct platform platform = {.name = "fuzzed", .node_workers = 1};
+    if (taken(unequal_parse_table(text, "fuzzed", (int)(strlen(text) % 3), &platform.unequal), text))
+        require_read_back(&platform, text);
+}
+
+/* Nine digits could ask for gigabytes, so the layout must have 7 workers. */
+static void try_layout(const char *text)
+{
+    struct layout layout;
+    if (taken(layout_parse(text, 7, &layout), text))
+        layout_release(&layout);
+    (void)platform_is_rate(text);
+}
+
 static void try_lines(const char *text)
 {
     struct platform platform;
@@ -184,6 +217,10 @@ static void try_recipe(const char *text)
     (void)close(file);
 }
 
+#define NETWORK                                                                                                        \
+    "platform p\nnode workers=1\nlink intra latency=0s bandwidth=1GB/s\nlink inter latency=0s "                        \
+    "bandwidth=1GB/s\nreduce cost=0s/B\n"
+
 static const struct seed {
     void (*try)(const char *text);
     const char *text;
@@ -202,6 +239,14 @@ static const struct seed {
     {try_lines, "model m parameters=25,557,032 batch=1k\ndevice a b\nstep fixed=1ms per_image=4 ms backward=50%\n"},
     {try_lines, "library nccl nodes=2 workers=4\ntimes 1K=30us 1G=9ms\nnominal rate=8Gbit/s\nconditions a b\n"
                 "fit library nodes=2 workers=4 smallest=8B largest=1GiB median=0.1 p95=0.3\n"},
+    {try_network, NETWORK "link inter node=0,4..7 bandwidth=1Gbit/s\nlink inter node=9 latency=1ms\nlink pair 0 1 "
+                          "latency=2ms\nlink pair 1 0 bandwidth=1MB/s\n"},
+    {try_network, NETWORK "site a nodes=3 bandwidth=1Gbit/s\nsite b nodes=1\nlink far latency=9ms\nlink pair a b "
+                          "latency=2ms bandwidth=1MB/s\n"},
+    {try_pairs, "# note\nfrom,to,rtt_ms,gbit_s\nUS East,b,67,0.79\nb,c,1,\n\"c\",b,,2\nc,c,1,1\n"},
+    {try_pairs, "Title\nTo;From;Rate (Mbit/s);delay [us]\r\n0;1;1.024,5;3\r\n2;1;9;0,5\r\n"},
+    {try_layout, "2x2/1+1/1"},
+    {try_layout, "940 Mbit/s"},
     {try_log, "# Collective test starting: all_reduce_perf\n0: # Rank 0 Pid 1 on a device 0 [0x1] G\n# Rank 1 Pid 1 on "
               "[1,0]<stdout>:b device 0\n"
               "8 2 float sum -1 20.0 0.00 0.00 0 21.0 0.00 0.00 0\n1000000 250000 float sum -1a:1:2 [0] NCCL INFO x\n "

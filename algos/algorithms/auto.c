@@ -157,16 +157,21 @@ static struct cost_model interface_of(const struct shape_request *request)
     return (struct cost_model){.latency_s = latency_us * 1e-6, .seconds_per_byte = 1e-9 / gb_per_s};
 }
 
+static double share_of(const struct shape_request *request, const char *candidate)
+{
+    const struct layout *layout = request->layout;
+    const bool shares = shares_interfaces(request) || (layout->sites > 0 && layout->workers > layout->sites);
+    return shares && strcmp(candidate, "hierarchical") == 0 ? HIERARCHY_SHARE : 1;
+}
+
 /* Estimate a candidate's time from its cost formula. The estimate may stop early once it exceeds `limit_s`. */
-static enum status form_seconds(const struct shape_request *request, const struct shape *shape, double limit_s,
-                                double *seconds)
+static enum status form_seconds(const struct shape_request *request, const struct shape *shape, double share,
+                                double limit_s, double *seconds)
 {
     const struct option_values *options = request->options;
     const struct cost_model model = {.latency_s = option_real(options, "latency") * 1e-6,
                                      .seconds_per_byte = 1e-9 / option_real(options, "bandwidth"),
                                      .reduce_s_per_byte = option_real(options, "reduce") * 1e-9};
-    const double share =
-        shares_interfaces(request) && shape->algorithm == algorithm_find("hierarchical") ? HIERARCHY_SHARE : 1;
     const struct cost_model interface = interface_of(request);
     size_t messages = 0;
     double lost_s = 0, far_s = 0;
@@ -200,7 +205,7 @@ static enum status consider_spec(const struct shape_request *request, const char
     if (shape == NULL || !suits(request, shape))
         goto done;
     if (measured_s == NULL)
-        TRY_TO(done, form_seconds(request, shape, choice->seconds, &seconds));
+        TRY_TO(done, form_seconds(request, shape, share_of(request, candidate), choice->seconds, &seconds));
     spec_canonical(&spec, &name);
     status = consider(choice, shape, text_string(&name), seconds);
     shape = NULL;

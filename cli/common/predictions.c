@@ -8,7 +8,7 @@
 const struct option prediction_options[] = {
     {.key = "nodes",
      .type = OPTION_STRING,
-     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2 (default: from --platform)"},
+     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites (default: from --platform)"},
     {.key = "profile",
      .type = OPTION_STRING,
      .help = "the model to train and its compute times: a profile file, or a name in experiments/profiles/"},

@@ -1,6 +1,7 @@
 /* table.c - reads the rates and delays of pairs from a CSV. A heading ends with its column's unit. */
 #include "base/formats/table.h"
 
+#include <ctype.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,10 +24,9 @@ static double unit_of(const char *heading, const char *dimension)
     char text[LINE_BYTES], quantity[LINE_BYTES + 1];
     double unit = 0;
     (void)snprintf(text, sizeof text, "%.*s", (int)strcspn(heading, ")]"), heading);
-    char *end = strrchr(text, '_');
-    if (end != NULL && name_same(end + 1, "s") && strcmp(dimension, "B/s") == 0)
-        *end = '/';
-    const char *word = text + strlen(text);
+    char *word = text + strlen(text);
+    if (word > text + 2 && strchr("_ ", word[-2]) != NULL && strcmp(dimension, "B/s") == 0)
+        word[-2] = '/';
     while (word > text && strchr(" _([", word[-1]) == NULL)
         word--;
     (void)snprintf(quantity, sizeof quantity, "1%s", word);
@@ -40,14 +40,25 @@ static bool has_word(const char *heading, const char *word)
     return *heading != '\0';
 }
 
-/* Every column must be understood, so that a heading without its unit cannot drop the column's figures. */
-static enum status read_header(const struct table_row *header, struct column *delay, struct column *rate, int *ways)
+static bool has_numbers(const struct table *table, size_t column)
 {
+    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++)
+        if (column < row->cells && isdigit((unsigned char)row->cell[column][0]))
+            return true;
+    return false;
+}
+
+/* Every column of numbers must be understood, so that a heading without its unit cannot drop its figures. */
+static enum status read_header(const struct table *table, struct column *delay, struct column *rate, int *ways)
+{
+    const struct table_row *header = table->row;
     for (size_t i = 0; i < header->cells; i++) {
         const char *heading = header->cell[i];
-        if (i == table_column(header, "from") || i == table_column(header, "to") || heading[0] == '\0')
+        if (i == table_column(header, "from") || i == table_column(header, "to"))
             continue;
         struct column *column = unit_of(heading, rate->dimension) > 0 ? rate : delay;
+        if (unit_of(heading, column->dimension) <= 0 && !has_numbers(table, i))
+            continue;
         if (column->unit > 0 || unit_of(heading, column->dimension) <= 0)
             return fail(STATUS_FORMAT,
                         "the column \"%s\" is unclear: keep from, to, one delay and one rate, with units as in rtt_ms "
@@ -92,7 +103,7 @@ static enum status read_rows(const struct table *table, int ways, struct unequal
     const bool creates = unequal->sites == 0;
     const int before = unequal->pairs;
     *line = table->row->line;
-    TRY(read_header(table->row, &delay, &rate, &ways));
+    TRY(read_header(table, &delay, &rate, &ways));
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
         double delay_s = -1, bytes_per_s = INFINITY;
         *line = row->line;

@@ -62,10 +62,23 @@ static bool is_number(const char *name)
     return name[strspn(name, "0123456789")] == '\0';
 }
 
+/* A name in a platform file is one word. A name that is too long fills `word` without an end. */
+static void as_word(const char *name, char word[SITE_NAME_BYTES])
+{
+    memset(word, 0, SITE_NAME_BYTES);
+    for (int i = 0; *name != '\0' && i < SITE_NAME_BYTES; i++) {
+        const size_t blanks = name_blanks(name);
+        word[i] = (char)(blanks > 0 ? '-' : *name);
+        name += blanks > 0 ? blanks : 1;
+    }
+}
+
 static int find_site(const struct unequal *unequal, const char *name)
 {
+    char word[SITE_NAME_BYTES + 1] = "";
+    as_word(name, word);
     for (int s = 0; s < unequal->sites; s++)
-        if (name_same(unequal->site[s].name, name))
+        if (name_same(unequal->site[s].name, word))
             return s;
     return -1;
 }
@@ -81,11 +94,7 @@ static enum status add_site(struct unequal *unequal, const char *name, int nodes
         return fail(STATUS_FORMAT, "more than %d sites: join some", SITES_MOST);
     struct site *site = &unequal->site[unequal->sites];
     *site = (struct site){.end = nodes + (unequal->sites > 0 ? site[-1].end : 0), .seconds_per_byte = seconds_per_byte};
-    for (char *out = site->name; *name != '\0'; out++) { /* A name in a platform file is one word. */
-        const size_t blanks = name_blanks(name);
-        *out = (char)(blanks > 0 ? '-' : *name);
-        name += blanks > 0 ? blanks : 1;
-    }
+    as_word(name, site->name);
     unequal->sites++;
     return STATUS_OK;
 }

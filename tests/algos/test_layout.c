@@ -38,6 +38,27 @@ Test(layout, reads_grids_and_sums)
     expect_layout("1x1", 1, (const int[]){0}, 1, "1x1");
 }
 
+Test(layout, slashes_separate_sites)
+{
+    struct layout layout, part;
+    struct text words = {0};
+    expect_layout("2x2/1+2", 7, (const int[]){0, 0, 1, 1, 2, 3, 3}, 7, "2+2+1+2");
+    cr_assert_eq(layout_parse("2x2/1+2/1", 8, &layout), STATUS_OK);
+    cr_expect_arr_eq(layout.site_of, ((const int[]){0, 0, 0, 0, 1, 1, 1, 2}), 8 * sizeof(int));
+    layout_describe_sites(&layout, &words);
+    cr_expect_str_eq(text_string(&words), "2x2/1+2/1x1");
+    cr_assert_eq(layout_of_members(&layout, (const int[]){7, 0, 2}, 3, &part), STATUS_OK);
+    cr_expect(part.sites == 2 && part.site_of[0] == 0 && part.site_of[1] == 1 && part.site_of[2] == 1);
+    layout_release(&part);
+    cr_assert_eq(layout_of_members(&layout, (const int[]){4, 6}, 2, &part), STATUS_OK);
+    cr_expect(part.sites == 0 && part.site_of == NULL);
+    layout_release(&part);
+    layout_release(&layout);
+    text_release(&words);
+    expect_error("4/", 0, "2x4/1x4");
+    expect_error("/4", 0, "2x4/1x4");
+}
+
 Test(layout, a_count_that_disagrees_is_named)
 {
     expect_error("2x4", 6, "8 workers, but there are 6");

@@ -132,6 +132,28 @@ Test(gatherings, workers_of_a_node_share_its_interface)
     cr_expect_gt(together.step_s, 1.5 * alone.step_s);
 }
 
+/* Two workers meet in each step, and their mean sends one vector each way. */
+Test(gatherings, a_meeting_has_the_links_of_its_own_nodes)
+{
+    struct platform slow = quarter, odd = quarter;
+    struct sim_train_result equal, halved, own;
+    slow.inter.seconds_per_byte *= 8;
+    odd.unequal.nodes = 2;
+    odd.unequal.node[1].seconds_per_byte = slow.inter.seconds_per_byte;
+    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &slow}, NULL, &halved));
+    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &odd}, NULL, &own));
+    cr_expect_float_eq(own.step_s, halved.step_s, 1e-9);
+    odd.unequal.nodes = 5; /* A meeting numbers its two nodes 0 and 1, which must not hide this one. */
+    odd.unequal.node[4] = odd.unequal.node[1];
+    odd.unequal.node[1].seconds_per_byte = 0;
+    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20}, NULL, &equal));
+    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20, .platform = &odd}, NULL, &own));
+    cr_expect_gt(own.step_s, 1.2 * equal.step_s);
+    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20}, NULL, &equal));
+    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20, .platform = &odd}, NULL, &own));
+    cr_expect_float_eq(own.step_s, equal.step_s, 1e-9);
+}
+
 Test(gatherings, one_slow_worker_of_16_delays_only_fixed_partners)
 {
     static const struct profile resnet = {

@@ -124,7 +124,8 @@ Test(platform, derives_layout_and_cost_model)
 
 Test(platform, reads_the_shipped_files)
 {
-    static const char *const names[] = {"fdr-4gpu", "ethernet-1g", "ethernet-10g", "infiniband-hdr", "ideal"};
+    static const char *const names[] = {"fdr-4gpu", "ethernet-1g", "ethernet-10g", "infiniband-hdr",
+                                        "ideal",    "slow-node",   "aws-regions"};
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         char path[512];
         struct platform platform;
