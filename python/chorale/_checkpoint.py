@@ -3,18 +3,21 @@
 The entry is in the first parameter group, under the key "chorale RANK", because checkpoint libraries keep the groups'
 keys. It is a tuple of one dictionary, which torch.distributed.checkpoint stores whole. entry_of() lists the fields.
 Layout 1 has no number, stands under the state's key "chorale", and has only "steps", "rates" and "vectors".
+Layout 2 lacks "moments" and "shared".
 """
 import sys
 import weakref
-from typing import Any, Dict, List, Optional
+from typing import Any, Callable, Dict, List, Optional
 
 import torch
+from torch import Tensor
 
-from . import Error, _job
+from . import Error, _ddp, _job
 from ._replica import assign, checksum, clones
+from ._sharded import local
 from ._training import Training
 
-LAYOUT = 2
+LAYOUT = 3
 Entry = Dict[str, Any]
 # What optimizers have loaded before their training exists. None stands for a checkpoint without an entry.
 loaded: "weakref.WeakKeyDictionary[torch.optim.Optimizer, Optional[Entry]]" = weakref.WeakKeyDictionary()
@@ -22,9 +25,14 @@ _PREFIX = "chorale "
 _RANK_AT = 24  # the offset of the rank in the library's state
 
 
-def _moments(training: Training, optimizer: torch.optim.Optimizer) -> int:
-    return checksum(*(value for p in training.replica.trained for _, value in sorted(optimizer.state.get(p, {}).items())
-                      if isinstance(value, torch.Tensor) and value.numel() > 1))
+def _moments(training: Training, optimizer: torch.optim.Optimizer) -> List[Dict[Any, Tensor]]:
+    """torch.save() stores these tensors only once. torch.distributed.checkpoint stores them for every rank."""
+    return [{key: local(value).detach() for key, value in optimizer.state.get(p, {}).items() if isinstance(value, Tensor)}
+            for p in training.replica.trained]
+
+
+def _sum(moments: List[Dict[Any, Tensor]]) -> int:
+    return checksum(*(value for state in moments for _, value in sorted(state.items()) if value.numel() > 1))
 
 
 def entry_of(training: Optional[Training], optimizer: torch.optim.Optimizer) -> Entry:
@@ -33,24 +41,19 @@ def entry_of(training: Optional[Training], optimizer: torch.optim.Optimizer) -> 
     if training is None:
         return entry
     replica, engine = training.replica, training.engine
-    entry.update(steps=training.steps, rates=replica.rates, **(engine.save() if engine else {}))
-    if engine and len(entry["vectors"]):
-        entry.update(method=engine.name, ranks=list(training.ranks), rank=_job.place()[0],
-                     optimizer=_moments(training, optimizer),
-                     weights=[checksum(value) for value in replica.values], statistics=clones(replica.statistics()))
+    shared, moments = training.outputs.shared(), _moments(training, optimizer)
+    with training.outputs.own_model():
+        entry.update(steps=training.steps, rates=replica.rates, **(training.last_state or (engine.save() if engine else {})))
+        weights = [checksum(value) for value in replica.values] if len(entry["vectors"]) else []
+    if engine and weights:
+        entry.update(method=engine.name, ranks=list(training.ranks), rank=_job.place()[0], optimizer=_sum(moments),
+                     moments=[] if engine.replicated else moments, weights=weights, statistics=clones(replica.statistics()),
+                     shared=[checksum(part.to(value.dtype)) for part, value in zip(shared or (), replica.values)])
     return entry
 
 
-def _is_flattened() -> bool:
-    """With flatten_optimizer_state_dict, torch would store the entry once per parameter, and never load it."""
-    frame: Any = sys._getframe(1)
-    while frame and frame.f_code.co_name != "_get_optim_state_dict":
-        frame = frame.f_back
-    return getattr(frame and frame.f_locals.get("info"), "flatten_optimizer_state_dict", False)
-
-
 def insert(state: dict, entry: Entry) -> dict:
-    if not state.get("param_groups") or _is_flattened():
+    if not state.get("param_groups"):
         return state
     first, *others = state["param_groups"]
     first = {key: value for key, value in first.items() if not str(key).startswith(_PREFIX)}
@@ -81,11 +84,23 @@ def _start_anew(training: Training, cause: str) -> None:
     _job.warn(f"the saved state of {name} is lost, and the method starts anew from the loaded weights: {cause}")
 
 
-def _belongs_to_model(training: Training, entry: Entry) -> bool:
-    """Each tensor must be some worker's saved one, because DDP and checkpoint libraries spread one worker's model."""
-    saved = _job.gather(training.group, *entry["weights"])
-    own = all(checksum(value) in each for value, each in zip(training.replica.values, saved))
-    return all(_job.gather(_job.group(), own)[0])
+def _recogniser(training: Training, entry: Entry) -> Callable[[], bool]:
+    """Each tensor must be a saved one of any worker, because DDP and checkpoint libraries spread one worker's model."""
+    saved = list(zip(_job.gather(training.group, *entry["weights"]), entry.get("shared") or entry["weights"]))
+    return lambda: all(checksum(value) in (*own, shared) for value, (own, shared) in zip(training.replica.values, saved))
+
+
+def _restore_moments(training: Training, entry: Entry) -> None:
+    """This is collective. torch.distributed.checkpoint has given every worker the first replica's optimizer."""
+    moments = _moments(training, training.replica.optimizer)
+    found, first = _sum(moments), _job.gather(training.group, entry["optimizer"])[0][0]
+    for state, own in zip(moments, entry.get("moments", []) if found == first else []):
+        assign([state[key] for key in own if key in state], [own[key] for key in own if key in state])
+    if any(_job.gather(_job.group(), _sum(moments) != entry["optimizer"])[0]):
+        for state in moments if entry["layout"] < 3 else ():  # One worker's mean over another's squares has no bound.
+            state.get("exp_avg", torch.empty(0)).zero_()
+        _job.warn(f"the checkpoint has merged the workers' optimizer states, which differ under {training.open().name}: "
+                  "the method's own state is whole" + ", and Adam's first moments start at 0" * (entry["layout"] < 3))
 
 
 def show(training: Training, entry: Entry) -> None:
@@ -108,7 +123,8 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
     if len(set(steps)) > 1:
         raise Error(f"load: the workers' states are of steps {min(steps)} to {max(steps)}: load the same step on all")
     try:
-        if entry.get("ranks", training.ranks)[0] != training.ranks[0]:
+        if entry.get("ranks", training.ranks)[0] != training.ranks[0] and (
+                _job.replica_size() == 1 or not _ddp.claims(training.replica.trained)):
             raise Error("load: the state is of another shard: save one state per rank")
         engine.load(entry, any(foreign))
     except Error as error:
@@ -125,18 +141,18 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
         _start_anew(training, cause)
         return
     training.replica.rates = entry["rates"]
-    moments = _moments(training, training.replica.optimizer)
     if any(foreign) and not (engine.replicated and (engine.wire == "f32" or not engine.keeps_state)):
         _job.warn(f"the checkpoint has only rank {writer}'s state of {engine.name}: the other workers lose their own "
                   "models, optimizer states and residuals, and continue as its copies: save one state per rank to keep them")
-    elif "optimizer" in entry and any(_job.gather(_job.group(), entry["optimizer"] != moments)[0]):
-        _job.warn(f"the checkpoint has merged the workers' optimizer states, which differ under {engine.name}: "
-                  "the method's own state is whole: save the optimizer once per rank to keep them")
-    if strict or "weights" not in entry or _belongs_to_model(training, entry):
+    elif "optimizer" in entry:
+        _restore_moments(training, entry)
+    fits = _recogniser(training, entry) if "weights" in entry else lambda: True
+    training.outputs.after_load = lambda: show(training, entry) if fits() else None  # The model may follow the optimizer.
+    if strict or all(_job.gather(_job.group(), fits())[0]):
         show(training, entry)
         return
 
-    def check() -> None:  # The script may load its model after the optimizer.
-        if not _belongs_to_model(training, entry):
+    def check() -> None:
+        if not all(_job.gather(_job.group(), fits())[0]):
             _start_anew(training, "it belongs to other weights")
     training.at_next_step.append(check)

@@ -3,8 +3,11 @@
 The simulator has no schedule for some, and times the nearest one: reduce as a broadcast, send as a broadcast to one
 worker, gather and all-to-all as an allgather, and scatter as a reduce-scatter.
 """
+import contextlib
+import contextvars
 import functools
-from typing import Any, Callable, Optional
+import sys
+from typing import Any, Callable, Iterator, List, Optional, Tuple
 
 import torch.distributed as dist
 from torch import Tensor
@@ -18,6 +21,7 @@ from ._patch import around
 from ._record import ALLGATHER, ALLREDUCE, BROADCAST, MIX, REDUCE_SCATTER
 
 refused_by: Optional[str] = None  # the asynchronous method that is running
+_listed: "contextvars.ContextVar[Optional[list]]" = contextvars.ContextVar("listed", default=None)
 
 # name: the collective that times it, the argument that has its size, and whether that argument has all blocks
 _CALLS = {**dict.fromkeys(["allreduce", "allreduce_coalesced"], (ALLREDUCE, 0, False)),
@@ -38,15 +42,30 @@ def _bytes(value: Any) -> int:
     return sum(map(_bytes, value)) if isinstance(value, (list, tuple)) else 0
 
 
+@contextlib.contextmanager
+def listed() -> Iterator[List[Tuple[str, _job.Ranks]]]:
+    """Yield a list that receives the name and the ranks of this thread's collectives."""
+    calls: List[Tuple[str, _job.Ranks]] = []
+    token = _listed.set(calls)
+    try:
+        yield calls
+    finally:
+        _listed.reset(token)
+
+
 def _check(name: str) -> None:
     if refused_by:
+        trainer = " (Trainer: average_tokens_across_devices=False, logging_strategy='no')" * ("transformers" in sys.modules)
         raise Error(f"{refused_by}: the script calls {name} in its loop, but asynchronous workers make different numbers "
-                    "of steps: remove the call, or use fixed partners")
+                    f"of steps: remove the call{trainer}, or use fixed partners")
 
 
 def _note(name: str, group: Any, arguments: tuple) -> None:
     _check(name)
-    collective, index, whole = _CALLS[name]
+    (collective, index, whole), calls = _CALLS[name], _listed.get()
+    if calls is not None:
+        with contextlib.suppress(RuntimeError, ValueError):  # A group's backend has no ranks of its own.
+            calls.append((name, _job.ranks_of(group)))
     if not _record.current.simulates or group.size() == 1:
         return
     size = _bytes(arguments[index:index + 1]) if index is not None else 4

@@ -17,6 +17,14 @@ def positive(text: str) -> int:
     return int(text)
 
 
+def replica_size(replica: str, node_workers: int, workers: int) -> int:
+    size = node_workers if replica == "node" else int(replica)
+    if size != 1 and (not 0 < size < workers or workers % size):
+        raise Error(f"--replica={replica}: {workers} workers do not form several replicas of {size}: "
+                    f"use a multiple of {size} workers, at least {2 * size}")
+    return size
+
+
 class Parser(argparse.ArgumentParser):
     """Its help lists the catalogue's entries of the given kinds."""
 
@@ -33,6 +41,10 @@ class Parser(argparse.ArgumentParser):
         add = self.add_argument
         add("--steps", type=positive, metavar="N",
             help="length of the script's loop; after its last step, every worker gets the average model")
+        add("--replica", type=lambda text: text if text == "node" else str(positive(text)), default="1", metavar="N|node",
+            help="consecutive ranks that DDP keeps equal; the method runs between such replicas (default 1)")
+        add("--shared-model", action="store_true",
+            help="save and evaluate the method's shared model, such as DiLoCo's, instead of the worker's own")
         add("-m", "--module", action="store_true", help="SCRIPT is the name of a module")
         add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
         options = self.parse_args(argv)

@@ -2,6 +2,7 @@
 
 In synchronous training DDP stays in charge, and a hook averages its buckets by the chosen schedule. For any other
 method DDP behaves as if the script never left no_sync(), and the method exchanges in the optimizer's step.
+With --replica, DDP averages within each replica instead, and the method runs between equal places of the replicas.
 """
 import dataclasses
 import os
@@ -11,6 +12,7 @@ from typing import Any, Callable, Dict, Iterable, List, Optional, Tuple
 import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from . import Error, _job, _library, _record
@@ -115,6 +117,20 @@ def _set_sync(model: DDP, value: bool) -> None:
     vars(model)["require_backward_grad_sync"] = value
 
 
+def _form_replicas(model: DDP, claim: Claim, size: int) -> None:
+    """DDP has already given all workers rank 0's model."""
+    rank, workers = _job.place()
+    if len(claim.ranks) != workers:
+        raise Error("--replica: DDP's group is not that of all workers: remove its process_group, or the option")
+    if len(set(_job.gather(_job.group(), size)[0])) > 1:
+        raise Error("--replica: the replicas differ in size: start the same number of workers on each node")
+    model.process_group = [dist.new_group(list(range(first, first + size))) for first in range(0, workers, size)][rank // size]
+    if hasattr(model, "_update_process_group"):  # An older reducer looks for unused parameters among all workers.
+        model._update_process_group(model.process_group)
+    claim.ranks, claim.averages, claim.hook = claim.ranks[rank % size::size], True, (model.process_group, allreduce_hook)
+    dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, ""))
+
+
 def take_over(model: DDP, spec: str) -> None:
     """This is collective."""
     if models.get(model):
@@ -130,7 +146,9 @@ def take_over(model: DDP, spec: str) -> None:
             raise _has_hook(spec)
     elif allreduce:
         dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, allreduce))
-    if not allreduce:
+    if not allreduce and _job.replica_size() > 1:
+        _form_replicas(model, claim, _job.replica_size())
+    elif not allreduce:
         # Scripts and trainers assign this attribute themselves, so only a property keeps it off.
         DDP.require_backward_grad_sync = property(_syncs, _set_sync)
         model.broadcast_buffers = False
@@ -140,7 +158,7 @@ def take_over(model: DDP, spec: str) -> None:
 
 def check_no_join() -> None:
     for model, claim in models.items():
-        if claim and not claim.averages and model._join_config.enable:
+        if claim and not _job.allreduce_of(claim.spec) and model._join_config.enable:
             raise Error(f"{claim.spec}: DDP's join() lets workers make different numbers of steps: give all the same number")
 
 
@@ -169,7 +187,7 @@ def _created(original: Callable, model: DDP, *arguments: Any, **named: Any) -> N
 @around(DDP, "register_comm_hook")
 def _register(original: Callable, model: DDP, state: Any, hook: Callable) -> None:
     claim = models.get(model)
-    if claim is None or claim.hook:
+    if claim is None or (claim.hook and allows_own_exchange(claim.spec)):
         original(model, state, hook)
     elif allows_own_exchange(claim.spec):
         claim.hook = state, hook

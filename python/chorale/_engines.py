@@ -21,6 +21,7 @@ class Engine:
     exact = True  # All workers end each step with the same model.
     replicated = True  # Their updates are equal too.
     keeps_state = asynchronous = over = False
+    agrees = False  # The last step has left the same model on all workers.
     meetings: Optional[str] = None
 
     def __init__(self, replica: Replica, group: Optional[chorale.Group] = None) -> None:

@@ -14,7 +14,7 @@ from torch import Tensor
 
 import chorale
 
-from . import Error, _library, _turns
+from . import Error, _command, _library, _turns
 from ._calls import Options, Store
 
 Ranks = Tuple[int, ...]
@@ -31,6 +31,8 @@ class Settings:
     seed: int = 1
     steps: Optional[int] = None  # A training that was taken over finishes after these.
     meetings: Optional[str] = None  # the path of a list
+    replica: str = "1"  # the consecutive ranks that DDP keeps equal, or "node"
+    shared_model: bool = False  # The script saves and evaluates the method's shared model.
     # The rest is for simulated workers.
     folder: Optional[str] = None  # The workers meet here.
     node_workers: int = 0
@@ -92,6 +94,16 @@ def allreduce_of(spec: str) -> Optional[str]:
     if errors:
         raise errors[0]
     return None
+
+
+def replica_size() -> int:
+    """Return the number of ranks in a replica. Synchronous training has no replicas."""
+    if settings.replica == "1" or allreduce_of(chosen_method() or "synchronous"):
+        return 1
+    node = str(settings.node_workers or os.environ.get("LOCAL_WORLD_SIZE", ""))
+    if settings.replica == "node" and not node.isdecimal():
+        raise Error("--replica=node: LOCAL_WORLD_SIZE is not set: start the workers by torchrun, or pass a number of ranks")
+    return _command.replica_size(settings.replica, int(node or 1), place()[1])
 
 
 def warn(text: str) -> None:

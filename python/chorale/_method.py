@@ -1,5 +1,6 @@
 """chorale.torch.Method, which gives any script a training method. _takeover.py does so for unchanged DDP scripts."""
 import array
+import inspect
 import weakref
 from typing import Any, Callable, Dict, List, Optional
 
@@ -72,6 +73,8 @@ class Method(torch.optim.Optimizer):
 
     def _replicas(self, replica: Replica, spec: Optional[str], evaluate: Any) -> _job.Ranks:
         if spec is None or not any(map(_sharded.is_sharded, replica.trained)):
+            if _job.replica_size() > 1:
+                raise Error("Method: --replica needs DDP's own training loop: remove Method, and wrap the model in DDP")
             return tuple(range(self.size))
         if evaluate:
             raise Error("Method: rank 0 cannot evaluate a sharded model alone: remove evaluate=, and use chorale.log()")
@@ -91,6 +94,8 @@ class Method(torch.optim.Optimizer):
             if signature != signatures[0]:
                 raise Error(f"Method: the tensors of workers 0 and {rank} differ in shape: build the same model on all")
         _training.watch_scalers()
+        if not _job.allreduce_of(spec):
+            _training.watch_script()
         seed, every = _job.group().broadcast(array.array("q", [torch.initial_seed() % (1 << 62), int(training.every)]))
         training.every, training.function = every, training.function or (float if every else None)
         others = {id(p) for method in _methods for p in optimized(method.optimizer) if method._training.steps}
@@ -109,7 +114,7 @@ class Method(torch.optim.Optimizer):
             torch.manual_seed(seed + _SEED_STRIDE * self.rank + training.steps)
         _first_inputs[replica.model] = None
         handle = replica.model.register_forward_pre_hook(_note_inputs)
-        training.at_next_step += [handle.remove, lambda: _check_first_pass(training)]
+        training.after_next_pass += [handle.remove, lambda: _check_first_pass(training)]
 
     def _resume(self, entry: _checkpoint.Entry, strict: bool) -> None:
         _checkpoint.resume(self._training, entry, strict)
@@ -144,9 +149,11 @@ class Method(torch.optim.Optimizer):
         """
         if _training.only_initialises(self.optimizer):
             return self.optimizer.step()
-        with torch.enable_grad():
-            loss = closure() if closure else None
-        self._training.step()
+        if closure and inspect.signature(self.optimizer.step).parameters:
+            loss = self._training.step(call=self.optimizer.step, closure=closure)
+        else:
+            loss = torch.enable_grad()(closure)() if closure else None
+            self._training.step()
         if self._training.spec:
             self._training.replica.drop_gradients()
         return loss
@@ -157,7 +164,7 @@ class Method(torch.optim.Optimizer):
         All workers call this after their loop. Otherwise it runs at the end of the script, and the lines after the loop
         see each worker's own model.
         """
-        self._training.finish()
+        self._training.finish(extensible=True)
 
     def state_dict(self) -> dict:
         """Return this worker's optimizer state and the method's vectors.

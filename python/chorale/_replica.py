@@ -113,8 +113,6 @@ class Replica:
         return next((name for name, p in self.model.named_parameters() if p is parameter), "a parameter")
 
     def check(self, spec: str) -> None:
-        if type(self.optimizer).__name__ in ("LBFGS", "ZeroRedundancyOptimizer", "PostLocalSGDOptimizer"):
-            raise Error(f"{spec}: {type(self.optimizer).__name__} makes passes or exchanges of its own: use another optimizer")
         if not self.trained:
             raise Error(f"{spec}: the optimizer has no parameter that requires a gradient: unfreeze one")
         for p in self.trained:
@@ -202,9 +200,12 @@ class Replica:
         assign(_wrap(turn.parameters, self.shapes)[1], self.values)
         self.drop_gradients()
 
-    def step(self) -> Any:
+    def clip_gradients(self) -> None:
         if self.clip:
             torch.nn.utils.clip_grad.clip_grad_norm_(list(dict.fromkeys(self.trained + optimized(self.optimizer))), self.clip)
+
+    def step(self) -> Any:
+        self.clip_gradients()
         return self.optimize()
 
     def _set_gradients(self, address: int, replicated: bool) -> None:

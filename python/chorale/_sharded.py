@@ -1,6 +1,6 @@
 """Runs a method between the replicas of an FSDP2 model. Workers that hold the same shard form a group."""
 import importlib
-from typing import Any, Sequence
+from typing import Any, Optional, Sequence
 
 from torch import Tensor
 
@@ -22,11 +22,18 @@ def parameter_groups() -> Any:
     return importlib.import_module(name).FSDPParamGroup if TORCH >= (2, 6) else None
 
 
+def _divisor(group: Any) -> Optional[float]:
+    """A script's own divisor is meant for the sum over all replicas."""
+    divisor = vars(group).get("gradient_divide_factor")
+    return divisor and divisor / getattr(group.mesh_info, "replicate_mesh_size", 1)
+
+
 def separate_replicas() -> bool:
     """Stop FSDP2 from averaging between replicas, and return whether this torch allows that."""
     groups = parameter_groups()
     if hasattr(groups, "_all_reduce_process_group"):
         groups._all_reduce_process_group = None  # FSDP then divides by the number of shards alone.
+        groups.gradient_divide_factor = property(_divisor, lambda group, value: vars(group).update(gradient_divide_factor=value))
     return hasattr(groups, "_all_reduce_process_group")
 
 
@@ -53,6 +60,9 @@ def join(spec: str, parameters: Sequence[Any], any_mesh: bool) -> _job.Ranks:
     if len(ranks) < 2:
         raise Error(f"{spec}: the sharded model has one replica, so the method would never take effect: "
                     "give fully_shard() a mesh of replicas x shards")
+    size, workers = _job.replica_size(), _job.place()[1]
+    if size > 1 and ranks != tuple(range(rank % size, workers, size)):
+        raise Error(f"--replica: FSDP2's mesh defines the replicas: give fully_shard() a mesh of {workers // size} x {size}")
     if not separate_replicas():
         raise Error(f"{spec}: this torch's FSDP always averages between replicas: use torch 2.6 or later")
     return ranks

@@ -20,6 +20,7 @@ from ._checkpoint import loaded
 from ._patch import around
 from ._replica import Replica, checksum, optimized
 from ._training import Training
+from ._update import Closure
 
 _optimizers: "weakref.WeakSet[Optimizer]" = weakref.WeakSet()
 _taken: Dict[FrozenSet[int], "_Taken"] = {}  # by the id() of their parameters
@@ -32,15 +33,14 @@ def _spec() -> str:
 
 
 class _Taken(Training):
-    """The script sees its optimizer and its gradients as it left them."""
+    """A training whose optimizer the script calls directly."""
 
     def __init__(self, optimizer: Optimizer, model: torch.nn.Module, shared: Any, ranks: _job.Ranks) -> None:
         super().__init__(Replica(model, optimizer, None, shared), _spec(), ranks, _job.settings.steps)
-        self.call: Optional[Callable[[], Any]] = None  # the script's call, with its arguments
-        self.replica.optimize = lambda: _unwatched(self.call or self._plain_step)
+        self.replica.optimize = lambda: _unwatched(self.update)
         self.at_next_step.append(_ddp.check_no_join)
 
-    def _plain_step(self) -> Any:
+    def plain_update(self) -> Any:
         return type(self.replica.optimizer).step(self.replica.optimizer)
 
     def follow(self, earlier: "_Taken") -> None:
@@ -58,20 +58,16 @@ class _Taken(Training):
     def is_averaged(self) -> bool:
         return bool(_job.allreduce_of(_spec()))
 
-    def step(self, skips: bool = False) -> Any:
+    def step(self, skips: bool = False, call: Optional[Callable[..., Any]] = None, closure: Optional[Closure] = None) -> Any:
         if self.steps & (self.steps + 1) == 0 and not self.is_averaged():
             _orphans.check()
-        gradients = [p.grad for p in self.replica.trained]
-        result = super().step(skips)
-        for p, gradient in zip(self.replica.trained, gradients) if skips or not self.open().is_plain else ():
-            p.grad = gradient
-        return result
+        return super().step(skips, call, closure)
 
-    def finish(self) -> bool:
+    def finish(self, extensible: bool = False) -> bool:
         if self.engine and self.engine.is_plain:  # DDP leaves nothing to do, and join() allows unequal loops.
             self.leave()
             return False
-        return super().finish()
+        return super().finish(extensible)
 
 
 class _Orphans:
@@ -168,23 +164,15 @@ def _check_takes_effect() -> None:
 def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> Any:
     if _stepping or _has_method(optimizer) or _training.only_initialises(optimizer):
         return _unwatched(lambda: original(optimizer, *arguments, **named))
-    closure, loss = named.get("closure", arguments[0] if arguments else None), None
-    training = _find(optimizer)
-    if callable(closure) and not (training and training.is_averaged()):  # The pass must come before the method's acts.
-        with torch.enable_grad():
-            loss = closure()
-        arguments, named = (), {**named, "closure": lambda: loss}
-        training = training or _find(optimizer)
-    call = functools.partial(original, optimizer, *arguments, **named)
+    training, call = _find(optimizer), functools.partial(original, optimizer, *arguments, **named)
     if training is None:
         _check_takes_effect()
         return _unwatched(call)
-    training.call = call
-    try:
-        result = training.step()
-    finally:
-        training.call = None
-    return loss if result is None else result
+    if callable(named.get("closure")):
+        return training.step(call=lambda closure: call(closure=closure), closure=named["closure"])
+    if arguments and callable(arguments[0]):
+        return training.step(call=lambda closure: original(optimizer, closure, *arguments[1:], **named), closure=arguments[0])
+    return training.step(call=call)
 
 
 def _watch_optimizers(keeps_state: bool) -> None:
@@ -238,6 +226,7 @@ def install() -> None:
     _watch_optimizers(keeps_state=not synchronous)
     if not synchronous:
         _sharded.separate_replicas()
+        _training.watch_script()
 
     @around(torch.multiprocessing, "spawn")
     def spawn(*_: Any, **__: Any) -> None:

@@ -15,10 +15,12 @@ from torch import Tensor
 
 import chorale
 
-from . import Error, Mismatch, Timeout, _ddp, _exit, _job, _library, _plugin, _record, _sharded, _turns
+from . import (Error, Mismatch, Timeout, _collectives, _dcp, _ddp, _exit, _job, _library, _outputs, _plugin, _record, _sharded,
+               _turns)
 from ._engines import Catalogue, Engine
 from ._patch import around
 from ._replica import Replica, checksum, clones, flatten, unflatten
+from ._update import Closure, Update
 
 by_optimizer: "weakref.WeakValueDictionary[int, Training]" = weakref.WeakValueDictionary()  # by id()
 unfinished: List["Training"] = []
@@ -38,6 +40,10 @@ class Training:
         self.evaluations: Dict[int, float] = {}
         self.engine: Optional[Engine] = None
         self.at_next_step: List[Callable[[], None]] = []
+        self.last_state: Optional[Dict[str, Any]] = None
+        self.after_next_pass: List[Callable[[], None]] = []
+        self.update, self.outputs = Update(self), _outputs.Outputs(self)
+        replica.optimize = self.update
         self.number, self._rates = next(_numbers), 0
         self.lane, self.inherited = self.number, 0  # Trainings that share a lane follow each other.
         self._followed: List[int] = []
@@ -116,7 +122,8 @@ class Training:
                       "compare a short run with the CPU" + ", and give --pass" * _record.current.simulates)
         if _job.place()[0] == 0 and not _record.current.simulates:
             transport = f", {self.group.description}" if engine.group else ""
-            sys.stderr.write(f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{transport}\n")
+            each = f" replicas of {_job.replica_size()}" if _job.replica_size() > 1 else ""
+            sys.stderr.write(f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n")
 
     # ---- steps ----
 
@@ -132,8 +139,19 @@ class Training:
                 raise type(error)(f"{error}: give all workers the same number of batches and steps", error.status) from None
             raise
 
-    def step(self, skips: bool = False) -> Any:
-        """If it `skips`, the worker takes part in the exchanges, but makes no update of its own."""
+    def plain_update(self) -> Any:
+        return self.replica.optimizer.step()
+
+    def _pass_ended(self, engine: Engine) -> None:
+        while self.after_next_pass:
+            self.after_next_pass.pop(0)()
+        _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
+
+    def step(self, skips: bool = False, call: Optional[Callable[..., Any]] = None, closure: Optional[Closure] = None) -> Any:
+        """If it `skips`, the worker takes part in the exchanges, but makes no update of its own.
+
+        `call` is the script's call of the optimizer. It takes a closure if the script has passed one.
+        """
         if self.finished and self.steps == _job.settings.steps:
             raise Error(f"step: the script goes on after --steps={self.steps}: pass the exact length of its loop")
         if self.finished:
@@ -144,17 +162,33 @@ class Training:
             if not self.began:
                 self._begin()
             engine = self.open()
-            _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
-            if skips:
-                self.replica.drop_gradients()
-            result = engine.step(self.steps, skips)
+            if not engine.exact:
+                self.outputs.begin_step()
+            result = self._act(engine, skips, call, closure)
             if not engine.asynchronous:
                 self._step_ended(self.steps + 1)
             elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                 self._conclude()
+            self.outputs.end_step()
         if self.steps == _job.settings.steps and not engine.asynchronous:
-            self.finish()
+            self.finish(extensible=True)
         return result
+
+    def _act(self, engine: Engine, skips: bool, call: Optional[Callable[..., Any]], closure: Optional[Closure]) -> Any:
+        """The script's gradients outlast the step."""
+        untouched = not skips and not engine.asynchronous and engine.updates_first(self.steps)
+        self.update.prepare(call, closure, passes_inside=untouched)
+        gradients = [] if untouched else [p.grad for p in self.replica.trained]
+        if not (closure and untouched):
+            self._pass_ended(engine)
+        if skips:
+            self.replica.drop_gradients()
+        result = engine.step(self.steps, skips)
+        if closure and untouched:
+            self._pass_ended(engine)
+        for p, gradient in zip(self.replica.trained, gradients):
+            p.grad = gradient
+        return self.update.end_step(result)
 
     def _step_ended(self, steps: int) -> None:
         self.steps, engine = steps, self.open()
@@ -202,7 +236,8 @@ class Training:
         assert self.function
         value = math.nan
         if self.ranks[0] == _job.place()[0] or not self.spec:
-            value = self.replica.evaluate(self.function, average)
+            with _outputs.unwatched():
+                value = self.replica.evaluate(self.function, average)
             if _record.current.simulates:
                 _record.current.write("evaluation", steps, value)
             elif value != self.evaluations.get(steps):
@@ -234,10 +269,14 @@ class Training:
             unfinished.remove(self)
         self._at_exit = None
 
-    def finish(self) -> bool:
-        """Perform the final acts, and put the average into every model. Return whether the models differed."""
+    def finish(self, extensible: bool = False) -> bool:
+        """Perform the final acts, and put the average into every model. Return whether the models differed.
+
+        If the run is `extensible`, later checkpoints get the method's state from before these acts.
+        """
         if self.finished:
             return False
+        self.outputs.restore()
         self.leave()
         if self.engine is None and not self.began:
             return False
@@ -248,6 +287,7 @@ class Training:
         with self._guarded():
             if engine.group and engine.replicated:
                 self._keep_equal(audits=True)
+            self.last_state = engine.save() if extensible else None
             engine.finish(self.steps)
             self._conclude()
         self._final = None
@@ -268,6 +308,13 @@ def only_initialises(optimizer: torch.optim.Optimizer) -> bool:
     while frame and frame.f_code.co_name != "_init_optim_state":
         frame = frame.f_back
     return frame is not None
+
+
+def watch_script() -> None:
+    """Prepare for workers with different models."""
+    _collectives.watch()
+    _dcp.install()
+    _outputs.install()
 
 
 @functools.lru_cache(maxsize=None)

@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from . import Error, PeerLost, _collectives, _job, _record, _sharded, _takeover
+from . import Error, PeerLost, _collectives, _dcp, _job, _record, _sharded, _takeover
 from ._jobs import ENDING_SIGNALS
 from ._patch import around
 from ._replica import Replica
@@ -30,6 +30,7 @@ def prepare() -> None:
     """Import in the launcher what every worker would import. It computes nothing with torch, so it can fork."""
     torch.optim.SGD([torch.empty(1)], 1)
     _sharded.parameter_groups()
+    _dcp.module("state_dict")
     gc.freeze()  # Otherwise each worker's garbage collector copies torch's pages.
     atexit.register(gc.unfreeze)  # Some extensions report frozen objects as leaks.
 

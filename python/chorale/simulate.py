@@ -98,7 +98,7 @@ def _note(text: str) -> None:
 
 
 def _check_files(options: argparse.Namespace) -> None:
-    _command.check_script(options, "method platform figure inject pass csv")
+    _command.check_script(options, "method platform figure inject pass csv replica shared-model")
     if options.csv.suffix != ".csv":
         raise Error(f"--csv={options.csv}: unknown format: use .csv")
     for path in filter(None, (options.csv, options.figure, options.profile_out)):
@@ -124,9 +124,11 @@ def _plan(options: argparse.Namespace) -> List[_Task]:
                              pass_seconds=options.pass_seconds or 0.01, inject=options.inject, wire=options.wire,
                              seed=options.seed, **_STAND_IN) as loop:
                 loop.times()
-            if loop.facts.asynchronous:
-                tasks.append(_Task(method, [platform], True))
-        if not loop.facts.asynchronous:
+            if _command.replica_size(options.replica, loop.facts.node_workers, options.workers) > 1 and loop.facts.asynchronous:
+                raise Error(f"--replica={options.replica}: the meetings of {method} cannot include DDP: use fixed partners")
+            if loop.facts.asynchronous or options.replica == "node":
+                tasks.append(_Task(method, [platform], bool(loop.facts.asynchronous)))
+        if not loop.facts.asynchronous and options.replica != "node":
             tasks.append(_Task(method, options.platforms))
     return tasks
 
@@ -181,7 +183,8 @@ class _Study:
         options, platform = self.options, task.platforms[0]
         with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
             settings = _job.Settings(_job.absolute(task.method), options.wire, options.seed, options.steps,
-                                     node_workers=loop.facts.node_workers, length=self.length)
+                                     node_workers=loop.facts.node_workers, length=self.length, replica=options.replica,
+                                     shared_model=options.shared_model)
         settings.platform = os.path.abspath(platform) if os.path.isfile(platform) else platform  # The script may change its folder.
         if task.asynchronous:
             settings.clock = dict(platform=settings.platform, pass_seconds=self.timing.pass_seconds, inject=options.inject)
@@ -288,6 +291,7 @@ class _Study:
     def title(self) -> str:
         options = self.options
         extras = "".join(f", {text}" for text in (options.wire, options.inject) if text)
+        extras += f", --replica={options.replica}" * (options.replica != "1")
         return (f"{Path(options.command[0]).name} on {options.workers} simulated workers: {self.parameters:,} parameters, "
                 f"{1e3 * (self.timing.pass_seconds or 0):g} ms per pass ({self.source}){extras}")
 

@@ -7,8 +7,11 @@ from torch.nn.utils import parameters_to_vector
 SPECS = {"local": "local:period=3", "diloco": "diloco:period=3,rate=0.7,momentum=0.9", "gossip": "gossip:graph=one-way-ring"}
 
 
-def train(name, model, rule, losses, clip=None):
-    """losses[rank][step] maps a model to its loss, or is None if that worker skips its update. Return flat models."""
+def train(name, model, rule, losses, clip=None, anchors=None):
+    """losses[rank][step] maps a model to its loss, or is None if that worker skips its update. Return flat models.
+
+    The list `anchors` receives DiLoCo's shared model after each step.
+    """
     models = [copy.deepcopy(model) for _ in losses]
     optimizers = [rule(each.parameters()) for each in models]
     shared, velocity = parameters_to_vector(model.parameters()).detach(), 0
@@ -30,6 +33,8 @@ def train(name, model, rule, losses, clip=None):
             velocity = 0.9 * velocity + delta
             shared = shared - 0.7 * (delta + 0.9 * velocity)
             x = shared.expand_as(x)
+        if anchors is not None:
+            anchors.append(shared.tolist())
         for each, flat in zip(models, x):
             torch.nn.utils.vector_to_parameters(flat.clone(), each.parameters())
     return x.tolist()

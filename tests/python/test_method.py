@@ -576,7 +576,8 @@ class OwnState(unittest.TestCase):
             from torch.distributed.checkpoint import state_dict as functions
         job = Job(3, lambda rank, _: {run(rank, way) for way in (None, "before", functions and "functions")})
         self.assertEqual([[steps for _, steps in found] for found in job.results], [[12]] * 3)
-        self.assertNotIn("warning", job.output)
+        self.assertEqual(set(re.findall("warning: (.*?) of one worker|warning", job.output)),
+                         {"after step 7, the script saves or copies the weights"})
 
 
 class Failures(unittest.TestCase):
@@ -638,7 +639,8 @@ class Failures(unittest.TestCase):
         case("0.weight is torch.float64", lambda: network().double())
         case("differ in shape", lambda: nn.Linear(5, 1 + int(os.environ["RANK"])))
         case("lacks 0.weight", rule=lambda parameters: SGD(parameters[1:]))
-        case("LBFGS", rule=torch.optim.LBFGS)
+        case("LBFGS calls its closure at other weights", rule=torch.optim.LBFGS,
+             then=lambda model, optimizer: optimizer.step(lambda: backward(model, batch(0, optimizer.rank))))
         case("keeps no momentum_buffer", rule=torch.optim.Adagrad, spec="local:momentum=mean")
         case("different learning rates", rule=lambda p: SGD([{"params": p[:1], "lr": 1}, {"params": p[1:]}]), spec="qg")
         case("learning rates differ", rule=lambda p: SGD([{"params": p[:1]}, {"params": p[1:], "lr": 3}]),

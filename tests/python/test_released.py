@@ -48,7 +48,7 @@ class Released(unittest.TestCase):
         for rank, (entry, final) in enumerate(job.results):
             saved = torch.load(STORED / f"optimizer-{rank}.pt")
             stored = plain(saved["optimizer"]["param_groups"][0][f"chorale {rank}"][0])
-            self.assertEqual((stored["layout"], stored["steps"]), (2, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 3, 7))
             # The library's state begins with a checksum and a version, of 8 bytes each. Only they change.
             self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (2, 3))
             del stored["vectors"][:16], entry["vectors"][:16]
