@@ -31,7 +31,7 @@ class Scripts(Experiment):
     def measure(self, link: str) -> Rows:
         python, platform, curves = self.python("torch"), self.out / "platform.txt", self.out / "curves.csv"
         hosts = EXPERIMENTS / "hosts.sh", "once", 4, f"--rate={link}", "--"
-        self.output(*hosts, self.program, "calibrate", "--largest=4M", f"--out={platform}")
+        self.output(*hosts, self.program, "calibrate", "--largest=4M", "--force", f"--out={platform}")
         self.output(python, "-m", "chorale.simulate", "-n4", *(f"--method={spec}" for spec in self.args.methods),
                     f"--platform={platform}", f"--csv={curves}", SCRIPT, OMP_NUM_THREADS=1)  # fmt: skip
         steps, rows = from_csv(curves.read_text(encoding="utf-8")), []

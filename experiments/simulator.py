@@ -35,7 +35,8 @@ class Simulator(Experiment):
         held_out = sorted({row["bytes"] for row in rows})[1::2]
         write(self.out / "measured.json", json.dumps(measured))
         write(self.out / "fit.json", json.dumps({"rows": [row for row in rows if row["bytes"] not in held_out]}))
-        self.output(self.program, "calibrate", f"--from={self.out}/fit.json", f"--out={platform}", f"--name={transport}")
+        words = [f"--from={self.out}/fit.json", f"--out={platform}", f"--name={transport}"]
+        self.output(self.program, "calibrate", *words, "--force")  # A bad fit is a result here.
         simulate = "sim", "allreduce", f"-n{workers}", f"--platform={platform}", f"--nodes=1x{workers}"
         return [{"workers": workers, "transport": transport, "allreduce": row["allreduce"], "bytes": row["bytes"],
                  "measured_us": row["time_us"],

@@ -165,13 +165,13 @@ static bool is_numeric(const char *cell)
     return cell[0] >= '0' && cell[0] <= '9';
 }
 
-/* Concatenated tables repeat the header, possibly with other columns. A row of units is no header. */
-static bool is_header(const struct table *table, const struct table_row *line)
+/* Concatenated tables repeat the header, possibly with other columns. Words directly below the first one are units. */
+static bool is_header(const struct table *table, const struct table_row *head, const struct table_row *line)
 {
-    bool words = line->cells > 1 && line + 1 < table->row + table->rows && line[1].cells >= line->cells;
+    bool words = line->cells > 1 && line + 1 < table->row + table->rows && line[1].cells >= line->cells &&
+                 (line > head + 1 || head > table->row);
     for (size_t k = 0; k < line->cells; k++)
-        words = words && line->cell[k][0] != '\0' && !is_numeric(line->cell[k]) &&
-                name_choose(line->cell[k], "us|(us)|[us]|ms|(ms)|[ms]", NULL) < 0;
+        words = words && line->cell[k][0] != '\0' && !is_numeric(line->cell[k]);
     return words && line[1].cells <= line->cells + (table_column(line, "rankspernode") < line->cells);
 }
 
@@ -179,7 +179,7 @@ static enum status add_table_rows(const struct table *table, json_t *rows)
 {
     const struct table_row *head = &table->row[0];
     for (const struct table_row *line = head + 1; line < table->row + table->rows; line++) {
-        if (is_header(table, line)) {
+        if (is_header(table, head, line)) {
             head = line;
             continue;
         }

@@ -209,6 +209,8 @@ static enum status test_fit(const struct measurement *rows, size_t count, struct
     text_addf(report, by_nodes ? "those of %d nodes" : "every other size, up to %d nodes", record->nodes);
     text_addf(report, "): median %ld %%, 95th percentile %ld %%\n", lround(100 * record->median),
               lround(100 * record->p95));
+    if (by_nodes && record->median > APART - 1)
+        text_add(report, "the logs predict each other badly: check that they are of one cluster and one network\n");
 done:
     region_release(&memory);
     return status;

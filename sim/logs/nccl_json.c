@@ -11,6 +11,11 @@ static const char *word_of(const json_t *value)
     return json_is_string(value) ? json_string_value(value) : "?";
 }
 
+static long long whole_of(const json_t *item, const char *key)
+{
+    return llround(fmin(fmax(record_number(item, key), 0), 0x1p60));
+}
+
 /* With -C, "time" is missing. The bandwidth has enough digits to replace it. */
 static void add_half(const json_t *half, double bytes, struct text *log)
 {
@@ -32,12 +37,12 @@ void nccl_json_as_log(const char *text, struct text *log)
         text_addf(log, "Collective test starting: %s\n", word_of(json_array_get(json_object_get(run, "args"), 0)));
     json_array_foreach(json_object_get(run, "env"), i, item) text_addf(log, "%s\n", word_of(item));
     json_array_foreach(devices, i, item)
-        text_addf(log, "Rank %lld Pid 0 on %s device %lld [%s] %s\n", json_integer_value(json_object_get(item, "rank")),
-                  word_of(json_object_get(item, "hostname")), json_integer_value(json_object_get(item, "device")),
+        text_addf(log, "Rank %lld Pid 0 on %s device %lld [%s] %s\n", whole_of(item, "rank"),
+                  word_of(json_object_get(item, "hostname")), whole_of(item, "device"),
                   word_of(json_object_get(item, "device_hex")), word_of(json_object_get(item, "device_info")));
     json_array_foreach(devices != NULL ? json_object_get(run, "results") : NULL, i, item)
     {
-        const json_int_t bytes = json_integer_value(json_object_get(item, "size"));
+        const long long bytes = whole_of(item, "size");
         text_addf(log, "%lld 0 %s %s %s", bytes, word_of(json_object_get(item, "type")),
                   word_of(json_object_get(item, "redop")), word_of(json_object_get(item, "root")));
         add_half(json_object_get(item, "out_of_place"), (double)bytes, log);

@@ -96,6 +96,8 @@ Test(calibrate_logs, runs_that_disagree_are_refused)
     REFUSED("calibrate '*.log'", 2, "a.log line", "b.log line");
     WRITE_RUNS("b.log", {RUN(5, 3, 33, 78)});
     calibrate("'*.log'", "up to 10 % slower");
+    WRITE_RUNS("b.log", {RUN(9, 3, 150, 4)});
+    calibrate("'*.log'", "predict each other badly");
 }
 
 Test(calibrate_logs, forced_algorithms_keep_their_own_times)

@@ -209,6 +209,7 @@ Test(logs, mpi_benchmarks_and_tables)
         {"size,time,bytes,time_us\n16,1700000000,4096,0.0125ms\n", "nccl", 0, 0},
         {"library,algorithm,bytes,time_us\nNCCL,Ring,4096,12.5\n", "nccl:algo=ring", 0, 0},
         {"bytes,time_us\n8,\ntime_us,bytes\n12.5,4096\nindex,watts\n8192,300\n", "nccl", 0, 0},
+        {"bytes,time_us\n(B),(microseconds)\n4096,12.5\n", "nccl", 0, 0},
         {"Title\nNodes;GPUs;Bytes;time_us\n3;9;4096;12,5\n", "nccl", 3, 9},
         {"allreduce,workers,transport,bytes,dtype,wire,time_us\nring,3,shm,4096,f32,f32,12.5\nring,3,shm,8,f32,f16,1\n",
          "ring", 1, 3},
