@@ -143,7 +143,7 @@ class Record(Silence):
         if self.rank == 0:
             names = {id(p): name for name, p in model.named_parameters()}
             tensors = {id(p): (names.get(id(p), "unnamed"), p.numel()) for p in trained}
-            self.write("opened", training, {**facts, "tensors": tensors})
+            self.write("opened", training, {**facts, "tensors": tensors, "device": trained[0].device.type if trained else ""})
             for p in (p for p in trained if self.times_gradients and p.requires_grad):
                 p.register_hook(functools.partial(self._gradient, id(p)))
 

@@ -25,6 +25,7 @@ class Part:
     declared: Optional[int]  # the length of the loop
     first_step: int  # more than 0 after a resume
     tensors: Dict[int, Tuple[str, int]]  # the name and the elements of each whole parameter, by a key that all parts share
+    device: str  # its type, such as "cpu"
     steps: List[int] = dataclasses.field(default_factory=list)  # the steps of the run in which it stepped
 
 

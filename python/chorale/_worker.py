@@ -56,6 +56,7 @@ def _isolate(launcher: int, output: Optional[int], errors: Optional[Path]) -> No
     signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDING_SIGNALS)
     atexit._clear()
+    torch.init_num_threads()  # torch rebuilds its thread pool after a fork, and aborts if autograd's threads all try at once.
     multiprocessing.set_start_method(None, force=True)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(os.open(os.devnull, os.O_WRONLY) if output is None else output, 1)

@@ -305,8 +305,10 @@ class _Study:
             _note("the script has no evaluation: training losses favour workers that fit their own data: "
                   "call chorale.log(test_loss=...), or use Method(model, optimizer, evaluate=test_loss, every=20)")
         if self.options.profile_out and self.profiled and self.timing.pass_seconds:
-            self.files.write(self.options.profile_out, _profile.text(
-                self.profiled.warm_passes(), self.profiled.tensors, self.timing.pass_seconds, self.source))
+            run, source = self.profiled, self.source
+            source += f" on {run.first.device}" * (source == "measured")  # chorale plan looks for the word cpu.
+            self.files.write(self.options.profile_out,
+                             _profile.text(run.warm_passes(), run.tensors, self.timing.pass_seconds, source))
         if self.options.figure and any(curve.values() or curve.logs for curve in self.curves):
             canvas.save(simulate_figure.figure(self.curves, self.title()), str(self.options.figure))
             self.files.written.append(self.options.figure)
