@@ -116,6 +116,8 @@ static enum status print_result(const struct option_values *options, const struc
               why != NULL ? why : request->path);
     text_addf(&text, "use --allreduce=%s --segment=%zu%s%s\n", chosen->spec, chosen->segment,
               nodes != NULL ? " --nodes=" : "", nodes != NULL ? nodes : "");
+    if (why != NULL && network->layout->sites > 0)
+        text_addf(&text, "real workers need their sites: set CHORALE_PLATFORM=%s\n", option_text(options, "platform"));
     return program_print(&text);
 }
 
@@ -181,6 +183,7 @@ int cmd_invent(int argc, char **argv)
     } else if (job_is_worker()) {
         struct worker worker;
         status = worker_open(&options, worker_count(&options), 0, &(struct accelerator){0}, &worker);
+        status = status < 0 ? status : platform_place(&platform, &worker.layout);
         exit_code = worker_close(&worker, status < 0 ? status : invent(&options, &platform, &worker.layout, &worker));
     } else {
         struct layout layout = {0};

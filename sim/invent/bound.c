@@ -33,7 +33,7 @@ struct level {
 
 static void raise_to(struct bound *bound, double time_s, const char *link, const char *of, int number)
 {
-    if (time_s * ROUNDING <= bound->time_s)
+    if (time_s == 0 || time_s * ROUNDING < bound->time_s) /* Nodes come after sites, and so win ties. */
         return;
     bound->time_s = time_s * ROUNDING;
     if (number >= 0)

@@ -14,7 +14,7 @@
 #define HOPELESS 1.25     /* A schedule is not simulated if one link is busy for this multiple of the best time. */
 #define EVENTS_TUNING 8e6 /* the budget for other segment sizes */
 #define EVENTS_CHEAP 5e4  /* Up to this cost, every spec is tried with every segment size. */
-#define PRICE_SCALE 0.03  /* of the bound */
+#define PRICE_SCALE 0.03  /* of the time that seems within reach */
 #define NOISE 1.02        /* Times rise and fall by this factor from one chunk count to the next. */
 enum { SPECS_MOST = 128, COMMON_SEGMENTS = 3 };
 enum { CHUNKS_MOST = 4096, CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
@@ -95,12 +95,10 @@ done:
 /* ---- the catalogue ---- */
 
 /* Append specs, one per line: all algorithms, other options, and hierarchies over nodes and over sites. */
-static void list_specs(const struct sim_request *network, struct text *specs)
+static void list_specs(const struct layout *layout, struct text *specs)
 {
-    static const char *const intra[] = {"ring", "all-pairs", "rhd", "hierarchical"};
-    static const char *const inter[] = {"ring", "all-pairs", "rhd", "rd", "dbt", "multi-ring"};
-    const struct layout *layout = network->layout;
-    struct text sites = {0};
+    static const char *const parts[] = {"ring", "all-pairs", "rhd", "rd", "dbt", "multi-ring"}; /* 3 can be intra. */
+    const bool shared = layout->nodes > 1 && layout->nodes < layout->workers;
     size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);
     text_add(specs, "ring\n"); /* It wins ties. */
@@ -108,24 +106,14 @@ static void list_specs(const struct sim_request *network, struct text *specs)
         if (algorithm_in_all(all[i]) && all[i] != algorithm_find("ring"))
             text_addf(specs, "%s\n", all[i]->name);
     text_add(specs, "multi-ring:rings=3\nmulti-ring:rings=4\nmulti-ring:rings=8\nrhd:order=far\nrhd:fold=split\n"
-                    "chain:chunks=64\nbinary-tree:chunks=64\ndbt:chunks=64\ndual-root:chunks=64\n");
-    int runs = 0;
-    for (int r = 1, first = 0; r <= layout->workers; r++)
-        if (r == layout->workers || site_of(network, layout->node_of[r]) != site_of(network, layout->node_of[first])) {
-            text_addf(&sites, "%s%d", runs++ > 0 ? "+" : "", r - first);
-            first = r;
-        }
-    const bool shared = layout->nodes > 1 && layout->nodes < layout->workers;
-    for (size_t i = 0; i < sizeof intra / sizeof *intra; i++)
-        for (size_t k = 0; k < sizeof inter / sizeof *inter; k++) {
-            const bool nests = strcmp(intra[i], "hierarchical") == 0;
-            if (shared && !nests)
-                text_addf(specs, "hierarchical:intra=%s,inter=%s\n", intra[i], inter[k]);
-            if (runs > 1 && runs < layout->nodes && (shared || !nests))
-                text_addf(specs, "hierarchical:group=%s,intra=%s,inter=%s\n", text_string(&sites), intra[i], inter[k]);
-        }
-    specs->failed |= sites.failed;
-    text_release(&sites);
+                    "chain:chunks=64\nbinary-tree:chunks=64\ndbt:chunks=64\ndbt:chunks=256\ndual-root:chunks=64\n");
+    text_add(specs, layout->sites > 0 ? "dbt:over=sites,chunks=64\nmulti-ring:over=sites\n" : "");
+    for (size_t i = 0; i < 3 * sizeof parts / sizeof *parts; i++) {
+        if (shared)
+            text_addf(specs, "hierarchical:over=nodes,intra=%s,inter=%s\n", parts[i % 3], parts[i / 3]);
+        if (layout->sites > 0 && layout->sites < layout->nodes)
+            text_addf(specs, "hierarchical:over=sites,intra=%s,inter=%s\n", parts[i % 3], parts[i / 3]);
+    }
 }
 
 struct trial {
@@ -182,7 +170,7 @@ static enum status tune_catalogue(const struct invent_request *request, struct i
     struct text specs = {0};
     size_t trials = 0;
     char *rest = NULL;
-    list_specs(&request->network, &specs);
+    list_specs(request->network.layout, &specs);
     TRY_TO(done, text_check(&specs));
     for (const char *spec;
          trials < SPECS_MOST && (spec = strtok_r(trials == 0 ? specs.data : NULL, "\n", &rest)) != NULL;) {
