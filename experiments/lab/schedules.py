@@ -67,7 +67,7 @@ def finalists(query: Query, options: Sequence[str], step: Row) -> list[str]:
     """Return the schedules that may be the fastest for the buckets of this simulated step."""
     few = step["workers"] <= MOST_WORKERS_ALL_TO_ALL
     names = [entry["name"] for entry in query(["list"])["algorithms"]
-             if "equal-bits" in entry["traits"] and "size-dependent" not in entry["traits"]
+             if "equal-bits" in entry["traits"] and not {"size-dependent", "needs-file"} & set(entry["traits"])
              and (few or "halves" in entry["traits"] or "whole-inputs" not in entry["traits"])]  # fmt: skip
     if step["workers"] > MOST_WORKERS_SCREENED:
         return [*USUAL, "double-binary-tree", *(f"hierarchical:inter={name}" for name in BETWEEN_NODES[:3])]

@@ -66,7 +66,7 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     add("--method", action="append", metavar="SPEC",
         help="training method from `chorale list`, or FILE.py[:OPTIONS]; repeat to compare "
         "(default: CHORALE_METHOD, or synchronous)")
-    add("--platform", action="append", metavar="A,B", help="names or files of platforms, or rates such as 940Mbit/s (default ethernet-10g)")
+    add("--platform", action="append", metavar="A,B", help="names, files or rates of platforms (default ethernet-10g)")
     add("--pass", dest="pass_seconds", type=_seconds, metavar="TIME",
         help="a worker's own time per step, such as 15ms or 0.015 (default: measured)")
     add("--ready", type=_shares, metavar="LIST", help="share of the pass after which each of DDP's buckets is ready "
@@ -185,7 +185,8 @@ class _Study:
             settings = _job.Settings(_job.absolute(task.method), options.wire, options.seed, options.steps,
                                      node_workers=loop.facts.node_workers, length=self.length, replica=options.replica,
                                      shared_model=options.shared_model)
-        settings.platform = os.path.abspath(platform) if os.path.isfile(platform) else platform  # The script may change its folder.
+        # The script may change its folder.
+        settings.platform = os.path.abspath(platform) if os.path.isfile(platform) else platform
         if task.asynchronous:
             settings.clock = dict(platform=settings.platform, pass_seconds=self.timing.pass_seconds, inject=options.inject)
         name = task.method if task.platforms == options.platforms else f"{task.method} on {','.join(task.platforms)}"

@@ -101,7 +101,6 @@ static enum status read_rows(const struct table *table, int ways, struct unequal
     struct column delay = {.dimension = "s"}, rate = {.dimension = "B/s"};
     const size_t from = table_column(table->row, "from"), to = table_column(table->row, "to");
     const bool creates = unequal->sites == 0;
-    const int before = unequal->pairs;
     *line = table->row->line;
     TRY(read_header(table, &delay, &rate, &ways));
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
@@ -119,7 +118,7 @@ static enum status read_rows(const struct table *table, int ways, struct unequal
         TRY(unequal_add_named(unequal, row->cell[from], row->cell[to], creates,
                               (struct link){delay_s / ways, 1 / bytes_per_s}));
     }
-    return unequal->pairs > before ? STATUS_OK : fail(STATUS_FORMAT, "the table adds no pair: add rows, or remove it");
+    return table->rows > 1 ? STATUS_OK : fail(STATUS_FORMAT, "the table has no pair: add rows, or remove it");
 }
 
 enum status unequal_parse_table(const char *text, const char *name, int ways, struct unequal *unequal)

@@ -594,6 +594,7 @@ Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
     for (size_t i = 0; chorale_platform_name(i) != NULL; i++)
         cr_assert_eq(schedules(NULL, chorale_platform_name(i)), schedules(NULL, NULL));
     cr_assert_neq(schedules("hierarchical", "edr-4gpu"), schedules("hierarchical", "ethernet-1g"));
+    cr_assert_neq(schedules("hierarchical", "wan-1g"), schedules("hierarchical", "940Mbps"));
     options.platform = "ethernet-1";
     FAILS(chorale_method_open(NULL, &options, &method), CHORALE_USAGE, "ethernet-1g");
 }
@@ -601,9 +602,10 @@ Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
 /* ---- states of the releases ---- */
 
 /* Load the release's states, and pass through states of this version. The group is NULL for simulated workers. */
-static void resume_released(chorale_group *group, const char *release, const struct released_state *run)
+static void resume_on(chorale_group *group, const char *platform, const char *release, const struct released_state *run)
 {
-    const chorale_method_options options = states_options(run);
+    chorale_method_options options = states_options(run);
+    options.platform = platform;
     const int first = group != NULL ? chorale_rank(group) : 0, end = group != NULL ? first + 1 : STATES_WORKERS;
     char path[4096], stored[16384], state[4096];
     chorale_method *before, *after;
@@ -639,8 +641,8 @@ static void resume_released(chorale_group *group, const char *release, const str
 static void resume_every_state(chorale_group *group)
 {
     for (size_t k = 0; k < RELEASED_STATES; k++) {
-        resume_released(group, "81d4c50", &released_states[k]);
-        resume_released(group, "0.3.0", &released_states[k]);
+        resume_on(group, NULL, "81d4c50", &released_states[k]);
+        resume_on(group, NULL, "0.3.0", &released_states[k]);
     }
 }
 
@@ -655,6 +657,14 @@ Test(released, states_reach_the_bits_of_their_release)
 {
     resume_every_state(NULL);
     cr_assert(players_run(STATES_WORKERS, -1, resume_all_released));
+}
+
+/* Loading replans a method that sees sites, even if its spec has kept its meaning. */
+Test(released, their_states_resume_on_sites)
+{
+    for (size_t k = 0; k < RELEASED_STATES; k++)
+        if (strcmp(released_states[k].file, "auto") != 0) /* It follows the platform's nodes. */
+            resume_on(NULL, "aws-regions", "0.3.0", &released_states[k]);
 }
 
 Test(released, a_run_of_this_version_has_no_former_meaning)

@@ -44,6 +44,7 @@ PROBES = [
      "calibrate-rows": "calibrate --from={inputs}/times.csv --rows"},
     {"sim-keywords": "sim train -n 8 --platform={inputs}/platform.txt --profile={inputs}/profile.txt",
      "sim-other-keywords": "sim train -n 4 --platform={inputs}/platform-other.txt --profile={inputs}/profile-layers.txt",
+     "sim-unequal-keywords": "sim allreduce -n 3 --platform={inputs}/platform-unequal.txt",
      "sim-library": "sim allreduce -n 4 --allreduce=nccl,auto --platform={inputs}/platform.txt --json",
      "sim-costs": f"sim allreduce -n 4 {PLATFORM} --costs-out=sim-costs/costs.csv"},
     {"verify-collective": "verify --collective=broadcast -n 3 --json",
