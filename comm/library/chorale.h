@@ -234,6 +234,12 @@ typedef struct {
     int keeps_vectors;     /* a worker's state has more than its model and its optimizer's state */
     int node_workers;      /* the workers on a node of the platform; 0 without a platform */
     const char *allreduce; /* the schedule of plain synchronous training; "" for all other methods */
+    /* These describe the vectors of chorale_act. In a set, bit v stands for vector v. */
+    unsigned saved_vectors;   /* a state holds these */
+    unsigned model_vectors;   /* these start as rank 0's initial parameters, and all others as zeros */
+    unsigned scratch_vectors; /* no step reads what an earlier step has left in these */
+    int shared_vector;        /* a model that is equal on all workers, as DiLoCo's is; or -1 */
+    int push_sum;             /* the parameters are derived from another vector, which undoes a change to them */
 } chorale_method_facts;
 
 typedef enum {
@@ -241,7 +247,8 @@ typedef enum {
     CHORALE_UPDATE,   /* Run the optimizer on `parameters` at `rate`. The `gradient` is read-only, so clip a copy. */
     CHORALE_JOIN,     /* A dead worker returns as a copy of `donor`. Copy the optimizer's own state and the buffers. */
     CHORALE_STEP_END, /* Step `step` is complete. This is the moment to evaluate. */
-    CHORALE_OVER      /* The final acts are complete too, after `step` steps. Further calls repeat this turn. */
+    CHORALE_OVER,     /* The final acts are complete too, after `step` steps. Further calls repeat this turn. */
+    CHORALE_ACTS      /* Perform chorale_method_acts(). This replaces UPDATE after chorale_method_open_acts(). */
 } chorale_turn_kind;
 
 /* Initialise with {sizeof(chorale_turn)}. The vectors are valid until the next turn, and their addresses change. */
@@ -323,6 +330,69 @@ typedef struct {
  * which each exchange their own part of the model. Groups with members on one node share its bandwidth equally. */
 int chorale_method_times_with(chorale_method *method, int shards, const chorale_call *calls, size_t count,
                               double *seconds, double *bytes);
+
+/* ---- training methods on the caller's vectors ----
+ *
+ * A real worker can keep all vectors itself, for example on a GPU. The library then lists the acts, and the caller
+ * performs them in order. The loop of turns stays the same, but turns have no addresses, and ACTS replaces UPDATE.
+ * The caller checks that values are finite, and copies all vectors at a JOIN. The functions above change as follows:
+ *
+ *   average     replaces the caller's copy of its parameters by the mean
+ *   save, load  skip the vectors. These begin at CHORALE_STATE_VECTORS, as f32 in the order of their numbers. Store them
+ *               before saving, and read them after loading. No exchange may be running.
+ *   parameters and assign are not available */
+
+enum { CHORALE_PARAMETERS, CHORALE_GRADIENT, CHORALE_MOMENTUM, CHORALE_SQUARES, CHORALE_OWN /* and higher */ };
+enum { CHORALE_STATE_VECTORS = 64 };
+
+typedef enum {
+    CHORALE_ACT_UPDATE = 1, /* Run the optimizer on `vector`, with the gradient term[0]. */
+    CHORALE_ACT_COMBINE,    /* vector = factor[0] term[0] + ..., from left to right in f32, without fused operations */
+    CHORALE_ACT_EXCHANGE    /* It may run in the background until an act needs its part of `vector` or `sent`. */
+} chorale_act_kind;
+
+/* chorale_method_exchange() can perform every exchange. For some, the caller can use another library instead. */
+typedef enum { CHORALE_BY_LIBRARY, CHORALE_BY_ALLREDUCE, CHORALE_BY_MESSAGES } chorale_carrier;
+
+typedef struct {
+    chorale_act_kind kind;
+    int vector;       /* the vector that the act writes */
+    const char *name; /* of that vector */
+    int terms, term[4];
+    float factor[4];
+    size_t offset, count; /* the elements that the act covers, which are whole tensors */
+    /* The rest is for exchanges. */
+    int sent; /* this vector receives the input as the other workers decode it; or -1 */
+    chorale_carrier carrier;
+    int averages; /* all workers get the same result */
+    int early;    /* it may start at the PASS, and is then not started again */
+} chorale_act;
+
+/* Like chorale_method_open() with a group, but options->start is ignored. */
+int chorale_method_open_acts(chorale_group *group, const chorale_method_options *options, chorale_method **method);
+/* Get the acts of an ACTS turn. At a PASS with fixed partners, get those that will follow, without their final factors.
+ * Other turns have none. The array is valid until the next turn or load. */
+int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t *count);
+/* Start the exchange acts[index] in place, on whole vectors in host memory. `sent` is NULL unless the act names it.
+ * Pass *work to chorale_wait() before the method is closed. It is NULL if the exchange is complete already. */
+int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work);
+int chorale_method_is_alive(const chorale_method *method, int rank); /* 0 for a dead worker or another process's */
+
+/* One step of a schedule, on the part x of a vector. A round's messages all start before any of them changes x. */
+typedef struct {
+    unsigned round;
+    int sends; /* send x, and round x as the wire format does; otherwise x = (own x + weight received) / divisor */
+    int peer;  /* -1: nothing is received */
+    size_t offset, count;
+    float own, weight, divisor; /* with own = 0, x is replaced */
+} chorale_message;
+typedef void chorale_on_message(void *context, const chorale_message *message);
+
+/* Report this worker's messages in order, for an exchange with CHORALE_BY_MESSAGES. They give the library's bits. */
+int chorale_method_messages(chorale_method *method, size_t index, chorale_on_message *report, void *context);
+/* The same for chorale_mix() on `count` floats, or for their mean by a ring if `graph` is NULL. */
+int chorale_messages(chorale_group *group, const char *graph, uint64_t step, size_t count, chorale_on_message *report,
+                     void *context);
 
 #ifdef __cplusplus
 }

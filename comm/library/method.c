@@ -20,7 +20,7 @@ enum status method_check(const chorale_method *method)
 enum status method_check_rest(const chorale_method *method, const char *what)
 {
     TRY(method_check(method));
-    if (method->turn.kind == CHORALE_UPDATE)
+    if (method->turn.kind == CHORALE_UPDATE || method->turn.kind == CHORALE_ACTS)
         return fail(STATUS_USAGE, "%s: the current turn is an update: continue to the end of the step", what);
     return STATUS_OK;
 }
@@ -119,9 +119,16 @@ const float *chorale_method_parameters(const chorale_method *method, int rank)
     return method->ops->vector(method, rank, PARAMETERS);
 }
 
+int chorale_method_is_alive(const chorale_method *method, int rank)
+{
+    return method_check(method) >= 0 && method->ops->is_alive(method, rank);
+}
+
 int chorale_method_assign(chorale_method *method, const float *parameters)
 {
     TRY(method_check_rest(method, "assign"));
+    if (method->lists_acts)
+        return fail(STATUS_USAGE, "assign: the caller owns the vectors: change its parameters directly");
     if (method->ops->assign == NULL)
         return fail(STATUS_USAGE, "assign: simulated workers share their vectors: open the method with a group");
     if (method->plan->facts.weighted)
@@ -135,7 +142,8 @@ int chorale_method_average(chorale_method *method, float *average)
     TRY(method_check_rest(method, "average"));
     const size_t count = method->facts.count;
     if (method->facts.exact) { /* The mean of equal numbers can differ from them by rounding. */
-        memcpy(average, method->ops->vector(method, method->turn.rank, PARAMETERS), count * sizeof *average);
+        if (!method->lists_acts)
+            memcpy(average, method->ops->vector(method, method->turn.rank, PARAMETERS), count * sizeof *average);
         return STATUS_OK;
     }
     for (size_t at = 0; at < count; at += AVERAGE_SLICE) {

@@ -40,6 +40,8 @@ struct workers_ops {
     bool (*is_alive)(const chorale_method *method, int rank); /* false for the workers of other processes */
     enum status (*average)(chorale_method *method, size_t offset, size_t count, float *slice);
     enum status (*assign)(chorale_method *method, const float *parameters); /* NULL for simulated workers */
+    /* Perform method->script.act[index] as chorale_method_exchange() does. NULL for simulated workers. */
+    enum status (*exchange)(chorale_method *method, int index, float *vector, float *sent, chorale_work **work);
 
     /* Saving begins with settle(), which may be NULL. Loading begins with restart(). Workers that repeat
      * a list of meetings cannot load, and have neither restart(), set_vector() nor route(). */
@@ -77,6 +79,9 @@ struct chorale_method {
 
     const struct workers_ops *ops; /* NULL without initial parameters */
     void *workers;
+    bool lists_acts;      /* the caller owns the vectors; the workers have none */
+    struct script script; /* the acts that were listed last, without the pass */
+    chorale_act listed[MAX_ACTS];
     chorale_turn turn;
     uint64_t step;          /* the number of complete steps */
     double rate, step_rate; /* the rates of the last pass, and of the last complete step */
@@ -97,6 +102,13 @@ enum status method_record(chorale_method *method, enum status status) MUST_CHECK
 enum status method_allocate(const chorale_method *method, float **vector) MUST_CHECK;
 enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint) MUST_CHECK;
 enum status method_not_finite(const chorale_method *method, int vector) MUST_CHECK;
+
+/* Return true if a step's first act after the pass is an exchange that can run during the pass. */
+bool method_mixes_early(const chorale_method *method, const struct act *act);
+bool act_covers(const struct act *act, const struct bucket *bucket);
+/* method_acts.c: ops->next() for fixed partners, if the method lists its acts. */
+enum status method_next_acts(chorale_method *method) MUST_CHECK;
+uint64_t method_exchange_number(const chorale_method *method, int index); /* see struct plan_route */
 
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
 size_t method_state_bytes(const chorale_method *method);

@@ -3,7 +3,9 @@
  * A step joins the agenda only after its pass, when the learning rate is known. The pass therefore writes to a spare
  * vector, which is then swapped with the agenda's arena. An exchange that overlaps its own step's pass does the same.
  *
- * A group runs one call at a time. So all exchanges start in the order of their acts, before their step ends. */
+ * A group runs one call at a time. So all exchanges start in the order of their acts, before their step ends.
+ *
+ * If the caller owns the vectors, method_acts.c makes the turns. The agenda then stays empty, and only holds counters. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -33,6 +35,7 @@ struct real {
     struct exchange_calls calls;
     STAILQ_HEAD(exchanges, exchange) ready, running;
     struct exchange early; /* runs during the pass, if `mixes_early` is set */
+    struct exchange *slot; /* the caller's exchanges, one per route and bucket */
     uint64_t started;      /* exchanges of this step that have started all their buckets */
     uint64_t updates;      /* the remaining updates of this step */
     struct act_task update;
@@ -119,19 +122,25 @@ static enum status end_early(struct real *real)
     return await(&real->early);
 }
 
+bool method_mixes_early(const chorale_method *method, const struct act *act)
+{
+    if (act->kind != ACT_EXCHANGE || act->vector != PARAMETERS || act->sent != NO_VECTOR || method->buckets > 1 ||
+        method->facts.workers == 1)
+        return false;
+    const size_t route = plan_routes_find(&method->routes, act, 0);
+    return route < method->routes.count && method->routes.route[route].carrier->mixing != NULL &&
+           !plan_route_has_residuals(&method->routes.route[route], &method->wire);
+}
+
 /* Gossip can send the model while the pass reads it. The result is dropped if the step never happens. */
 static enum status start_early(const chorale_method *method, struct real *real)
 {
     struct script script;
     const struct act *act = &script.act[1];
     TRY(plan_script(method->plan, real->rank, (struct plan_step){.step = method->step, .rate = 1}, &script));
-    if (script.acts < 2 || act->kind != ACT_EXCHANGE || act->vector != PARAMETERS || act->sent != NO_VECTOR ||
-        method->buckets > 1 || method->facts.workers == 1)
+    if (script.acts < 2 || !method_mixes_early(method, act))
         return STATUS_OK;
     const size_t route = plan_routes_find(&method->routes, act, 0);
-    if (route == method->routes.count || method->routes.route[route].carrier->mixing == NULL ||
-        plan_route_has_residuals(&method->routes.route[route], &method->wire))
-        return STATUS_OK;
     if (real->mixed == NULL)
         TRY(method_allocate(method, &real->mixed));
     real->early = (struct exchange){.method = method,
@@ -189,6 +198,32 @@ static enum status await_oldest(struct real *real)
     agenda_done(real->agenda, &exchange->task);
     STAILQ_REMOVE_HEAD(&real->running, link);
     free(exchange);
+    return STATUS_OK;
+}
+
+/* Calls end in order, and a failure ends the group. So the last bucket's call stands for all. */
+static enum status real_exchange(chorale_method *method, int index, float *vector, float *sent, chorale_work **work)
+{
+    struct real *real = method->workers;
+    struct act_task task = {
+        .act = method->script.act[index], .when.step = method->step, .number = method_exchange_number(method, index)};
+    const size_t route = plan_routes_find(&method->routes, &task.act, task.number);
+    for (; task.bucket < method->buckets; task.bucket++) {
+        struct exchange *exchange = &real->slot[route * method->buckets + task.bucket];
+        if (!act_covers(&task.act, &method->bucket[task.bucket]))
+            continue;
+        *exchange = (struct exchange){.method = method,
+                                      .task = task,
+                                      .route = route,
+                                      .runs = real->route[route].runs[task.bucket],
+                                      .input = vector,
+                                      .output = vector,
+                                      .sent = sent};
+        TRY(submit(exchange));
+        if (*work != NULL)
+            chorale_forget(*work, NULL, NULL);
+        *work = exchange->work;
+    }
     return STATUS_OK;
 }
 
@@ -287,6 +322,8 @@ static enum status add_step(const chorale_method *method, struct real *real, dou
 static enum status real_begin(chorale_method *method)
 {
     struct real *real = method->workers;
+    if (method->lists_acts)
+        return STATUS_OK;
     if (!method->finishes)
         return start_early(method, real);
     TRY(end_early(real));
@@ -296,6 +333,8 @@ static enum status real_begin(chorale_method *method)
 static enum status real_next(chorale_method *method)
 {
     struct real *real = method->workers;
+    if (method->lists_acts)
+        return method_next_acts(method);
     if (method->turn.kind == CHORALE_PASS) {
         TRY(check_finite(method, real->gradient, GRADIENT));
         TRY(add_step(method, real, method->rate));
@@ -328,7 +367,7 @@ static bool real_is_alive(const chorale_method *method, int rank)
 
 static enum status real_average(chorale_method *method, size_t offset, size_t count, float *slice)
 {
-    struct mean mean = {vector_of(method->workers, PARAMETERS) + offset, slice, count};
+    struct mean mean = {method->lists_acts ? slice : vector_of(method->workers, PARAMETERS) + offset, slice, count};
     return queue_submit(group_queue(method->group), &(struct call){.spec = "", .own = run_mean, .context = &mean},
                         NULL);
 }
@@ -451,7 +490,10 @@ static enum status real_open(chorale_method *method, const float *initial)
     STAILQ_INIT(&real->ready);
     STAILQ_INIT(&real->running);
     TRY(open_routes(method, real));
-    TRY(open_vectors(method, real, initial));
+    if (method->lists_acts)
+        TRY(NEW_IN(&method->memory, real->slot, method->routes.count * method->buckets));
+    else
+        TRY(open_vectors(method, real, initial));
     return create_agenda(method, real);
 }
 
@@ -490,6 +532,7 @@ const struct workers_ops real_ops = {.open = real_open,
                                      .is_alive = real_is_alive,
                                      .average = real_average,
                                      .assign = real_assign,
+                                     .exchange = real_exchange,
                                      .settle = real_settle,
                                      .restart = real_restart,
                                      .replan = real_replan,

@@ -70,6 +70,13 @@ static enum status join(chorale_method *method, struct repeat *repeat)
     return STATUS_OK;
 }
 
+static enum status repeat_exchange(chorale_method *method, int index, float *vector, float *sent, chorale_work **work)
+{
+    (void)sent;
+    (void)work;
+    return meet(method, method->workers, method->script.act[index].latest, vector, method->facts.count);
+}
+
 /* ---- acts ---- */
 
 static enum status check_finite(const chorale_method *method, const struct repeat *repeat, int vector)
@@ -115,6 +122,12 @@ static enum status run_acts(chorale_method *method, struct repeat *repeat)
 {
     while (repeat->act < repeat->script.acts) {
         const struct act *act = &repeat->script.act[repeat->act++];
+        if (method->lists_acts && act->kind != ACT_PASS) { /* A pass is an entry of its own. */
+            method->script = repeat->script;
+            method->turn = (chorale_turn){.kind = CHORALE_ACTS, .rank = repeat->rank, .step = repeat->entry->step};
+            repeat->act = repeat->script.acts;
+            return STATUS_OK;
+        }
         if (act->kind == ACT_EXCHANGE)
             TRY(meet(method, repeat, act->latest, repeat->vector[act->vector], method->facts.count));
         else if (act->kind == ACT_COMBINE)
@@ -140,7 +153,8 @@ static enum status repeat_next(chorale_method *method)
     struct repeat *repeat = method->workers;
     if (method->turn.kind == CHORALE_PASS) {
         repeat->counts.rate = method->rate;
-        TRY(check_finite(method, repeat, GRADIENT));
+        if (!method->lists_acts)
+            TRY(check_finite(method, repeat, GRADIENT));
     }
     for (;;) {
         const enum status status = run_acts(method, repeat);
@@ -179,7 +193,8 @@ static enum status repeat_average(chorale_method *method, size_t offset, size_t 
     for (int rank = 0; rank < method->facts.workers; rank++)
         if (repeat->alive[rank])
             repeat->member[meeting.members++] = rank;
-    memcpy(slice, repeat->vector[PARAMETERS] + offset, count * sizeof *slice);
+    if (!method->lists_acts)
+        memcpy(slice, repeat->vector[PARAMETERS] + offset, count * sizeof *slice);
     TRY(attend(method, meeting, slice, count));
     if (meeting.members == method->facts.workers)
         return STATUS_OK;
@@ -212,6 +227,8 @@ static enum status repeat_open(chorale_method *method, const float *start)
     for (size_t rank = 0; rank < workers; rank++)
         repeat->alive[rank] = true;
     TRY(NEW_IN(&method->memory, repeat->scratch, sizeof repeat->counts / sizeof(float)));
+    if (method->lists_acts)
+        return STATUS_OK;
     for (int v = 0; v < method->plan->vectors; v++)
         if (method_has_vector(method, v))
             TRY(method_allocate(method, &repeat->vector[v]));
@@ -239,4 +256,5 @@ const struct workers_ops repeat_ops = {.open = repeat_open,
                                        .is_alive = repeat_is_alive,
                                        .average = repeat_average,
                                        .assign = repeat_assign,
+                                       .exchange = repeat_exchange,
                                        .counters = repeat_counters};

@@ -121,18 +121,47 @@ static enum status examine_step(chorale_method *method, struct plan_step when)
     if (!when.finishes && script.act[0].kind != ACT_PASS)
         return fail(STATUS_REFUSED, "%s: the library needs steps that begin with the pass: call emit_pass() first",
                     method->plan->method->name);
+    uint64_t written[MAX_VECTORS] = {0}; /* bit f stands for fragment f */
     for (const struct act *act = script.act; act < script.act + script.acts; act++) {
+        const uint64_t part = act->fragments > 1 ? UINT64_C(1) << act->fragment : UINT64_MAX;
         method->facts.uses_momentum |= act->vector == MOMENTUM || act->sent == MOMENTUM;
-        for (int k = 0; k < act->terms; k++)
+        for (int k = 0; k < act->terms; k++) {
             method->facts.uses_momentum |= act->term[k].vector == MOMENTUM;
+            if ((part & ~written[act->term[k].vector]) != 0)
+                method->facts.scratch_vectors &= ~(1U << act->term[k].vector);
+        }
+        if (act->kind == ACT_UPDATE && written[act->vector] != UINT64_MAX)
+            method->facts.scratch_vectors &= ~(1U << act->vector);
+        written[act->vector] |= part;
+        if (act->sent != NO_VECTOR)
+            written[act->sent] |= part;
     }
     return STATUS_OK;
+}
+
+/* A method declares its shared model by the vector's name. The workers hold the same one only if they average it. */
+static void find_vectors(chorale_method *method)
+{
+    const struct method_plan *plan = method->plan;
+    chorale_method_facts *facts = &method->facts;
+    bool averages = true;
+    for (int c = 0; c < plan->carriers; c++)
+        averages &= plan->carrier[c].averages || !plan->carrier[c].used;
+    facts->shared_vector = NO_VECTOR;
+    for (int v = 0; v < plan->vectors; v++) {
+        facts->saved_vectors |= (unsigned)(v != GRADIENT && method_has_vector(method, v)) << v;
+        facts->model_vectors |= (unsigned)plan_starts_as_parameters(plan, v) << v;
+        if (averages && strcmp(plan_vector_name(plan, v), "shared") == 0)
+            facts->shared_vector = v;
+    }
+    facts->push_sum = plan->facts.weighted;
 }
 
 static enum status find_facts(chorale_method *method)
 {
     const struct method_plan *plan = method->plan;
     chorale_method_facts *facts = &method->facts;
+    facts->scratch_vectors = (1U << plan->vectors) - (1U << OWN) + (1U << GRADIENT);
     for (uint64_t step = 0; step < plan->cycle.start + plan->cycle.period; step++) {
         TRY(examine_step(method, (struct plan_step){.step = step, .rate = 1}));
         TRY(examine_step(method, (struct plan_step){.step = step + 1, .rate = 1, .finishes = true}));
@@ -150,6 +179,7 @@ static enum status find_facts(chorale_method *method)
     const bool plain = plan->method == method_find("synchronous") && !facts->asynchronous;
     facts->allreduce = plain ? option_text(&plan->spec.options, "inner") : "";
     facts->state_bytes = method_state_bytes(method);
+    find_vectors(method);
     return STATUS_OK;
 }
 
@@ -182,7 +212,7 @@ static enum status plan_meetings(chorale_method *method, const chorale_method_op
         return stored
                    ? fail(STATUS_USAGE, "%s: its partners are fixed: remove the list of meetings", method->facts.method)
                    : STATUS_OK;
-    if (!stored && options->start == NULL && options->steps == 0)
+    if (!stored && options->start == NULL && !method->lists_acts && options->steps == 0)
         return STATUS_OK;
     if (method->group != NULL && !stored)
         return fail(STATUS_REFUSED,
@@ -199,7 +229,7 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     TRY(find_facts(method));
     TRY(identify(method));
     TRY(plan_meetings(method, options));
-    if (options->start == NULL)
+    if (options->start == NULL && !method->lists_acts)
         return STATUS_OK;
     method->ops = method->group == NULL ? &simulated_ops : method->facts.asynchronous ? &repeat_ops : &real_ops;
     if (method->group != NULL) {
@@ -225,14 +255,18 @@ enum status method_twin(const chorale_method *method, const char *spec, chorale_
     return identify(*twin);
 }
 
-int chorale_method_open(chorale_group *group, const chorale_method_options *options, chorale_method **out)
+static enum status open_method(chorale_group *group, const chorale_method_options *options, bool lists_acts,
+                               chorale_method **out)
 {
     chorale_method *method;
     *out = NULL;
     TRY(check_options(group, options));
+    if (lists_acts && group == NULL)
+        return fail(STATUS_USAGE, "method: only a real worker can own its vectors: pass a group");
     TRY(NEW(method, 1));
     *method = (chorale_method){.facts = {.platform = method->platform.name, .meetings = "", .steps = options->steps},
                                .group = group,
+                               .lists_acts = lists_acts,
                                .first_version = STATE_VERSION,
                                .pass_s = options->pass_seconds,
                                .turn.kind = CHORALE_STEP_END};
@@ -242,6 +276,16 @@ int chorale_method_open(chorale_group *group, const chorale_method_options *opti
     else
         *out = method;
     return status;
+}
+
+int chorale_method_open(chorale_group *group, const chorale_method_options *options, chorale_method **method)
+{
+    return open_method(group, options, false, method);
+}
+
+int chorale_method_open_acts(chorale_group *group, const chorale_method_options *options, chorale_method **method)
+{
+    return open_method(group, options, true, method);
 }
 
 const chorale_method_facts *chorale_method_describe(const chorale_method *method)

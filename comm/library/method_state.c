@@ -20,7 +20,7 @@ enum offset {
     AT_UPDATES = 40,  /* u64 */
     AT_RATE = 48,     /* f64 */
     AT_FLAGS = 56,    /* u64: first_version << 32 | finished */
-    HEADER_BYTES = 64
+    HEADER_BYTES = CHORALE_STATE_VECTORS
 };
 
 bool method_has_vector(const chorale_method *method, int vector)
@@ -74,7 +74,7 @@ static enum status check_worker(const chorale_method *method, int rank, const ch
 
 static char *put(char *at, const void *part, size_t bytes)
 {
-    if (bytes > 0)
+    if (bytes > 0 && part != NULL) /* A caller that owns the vectors has stored them. */
         memcpy(at, part, bytes);
     return at + bytes;
 }
@@ -200,7 +200,7 @@ static enum status restore(chorale_method *method, int rank, const struct state_
     method->first_version = header->first_version;
     *counters.updates = header->updates;
     for (int v = 0; v < method->plan->vectors; at += vector_bytes(method, v++))
-        if (vector_bytes(method, v) > 0)
+        if (vector_bytes(method, v) > 0 && !method->lists_acts)
             TRY(method->ops->set_vector(method, rank, v, at));
     at = get(at, counters.weights, weight_bytes(method));
     for (size_t r = 0; r < method->routes.count; r++) {
