@@ -45,6 +45,9 @@ class Parser(argparse.ArgumentParser):
             help="consecutive ranks that DDP keeps equal; the method runs between such replicas (default 1)")
         add("--shared-model", action="store_true",
             help="save and evaluate the method's shared model, such as DiLoCo's, instead of the worker's own")
+        add("--carrier", choices=("auto", "chorale", "torch"),
+            help="what sends a method's exchanges: libchorale, or the script's backend on the model's device "
+            "(default: CHORALE_CARRIER, or auto, which is torch off the CPU)")
         add("-m", "--module", action="store_true", help="SCRIPT is the name of a module")
         add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
         options = self.parse_args(argv)

@@ -15,7 +15,7 @@ from torch import Tensor
 from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from . import Error, _job, _library, _record
+from . import Error, _carrier, _job, _library, _record
 from ._patch import around
 
 _DTYPES = {torch.float32: _library.F32, torch.float64: _library.F64, torch.float16: _library.F16,
@@ -32,6 +32,7 @@ class Claim:
     ranks: _job.Ranks
     averages: bool
     hook: Optional[Tuple[Any, Callable]] = None  # the script's own state and hook
+    is_left: bool = False  # DDP has no hook of ours.
 
 
 models: "weakref.WeakKeyDictionary[DDP, Optional[Claim]]" = weakref.WeakKeyDictionary()
@@ -131,7 +132,13 @@ def _form_replicas(model: DDP, claim: Claim, size: int) -> None:
     dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, ""))
 
 
-def take_over(model: DDP, spec: str) -> None:
+def _averages_itself(claim: Claim, carrier: Optional[str]) -> bool:
+    """With the carrier torch, DDP needs no hook. The simulator needs one, to see the buckets."""
+    return (allows_own_exchange(claim.spec) and not _record.current.simulates and
+            _carrier.is_torch(next(iter(claim.parameters.values())).device, carrier))
+
+
+def take_over(model: DDP, spec: str, carrier: Optional[str] = None) -> None:
     """This is collective."""
     if models.get(model):
         return
@@ -144,6 +151,8 @@ def take_over(model: DDP, spec: str) -> None:
     if model._get_ddp_logging_data().get("comm_hook"):
         if not allows_own_exchange(spec):
             raise _has_hook(spec)
+    elif allreduce and _averages_itself(claim, carrier):
+        claim.is_left = True
     elif allreduce:
         dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, allreduce))
     if not allreduce and _job.replica_size() > 1:
@@ -187,7 +196,7 @@ def _created(original: Callable, model: DDP, *arguments: Any, **named: Any) -> N
 @around(DDP, "register_comm_hook")
 def _register(original: Callable, model: DDP, state: Any, hook: Callable) -> None:
     claim = models.get(model)
-    if claim is None or (claim.hook and allows_own_exchange(claim.spec)):
+    if claim is None or claim.is_left or (claim.hook and allows_own_exchange(claim.spec)):
         original(model, state, hook)
     elif allows_own_exchange(claim.spec):
         claim.hook = state, hook

@@ -1,7 +1,6 @@
 """The ways to make one step: by the optimizer alone, or by a method of the catalogue. _plugin.py has a third."""
 import contextlib
 import math
-import multiprocessing.util
 from typing import Any, Callable, Dict, List, Optional
 
 import torch
@@ -9,8 +8,14 @@ from torch import Tensor
 
 import chorale
 
-from . import Error, _collectives, _exit, _job, _record, _turns
-from ._replica import Replica, flatten
+from . import Error, _collectives, _job, _record, _turns
+from ._carrier import Backend
+from ._exchanges import Exchanges
+from ._replica import Replica, assign, flatten
+from ._turns import GRADIENT, PARAMETERS, Act
+from ._vectors import Vectors, members
+
+_SAMPLE = 256  # elements of each tensor
 
 
 class Engine:
@@ -21,8 +26,9 @@ class Engine:
     exact = True  # All workers end each step with the same model.
     replicated = True  # Their updates are equal too.
     keeps_state = asynchronous = over = False
-    agrees = False  # The last step has left the same model on all workers.
+    agrees = True  # All workers have the same model now.
     meetings: Optional[str] = None
+    backend: Optional[Backend] = None  # Without one, the library carries all exchanges.
 
     def __init__(self, replica: Replica, group: Optional[chorale.Group] = None) -> None:
         self.replica, self.group, self.is_plain = replica, group, group is None
@@ -65,11 +71,50 @@ class Engine:
         pass
 
 
-def _close(loop: _turns.Loop, group: chorale.Group) -> None:
-    cause = multiprocessing.util.is_exiting() and _exit.closer()._cause()
-    if cause:  # Closing waits for running exchanges, so the other workers need the cause first.
-        group.abort(cause)
-    loop.close()
+class _Watch:
+    """Notices that the script changes its weights between steps, without reading the device until report().
+
+    Push-sum would undo any change, so it compares all elements. The warning is about large changes, which a sample shows.
+    """
+
+    def __init__(self, replica: Replica, facts: Any) -> None:
+        self._replica, self._facts = replica, facts
+        self._watches = facts.push_sum or (facts.keeps_vectors and not facts.replicated)
+        self._left: Optional[Tensor] = None
+        self._changed: Optional[Tensor] = None
+
+    def _sample(self) -> Tensor:
+        values = [value.detach() for value in self._replica.values]
+        if not self._facts.push_sum:
+            values = [each.as_strided((min(_SAMPLE, each.numel()),), (max(1, each.numel() // _SAMPLE),)) for each in values]
+        return flatten(values, torch.float32, self._replica.device).view(torch.int32)
+
+    def remember(self) -> None:
+        self._left = self._sample() if self._watches else None
+
+    def forget(self) -> None:
+        self._left = None
+
+    def compare(self) -> None:
+        if self._left is not None:
+            changed = (self._sample() != self._left).any()
+            self._changed = changed if self._changed is None else self._changed | changed
+
+    def report(self) -> None:
+        changed, self._changed = self._changed, None
+        if changed is None or not changed:
+            return
+        name = self._facts.method
+        if self._facts.push_sum:
+            raise Error(f"{name}: push-sum would undo a change of the weights between steps: use gossip", "refused")
+        self._watches, self._left = False, None
+        _job.warn(f"the script changes its weights between steps: {name} counts that as progress of the "
+                  "training: its momentum or corrections can carry a large change further")
+
+
+def _reads_gradient(acts: List[Act]) -> bool:
+    """Return whether the acts read GRADIENT before they overwrite it."""
+    return next((GRADIENT in act.reads for act in acts if GRADIENT in (act.vector, *act.reads)), False)
 
 
 def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
@@ -85,10 +130,14 @@ def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
 
 
 class Catalogue(Engine):
-    """Performs the library's turns. Between steps it rests at a PASS, so an exchange can overlap the script's pass."""
+    """Performs the acts that the library lists. Between steps it rests at a PASS, so an exchange can overlap the pass.
+
+    A step without an exchange only calls the optimizer. It must not make the host wait for the device, so the checks of
+    values are read at exchanges.
+    """
 
     def __init__(self, replica: Replica, group: chorale.Group, spec: str, length: Optional[int],
-                 step_ended: Callable[[int], None]) -> None:
+                 step_ended: Callable[[int], None], backend: Optional[Backend] = None) -> None:
         """An asynchronous run needs the `length` of the script's loop, and calls step_ended() after each of its steps."""
         super().__init__(replica, group)
         self._rank, self._length, self._step_ended, self._passes = group.rank, length, step_ended, 0
@@ -97,35 +146,34 @@ class Catalogue(Engine):
         if self.asynchronous and _job.settings.clock:
             with _turns.Loop(None, replica.sizes, workers=group.size, steps=length, **_job.settings.clock, **options) as run:
                 self.meetings = run.facts.meetings
-        start = flatten(replica.values, torch.float32)
-        self.loop = _turns.Loop(group, replica.sizes, start=start.data_ptr(), steps=length if self.asynchronous else 0,
+        self.loop = _turns.Loop(group, replica.sizes, lists_acts=True, steps=length if self.asynchronous else 0,
                                 meetings=self.meetings or _job.stored_meetings(), **options)
-        self._closing = multiprocessing.util.Finalize(self, _close, (self.loop, group), exitpriority=101)
+        self.backend = None if self.asynchronous else backend
+        self._vectors = Vectors(replica, self.loop.facts)
+        self._exchanges = Exchanges(self.loop, group, self.backend, self._vectors)
         self._turn: Optional[_turns.Turn] = None
-        self._warned = False
+        self._loaded: Dict[int, Tensor] = {}  # the vectors of a state that belong to the model and the optimizer
+        self._equal = set(members(self.loop.facts.saved_vectors))  # These vectors are the same on all workers.
         self._stable_rate = 0.0 if _job.place()[0] == 0 and isinstance(replica.optimizer, torch.optim.SGD) else math.inf
         self._read_facts()
+        self._watch = _Watch(replica, self.loop.facts)
+        with _record.current.waiting(_record.IN_METHOD):
+            for vector in set(members(self.loop.facts.model_vectors)) - {PARAMETERS}:
+                self._exchanges.broadcast(vector)
+        if not self.asynchronous:
+            self._turn = self.loop.next()
 
     def _read_facts(self) -> None:
         facts = self.loop.facts
         self.name = self.clock = facts.method
         self.wire, self.exact, self.replicated = facts.wire, bool(facts.exact), bool(facts.replicated)
         self.keeps_state = bool(facts.keeps_vectors)
+        self.agrees = self.exact or PARAMETERS in self._equal
 
     def _wrong_length(self) -> Error:
         length = f"{self._length} steps" if self._length else "the steps of the stored meetings"
         return Error(f"{self.name}: the loop of worker {self._rank} does not have {length}: "
                      "pass its exact length as --steps or Method(steps=), and do not stop early")
-
-    def _take_changes(self) -> None:
-        """The script owns its weights, so they replace the library's."""
-        if not self.over and self.replica.differs(self.loop.parameters(self._rank)):
-            changed = flatten(self.replica.values, torch.float32)
-            self.loop.assign(changed.data_ptr())
-            if self._passes > 1 and self.keeps_state and not self.replicated and not self._warned:
-                self._warned = True
-                _job.warn(f"the script changes its weights between steps: {self.name} counts that as progress of the "
-                          "training: its momentum or corrections can carry a large change further")
 
     def _check_stability(self) -> None:
         """Warn once. A warm-up is tested again whenever the rate has grown by a fifth."""
@@ -139,87 +187,191 @@ class Catalogue(Engine):
                 else:
                     self._stable_rate = rate
 
-    def _run(self, rate: float = 0) -> None:
-        """Perform turns until the next pass or the end."""
+    # ---- acts ----
+
+    def _perform(self, acts: List[Act], step: int) -> Any:
+        """Return the optimizer's result."""
+        vectors, exchanges, result = self._vectors, self._exchanges, None
+        for index, act in enumerate(acts):
+            with _record.current.waiting(_record.IN_METHOD):
+                if act.kind == _turns.ACT_EXCHANGE:
+                    self._watch.report()
+                    exchanges.start(index, act, step)
+                elif act is acts[-1] and not self.asynchronous and exchanges.renames(act):
+                    vectors.own[act.vector] = vectors.own.pop(act.term[0])
+                elif act.kind == _turns.ACT_COMBINE:
+                    exchanges.wait({act.vector, *act.reads}, act)
+                    vectors.combine(act)
+                else:
+                    exchanges.wait({act.vector, *act.reads, PARAMETERS, _turns.MOMENTUM, _turns.SQUARES})
+                    if act.term[0] == GRADIENT and _reads_gradient(acts[index + 1:]):
+                        vectors.flat(GRADIENT)  # The optimizer may change the one that it gets.
+            if act.kind == _turns.ACT_UPDATE:
+                result = vectors.update(act)
+            self._follow_equality(act)
+        with _record.current.waiting(_record.IN_METHOD):  # The script's pass comes next.
+            exchanges.wait({PARAMETERS, _turns.MOMENTUM, _turns.SQUARES})
+        return result
+
+    def _follow_equality(self, act: Act) -> None:
+        inputs = {*act.reads, act.vector} if act.kind == _turns.ACT_UPDATE else set(act.reads)
+        equal = act.averages if act.kind == _turns.ACT_EXCHANGE else inputs <= self._equal
+        self._equal -= {act.sent} if equal else {act.sent, act.vector}
+        if equal and act.count == self.loop.facts.count:
+            self._equal.add(act.vector)
+        self.agrees = self.exact or PARAMETERS in self._equal
+
+    def _run(self, rate: float = 0) -> Any:
+        """Perform turns until the next pass or the end, and return the optimizer's result."""
+        result = None
         while True:
             with _record.current.waiting(_record.IN_METHOD):
                 self._turn = turn = self.loop.next(rate)
-            if turn.kind == _turns.UPDATE:
-                self.replica.update(self.loop, turn)
+                acts = self.loop.acts()
+            if turn.kind == _turns.ACTS:
+                result = self._perform(acts, turn.step)
             elif turn.kind == _turns.JOIN:
                 self._join(turn)
             elif turn.kind == _turns.STEP_END and self.asynchronous:
                 self._step_ended(turn.step + 1)
             elif turn.kind != _turns.STEP_END:
-                self.over = turn.kind == _turns.OVER
-                _collectives.refused_by = self.name if self.asynchronous and not self.over else None
-                return
+                break
+        self.over = turn.kind == _turns.OVER
+        _collectives.refused_by = self.name if self.asynchronous and not self.over else None
+        self._vectors.drop_scratch()
+        self._equal.discard(GRADIENT)
+        with _record.current.waiting(_record.IN_METHOD):
+            if acts and acts[0].early:
+                self._exchanges.start_early(acts[0], turn.step)
+        return result
 
     def _join(self, turn: _turns.Turn) -> None:
         assert self.group
-        state = bytearray(self.replica.export() if turn.donor == self._rank else b"")
+        state = bytearray()
+        if turn.donor == self._rank:
+            copied = {PARAMETERS, GRADIENT, *self._vectors.own}
+            state += self.replica.export({vector: flatten(self._vectors.parts(vector), torch.float32) for vector in copied})
         length = _job.gather(self.group, len(state))[0][turn.donor]
         state = self.group.broadcast(state or bytearray(length), turn.donor)
         if turn.rank == self._rank:
-            self.replica.adopt(bytes(state))
+            self._vectors.own.clear()
+            self._put(self.replica.adopt(bytes(state)))
 
-    def step(self, steps: int, skips: bool) -> None:
+    def _put(self, flats: Dict[int, Tensor]) -> None:
+        for vector, flat in flats.items():
+            assign(self._vectors.parts(vector), self._vectors.split(flat))
+
+    def _resume(self) -> None:
+        """The script owns its weights, so a loaded model counts only if show() was called."""
+        self._loaded.pop(PARAMETERS, None)
+        self._put(self._loaded)
+        self._loaded = {}
+
+    def updates_first(self, steps: int) -> bool:
+        acts = self.loop.acts()
+        for index, act in enumerate(acts):
+            if act.kind == _turns.ACT_UPDATE:
+                return (act.vector, act.term[0]) == (PARAMETERS, GRADIENT) and not _reads_gradient(acts[index + 1:])
+            if GRADIENT in act.reads or not {act.vector, act.sent}.isdisjoint({PARAMETERS, GRADIENT}):
+                break
+        return False
+
+    def step(self, steps: int, skips: bool) -> Any:
         self._passes += 1
         if self.asynchronous and self._length and self._passes > self._length:
             raise self._wrong_length()
         if self.over or (skips and self.replicated):
-            return
+            return None
         if self._turn is None:
-            if self.asynchronous:
-                _collectives.watch()
+            _collectives.watch()
             self._run()
-        assert self._turn is not None
-        self._take_changes()
+        self.replica.check_step()
+        self._resume()
+        self._watch.compare()
         if self._stable_rate < math.inf:
             with _record.current.waiting():
                 self._check_stability()
-        self._run(self.replica.end_pass(self.loop, self._turn))
-        self.show()
+        rate = self.replica.read_rates()
+        if self.loop.facts.needs_sgd and any(each != self.replica.rates[0] for each in self.replica.rates):
+            raise Error(f"{self.name}: the parameter groups have different learning rates: use one rate")
+        result = self._run(rate)
+        self._watch.remember()
+        return result
 
     def finish(self, steps: int) -> None:
         if self.over:
             return
         if self.asynchronous:
             raise self._wrong_length()
-        self._take_changes()
+        self._settle()
+        self._exchanges.drop_early()
         self.loop.finish()
-        self._run()
-        self.show()
-
-    def updates_first(self, steps: int) -> bool:
-        return False  # The turns do not show the acts in advance.
+        with self.replica.rates_of_last_pass():
+            self._run()
+        self._exchanges.wait_for_all()
+        self._watch.forget()
 
     def is_alive(self) -> bool:
-        return bool(self.loop.parameters(self._rank))
+        return self.loop.is_alive(self._rank)
+
+    def shared(self) -> Optional[List[Tensor]]:
+        vector = self.loop.facts.shared_vector
+        return self._vectors.parts(vector) if vector >= 0 else None
 
     def average(self) -> Tensor:
-        flat = torch.empty(self.loop.facts.count, dtype=torch.float32, device="cpu")
-        self.loop.average(flat.data_ptr())
+        flat = flatten(self.replica.values, torch.float32, self.replica.device if self.backend else "cpu")
+        with _record.current.waiting(_record.IN_METHOD):
+            if self.backend and not self.exact:
+                self.backend.mean(flat)()
+            elif not self.backend:
+                self.loop.average(flat.data_ptr())
         return flat
+
+    # ---- states ----
+
+    def _settle(self) -> None:
+        """End all exchanges but the early one, and make the checks that an exchange would make."""
+        assert self._turn
+        self._resume()
+        self._exchanges.wait_for_all()
+        self._watch.compare()
+        self._watch.report()
+        self._exchanges.check_finite(self._vectors.parts(PARAMETERS), "parameters", self._turn.step)
+
+    def _stored(self, state: Tensor) -> Dict[int, Tensor]:
+        vectors, count = members(self.loop.facts.saved_vectors), self.loop.facts.count
+        return dict(zip(vectors, state[_turns.STATE_VECTORS:][:4 * count * len(vectors)].view(torch.float32).split(count)))
 
     def save(self) -> Dict[str, Any]:
         if self.asynchronous:
             return {}
-        self._take_changes()
-        vectors = torch.zeros(self.loop.facts.state_bytes, dtype=torch.uint8, device="cpu")
-        self.loop.save(self._rank, vectors.data_ptr())
-        return {"vectors": vectors}
+        self._settle()
+        state = torch.zeros(self.loop.facts.state_bytes, dtype=torch.uint8, device="cpu")
+        for vector, flat in self._stored(state).items():
+            if vector < _turns.OWN or vector in self._vectors.own:  # The others are still zero, or scratch.
+                assign(self._vectors.split(flat), self._vectors.parts(vector))
+        self.loop.save(self._rank, state.data_ptr())
+        return {"vectors": state, "equal": sorted(self._equal)}
 
     def load(self, entry: Dict[str, Any], copy: bool) -> None:
-        vectors = entry["vectors"].cpu().contiguous()
+        state = entry["vectors"].cpu().contiguous()
         if "python" in entry:
             raise Error(f"load: the state is of {entry['method']}: resume with the same method")
-        self.loop.load(self._rank, vectors.data_ptr(), len(vectors), copy)
+        self._exchanges.wait_for_all()
+        self._exchanges.drop_early()
+        self.loop.load(self._rank, state.data_ptr(), len(state), copy)
+        stored = self._stored(state)
+        self._loaded = {vector: stored.pop(vector) for vector in list(stored) if vector < _turns.OWN}
+        self._put(stored)
+        self._equal = {*self._loaded, *stored} if copy else set(entry.get("equal", stored if self.shared() else ()))
+        self._watch.forget()
         self._read_facts()
 
     def show(self) -> None:
-        if self.is_alive():
-            self.replica.load(self.loop.parameters(self._rank))
+        self._put(self._loaded)
 
     def close(self) -> None:
-        self._closing()
+        with contextlib.suppress(RuntimeError):  # The results are not needed.
+            self._exchanges.drop_early()
+            self._exchanges.wait_for_all()
+        self._exchanges.close()

@@ -33,6 +33,7 @@ class Settings:
     meetings: Optional[str] = None  # the path of a list
     replica: str = "1"  # the consecutive ranks that DDP keeps equal, or "node"
     shared_model: bool = False  # The script saves and evaluates the method's shared model.
+    carrier: Optional[str] = None
     # The rest is for simulated workers.
     folder: Optional[str] = None  # The workers meet here.
     node_workers: int = 0
@@ -50,6 +51,13 @@ def chosen_method(default: Optional[str] = None) -> Optional[str]:
 
 def chosen_wire() -> Optional[str]:
     return settings.wire or os.environ.get("CHORALE_WIRE") or None
+
+
+def chosen_carrier(default: Optional[str] = None) -> str:
+    name = settings.carrier or os.environ.get("CHORALE_CARRIER") or default or "auto"
+    if name not in ("auto", "chorale", "torch"):
+        raise Error(f"carrier={name}: it is unknown: use auto, chorale or torch")
+    return name
 
 
 def stored_meetings() -> Optional[str]:

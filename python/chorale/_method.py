@@ -33,6 +33,8 @@ class Method(torch.optim.Optimizer):
     evaluate  returns one number; rank 0 calls it on the average model, in eval mode and without gradients
     every     steps between evaluations; the initial and the final model are evaluated too
     steps     length of the training loop; the simulator uses it for the time left and for asynchronous methods
+    carrier   "torch" sends by the script's backend on the model's device, "chorale" by the library; default: "auto",
+              which is torch off the CPU; CHORALE_CARRIER and the launchers override it
 
     `rank` and `size` identify the worker. On all ranks, `evaluations` maps steps to the results of `evaluate`.
     Real workers also read CHORALE_WIRE, CHORALE_MEETINGS, CHORALE_TRANSPORT, CHORALE_INTERFACE and CHORALE_DEADLINE.
@@ -49,7 +51,7 @@ class Method(torch.optim.Optimizer):
 
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, method: Optional[str] = None, *,
                  clip: Optional[float] = None, evaluate: Optional[Callable[[], Any]] = None, every: int = 50,
-                 steps: Optional[int] = None) -> None:
+                 steps: Optional[int] = None, carrier: Optional[str] = None) -> None:
         if not isinstance(model, torch.nn.Module) or not isinstance(optimizer, torch.optim.Optimizer):
             raise Error("Method: the arguments have the wrong types: pass a torch.nn.Module, then its optimizer")
         for name, value, least in ("clip", clip or 0, 0), ("every", every, 1), ("steps", steps or 0, 0):
@@ -63,6 +65,7 @@ class Method(torch.optim.Optimizer):
         replica = Replica(model.module if isinstance(model, DDP) else model, optimizer, clip)
         self._training = Training(replica, spec, self._replicas(replica, spec, evaluate), steps or _job.settings.steps,
                                   evaluate, every)
+        self._training.carrier = _job.chosen_carrier(carrier)
         self.evaluations: Dict[int, float] = self._training.evaluations
         self._entry: Optional[_checkpoint.Entry] = None
         if spec:
@@ -126,7 +129,7 @@ class Method(torch.optim.Optimizer):
             return
         if _job.ranks_of(model.process_group) != training.ranks:
             raise Error("Method: DDP's group is not that of all workers: remove Method, and use chorale.launch")
-        _ddp.take_over(model, training.spec)
+        _ddp.take_over(model, training.spec, training.carrier)
         if training.engine and not training.is_averaged():  # DDP has just given all workers rank 0's model.
             _checkpoint.show(training, self._entry or {})
 

@@ -12,7 +12,8 @@ from torch import Tensor
 
 import chorale
 
-from . import Error, _job, _library, _record
+from . import Error, _job, _library, _record, _turns
+from ._carrier import WIRES, Backend
 from ._engines import Engine
 from ._replica import Replica, assign, flatten, unflatten
 
@@ -64,12 +65,14 @@ class Worker:
     """
 
     # A misspelt attribute must raise, or the method would silently do nothing.
-    __slots__ = "rank", "size", "steps", "rate", "state", "_replica", "_group", "_spacing", "_flat", "_means", "_inputs"
+    __slots__ = ("rank", "size", "steps", "rate", "state", "_replica", "_group", "_spacing", "_flat", "_means", "_inputs",
+                 "_backend", "_device")
 
-    def __init__(self, replica: Replica, group: chorale.Group, spacing: int) -> None:
+    def __init__(self, replica: Replica, group: chorale.Group, spacing: int, backend: Optional[Backend]) -> None:
         self.rank, self.size, self.steps, self.rate = group.rank, group.size, 0, 0.0
         self.state: Dict[str, Any] = {}
         self._replica, self._group, self._spacing = replica, group, spacing
+        self._backend, self._device = backend, replica.device if backend else torch.device("cpu")
         self._flat: Optional[Tensor] = None
         self._means = 0
         self._inputs: Dict[Tuple[int, int], Tensor] = {}
@@ -80,46 +83,59 @@ class Worker:
 
     @property
     def parameters(self) -> Tensor:
-        """The model as one float32 vector on the CPU. Assign it, or change it in place."""
+        """The model as one float32 vector, on the CPU unless the carrier is torch. Assign it, or change it in place."""
         if self._flat is None:
-            self._flat = flatten(self._replica.values, torch.float32)
+            self._flat = flatten(self._replica.values, torch.float32, self._device)
         return self._flat
 
     @parameters.setter
     def parameters(self, value: Tensor) -> None:
         if value.numel() != sum(self._replica.sizes):
             raise Error(f"parameters: the vector has {value.numel()} elements: use {sum(self._replica.sizes)}")
-        self._flat = flatten([value], torch.float32)
+        self._flat = flatten([value], torch.float32, self._device)
 
-    def mean(self, tensor: Tensor, allreduce: str = "ring") -> Tensor:
-        """Return the mean over all workers, sent as float32 or in the chosen wire format."""
+    def mean(self, tensor: Tensor, allreduce: Optional[str] = None) -> Tensor:
+        """Return the mean over all workers, sent as float32 or in the chosen wire format. The library's default is a ring."""
         self._means += 1
-        flat = flatten([tensor], torch.float32)
-        if _job.chosen_wire():  # Error feedback follows the address, so the k-th mean of each step keeps one.
+        wire = _job.chosen_wire() or "f32"
+        backend = self._backend if allreduce is None and wire in WIRES else None
+        flat = flatten([tensor], torch.float32, self._device if backend else "cpu")
+        if wire not in WIRES:  # Error feedback follows the address, so the k-th mean of each step keeps one.
             flat = self._inputs.setdefault((self._means, len(flat)), flat).copy_(flat)
-        with self._exchange(_record.ALLREDUCE, allreduce, len(flat), compressed=True):
-            _job.allreduce(self._group, allreduce, flat, _library.F32, "avg")
+        with self._exchange(_record.ALLREDUCE, allreduce or "ring", len(flat), compressed=True):
+            if not backend:
+                _job.allreduce(self._group, allreduce or "ring", flat, _library.F32, "avg")
+            elif wire == "f32":
+                backend.mean(flat)()
+            else:
+                backend.run(flat, _turns.messages(self._group, None, 0, len(flat)), wire)()
         return flat.view(tensor.shape).to(tensor, copy=True)
 
     def mix(self, tensor: Tensor, turn: int, graph: Optional[str] = None) -> Tensor:
         """Return the weighted mean with this turn's neighbours in a gossip graph (default: one-peer-exponential)."""
-        flat = self._uncompressed("mix", flatten([tensor], torch.float32))
+        flat = self._uncompressed("mix", tensor, torch.float32)
         with self._exchange(_record.MIX, graph, len(flat), turn=turn):
-            self._group.mix(_job.memory(flat).cast("B").cast("f"), turn, graph)
+            if self._backend:
+                self._backend.run(flat, _turns.messages(self._group, graph or "one-peer-exponential", turn, len(flat)), "f32")()
+            else:
+                self._group.mix(_job.memory(flat).cast("B").cast("f"), turn, graph)
         return flat.view(tensor.shape).to(tensor)
 
     def gather(self, tensor: Tensor) -> Tensor:
         """Return the tensors of all workers, stacked by rank. They are sent in their own type."""
-        own = self._uncompressed("gather", flatten([tensor], tensor.dtype))
-        stacked = own.new_empty(self.size, *tensor.shape)
+        own = self._uncompressed("gather", tensor, tensor.dtype)
+        stacked = own.new_empty(self.size, len(own))
         with self._exchange(_record.ALLGATHER, None, own.numel() * own.element_size()):
-            self._group.allgather(_job.memory(own), _job.memory(stacked))
-        return stacked.to(tensor.device)
+            if self._backend:
+                self._backend.gather(own, stacked)
+            else:
+                self._group.allgather(_job.memory(own), _job.memory(stacked))
+        return stacked.view(self.size, *tensor.shape).to(tensor.device)
 
-    def _uncompressed(self, name: str, flat: Tensor) -> Tensor:
+    def _uncompressed(self, name: str, tensor: Tensor, dtype: torch.dtype) -> Tensor:
         if _job.chosen_wire() not in (None, "f32"):
             raise Error(f"{name}: only mean() can use the wire format {_job.chosen_wire()}: remove the format")
-        return flat
+        return flatten([tensor], dtype, self._device if self._backend else "cpu")
 
     def _exchange(self, collective: int, spec: Optional[str], length: int, **fields: Any) -> Any:
         _record.current.call(_record.Call(collective, spec, _library.F32, length, self.size, self._spacing, **fields))
@@ -138,13 +154,14 @@ class Worker:
 class Plugin(Engine):
     """Each step is the optimizer's, followed by the file's step()."""
 
-    exact = replicated = False
+    exact = replicated = agrees = False
 
-    def __init__(self, replica: Replica, group: chorale.Group, spec: str, spacing: int) -> None:
+    def __init__(self, replica: Replica, group: chorale.Group, spec: str, spacing: int,
+                 backend: Optional[Backend] = None) -> None:
         super().__init__(replica, group)
         (self.name, self._functions), self.wire = read(spec), _job.chosen_wire() or "f32"
         self.keeps_state = "start" in self._functions
-        self.worker = Worker(replica, group, spacing)
+        self.backend, self.worker = backend, Worker(replica, group, spacing, backend)
         self._started, self._loaded = False, None
 
     def step(self, steps: int, skips: bool) -> Any:
@@ -169,7 +186,7 @@ class Plugin(Engine):
     def load(self, entry: Dict[str, Any], copied: bool) -> None:
         if "python" not in entry or entry["method"] != self.name or len(entry["vectors"]) != sum(self.replica.sizes):
             raise Error("load: the state has another method or model: resume with the same ones")
-        self.worker.state = {key: value.cpu().clone() if isinstance(value, Tensor) else copy.deepcopy(value)
+        self.worker.state = {key: value.to(self.worker._device, copy=True) if isinstance(value, Tensor) else copy.deepcopy(value)
                              for key, value in entry["python"].items()}
         self._started, self._loaded = True, entry["vectors"]
 

@@ -1,10 +1,8 @@
-"""Connects one worker's model and optimizer to the library's flat vectors."""
+"""One worker's model and optimizer, as a method sees them."""
 import contextlib
 import copy
 import ctypes
-import functools
 import io
-import itertools
 import random
 import sys
 import zlib
@@ -13,15 +11,10 @@ from typing import Any, Callable, Container, Iterator, List, Optional, Sequence,
 import torch
 from torch import Tensor
 
-from . import Error, _turns
+from . import Error
 from ._sharded import local
 
-# torch's optimizers have these names for the vectors of a turn.
-_MOMENTS = {"momentum": ("momentum_buffer", "exp_avg"), "squares": ("exp_avg_sq", "square_avg")}
 _DTYPES = torch.float32, torch.bfloat16, torch.float16  # The vectors hold all their values.
-_NEGATIVE_ZERO = -1 << 31
-_memcmp = ctypes.PyDLL(None).memcmp
-_memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
 
 
 def random_state() -> List[Tuple[Callable, Any]]:
@@ -50,22 +43,14 @@ def clones(tensors: Sequence[Tensor]) -> List[Tensor]:
     return [tensor.detach().clone() for tensor in tensors]
 
 
-def flatten(tensors: Sequence[Tensor], dtype: torch.dtype) -> Tensor:
-    parts = [tensor.detach().to("cpu", dtype).reshape(-1) for tensor in tensors]
-    return torch.cat(parts) if parts else torch.empty(0, dtype=dtype, device="cpu")
+def flatten(tensors: Sequence[Tensor], dtype: torch.dtype, device: Any = "cpu") -> Tensor:
+    parts = [tensor.detach().to(device, dtype).reshape(-1) for tensor in tensors]
+    return torch.cat(parts) if parts else torch.empty(0, dtype=dtype, device=device)
 
 
 def unflatten(flat: Tensor, shapes: Sequence[torch.Size]) -> List[Tensor]:
     parts = flat.split([shape.numel() for shape in shapes]) if shapes else []
     return [part.view(shape) for part, shape in zip(parts, shapes)]
-
-
-@functools.lru_cache(maxsize=256)
-def _wrap(address: int, shapes: Tuple[torch.Size, ...]) -> Tuple[Tensor, List[Tensor]]:
-    """Return a vector and its parts. They own no memory, so a cache entry may outlive the vector."""
-    memory = (ctypes.c_float * sum(shape.numel() for shape in shapes)).from_address(address)
-    flat = torch.frombuffer(memory, dtype=torch.float32)
-    return flat, unflatten(flat, shapes)
 
 
 def checksum(*tensors: Tensor) -> int:
@@ -80,7 +65,7 @@ def optimized(optimizer: torch.optim.Optimizer) -> List[Tensor]:
 
 
 class Replica:
-    """Values are copied in and out, so parameters keep their addresses, strides and devices.
+    """Values are changed in place, so parameters keep their addresses, strides and devices.
 
     `shared` has the id() of each parameter that the workers share; the default is all that require a gradient.
     """
@@ -93,14 +78,16 @@ class Replica:
         self.trained = [p for p in dict.fromkeys([*model.parameters(), *optimized(optimizer)]) if id(p) in self._listed]
         self.shapes = tuple(local(p).shape for p in self.trained)
         self.sizes = [shape.numel() for shape in self.shapes]
-        self._starts = torch.tensor([0, *itertools.accumulate(self.sizes)][:-1], device="cpu")
-        self._unused = [False] * len(self.trained)
         self.rates = self._current_rates()  # Each parameter group had these rates in the last pass.
 
     @property
     def values(self) -> List[Tensor]:
         """This worker's part of each trained parameter."""
         return [local(p) for p in self.trained]
+
+    @property
+    def device(self) -> torch.device:
+        return local(self.trained[0]).device
 
     def _trainable(self) -> set:
         return {id(p) for p in optimized(self.optimizer)
@@ -136,22 +123,15 @@ class Replica:
                  if buffer is not None and name not in module._non_persistent_buffers_set}
         return list(found.values())
 
-    def load(self, address: int) -> None:
-        assign(self.values, _wrap(address, self.shapes)[1])
-
-    @torch.no_grad()
-    def differs(self, address: int) -> bool:
-        """Return whether the script has changed its weights since load()."""
+    def check_step(self) -> None:
         if not self._trainable() <= self._listed:
             raise Error("step: a parameter was added or unfrozen after the training began: "
                         "give the optimizer all parameters unfrozen, and freeze them afterwards")
-        for p, value, part in zip(self.trained, self.values, _wrap(address, self.shapes)[1]):
-            if value.shape != part.shape:
+        for p, shape in zip(self.trained, self.shapes):
+            if local(p).shape != shape:
                 raise Error(f"step: {self.name(p)} has changed its shape: resize the model before the training begins")
-            host, part = value.cpu().contiguous(), part.to(value.dtype)
-            if _memcmp(host.data_ptr(), part.data_ptr(), part.element_size() * part.numel()):
-                return True
-        return False
+            if p.grad is not None and p.grad.is_sparse:
+                raise Error(f"step: the gradient of {self.name(p)} is sparse: use sparse=False")
 
     def gradient_checksum(self) -> int:
         return checksum(*(p.grad for p in self.trained if p.grad is not None and not p.grad.is_sparse))
@@ -164,42 +144,6 @@ class Replica:
         self.rates = self._current_rates()
         return max((float(rate) for rate in self.rates if rate is not None), default=1.0)
 
-    # ---- turns ----
-
-    @torch.no_grad()
-    def end_pass(self, loop: _turns.Loop, turn: _turns.Turn) -> float:
-        """Move the gradients to the library, and return the learning rate."""
-        flat, parts = _wrap(turn.gradient, self.shapes)
-        self._unused = [p.grad is None for p in self.trained]
-        for p, part in zip(self.trained, parts):
-            if p.grad is not None:
-                if p.grad.is_sparse:
-                    raise Error(f"step: the gradient of {self.name(p)} is sparse: use sparse=False")
-                part.copy_(local(p.grad))
-                p.grad = None
-        # -0.0 marks a missing gradient, because a mean is -0.0 only if all its terms are.
-        flat[self._starts] += 0.0
-        for part in itertools.compress(parts, self._unused):
-            part.fill_(-0.0)
-        highest = self.read_rates()
-        if loop.facts.needs_sgd and any(rate != self.rates[0] for rate in self.rates):
-            raise Error(f"{loop.facts.method}: the parameter groups have different learning rates: use one rate")
-        return highest
-
-    @torch.no_grad()
-    def update(self, loop: _turns.Loop, turn: _turns.Turn) -> None:
-        self.load(turn.parameters)
-        self._set_gradients(turn.gradient, loop.facts.replicated)
-        if turn.number > 1:
-            for state, part in self._moments(loop, turn):
-                state.copy_(part)
-        with self._rates_of_last_pass():
-            self.step()
-        for state, part in self._moments(loop, turn):
-            part.copy_(state)
-        assign(_wrap(turn.parameters, self.shapes)[1], self.values)
-        self.drop_gradients()
-
     def clip_gradients(self) -> None:
         if self.clip:
             torch.nn.utils.clip_grad.clip_grad_norm_(list(dict.fromkeys(self.trained + optimized(self.optimizer))), self.clip)
@@ -208,30 +152,8 @@ class Replica:
         self.clip_gradients()
         return self.optimize()
 
-    def _set_gradients(self, address: int, replicated: bool) -> None:
-        flat, parts = _wrap(address, self.shapes)
-        firsts = flat.view(torch.int32)[self._starts].tolist()
-        for p, part, first, unused in zip(self.trained, parts, firsts, self._unused):
-            # Replicated workers must all decide alike, so they rely on the mark alone.
-            missing = (first == _NEGATIVE_ZERO or (unused and not replicated)) and not part.any()
-            p.grad = None if missing else torch.empty_like(p)
-            if not missing:
-                local(p.grad).copy_(part)
-
-    def _moments(self, loop: _turns.Loop, turn: _turns.Turn) -> Iterator[Tuple[Tensor, Tensor]]:
-        """Pair the optimizer's state with the vectors that the method uses."""
-        for vector, keys in _MOMENTS.items():
-            if getattr(turn, vector):
-                states = [self.optimizer.state.get(p, {}) for p in self.trained]
-                parts = _wrap(getattr(turn, vector), self.shapes)[1]
-                pairs = [(local(state[key]), part) for state, part in zip(states, parts)
-                         for key in keys if state.get(key) is not None]
-                if not pairs:
-                    raise Error(f"{loop.facts.method}: the optimizer keeps no {' or '.join(keys)}: use one with {vector}")
-                yield from pairs
-
     @contextlib.contextmanager
-    def _rates_of_last_pass(self) -> Iterator[None]:
+    def rates_of_last_pass(self) -> Iterator[None]:
         """The scheduler has already advanced when the final acts make an update."""
         changed = [(group, group["lr"], rate) for group, rate in zip(self.optimizer.param_groups, self.rates)
                    if group.get("lr") != rate]
@@ -241,17 +163,19 @@ class Replica:
         for group, current, _ in changed:
             group["lr"] = current
 
-    def export(self) -> bytes:
-        """Return what a worker needs, besides the vectors, to become a copy of this one."""
+    def export(self, vectors: Any) -> bytes:
+        """Return what a worker needs to become a copy of this one. adopt() returns the `vectors`."""
         file = io.BytesIO()
-        torch.save([[self.optimizer.state.get(p, {}) for p in self.trained], self.statistics(), self.rates], file)
+        torch.save([[self.optimizer.state.get(p, {}) for p in self.trained], self.statistics(), self.rates, vectors], file)
         return file.getvalue()
 
-    def adopt(self, exported: bytes) -> None:
-        devices = {f"cuda:{k}": str(self.trained[0].device) for k in range(torch.cuda.device_count())}
-        states, statistics, self.rates = torch.load(io.BytesIO(exported), map_location=devices)
+    def adopt(self, exported: bytes) -> Any:
+        states, statistics, self.rates, vectors = torch.load(
+            io.BytesIO(exported), map_location=lambda storage, saved_on: storage if saved_on == "cpu" else
+            torch.serialization.default_restore_location(storage, str(self.device)))
         self.optimizer.state.update(zip(self.trained, states))
         assign(self.statistics(), statistics)
+        return vectors
 
     # ---- the average model: a list of the trained parameters, followed by the statistics ----
 

@@ -18,7 +18,7 @@ from torch.optim import Optimizer
 from . import Error, PeerLost, Timeout, _backend, _checkpoint, _ddp, _job, _sharded, _training, _turns
 from ._checkpoint import loaded
 from ._patch import around
-from ._replica import Replica, checksum, optimized
+from ._replica import Replica, optimized
 from ._training import Training
 from ._update import Closure
 
@@ -74,7 +74,7 @@ class _Orphans:
     """DDP's parameters that no optimizer has. No method exchanges them, so they must not learn."""
 
     def __init__(self) -> None:
-        self._sums: Dict[int, int] = {}
+        self._sums: Dict[int, torch.Tensor] = {}
         self._with_gradient: Set[int] = set()
 
     def check(self) -> None:
@@ -85,7 +85,9 @@ class _Orphans:
                     continue
                 if id(p) not in self._sums:
                     p.register_hook(functools.partial(lambda key, _: self._with_gradient.add(key), id(p)))
-                if self._sums.setdefault(id(p), checksum(p)) != checksum(p) and id(p) in self._with_gradient:
+                total = p.detach().reshape(-1).view(torch.int16).sum(dtype=torch.int16)  # a checksum on the device
+                first = self._sums.setdefault(id(p), total)
+                if id(p) in self._with_gradient and first != total:
                     raise Error(f"{claim.spec}: {name} learns without an optimizer, so the workers would drift apart: "
                                 "update it by a torch.optim.Optimizer")
 

@@ -15,8 +15,8 @@ from torch import Tensor
 
 import chorale
 
-from . import (Error, Mismatch, Timeout, _collectives, _dcp, _ddp, _exit, _job, _library, _outputs, _plugin, _record, _sharded,
-               _turns)
+from . import (Error, Mismatch, Timeout, _carrier, _collectives, _dcp, _ddp, _exit, _job, _library, _outputs, _plugin, _record,
+               _sharded, _turns)
 from ._engines import Catalogue, Engine
 from ._patch import around
 from ._replica import Replica, checksum, clones, flatten, unflatten
@@ -39,6 +39,7 @@ class Training:
         self.steps, self.finished, self.failed, self.began = 0, False, False, False
         self.evaluations: Dict[int, float] = {}
         self.engine: Optional[Engine] = None
+        self.carrier: Optional[str] = None  # the script's own choice
         self.at_next_step: List[Callable[[], None]] = []
         self.last_state: Optional[Dict[str, Any]] = None
         self.after_next_pass: List[Callable[[], None]] = []
@@ -76,12 +77,16 @@ class Training:
                 self.engine = Engine(self.replica)
             elif _job.python_file(self.spec):
                 self.replica.check(self.spec)
-                self.engine = _plugin.Plugin(self.replica, self.group, self.spec, _job.spacing(self.ranks))
+                self.engine = _plugin.Plugin(self.replica, self.group, self.spec, _job.spacing(self.ranks), self._backend())
             else:
                 self.replica.check(self.spec)
                 self.engine = Catalogue(self.replica, self.group, self.spec, self.length or _job.settings.length,
-                                        self._step_ended)
+                                        self._step_ended, self._backend())
         return self.engine
+
+    def _backend(self) -> Optional[_carrier.Backend]:
+        device = self.replica.device
+        return _carrier.Backend(self.ranks, device) if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier) else None
 
     def close(self) -> None:
         if self.engine:
@@ -110,7 +115,7 @@ class Training:
         if engine.is_plain:
             with _turns.Loop(None, [1], method=spec, wire=_job.chosen_wire(), workers=len(self.ranks)) as loop:
                 engine.name, engine.wire = loop.facts.method, loop.facts.wire
-        start = checksum(*self.replica.values)
+        start = checksum(*self.replica.values) if _record.current.simulates else 0
         _record.current.opened(self.number, name=engine.name, wire=engine.wire, clock=engine.clock, start=start,
                                sizes=self.replica.sizes, replicas=len(self.ranks), spacing=_job.spacing(self.ranks),
                                meetings=engine.meetings, declared=self.length, first_step=self.steps - self.inherited,
@@ -118,10 +123,12 @@ class Training:
         if len(unfinished) > 1 or self.inherited:
             return
         if any(p.is_cuda for p in self.replica.trained):
-            _job.warn("methods have never been tested with CUDA parameters: each step copies them through host memory: "
+            _job.warn("methods have never been tested with CUDA parameters: " +
+                      "each exchange copies them through host memory: " * bool(engine.group and not engine.backend) +
                       "compare a short run with the CPU" + ", and give --pass" * _record.current.simulates)
         if _job.place()[0] == 0 and not _record.current.simulates:
             transport = f", {self.group.description}" if engine.group else ""
+            transport = ", carrier=torch" * bool(engine.backend) + transport
             each = f" replicas of {_job.replica_size()}" if _job.replica_size() > 1 else ""
             sys.stderr.write(f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n")
 

@@ -3,13 +3,17 @@ import ctypes
 import functools
 import itertools
 import types
-from ctypes import POINTER, c_char_p, c_double, c_int, c_size_t, c_uint64, c_void_p
+from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint, c_uint64, c_void_p
 from typing import Any, List, Optional, Sequence, Tuple
 
 import chorale
 from . import _library
 
-PASS, UPDATE, JOIN, STEP_END, OVER = range(5)
+PASS, UPDATE, JOIN, STEP_END, OVER, ACTS = range(6)
+PARAMETERS, GRADIENT, MOMENTUM, SQUARES, OWN = range(5)
+ACT_UPDATE, ACT_COMBINE, ACT_EXCHANGE = range(1, 4)
+BY_LIBRARY, BY_ALLREDUCE, BY_MESSAGES = range(3)
+STATE_VECTORS = 64
 
 
 def _named(kind: Any, names: str) -> list:
@@ -26,7 +30,8 @@ class Facts(ctypes.Structure):
     _fields_ = [*_named(c_char_p, "method wire platform meetings"), *_named(c_size_t, "count state_bytes"),
                 *_named(c_uint64, "steps schedules"),
                 *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd"),
-                *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p)]
+                *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p),
+                *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum")]
 
 
 class Turn(ctypes.Structure):
@@ -39,10 +44,31 @@ class Call(ctypes.Structure):
                 ("count", c_size_t), ("turn", c_uint64), *_named(c_int, "compressed workers spacing")]
 
 
+class Act(ctypes.Structure):
+    _fields_ = [*_named(c_int, "kind vector"), ("name", c_char_p), ("terms", c_int), ("term", c_int * 4),
+                ("factor", c_float * 4), *_named(c_size_t, "offset count"), *_named(c_int, "sent carrier averages early")]
+
+    @property
+    def reads(self) -> List[int]:
+        return self.term[:self.terms]
+
+
+class Message(ctypes.Structure):
+    _fields_ = [*_named(c_int, "round sends peer"), *_named(c_size_t, "offset count"), *_named(c_float, "own weight divisor")]
+
+
+_OnMessage = ctypes.CFUNCTYPE(None, c_void_p, POINTER(Message))
 _FUNCTIONS = {  # The result comes first, then the arguments.
     "method_name": (c_char_p, c_size_t),
     "platform_name": (c_char_p, c_size_t),
     "method_open": (c_int, c_void_p, POINTER(Options), POINTER(c_void_p)),
+    "method_open_acts": (c_int, c_void_p, POINTER(Options), POINTER(c_void_p)),
+    "method_acts": (c_int, c_void_p, POINTER(POINTER(Act)), POINTER(c_size_t)),
+    "method_exchange": (c_int, c_void_p, c_size_t, c_void_p, c_void_p, POINTER(c_void_p)),
+    "method_messages": (c_int, c_void_p, c_size_t, _OnMessage, c_void_p),
+    "method_is_alive": (c_int, c_void_p, c_int),
+    "messages": (c_int, c_void_p, c_char_p, c_uint64, c_size_t, _OnMessage, c_void_p),
+    "wait": (c_int, c_void_p, c_double),
     "method_close": (None, c_void_p),
     "method_describe": (POINTER(Facts), c_void_p),
     "method_stability": (c_int, c_void_p, c_double, c_double, c_int, POINTER(c_char_p)),
@@ -53,7 +79,6 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "method_save": (c_int, c_void_p, c_int, c_void_p),
     "method_load": (c_int, c_void_p, c_int, c_void_p, c_size_t),
     "method_load_copy": (c_int, c_void_p, c_int, c_void_p, c_size_t),
-    "method_assign": (c_int, c_void_p, c_void_p),
     "method_times_with": (c_int, c_void_p, c_int, POINTER(Call), c_size_t, POINTER(c_double), POINTER(c_double)),
     "place": (c_int, c_void_p, c_int),
 }
@@ -75,15 +100,27 @@ def place(group: chorale.Group, node_workers: int) -> None:
     chorale._check(_function("place")(group._handle, node_workers))
 
 
+def _messages(function: Any, *arguments: Any) -> List[Message]:
+    found: List[Message] = []
+    chorale._check(function(*arguments, _OnMessage(lambda _, each: found.append(Message.from_buffer_copy(each[0]))), None))
+    return found
+
+
+def messages(group: chorale.Group, graph: Optional[str], step: int, count: int) -> List[Message]:
+    return _messages(_function("messages"), group._handle, chorale._encode(graph), step, count)
+
+
 class Loop:
     """An open chorale_method. `options` are fields of chorale_method_options. Vectors are passed as addresses."""
 
-    def __init__(self, group: Optional[chorale.Group], sizes: Sequence[int], seed: int = 1, **options: Any) -> None:
+    def __init__(self, group: Optional[chorale.Group], sizes: Sequence[int], seed: int = 1, lists_acts: bool = False,
+                 **options: Any) -> None:
         given = {key: value.encode() if isinstance(value, str) else value for key, value in options.items() if value}
         request = Options(ctypes.sizeof(Options), tensor_sizes=(c_size_t * len(sizes))(*sizes), tensors=len(sizes),
                           seed=seed, **given)
-        self._handle = c_void_p()
-        chorale._check(_function("method_open")(group and group._handle, request, self._handle))
+        self._handle, self._works = c_void_p(), {}
+        opens = _function("method_open_acts" if lists_acts else "method_open")
+        chorale._check(opens(group and group._handle, request, self._handle))
         self._read_facts()
 
     def _read_facts(self) -> None:
@@ -99,6 +136,9 @@ class Loop:
 
     def close(self) -> None:
         handle, self._handle = self._handle, None
+        for work in self._works:  # The group keeps the cause if an exchange fails here.
+            _function("wait")(work, 0)
+        self._works.clear()
         _function("method_close")(handle)
 
     def instability(self, rate: float, momentum: float, nesterov: bool = False) -> str:
@@ -112,6 +152,30 @@ class Loop:
         chorale._check(self._call("next", rate, turn))
         return turn
 
+    def acts(self) -> List[Act]:
+        first, count = POINTER(Act)(), c_size_t()
+        chorale._check(self._call("acts", first, count))
+        return [Act.from_buffer_copy(act) for act in first[:count.value]]
+
+    def messages(self, index: int) -> List[Message]:
+        return _messages(self._call, "messages", index)
+
+    def exchange(self, index: int, vector: Any, sent: Any) -> Optional[int]:
+        """Start an exchange of tensors, which stay alive until the result has gone to wait()."""
+        work = c_void_p()
+        chorale._check(self._call("exchange", index, vector.data_ptr(), None if sent is None else sent.data_ptr(), work))
+        if work.value:
+            self._works[work.value] = vector, sent
+        return work.value
+
+    def wait(self, work: Optional[int]) -> None:
+        tensors = self._works.pop(work, None)
+        if tensors:
+            chorale._check(_function("wait")(work, 0))
+
+    def is_alive(self, rank: int) -> bool:
+        return bool(self._call("is_alive", rank))
+
     def finish(self) -> None:
         chorale._check(self._call("finish"))
 
@@ -124,9 +188,6 @@ class Loop:
 
     def save(self, rank: int, address: int) -> None:
         chorale._check(self._call("save", rank, address))
-
-    def assign(self, address: int) -> None:
-        chorale._check(self._call("assign", address))
 
     def load(self, rank: int, address: int, size: int, copy: bool = False) -> None:
         chorale._check(self._call("load_copy" if copy else "load", rank, address, size))

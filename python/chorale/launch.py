@@ -31,12 +31,12 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     code = 2
     try:
         options = _parse(argv)
-        _command.check_script(options, "method wire meetings replica shared-model")
+        _command.check_script(options, "method wire meetings replica shared-model carrier")
         _command.require("torch")
         from . import _job, _plugin, _takeover
         _job.settings = _job.Settings(_job.absolute(options.method), options.wire, options.seed, options.steps,
                                       options.meetings and os.path.abspath(options.meetings),
-                                      replica=options.replica, shared_model=options.shared_model)
+                                      replica=options.replica, shared_model=options.shared_model, carrier=options.carrier)
         if _job.python_file(options.method):
             _plugin.read(_job.absolute(options.method))
         _job.stored_meetings()

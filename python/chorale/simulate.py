@@ -184,7 +184,7 @@ class _Study:
         with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
             settings = _job.Settings(_job.absolute(task.method), options.wire, options.seed, options.steps,
                                      node_workers=loop.facts.node_workers, length=self.length, replica=options.replica,
-                                     shared_model=options.shared_model)
+                                     shared_model=options.shared_model, carrier=options.carrier)
         # The script may change its folder.
         settings.platform = os.path.abspath(platform) if os.path.isfile(platform) else platform
         if task.asynchronous:

@@ -1,0 +1,270 @@
+"""Where a method runs: on the model's own tensors, with libchorale or torch's backend as the carrier."""
+import copy
+import ctypes
+import functools
+import importlib.util
+import os
+import tempfile
+import unittest
+from unittest import mock
+
+import oracle
+import torch
+import torch.distributed as dist
+from launchers import launched, simulated
+from support import Job, expect, init, on_workers
+from test_method import SGD, assert_close, scalar
+from test_takeover import EXAMPLES, expected, loop, needs_fsdp2, script, sharded
+from torch import nn
+from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_flatten
+
+import chorale
+from chorale import _ddp, _job, _turns
+from chorale.torch import Method
+
+SIZES, STEPS, RATE = [6, 1, 11, 5], 7, 0.125
+SETTINGS = {"local": ":period=3,momentum=mean", "slowmo": ":period=3", "diloco": ":period=3", "noloco": ":period=3",
+            "sgp": ":graph=one-way-ring"}
+CATALOGUE = [name + SETTINGS.get(name, "") for name in _turns.names("method")]
+VARIANTS = ["diloco:period=4,fragments=2,late=3,keep=0.5", "diloco:period=2,fragments=2,stripes=2", "local:period=2,late=2",
+            "sgp:order=overlapped", "gossip:warmup=2,order=overlapped,final=mean", "choco:order=overlapped", "relay-sum-trees"]
+NAMED = ["diloco:period=3,inner=ring", "local:period=2,inner=all-pairs"]
+
+
+def gradient(flat, rank, step):
+    return flat - torch.arange(len(flat)).add(31 * step).mul(rank + 1.3).sin()
+
+
+def start():
+    return torch.arange(sum(SIZES)).cos()
+
+
+def by_turns(spec, wire):
+    """The library keeps the vectors. With powers of two as factors, this SGD has the bits of torch's."""
+    def view(address):
+        return torch.frombuffer((ctypes.c_float * sum(SIZES)).from_address(address), dtype=torch.float32)
+    group, first, own, models = _job.group(), start(), torch.zeros(sum(SIZES)), []
+    with _turns.Loop(group, SIZES, method=spec, wire=wire, start=first.data_ptr(), steps=STEPS) as turns:
+        while (turn := turns.next(RATE)).kind != _turns.OVER:
+            if turn.kind == _turns.PASS:
+                view(turn.gradient).copy_(gradient(view(turn.parameters), group.rank, turn.step))
+            elif turn.kind == _turns.UPDATE:
+                momentum = view(turn.momentum) if turn.momentum else own
+                view(turn.parameters).sub_(RATE * momentum.mul_(0.5).add_(view(turn.gradient)))
+            else:
+                models.append(view(turns.parameters(group.rank)).tolist())
+        turns.average(first.data_ptr())
+    return [*models, first.tolist()]
+
+
+def by_acts(spec, *carriers):
+    """With a second carrier, a new Method resumes after 4 steps."""
+    def build(carrier):
+        model = nn.ParameterList(nn.Parameter(part.clone()) for part in start().split(SIZES))
+        return model, Method(model, torch.optim.SGD(model.parameters(), RATE, momentum=0.5), spec, carrier=carrier)
+    (model, optimizer), models = build(carriers[0]), []
+    for step in range(STEPS):
+        if step == 4 and carriers[1:]:
+            state = copy.deepcopy(optimizer.state_dict())
+            optimizer.finish()
+            model, optimizer = build(carriers[1])
+            optimizer.load_state_dict(state)
+        for p, part in zip(model, gradient(torch.cat(list(model)).detach(), optimizer.rank, step).split(SIZES)):
+            p.grad = part
+        optimizer.step()
+        models.append(torch.cat(list(model)).tolist())
+    optimizer.finish()
+    return [*models, torch.cat(list(model)).tolist()]
+
+
+def compare(rank, size, cases, node_workers=0):
+    init("gloo")
+    _job.settings.node_workers = node_workers
+    _job.group()
+    for spec, wire in cases:
+        os.environ["CHORALE_WIRE"] = wire
+        right, case = by_turns(spec, wire), f"{spec} {wire}"
+        expect.assertEqual(by_acts(spec, "chorale"), right, case)
+        with mock.patch.object(_turns.Loop, "exchange", autospec=True, side_effect=_turns.Loop.exchange) as by_library:
+            found = by_acts(spec, "torch")
+        lossy = wire not in ("f32", "bf16") if wire else spec.startswith(("choco", "sparta"))
+        expect.assertEqual(by_library.called, lossy or spec in NAMED, case)
+        error = (torch.tensor(found) - torch.tensor(right)).abs().max()
+        expect.assertLessEqual(error, 0 if size == 2 else 1e-6, case)
+        if size == 2:
+            expect.assertEqual(by_acts(spec, "torch", "chorale"), right, case)
+    dist.barrier()
+
+
+class Bits(unittest.TestCase):
+    def test_both_carriers_agree_with_the_librarys_turns(self):
+        cases = [(spec, "") for spec in CATALOGUE + VARIANTS + NAMED] + [("choco", "f32"), ("sparta", "f32")]
+        cases += [(spec, "bf16") for spec in ("synchronous", VARIANTS[0], "gossip:graph=ring", VARIANTS[4], "choco")]
+        for size in 2, 3, 5:
+            Job(size, functools.partial(compare, cases=[*cases, ("diloco:period=3", "f16")]))
+
+    def test_gossip_between_unequal_nodes(self):
+        cases = [("gossip", ""), ("gossip:order=overlapped", "bf16"), ("d2", "")]
+        Job(5, functools.partial(compare, cases=cases, node_workers=2))
+
+
+class Scripts(unittest.TestCase):
+    def test_ddp_scripts_agree_with_an_independent_implementation(self):
+        """The script destroys its process group in the middle of DiLoCo's round, or during gossip's early exchange."""
+        run = launched(3, script, oracle.SPECS["diloco"], "--carrier=torch")
+        assert_close(run.results, expected("diloco"), 1e-5)
+        self.assertIn("carrier=torch", run.output)
+        runs = [simulated(2, script, "gossip:order=overlapped", f"--carrier={name}") for name in ("torch", "chorale")]
+        self.assertEqual(*((run.results, run.column("simulated_s"), run.column("bytes_per_worker")) for run in runs))
+
+    @needs_fsdp2
+    def test_each_shard_has_its_own_group(self):
+        work = functools.partial(sharded, replicas=2)
+        self.assertEqual(*(launched(4, work, "diloco:period=3", f"--carrier={name}").results for name in ("torch", "chorale")))
+
+    def test_methods_in_python(self):
+        source = """if True:
+            def step(worker):
+                mixed = worker.mix(worker.parameters, worker.steps, "one-way-ring")
+                worker.parameters = (worker.gather(mixed).median(0).values + worker.mean(mixed) + mixed) / 3"""
+
+        def without_library(rank, size):
+            with mock.patch.object(chorale.Group, "mix", None), mock.patch.object(_job, "allreduce", None):
+                return script(rank, size)
+        with tempfile.NamedTemporaryFile("w", suffix=".py") as file:
+            print(source, file=file, flush=True)
+            for spec, wire in (file.name, "f32"), (f"{EXAMPLES}/my_diloco.py:period=3", "bf16"):
+                assert_close(launched(3, without_library, spec, f"--wire={wire}", "--carrier=torch").results,
+                             launched(3, script, spec, f"--wire={wire}").results)
+
+    def test_plain_synchronous_training_is_left_to_ddp(self):
+        def work(rank, size):
+            with mock.patch.object(_job, "allreduce", side_effect=_job.allreduce) as by_library:
+                return loop(rank, size), by_library.called
+        for spec, named in ("synchronous", False), ("ring", True):
+            self.assertEqual(launched(2, work, spec, "--carrier=torch").results, [(-6, named)] * 2)
+
+    @on_workers(2)
+    def test_a_wrong_carrier_is_named(rank, size):
+        model = scalar()
+        with expect.assertRaisesRegex(chorale.Error, "use auto, chorale or torch"):
+            Method(model, SGD(model.parameters()), carrier="nccl")
+        os.environ["CHORALE_CARRIER"] = "torch"
+        with expect.assertRaisesRegex(chorale.Error, "no process group"):
+            Method(model, SGD(model.parameters()), carrier="chorale").step()
+
+
+class Checks(unittest.TestCase):
+    def test_a_value_that_is_not_finite_never_leaves_its_worker(self):
+        def work(rank, size):
+            model = scalar()
+            optimizer = Method(model, SGD(model.parameters()), "diloco:period=3")
+            try:
+                for step in range(3):
+                    model(torch.tensor([float("nan") if (rank, step) == (1, 1) else 1.0])).backward()
+                    optimizer.step()
+            except chorale.Error as error:
+                return str(error), bool(model.weight.isfinite())
+        for rank, (text, finite) in enumerate(Job(3, work).results):
+            self.assertIn('step 2: vector "delta" of rank 1 is not finite', text)
+            self.assertEqual(finite, rank != 1)
+
+    def test_changed_weights_count_and_diloco_warns_once(self):
+        def add(model):
+            model.module.weight.data.add_(10)
+        for carrier in "--carrier=torch", "--carrier=chorale":  # The updates are -1 and -2, and then 10 is added.
+            run = launched(2, functools.partial(loop, after=add, steps=3), "gossip:order=overlapped", carrier)
+            self.assertEqual(run.results, [26, 25])
+        run = launched(2, functools.partial(loop, after=add), "diloco:period=2,rate=1,momentum=0")
+        self.assertEqual((run.results, run.output.count("changes its weights")), ([34, 34], 1))
+
+    @on_workers(3)
+    def test_the_engine_knows_its_steps_and_its_shared_model(rank, size):
+        """Each step has a letter: U if it begins with the plain update, and a capital if the workers then agree."""
+        for spec, letters, shares in [("diloco:period=2", "uUuU", True), ("local:period=2,warmup=1", "XuUu", False),
+                                      ("gossip:graph=complete", "UUUU", False), ("gossip:order=overlapped", "xxxx", False),
+                                      ("sgp", "xxxx", False), ("diloco:period=2,inner=none", "uuuu", False)]:
+            model, found = scalar(), ""
+            optimizer = Method(model, SGD(model.parameters()), spec)
+            engine = optimizer._training.open()
+            for step in range(4):
+                model(torch.tensor([1.0 + rank])).backward()
+                letter = "u" if engine.updates_first(step) else "x"
+                optimizer.step()
+                found += letter.upper() if engine.agrees else letter
+            expect.assertEqual((found, engine.shared()), (letters, [model.weight] if shares else None), spec)
+            optimizer.finish()
+
+
+class Watch(TorchDispatchMode):
+    """Notes the calls of one step. Fake tensors have no values, so a read gets the answer of a healthy training."""
+
+    def __init__(self):
+        super().__init__()
+        self.devices, self.reads, self.exchanges, self.finite = set(), 0, 0, None
+
+    def __torch_dispatch__(self, function, _, arguments=(), named=None):
+        if function is torch.ops.aten._local_scalar_dense.default:
+            self.reads += 1
+            return self.finite
+        if function in (torch.ops.aten.aminmax.default, torch.ops.aten.any.default):
+            self.finite = function is torch.ops.aten.aminmax.default
+        result = function(*arguments, **(named or {}))
+        self.exchanges += str(function).startswith("c10d")
+        self.devices |= {each.device.type for each in tree_flatten((arguments, named, result))[0] if torch.is_tensor(each)}
+        return result
+
+
+class Placement(unittest.TestCase):
+    @unittest.skipUnless(importlib.util.find_spec("torch.distributed.tensor"), "this torch has no fake backend")
+    def test_a_billion_parameters_stay_on_their_device(self):
+        from torch._subclasses.fake_tensor import FakeTensorMode
+        from torch.testing._internal.distributed import fake_pg  # noqa: F401 (It registers the backend.)
+
+        def work(rank, size):
+            dist.init_process_group("fake", store=dist.FileStore(f"{os.environ['FOLDER']}/store", size), rank=rank,
+                                    world_size=size)
+            with FakeTensorMode(allow_non_fake_inputs=True), mock.patch("torch.cuda.get_device_capability", lambda _: (8, 0)):
+                model = nn.ParameterList(torch.empty(10**8, device="cuda") for _ in range(10))
+                # DDP itself needs a driver, so this stands in for its take-over.
+                _ddp.models[model] = _ddp.Claim(_job.settings.method, model, {id(p): p for p in model}, (0, 1), False)
+                model._join_config = mock.Mock(enable=False)
+                optimizer, steps = SGD(model.parameters()), []
+                for _ in range(5):
+                    for p in model:
+                        p.grad = torch.ones_like(p)
+                    with Watch() as watch:
+                        optimizer.step()
+                    steps.append((watch.devices, watch.exchanges > 0, watch.reads > 0))
+            for training in list(chorale._training.unfinished):
+                training.leave()
+            return steps
+        for spec, exchanges in ("diloco:period=3", [3]), ("gossip", [1, 2, 3, 4, 5]), (f"{EXAMPLES}/my_diloco.py:period=3", [3]):
+            for step, (devices, exchanged, read) in enumerate(launched(2, work, spec).results[1], 1):
+                self.assertEqual((devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step))
+                self.assertTrue(step in exchanges or not read, (spec, step))
+
+    def test_an_inner_step_copies_nothing(self):
+        class Copies(TorchDispatchMode):
+            elements = 0
+
+            def __torch_dispatch__(self, function, _, arguments=(), named=None):
+                result = function(*arguments, **(named or {}))
+                if any(name in str(function) for name in ("copy", "clone", "cat", "empty")):
+                    self.elements += result.numel()
+                return result
+
+        def work(rank, size):
+            init("gloo")
+            model = nn.parallel.DistributedDataParallel(nn.Linear(300, 300, bias=False))
+            optimizer, copied = torch.optim.SGD(model.parameters(), 0.01), []
+            for _ in range(8):
+                model(torch.ones(300)).sum().backward()
+                with Copies() as copies:
+                    optimizer.step()
+                copied.append(copies.elements / 300**2)
+            return copied
+        for spec in "diloco:period=8", "local:period=8":
+            *inner, outer = launched(2, work, spec).results[0][1:]
+            self.assertTrue(max(inner) < 0.02 and outer >= 1, (spec, inner, outer))
