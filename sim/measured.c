@@ -16,28 +16,6 @@
     }
 enum { POINTS_PER_LINE = 7 };
 
-const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
-                                                            "mpi",
-                                                            "nccl:algo=ring",
-                                                            "nccl:algo=tree",
-                                                            "nccl:algo=collnetdirect",
-                                                            "nccl:algo=collnetchain",
-                                                            "nccl:algo=nvls",
-                                                            "nccl:algo=nvlstree"};
-
-const char *measured_library(const char *name)
-{
-    const int index = name_find(name, measured_libraries, MEASURED_LIBRARIES);
-    return index >= 0 ? measured_libraries[index] : NULL;
-}
-
-const char *measured_forced(const char *algo)
-{
-    char name[40];
-    (void)snprintf(name, sizeof name, "nccl:algo=%s", algo);
-    return measured_library(name) != NULL ? measured_library(name) : measured_libraries[0];
-}
-
 static enum status read_library(const struct lines *lines, struct measured *measured)
 {
     struct field fields[] = {COUNT_FIELD("nodes"), COUNT_FIELD("workers")};

@@ -7,13 +7,9 @@
 
 #include "base/lines.h"
 #include "base/text.h"
+#include "sim/logs/measurements.h"
 
-enum { CURVE_POINTS = 48, CURVES_MOST = 16, MEASURED_LIBRARIES = 8 };
-
-/* The specs that can have curves: "nccl", "mpi", and those such as "nccl:algo=ring" for runs that set NCCL_ALGO. */
-extern const char *const measured_libraries[MEASURED_LIBRARIES];
-const char *measured_library(const char *name); /* the entry of which `name` is a spelling, or NULL */
-const char *measured_forced(const char *algo);  /* the entry for a value of NCCL_ALGO; "nccl" if it has none */
+enum { CURVE_POINTS = 48, CURVES_MOST = 16 };
 
 /* A library's allreduce on one number of nodes. Sizes rise, and times do not fall. */
 struct library_curve {

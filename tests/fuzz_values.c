@@ -1,7 +1,7 @@
 /* fuzz_values.c - fuzzes the readers of units, names, lists, specs and users' text files.
  *
  * Every refusal needs a message, and what is accepted and written must read back. Use --seconds=300 for a longer run.
- * --logs fuzzes only the readers of benchmarks' logs.
+ * --logs fuzzes only the readers of benchmarks' logs, and the fit of their rows.
  * Inputs depend only on the seed and their number, so --from=N --count=1 prints and repeats one of them. */
 #define _GNU_SOURCE /* memfd_create */
 #include <stdio.h>

@@ -13,6 +13,28 @@
 #define SECONDS_LEAST 1e-9
 #define SECONDS_MOST 1e6
 
+const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
+                                                            "mpi",
+                                                            "nccl:algo=ring",
+                                                            "nccl:algo=tree",
+                                                            "nccl:algo=collnetdirect",
+                                                            "nccl:algo=collnetchain",
+                                                            "nccl:algo=nvls",
+                                                            "nccl:algo=nvlstree"};
+
+const char *measured_library(const char *name)
+{
+    const int index = name_find(name, measured_libraries, MEASURED_LIBRARIES);
+    return index >= 0 ? measured_libraries[index] : NULL;
+}
+
+const char *measured_forced(const char *algo)
+{
+    char name[40];
+    (void)snprintf(name, sizeof name, "nccl:algo=%s", algo);
+    return measured_library(name) != NULL ? measured_library(name) : measured_libraries[0];
+}
+
 static const char *const skip_reasons[SKIPS] = {
     [SKIP_OTHER] = "of other collectives or benchmarks",
     [SKIP_UNTITLED] = "without a title that names an allreduce, such as \"# OSU MPI Allreduce Latency Test\"",

@@ -11,7 +11,12 @@
 #include "base/status.h"
 #include "base/text.h"
 
-enum { MEASURED_WORKERS_MOST = 1 << 20 };
+enum { MEASURED_WORKERS_MOST = 1 << 20, MEASURED_LIBRARIES = 8 };
+
+/* The specs that stand for a library's times: "nccl", "mpi", and those such as "nccl:algo=ring" for runs that set NCCL_ALGO. */
+extern const char *const measured_libraries[MEASURED_LIBRARIES];
+const char *measured_library(const char *name); /* the entry of which `name` is a spelling, or NULL */
+const char *measured_forced(const char *algo);  /* the entry for a value of NCCL_ALGO; "nccl" if it has none */
 
 /* The reasons to skip a row. */
 enum skip {

@@ -15,7 +15,6 @@
 #include "base/memory.h"
 #include "base/names.h"
 #include "sim/logs/readers.h"
-#include "sim/measured.h"
 
 #define PRINTED 0.0051 /* the rounding error of a bandwidth with two decimals, in GB/s */
 

@@ -8,7 +8,6 @@
 #include "base/formats/records.h"
 #include "base/names.h"
 #include "sim/logs/readers.h"
-#include "sim/measured.h"
 
 static double parse_as(const char *word, const char *dimension)
 {
