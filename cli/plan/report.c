@@ -58,7 +58,8 @@ static int add_table(const struct planning *planning, const struct candidates *l
 void planning_changes(const struct planning *planning, struct text *text)
 {
     const struct advice *advice = &planning->advice;
-    const double today_s = advice->today.result.step_s > 0 ? advice->today.result.step_s : (double)INFINITY;
+    const double today_s =
+        advice->today.result.step_s > 0 ? advice->today.result.step_s : 2 * advice->exact.row->result.step_s;
     if (add_table(planning, &advice->exact, today_s / (1 + ADVICE_LEAST_GAIN),
                   "Changes that keep training exact:\n   step ms  efficiency     gain        how\n", text) == 0)
         text_add(text, "No simulated change that keeps training exact gains 1 %.\n");
@@ -141,6 +142,8 @@ static void add_notes(const struct planning *planning, struct text *text)
                  "# Reductions on a GPU are not charged the platform's cost, unless you pass --reduce-on=platform.\n");
     if (launches && planning->model.gpu)
         text_add(text, "# chorale.launch reduces on the host. Its copies from and to a GPU are not simulated.\n");
+    if (planning->layout.sites > 0)
+        text_add(text, "# Real workers learn their sites from CHORALE_PLATFORM or CHORALE_SITE.\n");
     if (planning->model.shards > 1)
         text_add(text, "# Each worker is assumed to exchange its shard in parts of 25 MiB.\n");
     workload_assumptions(&planning->model, text);

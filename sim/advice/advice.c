@@ -8,24 +8,25 @@
 
 #include "algos/plan/bucket.h"
 #include "base/memory.h"
+#include "sim/invent/invent.h"
 #include "sim/nccl_mpi.h"
 
 /* Work is counted in simulated events, so that the advice does not depend on the machine's speed. */
 #define EVENTS_MOST 4.6e6 /* All exact candidates share this budget. */
 #define EVENTS_OTHERS 2e6 /* This extra budget pays for the first simulation of each algorithm that is no baseline. */
 #define EVENTS_ONE 2.5e6  /* A candidate is skipped if it is expected to need more. */
-#define EVENTS_METHOD 3e6 /* On many workers, each inexact method has this budget. */
-#define EVENTS_QUICK 4e6  /* This budget replaces EVENTS_MOST for quick advice. */
-#define EVENTS_TODAY 2e7  /* DDP's defaults have this budget. */
-#define EVENTS_FREE 1e5   /* Such small work is done even when the budget is spent. */
-#define EVENTS_COSTLY 1e6 /* Work above this is costly. Once started, a simulation may always use this much. */
+#define EVENTS_METHODS 4.5e6 /* On many workers, the inexact methods share this budget. */
+#define EVENTS_LIMIT 8e6     /* On many workers, the simulations without each cost share this budget. */
+#define EVENTS_QUICK 4e6     /* This budget replaces EVENTS_MOST for quick advice. */
+#define EVENTS_TODAY 1e7     /* On few workers, DDP's defaults have this budget. */
+#define EVENTS_FREE 1e5      /* Such small work is done even when the budget is spent. */
+#define EVENTS_COSTLY 1e6    /* Work above this is costly. Once started, a simulation may always use this much. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
 #define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */
 #define SMALL_WORK 2e4        /* An algorithm with at most this many segments is simulated with every bucket size. */
 #define MODEL_ERROR 0.07      /* The ratio of two schedules' times on the same links has this relative error. */
 #define INVENTED 1.1          /* An invented schedule takes about this multiple of the bound. */
-#define INVENT_WORKERS_MOST 128
 #define CLEAR_LEAD 0.95
 #define HOPELESS 2.0           /* A candidate is skipped if its estimate exceeds this multiple of the best step time. */
 enum { OTHER_ALGORITHMS = 4 }; /* This many algorithms are simulated besides the baselines. */
@@ -214,35 +215,47 @@ static enum status simulate_today(const struct advice_request *request, struct a
             return STATUS_OK;
         }
     }
-    TRY(run(candidate_request(request, today), today, &(double){EVENTS_TODAY}));
+    TRY(run(candidate_request(request, today), today, &(double){today->steps > 0 ? EVENTS_COSTLY : EVENTS_TODAY}));
     const bool measured = today->result.library == NULL || nccl_mpi_is_measured(platform, spec);
     struct candidate row = *today;
     row.ddp = today->result.library != NULL || (request->script && platform->measured.schedules.nodes == 0);
     return today->result.step_s > 0 && measured ? append(&advice->exact, &row) : STATUS_OK;
 }
 
+static enum status run_without(const struct advice_request *request, enum cost cost, struct candidate *row,
+                               double *left)
+{
+    struct sim_train_request train = candidate_request(request, row);
+    struct platform platform = *train.network.platform;
+    struct profile profile = *train.profile;
+    train.network.platform = &platform;
+    train.profile = &profile;
+    if (!cost_remove(cost, train.network.layout, &platform, &profile))
+        return STATUS_OK;
+    const bool affordable = (double)row->result.totals.events <= *left;
+    row->result.step_s = 0;
+    return affordable ? run(train, row, left) : STATUS_OK;
+}
+
 static enum status find_limit(const struct advice_request *request, struct advice *advice)
 {
+    static const enum cost order[COSTS] = {COST_BANDWIDTH, COST_INTRA, COST_LATENCY, COST_REDUCTION, COST_LATENESS};
     const struct candidate *best = advice->exact.row;
-    const struct sim_train_request whole = candidate_request(request, best);
-    double most = 0;
+    double most = 0, left = request->train.workers >= MANY_WORKERS ? EVENTS_LIMIT : (double)INFINITY;
     advice->limit = COSTS;
-    for (enum cost cost = 0; cost < COSTS; cost++) {
-        struct sim_train_request train = whole;
-        struct platform platform = *whole.network.platform;
-        struct profile profile = *whole.profile;
+    for (const enum cost *cost = order; cost < order + COSTS; cost++) {
         struct candidate without = *best;
-        train.network.platform = &platform;
-        train.profile = &profile;
-        if (cost_remove(cost, whole.network.layout, &platform, &profile))
-            TRY(run(train, &without, &(double){EVENTS_TODAY + (double)best->result.totals.events}));
-        advice->gain[cost] = without.result.step_s > 0 ? best->result.step_s / without.result.step_s - 1 : (double)NAN;
-        if (advice->gain[cost] > most && best->result.efficiency < ADVICE_NEAR_IDEAL) {
-            most = advice->gain[cost];
-            advice->limit = cost;
+        TRY(run_without(request, *cost, &without, &left));
+        const double gain = without.result.step_s > 0 ? best->result.step_s / without.result.step_s - 1 : (double)NAN;
+        advice->gain[*cost] = gain;
+        if (isnan(gain))
+            text_addf(&advice->untried, "too long to simulate here: the best way without its %s\n", cost_names[*cost]);
+        if (gain > most && best->result.efficiency < ADVICE_NEAR_IDEAL) {
+            most = gain;
+            advice->limit = *cost;
         }
     }
-    return STATUS_OK;
+    return text_check(&advice->untried);
 }
 
 /* Inventing pays only on unequal networks. On others, its gains vanish once a message has a cost. */
@@ -345,29 +358,31 @@ static struct candidate candidate_of(const struct advice_request *request, const
     made.derived = nccl_mpi_derives(train->network.platform);
     if (!way->inner && train->workers >= MANY_WORKERS && segment > train->network.segment && train->network.segment > 0)
         made.segment = segment; /* Long segments hardly change the time of a mixing. */
+    const struct layout *layout = train->network.layout;
+    const bool over_sites = !way->inner && layout->sites > 0 && layout->sites < layout->workers;
     (void)snprintf(made.spec, sizeof made.spec,
-                   !way->inner                        ? "%.32s%.0s"
+                   !way->inner                        ? "%.64s%.0s"
                    : strchr(inner->spec, ':') != NULL ? "%.32sinner=[%.100s]"
                                                       : "%.32sinner=%.100s",
-                   way->method, inner->spec);
+                   over_sites ? "gossip:graph=[one-peer-exponential:over=sites]" : way->method, inner->spec);
     return made;
 }
 
 /* On many workers, the work is limited. A method that exceeds it gets a second try with a cheaper algorithm. */
-static enum status simulate_way(const struct advice_request *request, const struct way *way, struct advice *advice)
+static enum status simulate_way(const struct advice_request *request, const struct way *way, struct advice *advice,
+                                double *left)
 {
     const struct candidate *best = advice->exact.row, *cheap = affordable(&advice->exact, EVENTS_COSTLY / 4);
     const struct candidate *inner = way->method != NULL ? affordable(&advice->exact, EVENTS_ONE / 2) : best;
-    const double most = request->train.workers >= MANY_WORKERS ? fmax(EVENTS_METHOD, (double)best->result.totals.events)
-                                                               : (double)INFINITY;
     const struct candidate made = candidate_of(request, way, inner);
     const size_t before = advice->inexact.count;
-    double left = most;
-    TRY(simulate(request, made, &advice->inexact, &left));
-    if (advice->inexact.count > before || left > 0)
+    double own = *left + (double)best->result.totals.events; /* The winner's other wire format needs about as much. */
+    if (*left > 0 || (way->inner && (double)inner->result.totals.events <= EVENTS_FREE))
+        TRY(simulate(request, made, &advice->inexact, way->method != NULL ? left : &own));
+    if (advice->inexact.count > before || (*left > 0 && own > 0))
         return STATUS_OK;
     if (way->inner && cheap != inner)
-        TRY(simulate(request, candidate_of(request, way, cheap), &advice->inexact, &(double){most}));
+        TRY(simulate(request, candidate_of(request, way, cheap), &advice->inexact, left));
     if (advice->inexact.count == before)
         text_addf(&advice->untried, "too long to simulate here: %s --wire=%s; use chorale sim train\n", made.spec,
                   made.wire);
@@ -377,12 +392,13 @@ static enum status simulate_way(const struct advice_request *request, const stru
 enum status advice_inexact(const struct advice_request *request, struct advice *advice)
 {
     static const struct way ways[] = {{NULL, false, "bf16", 1},
-                                      {"double-buffered:", true, "f32", 0},
-                                      {"double-buffered:", true, "bf16", 0},
-                                      {"local:period=8,", true, "f32", 10},
                                       {"diloco:period=50,", true, "f32", 52},
                                       {"gossip", false, "f32", 0},
-                                      {"gossip", false, "bf16", 0}};
+                                      {"gossip", false, "bf16", 0},
+                                      {"local:period=8,", true, "f32", 10},
+                                      {"double-buffered:", true, "f32", 0},
+                                      {"double-buffered:", true, "bf16", 0}};
+    double left = request->train.workers >= MANY_WORKERS ? EVENTS_METHODS : (double)INFINITY;
     const struct candidate *best = &advice->exact.row[0];
     /* A method that needs more events is not simulated again with bf16. */
     const double variant_most = request->train.workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
@@ -396,7 +412,7 @@ enum status advice_inexact(const struct advice_request *request, struct advice *
         if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > variant_most &&
             (ways[k].method != NULL || best->result.efficiency >= ADVICE_NEAR_IDEAL))
             continue;
-        TRY(simulate_way(request, &ways[k], advice));
+        TRY(simulate_way(request, &ways[k], advice, &left));
     }
     for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {
         row->extra_steps = best->result.step_s / row->result.step_s - 1;

@@ -70,5 +70,6 @@ enum status costs_of_shard(int shards, struct layout *layout, struct platform *p
     platform->site_nodes /= span;
     platform->measured.side_by_side = replicas > per_node / sharing ? sharing : 1;
     layout_release(layout);
-    return layout_groups(replicas, per_node / sharing, layout);
+    TRY(layout_groups(replicas, per_node / sharing, layout));
+    return platform_place(platform, layout);
 }

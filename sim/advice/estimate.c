@@ -24,7 +24,7 @@ static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,     1 << 2
 static const char *const usual[] = {"ring", "recursive-halving-doubling", "hierarchical", "double-binary-tree"};
 static const char *const two_levels[] = {"hierarchical:inter=recursive-halving-doubling",
                                          "hierarchical:inter=double-binary-tree",
-                                         "hierarchical:inter=recursive-doubling"};
+                                         "hierarchical:inter=recursive-doubling", "hierarchical:inter=all-pairs"};
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 
 /* The closed form of one exchange. */
@@ -67,14 +67,10 @@ static enum status estimate_step(const struct sim_train_request *request, bool l
 static enum status add_far(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
 {
     const struct platform *platform = network->platform;
-    struct layout sites;
+    const struct layout sites = layout_sites_as_nodes(network->layout);
     double more_s = 0;
-    if (platform->site_nodes == 0)
+    if (sites.nodes == 0 || unequal_any(&platform->unequal))
         return STATUS_OK;
-    TRY(layout_copy(network->layout, &sites));
-    sites.nodes = site_of(network, sites.nodes - 1) + 1;
-    for (int r = 0; r < sites.workers; r++)
-        sites.node_of[r] = site_of(network, sites.node_of[r]);
     const struct cost_model near = {.latency_s = latency ? platform->inter.latency_s : 0,
                                     .seconds_per_byte = latency ? 0 : platform->inter.seconds_per_byte};
     const struct cost_model far = {.latency_s = latency ? platform->far.latency_s : 0,
@@ -82,7 +78,6 @@ static enum status add_far(const struct sim_request *network, const struct shape
     const double crossings = 2 * fmax(sites.nodes, log2(sites.workers));
     const enum status status = costs_between_nodes(shape, &sites, &near, &far, PROBE * sizeof(float), &more_s);
     *seconds += latency ? fmin(more_s, crossings * fmax(0, far.latency_s - near.latency_s)) : more_s;
-    layout_release(&sites);
     return status;
 }
 
@@ -257,7 +252,8 @@ done:
 enum status candidates_list(const struct advice_request *request, struct candidates *list)
 {
     const struct layout *layout = request->train.network.layout;
-    const bool levels = layout->nodes > 1 && layout->nodes < layout->workers;
+    const bool levels = (layout->nodes > 1 && layout->nodes < layout->workers) ||
+                        (layout->sites > 0 && layout->sites < layout->workers);
     size_t count;
     for (size_t i = 0; i < MEASURED_LIBRARIES; i++) {
         struct candidate made = {.wire = "f32", .baseline = true, .ddp = true};

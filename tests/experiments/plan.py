@@ -169,6 +169,31 @@ class Models(Case):
         self.assertAlmostEqual(ring["bound_us"] / (1.6 * 32 * MIB / 1180), 1, delta=0.01)
 
 
+class Unequal(Case):
+    def test_no_algorithm_or_bucket_clearly_beats_the_winner(self):
+        self.write("model.txt", "model m parameters=2000000\ndevice cpu\nstep fixed=5ms per_image=0s backward=0.667\n")
+        for platform in "wan-1g -n 12", "slow-node -n 7", "aws-regions -n 9":
+            words = f"--profile=model.txt --platform={platform}"
+            best_ms = self.json(f"plan {words}")["exact"][0]["step_ms"]
+            for bucket in "1M", "4M", "all":
+                rows = self.json(f"sim train {words} --bucket={bucket} --allreduce=ring,rhd,dbt,all-pairs,chain,hierarchical")["rows"]
+                self.assertLess(best_ms, 1.02 * min(row["step_ms"] for row in rows if not row["refused"]), (platform, bucket))
+
+    def test_gossip_follows_the_sites(self):
+        words = "--platform=wan-1g -n 16 --parameters=5M --step=10ms"
+        gossip = next(row for row in self.json(f"plan {words}")["inexact"] if row["allreduce"].startswith("gossip") and row["wire"] == "f32")
+        self.assertLess(gossip["step_ms"], 0.6 * self.json(f"sim train {words} --allreduce=gossip --bucket=all")["step_ms"])
+
+    def test_inventing_is_suggested_only_where_it_pays(self):
+        words = "plan -n 8 --parameters=8M --reduce-on=gpu --platform"
+        for useless in "ethernet-10g --step=1ms", "slow-node --step=1s":
+            self.assertNotIn("chorale invent", self.text(f"{words}={useless}"))
+        command = re.search("chorale (invent .*)", self.text(f"{words}=slow-node --step=1ms")).group(1)
+        invented = self.json(command)["allreduce"]
+        step_ms = self.json(f"sim train{words[4:]}=slow-node --step=1ms --bucket=all --allreduce={invented}")["step_ms"]
+        self.assertLess(1.14 * step_ms, self.json(f"{words}=slow-node --step=1ms")["exact"][0]["step_ms"])
+
+
 class Random(Case):
     """Each cost is removed by writing other files, and by nothing that plan uses."""
 
