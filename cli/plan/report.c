@@ -97,9 +97,8 @@ static void add_bound(const struct planning *planning, struct text *text)
         return;
     text_addf(text, "No allreduce of the whole gradient takes less than %.2f ms, a bound set by %s.\n",
               advice->bound.time_s * 1e3, advice->bound.link);
-    if (advice->invent_gain > 0) {
-        text_addf(text, "A schedule made for this network may gain up to %.0f %%. To find out: chorale invent",
-                  100 * advice->invent_gain);
+    if (advice->invent) {
+        text_add(text, "A schedule made for this network may come closer. To find out: chorale invent");
         planning_add_given(planning, (const char *const[]){"platform", "workers", "nodes", NULL}, text);
         text_addf(text, " --bytes=%zu --out=trees.txt\n", best->bucket_bytes);
     }
@@ -133,8 +132,7 @@ static void add_notes(const struct planning *planning, struct text *text)
         add_trust("chorale's schedules", &last->trust, text);
     if (advice->today.result.library == NULL)
         text_add(text,
-                 "# The platform has no times of NCCL, so a ring stands for DDP's allreduce. Over TCP, the real one "
-                 "can be several times slower.\n");
+                 "# Without times of NCCL, a ring stands for DDP's allreduce. The real one may be a tree, or far slower over TCP.\n");
     else if (!nccl_mpi_is_measured(&planning->platform, advice->today.spec))
         text_add(text, "# All logs set NCCL_ALGO, so today assumes that NCCL takes the fastest of them by itself.\n");
     if (planning->request.ddp != NULL)

@@ -140,7 +140,7 @@ json_t *planning_json(const struct planning *planning)
         {"limit", json_string(cost_names[advice->limit])}, {"gains", gains},
         {"changes", json_string(text_string(&changes))}, {"untried", json_string(text_string(&advice->untried))},
         {"memory", json_name(memory.data)}, {"bound_us", json_number(advice->bound.time_s * 1e6)},
-        {"bound_link", json_string(advice->bound.link)}, {"invent_gain", json_number(advice->invent_gain)});
+        {"bound_link", json_string(advice->bound.link)}, {"invent", json_boolean(advice->invent)});
     text_release(&changes);
     text_release(&memory);
     return made;

@@ -275,8 +275,7 @@ static enum status find_bound(const struct advice_request *request, struct advic
     TRY(sim_bound(&train->network, bucket, sizeof(float), &one));
     profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
     const double exposed_s = INVENTED * one.time_s * (double)count / (double)bucket - (best->overlap ? backward_s : 0);
-    const double gain = best->result.step_s / (best->result.compute_s + fmax(0, exposed_s)) - 1;
-    advice->invent_gain = gain > 2 * MODEL_ERROR ? fmin(gain, advice->gain[COST_BANDWIDTH]) : 0;
+    advice->invent = best->result.step_s > (1 + 2 * MODEL_ERROR) * (best->result.compute_s + fmax(0, exposed_s));
     return STATUS_OK;
 }
 
@@ -402,10 +401,10 @@ enum status advice_inexact(const struct advice_request *request, struct advice *
     const struct candidate *best = &advice->exact.row[0];
     /* A method that needs more events is not simulated again with bf16. */
     const double variant_most = request->train.workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
-    /* A library is quick to simulate, and its best bucket depends on the wire format. */
+    /* DDP's hook is the easiest change, and its best bucket may be another one. */
     for (const struct candidate *row = best + 1; row < best + advice->exact.count; row++)
-        if (row->result.library != NULL && request->train.workers > 1)
-            TRY(simulate(request, candidate_of(request, ways, row), &advice->inexact, &(double){INFINITY}));
+        if (row->ddp && (double)row->result.totals.events <= EVENTS_FREE && request->train.workers > 1)
+            TRY(simulate(request, candidate_of(request, ways, row), &advice->inexact, &(double){EVENTS_COSTLY}));
     for (size_t k = 0; request->train.workers > 1 && k < sizeof ways / sizeof *ways; k++) {
         const struct candidates *done = &advice->inexact;
         const struct candidate *plain = done->count > 0 ? &done->row[done->count - 1] : best;

@@ -15,7 +15,7 @@
 #include "sim/work.h"
 
 enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
-enum { ROUTED_WORKERS = 128 }; /* Only the messages of so many workers are followed through an unequal platform. */
+enum { ROUTED_WORKERS = 128 }; /* Only the messages of so many workers are followed along their routes. */
 #define ROUNDS_WORK 0.25 /* A segment costs the fast engine this share of the work that it costs the event engine. */
 /* The last two are tried only with libraries, which are quick to simulate. */
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,     1 << 20,  100 << 20,
@@ -62,25 +62,6 @@ static enum status estimate_step(const struct sim_train_request *request, bool l
     return status;
 }
 
-/* Add what the link between sites costs beyond that between nodes. Long schedules are pipelines, in which one chunk
- * crosses between sites only a few times. */
-static enum status add_far(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
-{
-    const struct platform *platform = network->platform;
-    const struct layout sites = layout_sites_as_nodes(network->layout);
-    double more_s = 0;
-    if (sites.nodes == 0 || unequal_any(&platform->unequal))
-        return STATUS_OK;
-    const struct cost_model near = {.latency_s = latency ? platform->inter.latency_s : 0,
-                                    .seconds_per_byte = latency ? 0 : platform->inter.seconds_per_byte};
-    const struct cost_model far = {.latency_s = latency ? platform->far.latency_s : 0,
-                                   .seconds_per_byte = latency ? 0 : platform->far.seconds_per_byte};
-    const double crossings = 2 * fmax(sites.nodes, log2(sites.workers));
-    const enum status status = costs_between_nodes(shape, &sites, &near, &far, PROBE * sizeof(float), &more_s);
-    *seconds += latency ? fmin(more_s, crossings * fmax(0, far.latency_s - near.latency_s)) : more_s;
-    return status;
-}
-
 /* The mean time per byte of a message that holds one chunk. */
 static double mean_cost(const struct shape *shape, const struct link *link, const struct pieces *pieces)
 {
@@ -120,7 +101,7 @@ static enum status form_of(const struct sim_request *network, const struct shape
                                 (double)bytes * (link.seconds_per_byte + link.reduce_s_per_byte / 2));
     }
     *seconds += own_s;
-    return add_far(network, shape, latency, seconds);
+    return STATUS_OK;
 }
 
 /* The sends of one round, on the resources of route.h. */
@@ -139,7 +120,7 @@ static enum status add_load(struct sink *sink, const struct op *op)
         return STATUS_OK;
     route_find(loads->network, loads->network->layout, loads->worker, op->peer, &route);
     for (const struct hop *hop = route.hop; hop < route.hop + route.hops; hop++) {
-        loads->s_per_byte[hop->resource] += op->src.chunks * hop->seconds_per_byte;
+        loads->s_per_byte[hop->resource] += op->src.chunks * fmax(hop->seconds_per_byte, hop->least_s_per_byte);
         loads->busiest = fmax(loads->busiest, loads->s_per_byte[hop->resource]);
     }
     loads->latency_s += route.latency_s;
@@ -148,14 +129,15 @@ static enum status add_load(struct sink *sink, const struct op *op)
     return STATUS_OK;
 }
 
-/* On an unequal platform, each round lasts as long as its busiest resource, plus the mean latency of its messages. */
+/* On sites or unequal nodes, each round lasts as long as its busiest resource, plus the mean latency of its messages.
+ * Long schedules are pipelines, in which one chunk crosses between sites only a few times. */
 static enum status raise_to_routes(const struct sim_request *network, const struct shape *shape, struct form *form)
 {
     const size_t resources = sim_resources(network->platform, network->layout);
     struct loads loads = {.network = network};
     struct form routed = {0};
     enum status status = STATUS_OK;
-    if (!unequal_any(&network->platform->unequal))
+    if (network->layout->sites == 0 && !unequal_any(&network->platform->unequal))
         return STATUS_OK;
     TRY(NEW(loads.s_per_byte, resources));
     for (uint32_t round = 0; round < shape->rounds; round++) {
@@ -169,7 +151,9 @@ static enum status raise_to_routes(const struct sim_request *network, const stru
         routed.latency_s += loads.latency_s / fmax(1, loads.sends);
         routed.s_per_byte += loads.busiest / shape->chunks;
     }
-    form->latency_s = fmax(form->latency_s, fmin(routed.latency_s, 2 * network->layout->nodes * loads.longest_s));
+    const int places = network->layout->sites > 0 ? network->layout->sites : network->layout->nodes;
+    const double crossings = 2 * fmax(places, log2(shape->workers));
+    form->latency_s = fmax(form->latency_s, fmin(routed.latency_s, crossings * loads.longest_s));
     form->s_per_byte = fmax(form->s_per_byte, routed.s_per_byte);
     free(loads.s_per_byte);
     return status;
