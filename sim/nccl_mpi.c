@@ -199,7 +199,8 @@ static enum status call_time(const struct platform *platform, const char *librar
 
 bool nccl_mpi_derives(const struct platform *platform)
 {
-    return platform->measured.curves > 0 && platform->measured.schedules.nodes == 0;
+    return platform->measured.schedules.nodes == 0 &&
+           (nccl_mpi_is_known(platform, "nccl") || nccl_mpi_is_known(platform, "mpi"));
 }
 
 double nccl_mpi_further_s(const struct platform *platform, const struct layout *layout, double bytes, double seconds)
@@ -209,7 +210,11 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
     if (!nccl_mpi_derives(platform) || call_time(platform, library, layout, 1, &least) < 0 ||
         call_time(platform, library, layout, bytes, &time) < 0)
         return 0;
-    return fmax(0, time.overhead_s - fmin(least.overhead_s, fmax(0, seconds - time.transfer_s)));
+    const double ring_s =
+        share(layout->workers) * bytes * (layout->nodes > 1 ? platform->inter : platform->intra).seconds_per_byte;
+    const double slower_s = fmax(0, time.transfer_s - ring_s) * (seconds < ring_s ? seconds / ring_s : 1);
+    const double paid_s = fmin(least.overhead_s, fmax(0, seconds + slower_s - time.transfer_s));
+    return slower_s + fmax(0, time.overhead_s - paid_s);
 }
 
 enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,

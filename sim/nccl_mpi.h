@@ -44,9 +44,9 @@ enum status nccl_mpi_exchange(const struct platform *platform, const char *libra
 
 /* True if the platform's links were derived from a library's times, and not fitted to chorale's own schedules. */
 bool nccl_mpi_derives(const struct platform *platform);
-/* Derived links lack most of the library's overhead. Return what a schedule must pay besides its own `seconds` for a
- * vector of `bytes`: the overhead beyond that of the smallest vector, or more if its latencies were hidden. It is 0 on
- * other platforms. */
+/* Return what a schedule on derived links must pay besides its own `seconds` for a vector of `bytes`, or 0 on other
+ * platforms. That is the library's overhead, less what the links' latencies have charged, and the time by which the
+ * library's transfer on this layout is slower than the links. */
 double nccl_mpi_further_s(const struct platform *platform, const struct layout *layout, double bytes, double seconds);
 
 /* Store the libraries' rows as curves of the platform, with their error on rows left out. Set the workers per node and,

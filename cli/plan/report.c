@@ -76,6 +76,8 @@ static void add_limit(const struct advice *advice, struct text *text)
     const struct sim_train_result *best = &advice->exact.row->result;
     if (best->efficiency >= ADVICE_NEAR_IDEAL)
         text_add(text, "\nThe best exact way is within 5 % of ideal.\n");
+    else if (advice->limit == COSTS)
+        text_add(text, "\nThe best exact way would not gain 1 % without any single cost of the platform.\n");
     if (advice->limit == COSTS)
         return;
     text_addf(
@@ -131,8 +133,8 @@ static void add_notes(const struct planning *planning, struct text *text)
     if (derives)
         add_trust("chorale's schedules", &last->trust, text);
     if (advice->today.result.library == NULL)
-        text_add(text,
-                 "# Without times of NCCL, a ring stands for DDP's allreduce. The real one may be a tree, or far slower over TCP.\n");
+        text_add(text, "# Without times of NCCL, a ring stands for DDP's allreduce. The real one may be a tree, or far "
+                       "slower over TCP.\n");
     else if (!nccl_mpi_is_measured(&planning->platform, advice->today.spec))
         text_add(text, "# All logs set NCCL_ALGO, so today assumes that NCCL takes the fastest of them by itself.\n");
     if (planning->request.ddp != NULL)

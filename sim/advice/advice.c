@@ -206,7 +206,7 @@ static enum status simulate_today(const struct advice_request *request, struct a
                                                             : "ring";
     struct candidate *today = &advice->today;
     *today = (struct candidate){.wire = "f32", .bucket = ADVICE_DDP_BUCKET, .overlap = true, .ddp = true};
-    today->steps = request->train.workers >= MANY_WORKERS && platform->measured.curves == 0;
+    today->steps = request->train.workers >= MANY_WORKERS && strcmp(spec, "ring") == 0;
     (void)snprintf(today->spec, sizeof today->spec, "%s", spec);
     for (const struct candidate *row = advice->exact.row; row < advice->exact.row + advice->exact.count; row++) {
         if (strcmp(row->spec, spec) == 0 && row->bucket == today->bucket) {
@@ -241,7 +241,7 @@ static enum status find_limit(const struct advice_request *request, struct advic
 {
     static const enum cost order[COSTS] = {COST_BANDWIDTH, COST_INTRA, COST_LATENCY, COST_REDUCTION, COST_LATENESS};
     const struct candidate *best = advice->exact.row;
-    double most = 0, left = request->train.workers >= MANY_WORKERS ? EVENTS_LIMIT : (double)INFINITY;
+    double most = ADVICE_LEAST_GAIN, left = request->train.workers >= MANY_WORKERS ? EVENTS_LIMIT : (double)INFINITY;
     advice->limit = COSTS;
     for (const enum cost *cost = order; cost < order + COSTS; cost++) {
         struct candidate without = *best;

@@ -58,7 +58,7 @@ struct advice {
     double gain[COSTS];  /* the winner's step divided by that without the cost, minus 1; NaN if too long to simulate */
     enum cost limit;     /* the cost with the largest gain, or COSTS if nothing limits the winner */
     struct bound bound;  /* of one allreduce of the whole gradient */
-    bool invent; /* an invented schedule may clearly beat the winner */
+    bool invent;         /* an invented schedule may clearly beat the winner */
 };
 
 /* With `quick`, only the two best estimates are simulated, and only `exact` is valid. Call advice_release() even after

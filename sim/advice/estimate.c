@@ -204,7 +204,7 @@ static enum status add_algorithm(const struct advice_request *request, const cha
                                  struct candidates *list)
 {
     const struct platform *platform = request->train.network.platform;
-    const bool unmeasured = platform->measured.curves == 0 && platform->measured.schedules.nodes == 0;
+    const bool unmeasured = !nccl_mpi_derives(platform) && platform->measured.schedules.nodes == 0;
     struct candidate made = {.wire = "f32",
                              .baseline = baseline,
                              .ddp = request->script && unmeasured && strcmp(name, "ring") == 0,
@@ -235,6 +235,7 @@ done:
 
 enum status candidates_list(const struct advice_request *request, struct candidates *list)
 {
+    const struct platform *platform = request->train.network.platform;
     const struct layout *layout = request->train.network.layout;
     const bool levels = (layout->nodes > 1 && layout->nodes < layout->workers) ||
                         (layout->sites > 0 && layout->sites < layout->workers);
@@ -242,7 +243,7 @@ enum status candidates_list(const struct advice_request *request, struct candida
     for (size_t i = 0; i < MEASURED_LIBRARIES; i++) {
         struct candidate made = {.wire = "f32", .baseline = true, .ddp = true};
         (void)snprintf(made.spec, sizeof made.spec, "%s", measured_libraries[i]);
-        if (nccl_mpi_is_measured(request->train.network.platform, made.spec))
+        if (nccl_mpi_is_measured(platform, made.spec) && nccl_mpi_is_known(platform, made.spec))
             TRY(add_buckets(request, made, NULL, list));
     }
     for (size_t i = 0; i < COUNT(usual); i++)

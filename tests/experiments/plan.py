@@ -96,11 +96,13 @@ class Logs(Case):
             derived = [row["trust"]["basis"] == "derived" for row in rows]
             self.assertEqual(derived, sorted(derived))
             self.assertTrue(derived[-1] and all(row["command"] for row in rows))
-        for size in "8", "1M", "8M", "32M":
-            nccl, *own = self.json(f"sim allreduce --platform=mine.txt --nodes=4x4 --allreduce=nccl,ring,rhd --bytes={size}")["rows"]
+        for nodes, size in ("4x4", "8"), ("4x4", "1M"), ("4x4", "8M"), ("4x4", "32M"), ("3x1", "32M"):
+            nccl, *own = self.json(f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd --bytes={size}")["rows"]
             for row in own:
                 self.assertGreater(row["time_us"], 0.995 * nccl["time_us"], row)
         self.assertIn("GPU of 40 GB", self.text("sim train --platform=mine.txt -n 16 --allreduce=nccl --parameters=3B --step=1s"))
+        self.write("slow.txt", (self.folder / "mine.txt").read_text() + "link inter node=1 bandwidth=1GB/s\n")
+        self.assertEqual(self.json("plan --platform=slow.txt -n 8 --parameters=1M --step=1ms")["today"]["allreduce"], "ring")
 
     def test_logs_of_ring_and_tree_give_nccl_algo(self):
         self.write("ring.log", nccl_log(3, 2, lambda size: 260 + size / 23600, "NCCL_ALGO=Ring"))
