@@ -67,7 +67,7 @@ Test(spec, unknown_words_come_with_the_nearest_spelling)
     expect_usage("db:inner=gosip", "choose from"); /* methods are no candidates there */
     expect_usage("ring:chunks=2", "valid options are deterministic");
     expect_usage("ring:determinstic=1", "did you mean deterministic?");
-    expect_usage("nccl:chunks=2", "takes no options");
+    expect_usage("mpi:chunks=2", "takes no options");
     expect_usage("two_dimensonal", "did you mean two-dimensional?");
     expect_usage("RINGG", "did you mean ring?");
 }
