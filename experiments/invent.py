@@ -63,7 +63,9 @@ class Invent(Experiment):
         found = re.findall(r"^link inter node=(\S+) .*?bandwidth=(\S+)", platform.read_text(encoding="utf-8"), re.M)
         if [node for node, _ in found] != [str(slow)]:
             raise Failure(f"calibrate did not name node {slow} alone: see {platform}, and use an idle machine")
-        invention = json.loads(launch("invent", f"--platform={platform}", f"--bytes={size}", f"--out={self.out / size}.trees", "--json"))
+        invention = json.loads(
+            launch("invent", f"--platform={platform}", f"--bytes={size}", f"--out={self.out / size}.trees", "--json")
+        )
         if invention["shape"] is None:
             raise Failure(f"nothing was invented, because {invention['reason']}: use an idle machine")
         ours = [f"--allreduce={invention['allreduce']}"]

@@ -185,7 +185,7 @@ workers() { # COUNT
     local name bad=0
     for name in $("$program" list --json | "${PYTHON:-python3}" -c 'import json, sys
 for a in json.load(sys.stdin)["algorithms"]:
-    if a["kind"] in ("schedule", "method") and a["name"] not in ("msccl",):
+    if a["kind"] in ("schedule", "method") and "needs-file" not in a["traits"]:
         print(a["name"])'); do
         local code=0 log=$out/workers-$1-$name.txt
         train "workers-$1-$name" -n "$1" --allreduce="$name" --deterministic >"$log" 2>&1 || code=$?
