@@ -36,7 +36,7 @@ enum { TURNS = 3, SMALL_VOLUME = 4 << 20 };
 
 static enum status keep_time(void *time_s, const struct bench_row *row)
 {
-    *(double *)time_s = row->half[1].time_s;
+    *(double *)time_s = row->half[1].worker_most_s;
     return row->refused != NULL ? fail(STATUS_REFUSED, "%s", row->refused) : STATUS_OK;
 }
 
