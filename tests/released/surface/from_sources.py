@@ -19,10 +19,11 @@ HEADERS = ("algos/algorithms/*.h", "algos/methods/common.h", "nn/model.h", "nn/m
 INTERNAL = ("experiments/lab/*", "experiments/package/*.py", "chorale.py")
 LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
-# Each of these prints {table: columns}.
+# Each of these prints {table: columns}, or nothing in a release that lacks its function.
 TABLES = ("import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
           "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
-          "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}")
+          "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}",
+          "from chorale import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}")
 
 
 def output(*words, **variables):
