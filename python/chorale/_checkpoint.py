@@ -93,10 +93,11 @@ def _recogniser(training: Training, entry: Entry) -> Callable[[], bool]:
 def _restore_moments(training: Training, entry: Entry) -> None:
     """This is collective. torch.distributed.checkpoint has given every worker the first replica's optimizer."""
     moments = _moments(training, training.replica.optimizer)
-    found, first = _sum(moments), _job.gather(training.group, entry["optimizer"])[0][0]
-    for state, own in zip(moments, entry.get("moments", []) if found == first else []):
+    found, saved = _job.gather(training.group, _sum(moments), entry["optimizer"])
+    merged = len(set(found)) == 1 < len(set(saved))
+    for state, own in zip(moments, entry.get("moments", []) if merged and found[0] == saved[0] else []):
         assign([state[key] for key in own if key in state], [own[key] for key in own if key in state])
-    if any(_job.gather(_job.group(), _sum(moments) != entry["optimizer"])[0]):
+    if any(_job.gather(_job.group(), merged and _sum(moments) != entry["optimizer"])[0]):
         for state in moments if entry["layout"] < 3 else ():  # One worker's mean over another's squares has no bound.
             state.get("exp_avg", torch.empty(0)).zero_()
         _job.warn(f"the checkpoint has merged the workers' optimizer states, which differ under {training.open().name}: "

@@ -35,9 +35,10 @@ def _near(copy: Tensor, value: Tensor) -> Tensor:
     return torch.isclose(copy.to(value), value, rtol=limits.eps, atol=limits.tiny)
 
 
-def _leaves(value: Any) -> list:
-    if isinstance(value, (list, tuple, dict)):
-        return [leaf for part in (value.values() if isinstance(value, dict) else value) for leaf in _leaves(part)]
+def leaves(value: Any, depth: int = 3) -> list:
+    """Return what nested containers hold. An optimizer holds its parameters."""
+    if depth and isinstance(value, (list, tuple, dict)):
+        return [leaf for part in (value.values() if isinstance(value, dict) else value) for leaf in leaves(part, depth - 1)]
     return optimized(value) if isinstance(value, Optimizer) else [value]
 
 
@@ -63,7 +64,7 @@ class Copies:
         found = collections.defaultdict(list)
         for owner in self._owners:
             named = [(key, p, own) for p in parameters for key, own in getattr(owner, "state", {}).get(p, {}).items()]
-            lists = {name: _leaves(value) for name, value in vars(owner).items() if name != "state"}
+            lists = {name: leaves(value) for name, value in vars(owner).items() if name != "state"}
             named += [(name, *pair) for name, own in lists.items() if len(own) == len(parameters)
                       for pair in zip(parameters, own)]
             for name, p, own in named:
@@ -103,17 +104,17 @@ class Copies:
             left.copy_(values[k])
 
     @contextlib.contextmanager
-    def followed(self, update: int) -> Iterator[Optional[List[Tensor]]]:
+    def followed(self, update: int) -> Iterator[List[Tensor]]:
         """Surround an update, counted from 1. Yield a sample of the weights as long as the optimizer is examined."""
         if update == 1:  # A wrapper that omits Optimizer.__init__() shows only as a caller.
             callers = [frame.f_locals.get("self") for frame, _ in traceback.walk_stack(sys._getframe())
                        if "step" in frame.f_code.co_name]
             self._owners = set(filter(_is_foreign, [self.replica.optimizer, *callers]))
         self._follow()
-        before = sample(self.replica.values) if self._owners and update <= _WATCHED_UPDATES else None
+        before = sample(self.replica.values) if self._owners and update <= _WATCHED_UPDATES else []
         yield before
         for name, copies in self._find().items() if before else ():
-            if before and name not in self._judged:
+            if name not in self._judged:
                 self._judge(name, copies, before)
         self._remember()
 

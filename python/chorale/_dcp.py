@@ -3,6 +3,7 @@
 torch takes each tensor that several ranks offer from any of them. Under a method the ranks differ, so Adam's two moments
 would come from different workers. The lowest rank of every shard belongs to the first replica.
 """
+import dataclasses
 import functools
 import importlib
 import re
@@ -26,8 +27,11 @@ def _if_present(owner: Any, name: str) -> Callable[[Callable], Callable]:
 
 
 def _from_lowest_ranks(plans: List[Any]) -> List[Any]:
-    saves = isinstance(plans[0], module("planner").SavePlan) and module("_dedup_save_plans")
-    return saves.dedup_save_plans(plans, True) if saves else plans
+    if not isinstance(plans[0], module("planner").SavePlan):
+        return plans
+    lowest = {item.index: rank for rank, plan in reversed(list(enumerate(plans))) for item in plan.items}
+    return [dataclasses.replace(plan, items=[item for item in plan.items if lowest[item.index] == rank])
+            for rank, plan in enumerate(plans)]
 
 
 def _entries(state: dict) -> List[Any]:
@@ -41,9 +45,14 @@ def install() -> None:
         return
 
     @around(module("utils")._DistWrapper, "reduce_scatter")
-    def plan(original: Callable, wrapper: Any, step: str, local: Callable, central: Callable) -> Any:
+    def plan(original: Callable, wrapper: Any, step: str, map_fun: Callable, reduce_fun: Callable) -> Any:
         """Any planner gets plans without duplicates."""
-        return original(wrapper, step, local, lambda plans: central(_from_lowest_ranks(plans)))
+        return original(wrapper, step, map_fun, lambda plans: reduce_fun(_from_lowest_ranks(plans)))
+
+    @_if_present(planners, "dedup_save_plans")
+    def merge(original: Callable, plans: List[Any], *arguments: Any) -> Any:
+        """The default planner may add plans from its cache."""
+        return original(_from_lowest_ranks(plans), *arguments)
 
     @_if_present(getattr(module("_async_process_executor"), "_ProcessBasedAsyncCheckpointExecutor", None), "execute_save")
     def in_process(original: Callable, *arguments: Any, planner: Optional[Any] = None, **named: Any) -> Any:

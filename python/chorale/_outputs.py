@@ -1,7 +1,7 @@
 """Watches the script save and evaluate while the workers' models differ.
 
 With --shared-model, the script gets the method's shared model. Otherwise it gets one warning.
-A save is a module's state_dict() or torch.save() of a module. An evaluation lasts from the model's eval() to its train().
+A save is a module's state_dict() or a torch.save(). An evaluation lasts from the model's eval() to its train().
 """
 import contextlib
 import functools
@@ -17,7 +17,7 @@ from torch.nn.parameter import is_lazy
 from torch.optim.swa_utils import AveragedModel
 
 from . import Error, _ddp, _job
-from ._copies import sample
+from ._copies import leaves, sample
 from ._patch import around
 from ._replica import assign, checksum, clones
 from ._sharded import local
@@ -72,7 +72,7 @@ class Outputs:
     def _warn(self, what: str) -> None:
         if not self._warned:
             self._warned, engine = True, self.training.engine
-            cure = ("pass --shared-model" if engine and engine.shared() and not _job.settings.shared_model else
+            cure = ("use --shared-model, with state_dict() and eval()" if engine and engine.shared() else
                     "use the model after the last step, with --steps=N or finish()")
             _job.warn(f"after step {self.training.steps}, the script {what} of one worker, and the workers' models "
                       f"differ under {self.training.spec}: for a common model, {cure}")
@@ -102,21 +102,21 @@ class Outputs:
         others = shapes.keys() - {id(p) for each in _all for p in each.replica.trained}
         return by_torch or any(id(p) in others and checksum(p) != first for p, first in self._constants or ())
 
-    def save(self, module: Module, state: Optional[Dict[str, Any]]) -> None:
-        """Put the shared model into the module's `state`. A module that is pickled whole has none."""
+    def save(self, state: Dict[Any, Any], module: Optional[Module], replaces: bool) -> None:
+        """The script saves the tensors in `state`. If it `replaces`, they can become the shared model's."""
         indices = {value.data_ptr(): k for k, value in enumerate(self.replica.values)}
-        found = {key: indices[local(tensor).data_ptr()] for key, tensor in (state or dict(module.named_parameters())).items()
+        found = {key: indices[local(tensor).data_ptr()] for key, tensor in state.items()
                  if type(local(tensor)) in (Tensor, Parameter) and local(tensor).layout == torch.strided and
                  local(tensor).data_ptr() in indices}
-        shared = self.shared() if found else None
-        if shared and state:
+        shared = self.shared() if found and replaces else None
+        if shared:
             copies = {k: state[key].detach().clone() for key, k in found.items()}  # Tied weights stay tied.
             assign([local(copy) for copy in copies.values()], [shared[k] for k in copies])
             state.update((key, copies[k]) for key, k in found.items())
             self._unread -= 2
         elif found and self._differs() and self.training.began and not self.evaluated:
             self._warn("saves or copies the weights")
-        if self._is_average(module):
+        if module is not None and self._is_average(module):
             self._warn("saves a copy or moving average")
 
     def evaluate(self, module: Module) -> None:
@@ -167,7 +167,7 @@ def _offer_shared_model() -> None:
 
     @around(AveragedModel, "update_parameters")
     def average(original: Callable, averaged: AveragedModel, model: Module) -> None:
-        begun = [outputs for outputs in _watching() if not outputs.evaluated]
+        begun = [outputs for outputs in _watching() if not outputs.evaluated and outputs.shared()]
         for outputs in begun:
             outputs.evaluate(model)
         original(averaged, model)
@@ -182,14 +182,16 @@ def install() -> None:
         with unwatched():
             state = original(module, *arguments, **named)
         for outputs in _watching():
-            outputs.save(module, state)
+            outputs.save(state, module, replaces=True)
         return state
 
     @around(torch, "save")
     def save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
-        for part in obj.values() if isinstance(obj, dict) else [obj]:
-            for outputs in _watching() if isinstance(part, Module) else ():
-                outputs.save(part, None)
+        for outputs in _watching():
+            parts = leaves(obj)
+            outputs.save(dict(enumerate(parts)), None, replaces=False)
+            for module in (part for part in parts if isinstance(part, Module)):
+                outputs.save(dict(module.named_parameters()), module, replaces=False)
         return original(obj, *arguments, **named)
 
     @around(Module, "load_state_dict")

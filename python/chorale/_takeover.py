@@ -103,6 +103,15 @@ def _unwatched(call: Callable[[], Any]) -> Any:
         _stepping.pop()
 
 
+def _watched(closure: Closure) -> Any:
+    """A closure may step another optimizer."""
+    outer, _stepping[:] = _stepping[:], []
+    try:
+        return closure()
+    finally:
+        _stepping[:] = outer
+
+
 def _has_method(optimizer: Any) -> bool:
     training = _training.by_optimizer.get(id(optimizer))
     return training is not None and not isinstance(training, _Taken)
@@ -166,15 +175,17 @@ def _check_takes_effect() -> None:
 def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> Any:
     if _stepping or _has_method(optimizer) or _training.only_initialises(optimizer):
         return _unwatched(lambda: original(optimizer, *arguments, **named))
-    training, call = _find(optimizer), functools.partial(original, optimizer, *arguments, **named)
+    given = named.get("closure", arguments[0] if arguments else None)
+    closure, training = functools.partial(_watched, given) if callable(given) else None, _find(optimizer)
+
+    def call(passed: Optional[Closure] = closure) -> Any:
+        if passed and "closure" in named:
+            return original(optimizer, *arguments, **{**named, "closure": passed})
+        return original(optimizer, *((passed, *arguments[1:]) if passed else arguments), **named)
     if training is None:
         _check_takes_effect()
         return _unwatched(call)
-    if callable(named.get("closure")):
-        return training.step(call=lambda closure: call(closure=closure), closure=named["closure"])
-    if arguments and callable(arguments[0]):
-        return training.step(call=lambda closure: original(optimizer, closure, *arguments[1:], **named), closure=arguments[0])
-    return training.step(call=call)
+    return training.step(call=call, closure=closure)
 
 
 def _watch_optimizers(keeps_state: bool) -> None:
@@ -237,12 +248,12 @@ def install() -> None:
 
 
 def _finish(training: Training) -> bool:
-    """Return whether a training that was taken over ended with different models."""
+    """Return whether a training that was taken over ended with different models, which the script may have saved."""
     if not isinstance(training, _Taken):
         training.finish()
         return False
     with contextlib.suppress(PeerLost, Timeout):  # The script's work is done, and rank 0 may go on alone for long.
-        return training.finish()
+        return training.finish() and not (_job.settings.shared_model and training.open().shared())
     return False
 
 

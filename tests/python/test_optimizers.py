@@ -170,6 +170,19 @@ class Optimizers(unittest.TestCase):
             return values(model)
         self.assertEqual(launched(2, work, "gossip").results, Job(2, work).results)
 
+    def test_a_closure_may_step_another_optimizer(self):
+        def work(rank, size):
+            def loss(model):
+                make_step(inner, second, lambda model: model(torch.tensor([1.0 + rank])))
+                return model(torch.tensor([3.0 * rank]))
+            dist.init_process_group("gloo")
+            outer, inner = DDP(scalar()), DDP(scalar())
+            first, second = (torch.optim.SGD(model.parameters(), 1) for model in (outer, inner))
+            for _ in range(2):
+                make_step(outer, first, loss, by_closure=True)
+            return values(outer) + values(inner)
+        assert_close(launched(3, work, "local:period=2").results, [[-6, -4]] * 3)
+
     @needs_fsdp2
     def test_the_divisor_of_fsdp2_covers_all_replicas(self):
         def work(rank, size):

@@ -90,9 +90,8 @@ def through_dcp(folder, way, resumes, replicas=None):
         if step == 3:
             saved = state()
             stored = tensors()
-            if way in ("thread", "process"):
-                kind = dcp.state_dict_saver.AsyncCheckpointerType(way)
-                dcp.async_save(saved, checkpoint_id=path, async_checkpointer_type=kind).result()
+            if way == "thread":
+                dcp.async_save(saved, checkpoint_id=path).result()
             else:
                 dcp.save(saved, checkpoint_id=path, planner=Planner(flatten_state_dict=True) if way == "planner" else None)
     return losses[-10:], stored
@@ -148,8 +147,9 @@ class Resumes(unittest.TestCase):
                     with mock.patch.object(_checkpoint, "LAYOUT", 2):
                         state = copy.deepcopy(optimizer.state_dict())
                     del state["param_groups"][0][f"chorale {rank}"][0]["moments"]
-                    dist.broadcast(state["state"][0]["exp_avg"], 0)
-                    dist.broadcast(state["state"][0]["exp_avg_sq"], 1)
+                    for moments in state["state"].values():
+                        dist.broadcast(moments["exp_avg"], 0)
+                        dist.broadcast(moments["exp_avg_sq"], 1)
                     optimizer.load_state_dict(state)
             return max(map(abs, values(model)))
         run = launched(3, work, GOSSIP)
@@ -222,6 +222,7 @@ ACTIONS = {"save": lambda model, *_: flat(model.module.state_dict().values()),
            "save a copy": lambda _, average, __: flat(average.module.state_dict().values()),
            "evaluate the average": lambda _, average, __: evaluate(average),
            "pickle": lambda model, *_: torch.save({"model": model.module}, io.BytesIO()),
+           "save tensors": lambda model, *_: torch.save([p.detach() for p in model.parameters()], io.BytesIO()),
            "teacher": lambda _, __, teacher: (teacher.state_dict(), teacher.eval()) and None,
            "freeze a layer": lambda model, *_: model.module[0].eval() and None,
            "other weights": evaluate_other_weights}
@@ -246,7 +247,7 @@ class Outputs(unittest.TestCase):
     def test_the_first_use_of_differing_models_gets_one_warning(self):
         cases = {("save", (4, 5)): "after step 4, the script saves", ("evaluate", (5, 7)): "after step 5, the script evaluates",
                  ("pickle", (4,)): "saves", ("save the average", (8,)): "saves a copy or moving average",
-                 ("save a copy", (8,)): "saves a copy or moving average",
+                 ("save tensors", (4,)): "saves", ("save a copy", (8,)): "saves a copy or moving average",
                  ("evaluate the average", (8,)): "evaluates a copy or moving average",
                  ("save", (3, 6, 8)): None, ("evaluate", (3, 6, 8)): None, ("teacher", (4, 8)): None,
                  ("freeze a layer", (4,)): None}
