@@ -15,7 +15,7 @@ from ._replica import Replica, assign, flatten
 from ._turns import GRADIENT, PARAMETERS, Act
 from ._vectors import Vectors, members
 
-_SAMPLE = 256  # elements of each tensor
+_SAMPLE = 64  # elements of each tensor
 
 
 class Engine:
