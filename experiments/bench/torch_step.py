@@ -16,7 +16,8 @@ RULES: dict = {"sgd": (torch.optim.SGD, {"momentum": 0.9}), "adamw": (torch.opti
 
 def vectors(file: str, field: str) -> float:
     """Return a field of the process's memory, in sizes of the model."""
-    return 1024 * int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self", file).read_text())[0]) / (4 * LAYERS * WIDTH * (WIDTH + 1))
+    kibibytes = int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self", file).read_text())[0])
+    return 1024 * kibibytes / (4 * LAYERS * WIDTH * (WIDTH + 1))
 
 
 def timed(step: Callable[[], Any]) -> float:

@@ -33,6 +33,7 @@ class Exchanges:
         self._loop, self._group, self._backend, self._vectors = loop, group, backend, vectors
         self._running: List[_Running] = []
         self._early: Optional[Tuple[End, Tensor, Tensor]] = None  # with its result and its input
+        self._early_input: Optional[Tensor] = None  # Its memory serves all steps.
         self._staging: Dict[int, memoryview] = {}
         self.close = multiprocessing.util.Finalize(self, _close, (loop, group, self._staging), exitpriority=101)
 
@@ -90,7 +91,7 @@ class Exchanges:
             end()
             for value, result, before in zip(vectors.parts(PARAMETERS), vectors.split(mixed), vectors.split(old)):
                 # The old model was sent, so the result takes what the script has changed since.
-                value.copy_(before.neg_().add_(value.to(before.device)).add_(result))
+                value.sub_(before.to(value.device)).add_(result.to(value.device))
             return
         written = {act.vector, act.sent} - {-1}
         self.wait(written, act)
@@ -102,7 +103,7 @@ class Exchanges:
     def start_early(self, act: Act, step: int) -> None:
         """Gossip can send the model while the pass reads it. start() takes the result."""
         flat = self._fill(act, step)
-        old = flat.clone()
+        old = self._early_input = flat.clone() if self._early_input is None else self._early_input.to(flat).copy_(flat)
         self._early = self._send(0, act, flat, None), flat, old
 
     def drop_early(self) -> None:

@@ -348,6 +348,43 @@ Test(real, overlapped_gossip_refuses_loads_at_different_turns)
     cr_assert(players_run(2, -1, load_at_different_turns));
 }
 
+/* The caller's model starts as its rank, and its updates change nothing. Local SGD then ends with the ranks' mean. */
+static void own_the_vectors(struct player *p)
+{
+    chorale_group *group = player_open(p);
+    const chorale_method_options options = options_for("local:period=2", 3);
+    chorale_turn turn = {.size = sizeof turn};
+    chorale_method *method;
+    chorale_work *work;
+    const chorale_act *act;
+    size_t acts;
+    float model[SHORT];
+    for (size_t i = 0; i < SHORT; i++)
+        model[i] = (float)p->rank;
+    MUST(chorale_method_open_acts(NULL, &options, &method) == CHORALE_USAGE && error_has("pass a group"));
+    OK(chorale_method_open_acts(group, &options, &method));
+    MUST(chorale_method_parameters(method, p->rank) == NULL && chorale_method_assign(method, model) == CHORALE_USAGE);
+    while (turn.kind != CHORALE_ACTS || turn.step < 1)
+        OK(chorale_method_next(method, 1, &turn));
+    OK(chorale_method_acts(method, &act, &acts));
+    MUST(acts == 2 && act[0].kind == CHORALE_ACT_UPDATE && act[0].term[0] == CHORALE_GRADIENT);
+    MUST(act[1].vector == CHORALE_PARAMETERS && act[1].count == SHORT && act[1].carrier == CHORALE_BY_ALLREDUCE);
+    for (size_t wrong = 0; wrong <= acts; wrong += acts)
+        MUST(chorale_method_exchange(method, wrong, model, NULL, &work) == CHORALE_USAGE && error_has("no exchange"));
+    MUST(chorale_method_exchange(method, 1, model, model, &work) == CHORALE_USAGE);
+    MUST(chorale_method_messages(method, 1, NULL, NULL) == CHORALE_USAGE && error_has("another carrier"));
+    OK(chorale_method_exchange(method, 1, model, NULL, &work));
+    OK(chorale_wait(work, 0));
+    MUST(model[0] == 1 && model[SHORT - 1] == 1);
+    chorale_method_close(method);
+    OK(chorale_close(group));
+}
+
+Test(real, a_caller_can_own_the_vectors)
+{
+    cr_assert(players_run(3, -1, own_the_vectors));
+}
+
 /* Transfers of a failed group can use the vectors until chorale_close(). */
 static void close_after_a_peer_failed(struct player *p)
 {

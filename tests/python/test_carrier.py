@@ -4,15 +4,17 @@ import ctypes
 import functools
 import importlib.util
 import os
+import re
 import tempfile
 import unittest
+from pathlib import Path
 from unittest import mock
 
 import oracle
 import torch
 import torch.distributed as dist
 from launchers import launched, simulated
-from support import Job, expect, init, on_workers
+from support import Job, disable_huge_pages, expect, init, on_workers
 from test_method import SGD, assert_close, scalar
 from test_takeover import EXAMPLES, expected, loop, needs_fsdp2, script, sharded
 from torch import nn
@@ -244,6 +246,24 @@ class Placement(unittest.TestCase):
             for step, (devices, exchanged, read) in enumerate(launched(2, work, spec).results[1], 1):
                 self.assertEqual((devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step))
                 self.assertTrue(step in exchanges or not read, (spec, step))
+
+    def test_diloco_holds_two_vectors_and_a_third_in_its_exchange(self):
+        def work(rank, size):
+            disable_huge_pages()
+            model = nn.ParameterList(nn.Parameter(torch.ones(2**18)) for _ in range(32))  # 32 MiB
+            optimizer, gradient = Method(model, torch.optim.SGD(model.parameters(), 1)), torch.rand(2**18)
+            Path("/proc/self/clear_refs").write_text("5")  # This resets the peak.
+            before = memory("VmRSS")
+            for _ in range(4):
+                for p in model:
+                    p.grad = gradient
+                optimizer.step()
+            return memory("VmRSS") - before, memory("VmHWM") - before
+
+        def memory(field):  # It counts shared memory too.
+            return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 2**15
+        held, peak = Job(2, work, CHORALE_METHOD="diloco:period=2").results[1]
+        self.assertTrue(2 <= held < 3 and peak < held + 1.2, (held, peak))
 
     def test_an_inner_step_copies_nothing(self):
         class Copies(TorchDispatchMode):
