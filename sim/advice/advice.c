@@ -12,15 +12,15 @@
 #include "sim/nccl_mpi.h"
 
 /* Work is counted in simulated events, so that the advice does not depend on the machine's speed. */
-#define EVENTS_MOST 4.6e6 /* All exact candidates share this budget. */
-#define EVENTS_OTHERS 2e6 /* This extra budget pays for the first simulation of each algorithm that is no baseline. */
-#define EVENTS_ONE 2.5e6  /* A candidate is skipped if it is expected to need more. */
-#define EVENTS_METHODS 4.5e6 /* On many workers, the inexact methods share this budget. */
-#define EVENTS_LIMIT 8e6     /* On many workers, the simulations without each cost share this budget. */
-#define EVENTS_QUICK 4e6     /* This budget replaces EVENTS_MOST for quick advice. */
-#define EVENTS_TODAY 1e7     /* On few workers, DDP's defaults have this budget. */
-#define EVENTS_FREE 1e5      /* Such small work is done even when the budget is spent. */
-#define EVENTS_COSTLY 1e6    /* Work above this is costly. Once started, a simulation may always use this much. */
+#define EVENTS_MOST 4.6e6  /* All exact candidates share this budget. */
+#define EVENTS_OTHERS 2e6  /* This extra budget pays for the first simulation of each algorithm that is no baseline. */
+#define EVENTS_ONE 2.5e6   /* A candidate is skipped if it is expected to need more. */
+#define EVENTS_METHODS 3e6 /* On many workers, the inexact methods share this budget. */
+#define EVENTS_LIMIT 7e6   /* On many workers, the simulations without each cost share this budget. */
+#define EVENTS_QUICK 4e6   /* This budget replaces EVENTS_MOST for quick advice. */
+#define EVENTS_TODAY 1e7   /* On few workers, DDP's defaults have this budget. */
+#define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
+#define EVENTS_COSTLY 1e6  /* Work above this is costly. Once started, a simulation may always use this much. */
 #define EVENTS_PER_SEGMENT 3.5
 #define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
 #define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */
@@ -215,6 +215,8 @@ static enum status simulate_today(const struct advice_request *request, struct a
             return STATUS_OK;
         }
     }
+    if (today->steps > 0 && unequal_any(&platform->unequal))
+        return STATUS_OK; /* Only the folding engine can afford so long a ring. */
     TRY(run(candidate_request(request, today), today, &(double){today->steps > 0 ? EVENTS_COSTLY : EVENTS_TODAY}));
     const bool measured = today->result.library == NULL || nccl_mpi_is_measured(platform, spec);
     struct candidate row = *today;
@@ -242,13 +244,21 @@ static enum status find_limit(const struct advice_request *request, struct advic
     static const enum cost order[COSTS] = {COST_BANDWIDTH, COST_INTRA, COST_LATENCY, COST_REDUCTION, COST_LATENESS};
     const struct candidate *best = advice->exact.row;
     double most = ADVICE_LEAST_GAIN, left = request->train.workers >= MANY_WORKERS ? EVENTS_LIMIT : (double)INFINITY;
+    double forward_s, backward_s;
+    bool decided = false;
+    profile_times(request->train.profile, request->train.batch, &forward_s, &backward_s, NULL);
     advice->limit = COSTS;
     for (const enum cost *cost = order; cost < order + COSTS; cost++) {
         struct candidate without = *best;
         TRY(run_without(request, *cost, &without, &left));
         const double gain = without.result.step_s > 0 ? best->result.step_s / without.result.step_s - 1 : (double)NAN;
         advice->gain[*cost] = gain;
-        if (isnan(gain))
+        /* No other cost can beat one that is over half of all communication, so only cheap simulations follow. */
+        if (isfinite(left) && without.result.step_s > 0 &&
+            best->result.step_s - without.result.step_s > (best->result.exposed_s + backward_s) / 2)
+            decided = true;
+        left = decided ? EVENTS_FREE : left;
+        if (isnan(gain) && !decided)
             text_addf(&advice->untried, "too long to simulate here: the best way without its %s\n", cost_names[*cost]);
         if (gain > most && best->result.efficiency < ADVICE_NEAR_IDEAL) {
             most = gain;
@@ -376,9 +386,9 @@ static enum status simulate_way(const struct advice_request *request, const stru
     const struct candidate made = candidate_of(request, way, inner);
     const size_t before = advice->inexact.count;
     double own = *left + (double)best->result.totals.events; /* The winner's other wire format needs about as much. */
-    if (*left > 0 || (way->inner && (double)inner->result.totals.events <= EVENTS_FREE))
+    if (*left > EVENTS_COSTLY / 2 || (way->inner && (double)inner->result.totals.events <= EVENTS_FREE))
         TRY(simulate(request, made, &advice->inexact, way->method != NULL ? left : &own));
-    if (advice->inexact.count > before || (*left > 0 && own > 0))
+    if (advice->inexact.count > before || (*left > EVENTS_COSTLY / 2 && own > 0))
         return STATUS_OK;
     if (way->inner && cheap != inner)
         TRY(simulate(request, candidate_of(request, way, cheap), &advice->inexact, left));

@@ -26,6 +26,16 @@ static void expect_refused(const char *fragment, const char *text)
     cr_expect_null(profile.layer);
 }
 
+Test(profile, names_who_fills_the_buckets)
+{
+    struct profile profile;
+    cr_assert_eq(profile_parse("model m parameters=7\ndevice d\nbuckets ddp\nstep fixed=1s per_image=0s backward=0.5\n",
+                               "p", &profile),
+                 STATUS_OK);
+    cr_expect(profile.ddp);
+    cr_expect_eq(profile_parse("model m parameters=7\ndevice d\nbuckets\n", "p", &profile), STATUS_FORMAT);
+}
+
 Test(profile, parses_the_affine_form)
 {
     struct profile profile;
