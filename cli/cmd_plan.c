@@ -47,6 +47,7 @@ static enum status read_inputs(struct planning *planning)
     if (!option_given(options, "workers") && !option_given(options, "nodes"))
         return fail(STATUS_USAGE, "the number of workers is missing: pass -n 256, or --nodes=32x8");
     TRY(program_platform(option_text(options, "platform"), &planning->platform));
+    planning->platform.measured.charges = true;
     TRY(workload_read(options, false, &planning->model));
     TRY(program_layout(options, &planning->platform,
                        option_given(options, "workers") ? (int)option_int(options, "workers") : 0, &planning->layout));

@@ -481,8 +481,11 @@ static enum status read_files(struct run *run)
     if (option_given(run->options, "wire"))
         TRY(wire_format_parse(option_text(run->options, "wire"), &run->wire));
     TRY(program_platforms(platform, &run->platforms, &run->platform_count));
-    for (size_t p = 0; reducer != NULL && strcmp(reducer, "gpu") == 0 && p < run->platform_count; p++)
-        (void)costs_on_gpu(&run->platforms[p]);
+    for (size_t p = 0; p < run->platform_count; p++) {
+        run->platforms[p].measured.charges |= option_flag(run->options, "library-overhead");
+        if (reducer != NULL && strcmp(reducer, "gpu") == 0)
+            (void)costs_on_gpu(&run->platforms[p]);
+    }
     return run->train ? workload_read(run->options, run->bucket == BUCKET_TENSOR, &run->model) : STATUS_OK;
 }
 

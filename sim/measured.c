@@ -85,7 +85,7 @@ static enum status read_fit(const struct lines *lines, struct measured *measured
 enum status measured_read(const struct lines *lines, struct measured *measured)
 {
     struct field rate = {.key = "rate", .dimension = "B/s", .min = 1, .max = 1e18};
-    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions", NULL)) {
+    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived", NULL)) {
     case 0:
         return read_library(lines, measured);
     case 1:
@@ -99,6 +99,11 @@ enum status measured_read(const struct lines *lines, struct measured *measured)
     case 4:
         (void)snprintf(measured->conditions, sizeof measured->conditions, "%s", lines_rest(lines, 1));
         return STATUS_OK;
+    case 5:
+        measured->charges = true;
+        return name_same(lines_rest(lines, 1), "overhead")
+                   ? STATUS_OK
+                   : lines_fail(lines, "unknown line: write it as \"derived overhead\"");
     default:
         return STATUS_AGAIN;
     }
@@ -135,6 +140,8 @@ void measured_text(const struct measured *measured, struct text *text)
         text_add_real(text, measured->node_bytes_per_s * 8e-9, 12);
         text_add(text, "Gbit/s\n");
     }
+    if (measured->charges && measured->schedules.nodes == 0)
+        text_add(text, "derived overhead\n");
     add_fit("library", &measured->library, text);
     add_fit("schedules", &measured->schedules, text);
     for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {

@@ -32,13 +32,14 @@ struct measured {
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 if unknown */
     struct fit_record library, schedules;
     char conditions[256];
+    bool charges; /* schedules on derived links pay the library's overhead */
     /* No file sets these. They change the times of nccl_mpi_exchange(). */
     bool no_overhead, no_transfer;
     int side_by_side; /* if not 0, so many equal calls share the interfaces of each node */
 };
 
-/* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit or
- * conditions. */
+/* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit,
+ * conditions or derived. */
 enum status measured_read(const struct lines *lines, struct measured *measured) MUST_CHECK;
 /* Check the whole after the last line of the file `name`. */
 enum status measured_check(const struct measured *measured, const char *name) MUST_CHECK;

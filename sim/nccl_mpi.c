@@ -207,8 +207,8 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
 {
     const char *library = nccl_mpi_is_known(platform, "nccl") ? "nccl" : "mpi";
     struct nccl_mpi_time least, time;
-    if (!nccl_mpi_derives(platform) || call_time(platform, library, layout, 1, &least) < 0 ||
-        call_time(platform, library, layout, bytes, &time) < 0)
+    if (!platform->measured.charges || !nccl_mpi_derives(platform) ||
+        call_time(platform, library, layout, 1, &least) < 0 || call_time(platform, library, layout, bytes, &time) < 0)
         return 0;
     const double ring_s =
         share(layout->workers) * bytes * (layout->nodes > 1 ? platform->inter : platform->intra).seconds_per_byte;

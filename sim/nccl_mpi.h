@@ -44,8 +44,8 @@ enum status nccl_mpi_exchange(const struct platform *platform, const char *libra
 
 /* True if the platform's links were derived from a library's times, and not fitted to chorale's own schedules. */
 bool nccl_mpi_derives(const struct platform *platform);
-/* Return what a schedule on derived links must pay besides its own `seconds` for a vector of `bytes`, or 0 on other
- * platforms. That is the library's overhead, less what the links' latencies have charged, and the time by which the
+/* Return what a schedule on derived links must pay besides its own `seconds` for a vector of `bytes`, or 0 unless the
+ * platform asks for it. That is the library's overhead, less what the links' latencies have charged, and the time by which the
  * library's transfer on this layout is slower than the links. */
 double nccl_mpi_further_s(const struct platform *platform, const struct layout *layout, double bytes, double seconds);
 

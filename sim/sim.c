@@ -124,7 +124,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         status = run(&exchange, &work, result);
     if (status >= 0 && beyond)
         add_staging(&exchange, work.largest * platform->beyond.stage_s_per_byte, result);
-    if (status >= 0 && nccl_mpi_derives(platform))
+    if (status >= 0 && platform->measured.charges)
         add_staging(&exchange, library_overhead_s(&exchange, result), result);
     result->wall_s = clock_seconds() - wall_s;
     layout_release(&own);

@@ -236,7 +236,8 @@ static const struct seed {
     {try_spec, "delay=5 us@0-1, bandwidth=1Gbps, straggler=1:2, vary=10%, die=1@1e3:stop, restart=30s:1k"},
     {try_lines, "platform p\nnode workers = 4\nlink intra latency=1,5 us, bandwidth=10 Gbit/s\n"
                 "link inter latency=5us bandwidth=inf GB/s\nreduce cost=0.5ns/B\n"},
-    {try_lines, "model m parameters=25,557,032 batch=1k\ndevice a b\nstep fixed=1ms per_image=4 ms backward=50%\n"},
+    {try_lines,
+     "model m parameters=25,557,032 batch=1k\ndevice a b\nbuckets ddp\nstep fixed=1ms per_image=4 ms backward=50%\n"},
     {try_lines, "library nccl nodes=2 workers=4\ntimes 1K=30us 1G=9ms\nnominal rate=8Gbit/s\nconditions a b\n"
                 "fit library nodes=2 workers=4 smallest=8B largest=1GiB median=0.1 p95=0.3\n"},
     {try_network, NETWORK "link inter node=0,4..7 bandwidth=1Gbit/s\nlink inter node=9 latency=1ms\nlink pair 0 1 "

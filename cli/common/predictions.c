@@ -62,6 +62,10 @@ const struct option simulator_options[] = {
     {.key = "whole-tensors",
      .type = OPTION_FLAG,
      .help = "cut buckets as chorale train does, even if the profile lists no layers; up to 10 times slower"},
+    {.key = "library-overhead",
+     .type = OPTION_FLAG,
+     .help = "charge derived schedules the overhead of NCCL or MPI, even if the platform file lacks that line; plan "
+             "always does"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

@@ -87,6 +87,7 @@ static void add_simulation(const struct planning *planning, const struct candida
     if (row->steps > 0)
         text_addf(text, " --steps=%d", row->steps);
     text_add(text, option_flag(planning->options, "whole-tensors") ? " --whole-tensors" : "");
+    text_add(text, row->derived ? " --library-overhead" : "");
     text_add(text, request.network.platform == &planning->on_gpu ? " --reduce-on=gpu" : "");
 }
 

@@ -244,6 +244,7 @@ enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force
     platform->measured.library = record;
     TRY_TO(done, make_curves(rows, kept, &platform->measured));
     derive_links(platform);
+    platform->measured.charges = true;
     status = test_fit(rows, kept, platform, report);
 done:
     free(rows);

@@ -100,6 +100,10 @@ class Logs(Case):
             nccl, *own = self.json(f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd --bytes={size}")["rows"]
             for row in own:
                 self.assertGreater(row["time_us"], 0.995 * nccl["time_us"], row)
+        self.write("old.txt", (self.folder / "mine.txt").read_text().replace("derived overhead\n", ""))
+        ring = "sim allreduce --platform=old.txt -n 16 --bytes=32M"
+        self.assertAlmostEqual(self.json(ring)["time_us"] / (32 * MIB / 18300), 1, delta=0.05)
+        self.assertAlmostEqual(self.json(f"{ring} --library-overhead")["time_us"] / time_us(32 * MIB), 1, delta=0.01)
         self.assertIn("GPU of 40 GB", self.text("sim train --platform=mine.txt -n 16 --allreduce=nccl --parameters=3B --step=1s"))
         self.write("slow.txt", (self.folder / "mine.txt").read_text() + "link inter node=1 bandwidth=1GB/s\n")
         self.assertEqual(self.json("plan --platform=slow.txt -n 8 --parameters=1M --step=1ms")["today"]["allreduce"], "ring")
