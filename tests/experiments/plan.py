@@ -240,9 +240,10 @@ class Random(Case):
         model = "--profile=model.txt" if layered else f"--parameters={size} --step={seconds:.6f}s"
         self.write("model.txt", profile_text(layers, rng.choice(["", "buckets ddp"])))
         self.write("it's.txt", self.platform(seed, nodes, per_node, None))
-        plan = self.json(f"""plan --platform="it's.txt" --nodes={nodes}x{per_node} {model} {rng.choice(["", "--reduce-on=platform"])}""")
+        model += rng.choice(["", " --reduce-on=platform"])
+        plan = self.json("plan --platform=it\\'s.txt " + f"--nodes={nodes}x{per_node} {model}")
         best = plan["exact"][0]
-        for row in plan["today"], *plan["exact"], *plan["inexact"]:
+        for row in [plan["today"], *plan["exact"], *plan["inexact"]]:
             self.assertEqual(self.again(row), row["step_ms"], row["sim"])
             self.assertRegex(row["command"], "DistributedDataParallel|chorale.launch")
         distances = [[abs(row["step_ms"] - best["step_ms"]) for row in plan["exact"] + plan["inexact"] if row["tie"] == tie]
