@@ -86,18 +86,21 @@ class Logs(Case):
         today, best, hook = plan["today"], plan["exact"][0], plan["inexact"][0]
         self.assertAlmostEqual(today["step_ms"] / step_ms(10**9, 75, 25 * MIB, time_us), 1, delta=0.02)
         self.assertAlmostEqual(best["step_ms"] / step_ms(10**9, 75, best["bucket_bytes"], time_us), 1, delta=0.02)
-        self.assertAlmostEqual(hook["step_ms"] / step_ms(10**9, 75, hook["bucket_bytes"], lambda s: time_us(s / 2)), 1, delta=0.02)
+        self.assertAlmostEqual(hook["step_ms"] / step_ms(10**9, 75, hook["bucket_bytes"], lambda s: time_us(s / 2)), 1,
+                               delta=0.02)
         self.assertEqual(best["command"], f"DistributedDataParallel(model, bucket_cap_mb={best['bucket_bytes'] // MIB})")
         self.assertIn("bf16_compress_hook", hook["command"])
         self.assertTrue(0.3 < best["gain"] < hook["gain"])
-        self.assertRegex(text, rf"(?s)\AToday, with DDP's defaults: {100 * today['efficiency']:.1f} %.*bucket_cap_mb.*bf16_compress")
+        self.assertRegex(text,
+                         rf"(?s)\AToday, with DDP's defaults: {100 * today['efficiency']:.1f} %.*bucket_cap_mb.*bf16_compress")
         self.assertNotRegex(text, "within 5 %|chorale train")
         for rows in plan["exact"], plan["inexact"]:
             derived = [row["trust"]["basis"] == "derived" for row in rows]
             self.assertEqual(derived, sorted(derived))
             self.assertTrue(derived[-1] and all(row["command"] for row in rows))
         for nodes, size in ("4x4", "8"), ("4x4", "1M"), ("4x4", "8M"), ("4x4", "32M"), ("3x1", "32M"):
-            nccl, *own = self.json(f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd --bytes={size}")["rows"]
+            words = f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd --bytes={size}"
+            nccl, *own = self.json(words)["rows"]
             for row in own:
                 self.assertGreater(row["time_us"], 0.995 * nccl["time_us"], row)
         self.write("old.txt", (self.folder / "mine.txt").read_text().replace("derived overhead\n", ""))
@@ -182,12 +185,14 @@ class Unequal(Case):
             words = f"--profile=model.txt --platform={platform}"
             best_ms = self.json(f"plan {words}")["exact"][0]["step_ms"]
             for bucket in "1M", "4M", "all":
-                rows = self.json(f"sim train {words} --bucket={bucket} --allreduce=ring,rhd,dbt,all-pairs,chain,hierarchical")["rows"]
+                usual = "ring,rhd,dbt,all-pairs,chain,hierarchical"
+                rows = self.json(f"sim train {words} --bucket={bucket} --allreduce={usual}")["rows"]
                 self.assertLess(best_ms, 1.02 * min(row["step_ms"] for row in rows if not row["refused"]), (platform, bucket))
 
     def test_gossip_follows_the_sites(self):
         words = "--platform=wan-1g -n 16 --parameters=5M --step=10ms"
-        gossip = next(row for row in self.json(f"plan {words}")["inexact"] if row["allreduce"].startswith("gossip") and row["wire"] == "f32")
+        gossip = next(row for row in self.json(f"plan {words}")["inexact"]
+                      if row["allreduce"].startswith("gossip") and row["wire"] == "f32")
         self.assertLess(gossip["step_ms"], 0.6 * self.json(f"sim train {words} --allreduce=gossip --bucket=all")["step_ms"])
 
     def test_inventing_is_suggested_only_where_it_pays(self):
@@ -215,8 +220,10 @@ class Random(Case):
             per_byte = draw(0.01, 10, *costs)
             return f"bandwidth={1 / per_byte if per_byte else math.inf}GB/s"
 
-        lines = ["platform p", f"node workers={per_node}", f"link intra latency={draw(1, 50, 'latency', 'intra')}us {rate('intra')}",
-                 f"link inter latency={draw(1, 500, 'latency')}us {rate('bandwidth')}", f"reduce cost={draw(0.005, 5, 'reduction')}ns/B"]
+        lines = ["platform p", f"node workers={per_node}",
+                 f"link intra latency={draw(1, 50, 'latency', 'intra')}us {rate('intra')}",
+                 f"link inter latency={draw(1, 500, 'latency')}us {rate('bandwidth')}",
+                 f"reduce cost={draw(0.005, 5, 'reduction')}ns/B"]
         kind = seed % 6
         if kind == 1:
             lines.append(f"link far nodes=2 latency={draw(0.1, 20, 'latency')}ms {rate('bandwidth')}")
@@ -235,7 +242,8 @@ class Random(Case):
         rng = random.Random(f"model {seed}")
         nodes, per_node = rng.choice([(2, 1), (3, 1), (5, 1), (7, 1), (1, 3), (2, 2), (3, 2), (2, 3), (3, 3)])
         size, seconds = int(10 ** rng.uniform(3, 6.7)), 10 ** rng.uniform(-4, -1.3)
-        layers = [(1 + int(size * rng.random() ** 4 / 2), seconds * rng.random() / 15, seconds * rng.random() / 8) for _ in range(9)]
+        layers = [(1 + int(size * rng.random() ** 4 / 2), seconds * rng.random() / 15, seconds * rng.random() / 8)
+                  for _ in range(9)]
         layered = rng.random() < 0.6
         model = "--profile=model.txt" if layered else f"--parameters={size} --step={seconds:.6f}s"
         self.write("model.txt", profile_text(layers, rng.choice(["", "buckets ddp"])))
