@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import subprocess
 from dataclasses import dataclass
-from typing import Callable
+from typing import Callable, Tuple, Union
 
 from chorale._places import EXPERIMENTS
 
@@ -18,6 +18,7 @@ UNLIMITED = 1e12  # bit/s
 EXPOSED = 0.05  # Communication that adds less than this share to a step is hidden.
 EXPLAINED = 1.10  # The link explains a step time up to this multiple of the prediction.
 PROCESSOR_SHARE = 0.70  # The processors are the limit if this share of the exposed time remains without limited links.
+Link = Union[float, Tuple[float, ...]]  # bit/s of all hosts, or of each; the last rate then holds for all further hosts
 UNITS = {"Tbit/s": 1e12, "Gbit/s": 1e9, "Mbit/s": 1e6, "kbit/s": 1e3, "bit/s": 1.0}
 
 # Only the bandwidth between hosts is calculated. The rest is assumed for a processor of today, and matters little
@@ -31,8 +32,10 @@ sharing fair
 """
 
 
-def link_name(bits_per_s: float) -> str:
-    """Spell a rate for keys and rows, as in 2.5Gbit/s."""
+def link_name(bits_per_s: Link) -> str:
+    """Spell a rate for keys and rows, as in 2.5Gbit/s or 500Mbit/s+1Gbit/s."""
+    if isinstance(bits_per_s, tuple):
+        return "+".join(map(link_name, bits_per_s))
     unit = next((unit for unit, size in UNITS.items() if bits_per_s >= size), "bit/s")
     return f"{bits_per_s / UNITS[unit]:.12g}{unit}"
 
@@ -55,7 +58,7 @@ def processor_limit(step_ms: float, base_ms: float, predicted_ms: float | None, 
 class Hosts:
     """What both ways of emulating have in common."""
 
-    bits_per_s: float
+    bits_per_s: Link
     per_host: int | None
 
     name = ""
@@ -66,11 +69,18 @@ class Hosts:
         size = self.per_host or (WORKERS_PER_HOST if workers > WORKERS_PER_HOST else 1)
         return [min(size, workers - first) for first in range(0, workers, size)]
 
+    def rates(self, hosts: int = 0) -> list[float]:
+        """Return the rate of each of so many hosts, or else the given rates."""
+        given = list(self.bits_per_s) if isinstance(self.bits_per_s, tuple) else [self.bits_per_s]
+        return (given + given[-1:] * hosts)[:hosts] if hosts else given
+
     def write_platform(self, folder: str) -> str:
         """Write the platform file that describes these hosts, and return its path."""
         path = os.path.join(folder, "platform.txt")
+        *own, usual = (rate / 8e9 * self.payload_share for rate in self.rates())
         with open(path, "w", encoding="ascii") as file:
-            file.write(PLATFORM.format(payload=self.bits_per_s / 8e9 * self.payload_share))
+            file.write(PLATFORM.format(payload=usual))
+            file.writelines(f"link inter node={node} bandwidth={rate:.9f}GB/s\n" for node, rate in enumerate(own))
         return path
 
 
@@ -82,20 +92,24 @@ class Namespaces(Hosts):
 
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         nodes = self.nodes(workers)
-        options = [f"--rate={self.bits_per_s:.0f}bit", "--workers=" + ",".join(map(str, nodes))]
+        rates = self.rates(len(nodes) if isinstance(self.bits_per_s, tuple) else 1)
+        options = ["--rate=" + ",".join(f"{rate:.0f}bit" for rate in rates), "--workers=" + ",".join(map(str, nodes))]
         link = ["--interface=eth0"]  # `auto` would otherwise take an RDMA adapter, which has no rate limit.
         return ["bash", HOSTS_SCRIPT, "once", str(len(nodes)), *options, "--", program, *words, *link]
 
 
 class Loopback(Hosts):
-    """All hosts use the loopback interface. chorale itself holds messages back until the link would have sent them."""
+    """All hosts use the loopback interface. chorale itself holds messages back until the link would have sent them.
+
+    All hosts have one rate.
+    """
 
     name = "loopback"
 
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         nodes = self.nodes(workers)
         faults = [word.partition("=")[2] for word in words if word.startswith("--inject=")]
-        faults += [f"node-bandwidth={self.bits_per_s:.0f}bit/s"] if len(nodes) > 1 else []
+        faults += [f"node-bandwidth={self.rates()[0]:.0f}bit/s"] if len(nodes) > 1 else []
         words = [word for word in words if not word.startswith("--inject=")]
         on_its_node = ["sh", "-c", f'CHORALE_NODE=h$((RANK / {nodes[0]} + 1)) exec "$@"', "sh"]
         worker = [program, *words, "--interface=lo", "--inject=" + ",".join(faults)]

@@ -271,6 +271,8 @@ def emulation(options):
     hosts, why = emulated.choose(options["emulate"])
     if why and options["emulate"] == emulated.Namespaces.name:
         sys.exit(f"sweep: --emulate=namespaces: {why}: use --emulate=loopback")
+    if hosts is emulated.Loopback and any(isinstance(link, tuple) for link in [*options["link"], options["measured-link"]]):
+        sys.exit(f"sweep: hosts with their own rates need network namespaces: {why or 'leave out --emulate'}")
     if why:
         log(f"emulated hosts use libfabric on loopback, with a rate limit per node, instead of network namespaces ({why})")
     return hosts

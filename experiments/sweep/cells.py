@@ -44,7 +44,7 @@ class Cell:
     mode: str
     spec: str  # canonical
     workers: int
-    link: float = 0.0  # bit/s of an emulated host's link
+    link: emulated.Link = 0.0  # of the emulated hosts
 
 
 class Settings:

@@ -61,11 +61,16 @@ def counts(text):
 
 
 def links(text):
-    """Parse a list of rates into bit/s."""
-    found = list(dict.fromkeys(map(float, plain("rates", text))))
-    if not found or not all(LINK_RANGE[0] <= rate <= LINK_RANGE[1] for rate in found):
-        raise ValueError("use rates from 1Mbit/s to 1000Gbit/s")
-    return found
+    """Parse a list of rates into bit/s. Rates that are joined by + belong to single hosts, and become a tuple."""
+    joint = r"(?<![\d.][eE])\+"  # 1e+9bit/s is one rate.
+    found = []
+    for entry in text.split(",") if re.search(joint, text) else [text]:
+        parts = [list(map(float, plain("rates", part))) for part in re.split(joint, entry)]
+        if not all(part and all(LINK_RANGE[0] <= rate <= LINK_RANGE[1] for rate in part) for part in parts):
+            raise ValueError("use rates from 1Mbit/s to 1000Gbit/s")
+        rates = tuple(rate for part in parts for rate in part)
+        found += rates if len(parts) == 1 or len(set(rates)) == 1 else [rates]
+    return list(dict.fromkeys(found))
 
 
 def one_link(text):
@@ -144,7 +149,7 @@ GROUPS = {
         Option("allreduce", SPECS, "algorithms and methods (see chorale list), or all; may be repeated", repeats=True),
         Option("gpus", None, "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated", counts, letter="n"),
         Option("modes", "simulated,emulated,measured", "modes to run; without --allreduce and --modes, some are left out of the slower modes", modes),
-        Option("link", "1Gbit/s", "rates of an emulated host's link, in each direction, e.g. 1Gbit/s,2Gbit/s", links),
+        Option("link", "1Gbit/s", "rates of an emulated host's link, in each direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s has a slow first host", links),
         Option("platform", "fdr-4gpu", "name or file of the simulated cluster; on a real one, it selects the methods' schedules", file_of("platform")),
         Option("profile", "p100-fp32", "compute times for all but measured cells", file_of("profile")),
         Option("model", "resnet50", "neural network for measured cells (see chorale train --help)"),

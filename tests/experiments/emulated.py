@@ -57,6 +57,17 @@ class Sweeps(unittest.TestCase):
             self.skipTest(why)
         self.assertNotIn("loopback", self.check_links("namespaces", 1514 / 1448).stderr)
 
+    def test_hosts_get_their_own_rates(self):
+        """A ring on three hosts moves 4/3 vectors over the slowest link, which has a quarter of VECTOR_MS's rate."""
+        if why := emulated.choose("auto")[1]:
+            self.skipTest(why)
+        words = "--modes=emulated", "--profile=mine.txt", "-n3", "--gpus-per-node=1", "--allreduce=ring"
+        row = self.sweep(*words, "--link=1Gbit/s+100Mbps+1Gbit/s")[0]["ring", 3]
+        wire_ms = 4 / 3 * 4 * VECTOR_MS * 1514 / 1448
+        self.assertEqual((row["status"], row["link"]), ("ok", "1Gbit/s+100Mbit/s+1Gbit/s"))
+        self.assertGreater(float(row["step_ms"]), 0.8 * wire_ms)
+        self.assertTrue(1 <= float(row["predicted_step_ms"]) / wire_ms <= 1.1, row)
+
     def test_loopback_limits_the_links_where_namespaces_are_forbidden(self):
         with open(os.path.join(self.folder, "unshare"), "w", encoding="ascii") as file:
             file.write("#!/bin/sh\necho 'unshare failed: Operation not permitted' >&2\nexit 1\n")
@@ -90,6 +101,12 @@ class Rules(unittest.TestCase):
     def test_layouts(self):
         for workers, per_host, wanted in ((2, None, [1, 1]), (3, None, [2, 1]), (8, None, [2] * 4), (7, 4, [4, 3]), (2, 4, [2])):
             self.assertEqual(emulated.Hosts(1e9, per_host).nodes(workers), wanted)
+
+    def test_the_last_rate_holds_for_further_hosts(self):
+        self.assertEqual(options.links("1e+9bit/s, 10GbE+1GbE,2gbit + 2gbit"), [1e9, (1e10, 1e9), 2e9])
+        self.assertEqual([emulated.Hosts((1e9, 2e9, 3e9), 1).rates(hosts) for hosts in (2, 4)], [[1e9, 2e9], [1e9, 2e9, 3e9, 3e9]])
+        for wrong in ("1gbit+", "+1gbit", "1gbit+1bit", "1gbit++2gbit"):
+            self.assertRaises(ValueError, options.links, wrong)
 
     def test_values_are_spelt_as_in_other_commands(self):
         typed = ["-n", "2..16:x2, 3", "--link=1 Gbit/s, 2500Mbps", "--bucket=25MiB", "--steps=1e3", "--warmup-steps=3",
