@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """Checks the advice of chorale plan by running it on emulated hosts.
 
-On each rate and layout, chorale calibrate measures the hosts, and chorale plan ranks the ways to
-train each model. Workers with --device=replay then run plan's four leading algorithms, its winner
-without overlap, and the usual algorithms with each of --buckets. Finished runs are not repeated."""
+On each rate and layout, chorale calibrate measures the hosts several times, and chorale plan ranks
+the ways to train each model on each of these platforms. Workers with --device=replay then run the
+four leading algorithms of every plan, its winner without overlap, and the usual algorithms with each
+of --buckets. All of them make a short run. The winners, and all that may be the fastest, then take
+turns at --repeats longer runs. Finished runs are not repeated."""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from statistics import median
 from typing import Any, Iterator, NamedTuple
 
 from chorale.lab import emulated, stats
-from chorale.lab.experiment import Experiment
+from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import SIZES, Option, choice, plain, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write
 
@@ -25,9 +27,10 @@ MODELS = {
     "top-heavy": [(1 << 14, 4.0)] * 4 + [(1 << 16, 2.0)] * 4 + [(1 << 20, 1.0), (1 << 18, 0.5)],  # like VGG
 }
 USUAL = ("ring", "recursive-halving-doubling", "double-binary-tree", "hierarchical")
-LARGEST = "2M"  # calibrate's largest vector; its default would take minutes on these links
 LEADERS = 4  # algorithms from the top of plan's ranking
 SKIPPED = 1  # The first step opens connections and touches memory.
+SHORT = 3  # timed steps of a candidate's first run
+BEHIND = 1.05  # A candidate stops once even its best step exceeds this multiple of the best median.
 GOOD = 5  # A winner may lose this many percent against the fastest run.
 
 
@@ -61,20 +64,38 @@ def errors(rows: Rows) -> tuple[str, str]:
     return stats.errors((row["predicted_ms"], row["measured_ms"]) for row in rows)
 
 
-def verdicts(rows: Rows) -> Iterator[tuple[str, Rows, Row, float]]:
-    """Yield each case's name, its runs with plan's winner first, its fastest run, and the percent that the winner loses."""
+def verdicts(rows: Rows) -> Iterator[tuple[str, Row, Row, float]]:
+    """Yield each case's name, one of its winners, its fastest candidate, and the percent that this winner loses."""
     for case, runs in groups(rows, "rate", "layout", "model").items():
         fastest = min(runs, key=lambda row: row["measured_ms"])
-        yield ", ".join(case), runs, fastest, 100 * (runs[0]["measured_ms"] / fastest["measured_ms"] - 1)
+        for row in runs:
+            if row["wins"]:
+                yield ", ".join(case), row, fastest, 100 * (row["measured_ms"] / fastest["measured_ms"] - 1)
+
+
+def summary(rows: Rows) -> tuple[str, float]:
+    """Return how many plans were good, in words, and the largest loss."""
+    losses = [loss for _, winner, _, loss in verdicts(rows) for _ in range(winner["wins"])]
+    return f"within {GOOD} % of the fastest in {sum(loss <= GOOD for loss in losses)} of {len(losses)} plans", max(losses)
+
+
+def leaders(plan: Rows) -> list[Choice]:
+    """Return the leading algorithms, each with its best bucket."""
+    best: dict[str, Choice] = {}
+    for row in plan:
+        best.setdefault(row["allreduce"], Choice(row["allreduce"], row["bucket_bytes"] if row["overlap"] == "bucket" else "all"))
+    return list(best.values())[:LEADERS]
 
 
 class Advice(Experiment):
     options = (
-        Option("rates", "250Mbit/s,1Gbit/s", "rates of the hosts' links", lambda text: list(map(float, plain("rates", text)))),
-        Option("layouts", "4x1,2x2,3x2", "hosts x workers per host", layouts),
+        Option("rates", "300Mbit/s", "rates of the hosts' links", lambda text: list(map(float, plain("rates", text)))),
+        Option("layouts", "2x3,3x3,4x2", "hosts x workers per host", layouts),
         Option("models", "even,top-heavy", "models to train", lambda text: list(map(choice(*MODELS), text.split(",")))),
         Option("buckets", "256K,1M", "bucket sizes of the usual algorithms", SIZES),
-        Option("steps", "7", "timed steps per run", whole(1, 9999)),
+        Option("calibrations", "5", "calibrations of each rate and layout", whole(1, 99)),
+        Option("repeats", "2", "longer runs of each close candidate", whole(1, 99)),
+        Option("steps", "7", "timed steps per longer run", whole(1, 9999)),
     )
     kind, patience_s = "Emulated", 600
 
@@ -86,54 +107,64 @@ class Advice(Experiment):
     def measure(self, rate: str, layout: str, model: str) -> Rows:
         nodes, per_host = map(int, layout.split("x"))
         hosts, workers = self.way(float(plain("rate", rate)[0]), per_host), nodes * per_host
-        platform, profile = self.out / f"{hosts.bits_per_s:.0f}-{layout}.txt", self.out / f"{model}.txt"
+        platforms = [self.out / f"{hosts.rates()[0]:.0f}-{layout}-{k + 1}.txt" for k in range(self.args.calibrations)]
+        profile = self.out / f"{model}.txt"
 
-        def launch(*words: str) -> tuple[str, pathlib.Path]:
+        def launch(number: int, *words: str) -> tuple[str, pathlib.Path]:
             def compute(folder: pathlib.Path) -> str:
                 filled = [f"--out={folder}" if word == "--out" else word for word in words]
                 return self.output(*hosts.command(str(self.program), filled, workers))
 
-            return self.cached([hosts, layout, words], compute)
+            return self.cached([hosts, layout, number, words], compute)
 
-        def ask(*words: str) -> Any:
+        def ask(platform: pathlib.Path, *words: str) -> Any:
             return self.chorale(*words, f"--platform={platform}", f"--profile={profile}", f"--nodes={layout}", f"-n{workers}",
                                 "--batch=1")  # fmt: skip
 
-        def run(one: Choice) -> Row:
-            _, folder = launch("train", *one.words(), f"--device=replay:{profile}", "--batch=1", "--threads=1", "--eval=never",
-                               f"--steps={SKIPPED + self.args.steps}", "--checkpoint=never", "--out")  # fmt: skip
+        def run(one: Choice, number: int, count: int) -> list[float]:
+            _, folder = launch(number, "train", *one.words(), f"--device=replay:{profile}", "--batch=1", "--threads=1",
+                               "--eval=never", f"--steps={SKIPPED + count}", "--checkpoint=never", "--out")  # fmt: skip
             lines = (folder / "metrics.jsonl").read_text(encoding="utf-8").splitlines()[SKIPPED:]
-            measured_ms = median(json.loads(line)["step_ms"] for line in lines)
-            return {**one._asdict(), "predicted_ms": ask("sim", "train", *one.words())["step_ms"], "measured_ms": measured_ms,
-                    "hosts": hosts.name, "steps": len(lines)}  # fmt: skip
+            return [json.loads(line)["step_ms"] for line in lines]
 
-        write(platform, launch("calibrate", f"--largest={LARGEST}")[0])
         write(profile, profile_of(model))
-        best: dict[str, Choice] = {}
-        for row in ask("plan")["exact"]:
-            bucket = row["bucket_bytes"] if row["overlap"] == "bucket" else "all"
-            best.setdefault(row["allreduce"], Choice(row["allreduce"], bucket))
-        leaders = list(best.values())[:LEADERS]
+        for number, platform in enumerate(platforms):
+            write(platform, launch(number, "calibrate", "--force")[0])  # A poor fit must count, too.
+        plans = [leaders(ask(platform, "plan")["exact"]) for platform in platforms]
+        winners = [plan[0] for plan in plans]
         usual = itertools.product([name for name in USUAL if name != "hierarchical" or per_host > 1], self.args.buckets)
-        return list(map(run, dict.fromkeys([*leaders, leaders[0]._replace(bucket="all"), *itertools.starmap(Choice, usual)])))
+        wanted = [*winners, *itertools.chain(*plans), *(one._replace(bucket="all") for one in winners)]
+        wanted += itertools.starmap(Choice, usual)
+        steps = {one: run(one, 0, min(SHORT, self.args.steps)) for one in dict.fromkeys(wanted)}
+        medians: dict[Choice, list[float]] = {one: [] for one in steps}
+        for number, one in alternate(self.args.repeats, list(steps)):
+            if one in winners or min(steps[one]) <= BEHIND * min(map(median, steps.values())):
+                more = run(one, number, self.args.steps)
+                steps[one] += more
+                medians[one].append(median(more))
+        return [{**one._asdict(), "wins": winners.count(one), "measured_ms": median(times),
+                 "predicted_ms": median(ask(platform, "sim", "train", *one.words())["step_ms"] for platform in platforms),
+                 "spread": max(medians[one]) / min(medians[one]) - 1 if len(medians[one]) > 1 else None,
+                 "hosts": hosts.name, "steps": len(times)} for one, times in steps.items()]  # fmt: skip
 
     @staticmethod
     def table(rows: Rows) -> str:
-        head = "case|plan's winner|fastest measured|runs|winner, predicted ms|winner, ms|fastest, ms|winner loses|median error"
-        lines = ([name, named(runs[0]), named(fastest), len(runs), f"{runs[0]['predicted_ms']:.1f}",
-                  f"{runs[0]['measured_ms']:.1f}", f"{fastest['measured_ms']:.1f}", f"{loss:.1f} %", errors(runs)[0]]
-                 for name, runs, fastest, loss in verdicts(rows))  # fmt: skip
-        return (f"Hosts: {rows[0]['hosts']}. A measured time is the median of {rows[0]['steps']} steps. An error is the size of "
-                f"predicted / measured - 1.\n\n{markdown(head.split('|'), lines, texts=3)}\n"
-                f"Plan's winner loses at most {max(loss for *_, loss in verdicts(rows)):.1f} %. The {len(rows)} step times have "
-                "a median error of {}, and a 95th percentile of {}.\n".format(*errors(rows)))
+        head = "case|plan's winner|fastest measured|plans|winner, predicted ms|winner, ms|fastest, ms|winner loses"
+        lines = ([name, named(winner), named(fastest), winner["wins"], f"{winner['predicted_ms']:.1f}",
+                  f"{winner['measured_ms']:.1f}", f"{fastest['measured_ms']:.1f}", f"{loss:.1f} %"]
+                 for name, winner, fastest, loss in verdicts(rows))  # fmt: skip
+        spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
+        noise = f" The longer runs of one candidate differ by {median(spreads):.1f} % in the median." if spreads else ""
+        return (f"Hosts: {rows[0]['hosts']}. A winner's time is the median of {rows[0]['steps']} steps.{noise} A prediction "
+                f"is the median over the calibrations.\n\n{markdown(head.split('|'), lines, texts=3)}\n"
+                + "Plan's winner is {}, and loses at most {:.1f} %. ".format(*summary(rows))
+                + "The step times of the {} candidates have a median error of {}, and a 95th percentile of {}.\n".format(
+                    len(rows), *errors(rows)))  # fmt: skip
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        losses = [loss for *_, loss in verdicts(rows)]
-        return [("`plan`'s winner, emulated hosts",
-                 f"within {GOOD} % of the fastest in {sum(loss <= GOOD for loss in losses)} of {len(losses)} cases",
-                 f"loses up to **{max(losses):.0f} %**; the model was adjusted on such hosts"),
+        good, worst = summary(rows)
+        return [("`plan`'s winner, emulated hosts", good, f"loses up to **{worst:.0f} %**; the fit was developed on such hosts"),
                 ("simulator against emulated hosts", f"{errors(rows)[0]} median error of a step",
                  f"95th percentile: {errors(rows)[1]}; the same hosts")]  # fmt: skip
 

@@ -86,13 +86,16 @@ class Advice(unittest.TestCase):
     def test_the_table_follows_the_runs(self):
         """A loaded machine only makes steps longer, so measured times get lower bounds alone."""
         words = ["--rates=2Gbit/s", "--layouts=2x1", "--models=even", "--buckets=1M", "--steps=1", f"--out={FOLDER}/advice"]
+        words += ["--calibrations=1", "--repeats=1"]
         table = subprocess.check_output([ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", *words], text=True)
         rows = rows_of("advice/runs.csv")
         predicted, measured = ([float(row[key]) for row in rows] for key in ("predicted_ms", "measured_ms"))
         self.assertEqual(predicted[0], min(predicted), "plan's winner comes first")
+        self.assertEqual([row["wins"] for row in rows], ["1"] + ["0"] * (len(rows) - 1))
+        self.assertEqual(rows[0]["steps"], "2", "the winner makes the short run and the longer one")
         self.assertIn(("ring", "1048576"), [(row["allreduce"], row["bucket"]) for row in rows])
         self.assertGreaterEqual(min(predicted + measured), 60, "the model computes for 60 ms")
-        self.assertIn(f"winner loses at most {100 * (measured[0] / min(measured) - 1):.1f} %", table)
+        self.assertIn(f"loses at most {100 * (measured[0] / min(measured) - 1):.1f} %", table)
 
 
 if __name__ == "__main__":
