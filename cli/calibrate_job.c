@@ -1,74 +1,179 @@
-/* calibrate_job.c - see calibrate_job.h. */
-#define _GNU_SOURCE /* memfd_create */
+/* calibrate_job.c - see calibrate_job.h. Each pass times all rows once more, and fits a platform to their medians. */
 #include "cli/calibrate_job.h"
 
-#include <errno.h>
+#include <math.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
-#include "base/text.h"
+#include "base/clock.h"
+#include "cli/calibrate/calibrate.h"
 #include "cli/calibrate_logs.h"
 #include "cli/common/program.h"
-#include "cli/worker/worker.h"
+#include "comm/bootstrap/together.h"
+#include "sim/fit/schedules.h"
 
-#define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache, and quick even on 1 Gbit/s */
-enum { WORDS_MOST = 32 };
+#define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache */
+#define STREAM ((size_t)256 << 10) /* bytes; such a vector outlasts the burst that a rate limiter lets pass */
+#define ROW_S 0.015                /* for each row in each pass */
+#define LONG_S 0.03                /* No larger vector follows a call whose bytes take this long. */
+#define PAIR_S 0.02                /* The job's ring needs this long for the vector of a pair, */
+#define RACE_S 0.15                /* and this long for that of the race. */
+#define STABLE 0.05                /* A pass may change the predicted times by this fraction on average. */
+#define DEADLINE_S 20.0            /* After PASSES_LEAST passes, no further one starts later than this. */
+enum { SIZES_MOST = 24, PASSES_LEAST = 3 };
 
-/* One word per line. ring separates latency and bandwidth, rd adds reductions, and hierarchical the link within nodes.
- * circulant sends to several nodes, and is balanced for every worker count.
- * The volume outlasts the burst that a rate limiter lets pass. */
-static void add_command(const struct option_values *options, const char *path, struct text *command)
+/* ring separates latency and bandwidth, rd adds reductions, and circulant sends to several nodes. A slow network hides
+ * the link within a node, so the largest node also runs alone. */
+static const struct {
+    const char *spec;
+    bool alone;
+} series[] = {{"ring", false},      {"rhd", false}, {"rd", false}, {"hierarchical", false},
+              {"circulant", false}, {"ring", true}, {"rd", true}};
+enum { SERIES = sizeof series / sizeof *series };
+
+struct calibration {
+    const struct option_values *options;
+    struct stopwatch watch;
+    size_t smallest, largest;
+    int node_ranks[WORKERS_MOST], node_workers; /* of the largest node */
+    struct group node;
+    struct samples samples[SERIES][SIZES_MOST];
+    int sizes[SERIES];                      /* how many the latest pass has timed */
+    double predicted_s[SERIES][SIZES_MOST]; /* by the latest fit, or 0 */
+    struct text slow;                       /* the report on nodes and pairs */
+};
+
+static size_t size_at(const struct calibration *c, int k)
 {
-    const size_t smallest = option_size(options, "smallest");
-    text_addf(command,
-              "bench\n--allreduce=ring rhd rd hierarchical circulant\n--sizes=%zu..%zu:x4\n--iters=5\n--warmup=2\n"
-              "--volume=4M\n--in-place=only\n--json\n--rows=%s\n",
-              smallest > 8 ? smallest : 8, option_given(options, "largest") ? option_size(options, "largest") : LARGEST,
-              path);
-    for (const struct option *option = worker_options; option->key != NULL; option++)
-        if (option_given(options, option->key))
-            text_addf(command, "--%s=%s\n", option->key, option_text(options, option->key));
+    return c->smallest << (2 * k);
 }
 
-/* The rows name the real nodes, but --nodes decides which messages count as leaving one. */
-static enum status apply_nodes(const struct option_values *options, struct measurements *list)
+static void find_largest_node(struct calibration *c)
 {
-    struct layout layout;
-    if (!option_given(options, "nodes"))
-        return STATUS_OK;
-    TRY(layout_parse(option_text(options, "nodes"), 0, &layout));
-    for (size_t i = 0; i < list->count; i++)
-        list->row[i].nodes = layout.nodes;
-    layout_release(&layout);
+    const struct layout *layout = &c->watch.worker.layout;
+    const int mine = layout->node_of[job_rank(c->watch.worker.job)];
+    for (int node = 0; node < layout->nodes; node++) {
+        int ranks[WORKERS_MOST], count = 0;
+        for (int r = 0; r < layout->workers && count < WORKERS_MOST; r++)
+            if (layout->node_of[r] == node)
+                ranks[count++] = r;
+        if (count <= c->node_workers)
+            continue;
+        memcpy(c->node_ranks, ranks, sizeof ranks);
+        c->node_workers = count;
+        c->node = (struct group){c->node_ranks, node == mine ? count : 0};
+    }
+}
+
+/* Without --largest, sizes rise only until the bytes outweigh the latencies and take long. */
+static enum status measure_series(struct calibration *c, int s, struct measurements *list)
+{
+    const struct layout *layout = &c->watch.worker.layout;
+    const bool alone = series[s].alone;
+    bool enough = alone && (layout->nodes == 1 || c->node_workers == 1);
+    for (int k = 0; !enough && k < SIZES_MOST && size_at(c, k) <= c->largest; k++) {
+        struct measurement row = {.workers = alone ? c->node_workers : layout->workers,
+                                  .nodes = alone ? 1 : layout->nodes,
+                                  .bytes = size_at(c, k),
+                                  .in_place_s = NAN,
+                                  .layout = alone ? NULL : layout};
+        TRY(stopwatch_sample(&c->watch, alone ? c->node : (struct group){0}, series[s].spec, row.bytes, ROW_S,
+                             &c->samples[s][k]));
+        (void)snprintf(row.allreduce, sizeof row.allreduce, "%s", series[s].spec);
+        row.time_s = samples_median(&c->samples[s][k]);
+        TRY(GROW(list->row, list->capacity, list->count + 1));
+        list->row[list->count++] = row;
+        c->sizes[s] = k + 1;
+        enough = !option_given(c->options, "largest") && row.bytes >= STREAM &&
+                 row.time_s > LONG_S + 8 * samples_median(&c->samples[s][0]);
+    }
     return STATUS_OK;
 }
 
-enum status calibrate_measure(const struct option_values *options, struct measurements *list, int *exit_code)
+/* Return the vector whose bytes take the job's ring `seconds`, or longer if its latency is high. */
+static size_t bytes_for(const struct calibration *c, double seconds)
 {
-    char path[64], *words[WORDS_MOST + 1] = {0}, *rest = NULL;
-    struct text command = {0};
-    struct stat about;
-    size_t used = 0;
-    int count = 0;
+    const int last = c->sizes[0] - 1;
+    const double bytes = (double)size_at(c, last) * (seconds + 4 * samples_median(&c->samples[0][0])) /
+                         samples_median(&c->samples[0][last]);
+    return (size_t)fmin(fmax(bytes, STREAM), (double)c->largest) / 1024 * 1024;
+}
+
+/* Fit a platform that has the slow nodes of `known`. *change is the mean change of the job's predicted times. */
+static enum status fit(struct calibration *c, const struct measurements *list, const struct platform *known,
+                       struct platform *platform, struct text *report, double *change)
+{
+    const struct sim_request network = stopwatch_network(&c->watch, platform);
+    double sum = 0, count = 0;
+    *platform = *known;
+    TRY(calibrate_platform(list, c->options, platform, report));
+    for (int s = 0; s < SERIES && !series[s].alone; s++)
+        for (int k = 0; k < c->sizes[s]; k++, count++) {
+            const double before_s = c->predicted_s[s][k];
+            TRY(schedules_predict(&network, series[s].spec, size_at(c, k), &c->predicted_s[s][k]));
+            sum += fabs(before_s / c->predicted_s[s][k] - 1);
+        }
+    *change = sum / count;
+    return STATUS_OK;
+}
+
+static enum status measure(struct calibration *c, struct measurements *list, struct platform *platform,
+                           struct text *report)
+{
+    struct job *job = c->watch.worker.job;
+    const int nodes = c->watch.worker.layout.nodes;
+    const uint64_t deadline = deadline_after(DEADLINE_S);
+    const bool streams = c->largest >= STREAM, fits = job_rank(job) == 0 && !option_flag(c->options, "rows");
+    struct platform known = {0};
+    enum status fitted = STATUS_OK;
+    double change = fits ? 1 : 0;
+    int passes = 0;
+    for (bool done = false; !done;) {
+        list->count = 0;
+        text_clear(report);
+        for (int s = 0; s < SERIES; s++)
+            TRY(measure_series(c, s, list));
+        if (passes++ == 0 && nodes > 2 && streams)
+            TRY(pairs_measure(&c->watch, bytes_for(c, PAIR_S), &known, &c->slow));
+        job_enter(job, JOB_FILES); /* The others wait without a deadline. */
+        fitted = fits ? fit(c, list, &known, platform, report, &change) : STATUS_OK;
+        job_enter(job, JOB_COMPUTES);
+        done = (fitted >= 0 && change <= STABLE) || passes == SAMPLES_MOST ||
+               (passes >= PASSES_LEAST && deadline_passed(deadline));
+        TRY(together_broadcast(job, 0, &done, sizeof done));
+    }
+    TRY(fitted);
+    text_addf(report, "the fit is %s after %d passes: the last one changed its times by %.0f %%%s\n%s",
+              change <= STABLE ? "stable" : "NOT stable", passes, 100 * change,
+              change <= STABLE ? "" : "; calibrate again when hosts and network are idle", text_string(&c->slow));
+    if (nodes > 1 && streams && !option_flag(c->options, "rows"))
+        TRY(race_run(&c->watch, bytes_for(c, RACE_S), platform, report));
+    return text_check(report);
+}
+
+int calibrate_job(const struct option_values *options, struct measurements *list, struct platform *platform,
+                  struct text *report)
+{
+    struct calibration c = {.options = options,
+                            .smallest = (size_t)fmax(8, (double)option_size(options, "smallest")),
+                            .largest = option_given(options, "largest") ? option_size(options, "largest") : LARGEST};
+    struct worker *worker = &c.watch.worker;
+    const char *inject = option_text(options, "inject");
+    void *vector = NULL;
     enum status status;
-    const int fd = memfd_create("rows", MFD_CLOEXEC);
-    if (fd < 0)
-        return fail(STATUS_UNAVAILABLE, "cannot create a memfd for the results: %s", strerror(errno));
-    (void)snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    add_command(options, path, &command);
-    TRY_TO(done, text_check(&command));
-    while (count < WORDS_MOST && (words[count] = strtok_r(count == 0 ? command.data : NULL, "\n", &rest)) != NULL)
-        count++;
-    *exit_code = cmd_bench(count, words);
-    if (*exit_code == 0 && fstat(fd, &about) == 0 && about.st_size > 0)
-        TRY_TO(done, calibrate_read(path, options, &used, list));
-    status = apply_nodes(options, list);
+    if (c.largest < c.smallest)
+        return program_refuse(fail(STATUS_USAGE, "no size is between --smallest and --largest: widen the range"));
+    TRY_TO(done, worker_open(options, 0, 0, &(struct accelerator){.name = "cpu"}, worker));
+    TRY_TO(done, comm_alloc(worker->comm, c.largest + sizeof(float), &vector));
+    c.watch.vector = vector;
+    list->tool = "chorale calibrate";
+    list->segment = comm_segment(worker->comm);
+    (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", comm_transport(worker->comm),
+                   inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
+    find_largest_node(&c);
+    status = measure(&c, list, platform, report);
+    list->count = job_rank(worker->job) == 0 ? list->count : 0;
 done:
-    text_release(&command);
-    (void)close(fd);
-    return status;
+    text_release(&c.slow);
+    return worker_close(worker, status);
 }

@@ -254,7 +254,6 @@ static enum status judge_library(const struct measured *measured, struct text *r
 enum status calibrate_platform(const struct measurements *list, const struct option_values *options,
                                struct platform *platform, struct text *report)
 {
-    *platform = (struct platform){0};
     if (list->count == 0)
         return fail(STATUS_USAGE, "all rows are outside --smallest and --largest: widen the range");
     TRY(check_workers(list, options));

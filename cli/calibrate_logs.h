@@ -12,7 +12,8 @@ enum status calibrate_read(const char *from, const struct option_values *options
                            struct measurements *list) MUST_CHECK;
 /* Append the rows as CSV. */
 void calibrate_rows(const struct measurements *list, struct text *text);
-/* Fit all of the platform but its name. Append lines about the fit's errors and weaknesses to `report`. */
+/* Fit all of the platform but its name. It starts as 0, or with the slow nodes that schedules_fit() takes. Append lines
+ * about the fit's errors and weaknesses to `report`. */
 enum status calibrate_platform(const struct measurements *list, const struct option_values *options,
                                struct platform *platform, struct text *report) MUST_CHECK;
 

@@ -238,35 +238,26 @@ static enum status read_logs(const struct option_values *options, char **argv, c
     return STATUS_OK;
 }
 
-static enum status fit_logs(const struct option_values *options, const struct measurements *list)
+static enum status write_fit(const struct option_values *options, const struct measurements *list,
+                             struct platform *platform, struct text *report)
 {
-    struct platform platform;
-    struct text report = {0}, text = {0};
+    struct text text = {0};
     if (option_flag(options, "rows")) {
         (void)fputs(text_string(&list->notes), stderr);
         calibrate_rows(list, &text);
         return write_text(options, &text);
     }
-    progress_begin(PROGRESS_REUSING, "calibrate: fitting %zu rows", list->count);
-    enum status status = calibrate_platform(list, options, &platform, &report);
-    progress_end();
-    if (status >= 0)
-        status = check_errors(options, platform.measured.schedules.own_median, platform.measured.schedules.own_p95, 1);
-    if (status >= 0) {
-        for (struct link *link = &platform.intra; link != NULL;
-             link = link == &platform.intra ? &platform.inter : NULL) {
-            link->latency_s = rounded(link->latency_s);
-            link->seconds_per_byte = 1 / rounded(1 / link->seconds_per_byte);
-        }
-        text_addf(&text, "# fitted to %zu rows by chorale calibrate\n", list->count);
-        for (const char *line = text_string(&report); *line != '\0'; line += strcspn(line, "\n") + 1)
-            text_addf(&text, "# %.*s\n", (int)strcspn(line, "\n"), line);
-        status = write_platform(options, &platform, &text);
+    TRY(check_errors(options, platform->measured.schedules.own_median, platform->measured.schedules.own_p95, 1));
+    for (struct link *link = &platform->intra; link != NULL;
+         link = link == &platform->intra ? &platform->inter : NULL) {
+        link->latency_s = rounded(link->latency_s);
+        link->seconds_per_byte = 1 / rounded(1 / link->seconds_per_byte);
     }
-    if (status >= 0 && option_given(options, "out"))
-        status = program_print(&report);
-    text_release(&report);
-    return status;
+    text_addf(&text, "# fitted to %zu rows by chorale calibrate\n", list->count);
+    for (const char *line = text_string(report); *line != '\0'; line += strcspn(line, "\n") + 1)
+        text_addf(&text, "# %.*s\n", (int)strcspn(line, "\n"), line);
+    TRY(write_platform(options, platform, &text));
+    return option_given(options, "out") ? program_print(report) : STATUS_OK;
 }
 
 static enum status calibrate(const struct option_values *options, char **argv, char **rest, int *exit_code)
@@ -284,10 +275,19 @@ static enum status calibrate(const struct option_values *options, char **argv, c
         return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
     if (!logs && !measures)
         return fit_bench(options);
-    enum status status =
-        measures ? calibrate_measure(options, &list, exit_code) : read_logs(options, argv, rest, &list);
-    if (status >= 0 && (logs || list.count > 0))
-        status = fit_logs(options, &list);
+    struct platform platform = {0};
+    struct text report = {0};
+    enum status status = logs ? read_logs(options, argv, rest, &list) : STATUS_OK;
+    if (measures) {
+        *exit_code = calibrate_job(options, &list, &platform, &report);
+    } else if (status >= 0 && !option_flag(options, "rows")) {
+        progress_begin(PROGRESS_REUSING, "calibrate: fitting %zu rows", list.count);
+        status = calibrate_platform(&list, options, &platform, &report);
+        progress_end();
+    }
+    if (status >= 0 && *exit_code == 0 && (logs || list.count > 0))
+        status = write_fit(options, &list, &platform, &report);
+    text_release(&report);
     measurements_release(&list);
     return status;
 }

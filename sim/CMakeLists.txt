@@ -1,1 +1,1 @@
-chorale_layer(sim LINK chorale_algos chorale_base m)
+chorale_layer(sim LINK chorale_algos chorale_base Threads::Threads m)

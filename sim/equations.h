@@ -18,6 +18,7 @@ enum figure {
     FIGURE_REDUCE_BEYOND,
     FIGURE_STAGE,
     FIGURE_FANOUT,
+    FIGURE_GIVEN, /* 1 if the platform has costs that are not fitted, else 0 */
     FIGURES
 };
 

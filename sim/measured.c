@@ -82,10 +82,24 @@ static enum status read_fit(const struct lines *lines, struct measured *measured
     return STATUS_OK;
 }
 
+static enum status read_schedule(const struct lines *lines, struct measured *measured)
+{
+    struct field fields[] = {{.key = "hash", .dimension = "", .max = UINT32_MAX, .whole = true},
+                             {.key = "extra", .dimension = "", .max = 1e30}};
+    if (measured->timed_count == TIMED_MOST)
+        return lines_fail(lines, "more than %d schedule lines: remove some", TIMED_MOST);
+    struct timed_schedule *timed = &measured->timed[measured->timed_count++];
+    TRY(lines_word(lines, 1, "algorithm", timed->spec, sizeof timed->spec));
+    TRY(lines_fields(lines, 2, fields, 2));
+    timed->hash = (uint32_t)fields[0].value;
+    timed->extra = fields[1].value;
+    return STATUS_OK;
+}
+
 enum status measured_read(const struct lines *lines, struct measured *measured)
 {
     struct field rate = {.key = "rate", .dimension = "B/s", .min = 1, .max = 1e18};
-    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived", NULL)) {
+    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived|schedule", NULL)) {
     case 0:
         return read_library(lines, measured);
     case 1:
@@ -104,6 +118,8 @@ enum status measured_read(const struct lines *lines, struct measured *measured)
         return name_same(lines_rest(lines, 1), "overhead")
                    ? STATUS_OK
                    : lines_fail(lines, "unknown line: write it as \"derived overhead\"");
+    case 6:
+        return read_schedule(lines, measured);
     default:
         return STATUS_AGAIN;
     }
@@ -144,6 +160,12 @@ void measured_text(const struct measured *measured, struct text *text)
         text_add(text, "derived overhead\n");
     add_fit("library", &measured->library, text);
     add_fit("schedules", &measured->schedules, text);
+    for (const struct timed_schedule *timed = measured->timed; timed < measured->timed + measured->timed_count;
+         timed++) {
+        text_addf(text, "schedule %s hash=%lu extra=", timed->spec, (unsigned long)timed->hash);
+        text_add_real(text, timed->extra, 4);
+        text_add(text, "\n");
+    }
     for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
         text_addf(text, "library %s nodes=%d workers=%d", curve->library, curve->nodes, curve->workers);
         for (int k = 0; k < curve->points; k++) {

@@ -4,6 +4,7 @@
 #define CHORALE_SIM_MEASURED_H
 
 #include <stdbool.h>
+#include <stdint.h>
 
 #include "base/lines.h"
 #include "base/text.h"
@@ -26,11 +27,22 @@ struct fit_record {
     double own_median, own_p95; /* of the final fit of schedules on its own rows; a file does not store them */
 };
 
+/* A schedule that was timed on one layout. There, its bytes between nodes cost `extra` times the inter link's time per
+ * byte more. This replaces the platform's fanout cost. */
+struct timed_schedule {
+    char spec[64]; /* only for the reader */
+    uint32_t hash; /* the low bits of sim_work_hash() */
+    double extra;
+};
+enum { TIMED_MOST = 12 };
+
 struct measured {
     struct library_curve curve[CURVES_MOST];
     int curves;
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 if unknown */
     struct fit_record library, schedules;
+    struct timed_schedule timed[TIMED_MOST];
+    int timed_count;
     char conditions[256];
     bool charges; /* schedules on derived links pay the library's overhead */
     /* No file sets these. They change the times of nccl_mpi_exchange(). */
@@ -39,7 +51,7 @@ struct measured {
 };
 
 /* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit,
- * conditions or derived. */
+ * conditions, derived or schedule. */
 enum status measured_read(const struct lines *lines, struct measured *measured) MUST_CHECK;
 /* Check the whole after the last line of the file `name`. */
 enum status measured_check(const struct measured *measured, const char *name) MUST_CHECK;

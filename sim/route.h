@@ -22,7 +22,7 @@ struct exchange {
     const struct wire_format *wire; /* NULL if the elements are not encoded */
     double reduce_s_per_byte;       /* for a vector of this size */
     double encode_s_per_byte;       /* 0 without a wire format */
-    double fanout_s_per_byte;       /* 0 unless a node sends to several nodes */
+    double fanout_s_per_byte;       /* see sim_extra_cost() */
     double due_bytes;               /* an estimate of all messages, for progress reports */
     const double *start_s;          /* may be NULL */
     double *done_s;                 /* may be NULL */

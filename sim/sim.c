@@ -40,6 +40,23 @@ struct sim_request sim_part(const struct sim_request *request, double from, doub
     return one;
 }
 
+enum status sim_extra_cost(const struct platform *platform, const struct shape *shape, const struct layout *layout,
+                           double *seconds_per_byte)
+{
+    const struct measured *measured = &platform->measured;
+    uint64_t hash = 0;
+    bool fans_out = false;
+    if (platform->fanout_s_per_byte > 0)
+        TRY(sim_work_fans_out(shape, layout, &fans_out));
+    if (measured->timed_count > 0)
+        TRY(sim_work_hash(shape, layout, &hash));
+    *seconds_per_byte = fans_out ? platform->fanout_s_per_byte : 0;
+    for (int i = 0; i < measured->timed_count; i++)
+        if (measured->timed[i].hash == (uint32_t)hash)
+            *seconds_per_byte = measured->timed[i].extra * platform->inter.seconds_per_byte;
+    return STATUS_OK;
+}
+
 static struct progression_params params_of(const struct sim_request *request, size_t count, size_t size)
 {
     const size_t whole = count > 0 ? count : 1, segment = sim_segment(request) / size;
@@ -116,10 +133,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         exchange.encode_s_per_byte = platform->encode_s_per_byte;
     if (exchange.wire != NULL && sim_segment(request) > 0)
         exchange.params.segment = wire_format_segment(exchange.wire, request->segment);
-    bool fans_out = false;
-    enum status status =
-        platform->fanout_s_per_byte > 0 ? sim_work_fans_out(shape, exchange.layout, &fans_out) : STATUS_OK;
-    exchange.fanout_s_per_byte = fans_out ? platform->fanout_s_per_byte : 0;
+    enum status status = sim_extra_cost(platform, shape, exchange.layout, &exchange.fanout_s_per_byte);
     if (status >= 0)
         status = run(&exchange, &work, result);
     if (status >= 0 && beyond)

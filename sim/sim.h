@@ -56,6 +56,10 @@ size_t sim_resources(const struct platform *platform, const struct layout *layou
 /* Return the request's segment size, or 0 if the platform sends whole messages. */
 size_t sim_segment(const struct sim_request *request);
 
+/* Find what a schedule adds to each byte between nodes: its own measured cost, or the fanout cost, or 0. */
+enum status sim_extra_cost(const struct platform *platform, const struct shape *shape, const struct layout *layout,
+                           double *seconds_per_byte) MUST_CHECK;
+
 /* Return a copy of `request` whose progress reports cover only the range [from, from + part] of the progress bar. */
 struct sim_request sim_part(const struct sim_request *request, double from, double part);
 

@@ -4,9 +4,11 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "algos/verify/verify.h"
+#include "base/hash.h"
 #include "base/memory.h"
 
-enum { SAMPLED_WORKERS = 3 };
+enum { SAMPLED_WORKERS = 3, HASHED_WORKERS = 4 };
 
 struct sample {
     struct sink sink;
@@ -104,5 +106,14 @@ enum status sim_work_fans_out(const struct shape *shape, const struct layout *la
                 TRY(shape_emit_all(shape, r, &targets.sink));
     }
     *fans_out = targets.several;
+    return STATUS_OK;
+}
+
+enum status sim_work_hash(const struct shape *shape, const struct layout *layout, uint64_t *hash)
+{
+    *hash = hash_bytes(HASH_START, &shape->chunks, sizeof shape->chunks);
+    *hash = hash_bytes(*hash, layout->node_of, (size_t)layout->workers * sizeof *layout->node_of);
+    for (int k = 0; k < HASHED_WORKERS; k++)
+        TRY(verify_hash_ops(shape, k * (shape->workers - 1) / (HASHED_WORKERS - 1), hash));
     return STATUS_OK;
 }

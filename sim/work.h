@@ -26,5 +26,7 @@ enum status sim_work_check(const struct shape *shape, size_t count, size_t size,
                            struct sim_work *work) MUST_CHECK;
 /* Find whether a node sends to several other nodes. Only the first, the middle and the last node are examined. */
 enum status sim_work_fans_out(const struct shape *shape, const struct layout *layout, bool *fans_out) MUST_CHECK;
+/* Hash the ops of a few workers, and the nodes of all. Equal schedules of different algorithms get equal hashes. */
+enum status sim_work_hash(const struct shape *shape, const struct layout *layout, uint64_t *hash) MUST_CHECK;
 
 #endif

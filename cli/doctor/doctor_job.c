@@ -34,7 +34,7 @@ struct checkup {
 
 static bool is_first_of_host(const struct job *job)
 {
-    return job_rank(job) == links_first_worker(job, job_layout(job)->node_of[job_rank(job)]);
+    return job_rank(job) == links_first_worker(job_layout(job), job_layout(job)->node_of[job_rank(job)]);
 }
 
 /* ---- hosts ---- */
@@ -49,7 +49,7 @@ static enum status gather_names(struct checkup *checkup)
     TRY(NEW_IN(&checkup->memory, checkup->names, (size_t)job_layout(job)->nodes));
     TRY(job_allgather(checkup->job, mine, sizeof mine, all));
     for (int node = 0; node < job_layout(job)->nodes; node++) {
-        const char *name = all[links_first_worker(job, node)];
+        const char *name = all[links_first_worker(job_layout(job), node)];
         int first = 0;
         while (first < node && strcmp(checkup->names[first], name) != 0)
             first++;
@@ -165,7 +165,7 @@ static enum status check_hosts(struct checkup *checkup)
     TRY(find_differences(checkup, &mine));
     TRY(job_allgather(job, &mine, sizeof mine, all));
     for (int node = 1; node < job_layout(job)->nodes; node++)
-        report_differences(checkup, checkup->names[node], &all[links_first_worker(job, node)]);
+        report_differences(checkup, checkup->names[node], &all[links_first_worker(job_layout(job), node)]);
     return STATUS_OK;
 }
 

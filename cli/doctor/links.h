@@ -8,6 +8,7 @@
 
 #include <stdbool.h>
 
+#include "algos/layout.h"
 #include "base/memory.h"
 
 struct job;
@@ -26,7 +27,7 @@ struct link_speed {
     double bandwidth; /* bytes per second */
 };
 
-struct link {
+struct host_link {
     enum link_state state;
     bool slow; /* set by links_judge(), and only between hosts that are not slow */
     struct link_speed speed;
@@ -41,7 +42,9 @@ struct link_host {
 
 struct links {
     int hosts;
-    struct link *link; /* use links_between() */
+    double slow_share, margin; /* see links_judge(); links_create() sets 0.6 and 20 us */
+    int slow;                  /* the number of slow hosts and links, set by links_judge() */
+    struct host_link *link;    /* use links_between() */
     struct link_host *host;
     struct link_speed usual_best, usual; /* the medians over the hosts' best links, and over all links */
     char failure[200];                   /* the error of the first link that failed */
@@ -51,12 +54,15 @@ struct links {
 /* ---- links_judge.c: no clock and no network ---- */
 
 enum status links_create(int hosts, struct links *links) MUST_CHECK;
-struct link *links_between(const struct links *links, int one, int other);
+struct host_link *links_between(const struct links *links, int one, int other);
 /* Each pair meets in one of links_rounds() rounds. A host that sits a round out is its own partner. */
 int links_rounds(int hosts);
 int links_partner(int hosts, int round, int host);
+int links_first_worker(const struct layout *layout, int host);
 
-/* A speed is slow if it has less than 60 % of the usual bandwidth, or over three times the usual latency and 20 us more.
+/* A speed is late if it has over three times the usual latency, and `margin` seconds more. */
+bool links_is_late(const struct links *links, struct link_speed speed, struct link_speed usual);
+/* A speed is slow if it has less than `slow_share` of the usual bandwidth, or if it is late.
  * A host is slow if even its best link is slow beside `usual_best`. Other links are compared with `usual`.
  * A host is unreachable if all of its tested links failed, while a link between other hosts works. */
 enum status links_judge(struct links *links) MUST_CHECK;
@@ -66,6 +72,5 @@ enum status links_judge(struct links *links) MUST_CHECK;
 /* Collective. The hosts are the job's nodes. A round trip may take a quarter of the job's deadline. After three rounds
  * with a failure, the remaining links stay untested. A failed link is no error of this function. */
 enum status links_measure(struct job *job, struct transport *transport, struct links *links) MUST_CHECK;
-int links_first_worker(const struct job *job, int host);
 
 #endif

@@ -11,12 +11,12 @@
 
 enum status links_create(int hosts, struct links *links)
 {
-    *links = (struct links){.hosts = hosts};
+    *links = (struct links){.hosts = hosts, .slow_share = SLOW_BANDWIDTH, .margin = LATENCY_MARGIN};
     TRY(NEW_IN(&links->memory, links->link, (size_t)hosts * (size_t)(hosts - 1) / 2));
     return NEW_IN(&links->memory, links->host, (size_t)hosts);
 }
 
-struct link *links_between(const struct links *links, int one, int other)
+struct host_link *links_between(const struct links *links, int one, int other)
 {
     const size_t low = (size_t)(one < other ? one : other), high = (size_t)(one < other ? other : one);
     return &links->link[high * (high - 1) / 2 + low];
@@ -36,6 +36,14 @@ int links_partner(int hosts, int round, int host)
     if (host == circle)
         return round;
     return host == round && hosts > circle ? circle : (2 * round + circle - host) % circle;
+}
+
+int links_first_worker(const struct layout *layout, int host)
+{
+    int rank = 0;
+    while (layout->node_of[rank] != host)
+        rank++;
+    return rank;
 }
 
 struct speeds {
@@ -61,17 +69,21 @@ static struct link_speed speeds_take_median(struct speeds *speeds)
     return (struct link_speed){speeds->latency[(count - 1) / 2], speeds->bandwidth[count / 2]};
 }
 
-static bool is_slow(struct link_speed speed, struct link_speed usual)
+bool links_is_late(const struct links *links, struct link_speed speed, struct link_speed usual)
 {
-    return speed.bandwidth < SLOW_BANDWIDTH * usual.bandwidth ||
-           speed.latency > fmax(SLOW_LATENCY * usual.latency, usual.latency + LATENCY_MARGIN);
+    return speed.latency > fmax(SLOW_LATENCY * usual.latency, usual.latency + links->margin);
+}
+
+static bool is_slow(const struct links *links, struct link_speed speed, struct link_speed usual)
+{
+    return speed.bandwidth < links->slow_share * usual.bandwidth || links_is_late(links, speed, usual);
 }
 
 static struct link_host summarise(const struct links *links, int host)
 {
     struct link_host summary = {.best = {.latency = INFINITY}};
     for (int other = 0; other < links->hosts; other++) {
-        const struct link *link = other != host ? links_between(links, host, other) : NULL;
+        const struct host_link *link = other != host ? links_between(links, host, other) : NULL;
         summary.tested += link != NULL && link->state != LINK_UNTESTED;
         if (link == NULL || link->state != LINK_WORKS)
             continue;
@@ -93,7 +105,8 @@ static void judge_hosts(struct links *links, struct speeds *speeds)
     links->usual_best = speeds_take_median(speeds);
     for (struct link_host *host = links->host; host < links->host + links->hosts; host++) {
         host->unreachable = any_works && host->tested > 0 && host->working == 0;
-        host->slow = host->working > 0 && is_slow(host->best, links->usual_best);
+        host->slow = host->working > 0 && is_slow(links, host->best, links->usual_best);
+        links->slow += host->slow;
     }
 }
 
@@ -108,6 +121,7 @@ enum status links_judge(struct links *links)
     struct speeds speeds = {.count = 0};
     TRY(NEW_IN(&links->memory, speeds.latency, most));
     TRY(NEW_IN(&links->memory, speeds.bandwidth, most));
+    links->slow = 0;
     judge_hosts(links, &speeds);
     for (int a = 0; a < links->hosts; a++)
         for (int b = a + 1; b < links->hosts; b++)
@@ -116,8 +130,9 @@ enum status links_judge(struct links *links)
     links->usual = speeds_take_median(&speeds);
     for (int a = 0; a < links->hosts; a++)
         for (int b = a + 1; b < links->hosts; b++) {
-            struct link *link = links_between(links, a, b);
-            link->slow = is_comparable(links, a, b) && is_slow(link->speed, links->usual);
+            struct host_link *link = links_between(links, a, b);
+            link->slow = is_comparable(links, a, b) && is_slow(links, link->speed, links->usual);
+            links->slow += link->slow;
         }
     return STATUS_OK;
 }

@@ -27,17 +27,9 @@ struct game {
 
 /* What the lower host of a pair reports after a round. */
 struct score {
-    struct link link;
+    struct host_link link;
     char failure[sizeof((struct links *)0)->failure];
 };
-
-int links_first_worker(const struct job *job, int host)
-{
-    int rank = 0;
-    while (job_layout(job)->node_of[rank] != host)
-        rank++;
-    return rank;
-}
 
 static enum status advance(const struct game *game, unsigned idle)
 {
@@ -114,7 +106,7 @@ static enum status echo(struct game *game, size_t bytes, int trips)
 
 static void play(struct game *game, bool serves, struct score *score)
 {
-    struct link *link = &score->link;
+    struct host_link *link = &score->link;
     double seconds = NAN;
     link->state = LINK_SILENT;
     enum status status =
@@ -137,7 +129,7 @@ static bool record(const struct job *job, int round, const struct score *scores,
     bool failed = false;
     for (int host = 0; host < links->hosts; host++) {
         const int partner = links_partner(links->hosts, round, host);
-        const struct score *score = &scores[links_first_worker(job, host)];
+        const struct score *score = &scores[links_first_worker(job_layout(job), host)];
         if (partner <= host)
             continue;
         *links_between(links, host, partner) = score->link;
@@ -157,12 +149,12 @@ enum status links_measure(struct job *job, struct transport *transport, struct l
     for (int round = 0, failed = 0; round < links_rounds(links->hosts) && failed < FAILED_ROUNDS; round++) {
         struct score mine = {.link.state = LINK_UNTESTED};
         const int partner = links_partner(links->hosts, round, host);
-        if (partner != host && job_rank(job) == links_first_worker(job, host)) {
+        if (partner != host && job_rank(job) == links_first_worker(job_layout(job), host)) {
             if (game.in == NULL) {
                 TRY(NEW_IN(&links->memory, game.out, 1));
                 TRY(NEW_IN(&links->memory, game.in, 1));
             }
-            game.peer = links_first_worker(job, partner);
+            game.peer = links_first_worker(job_layout(job), partner);
             play(&game, host < partner, &mine);
         }
         TRY(job_allgather(job, &mine, sizeof mine, scores));

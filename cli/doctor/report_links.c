@@ -19,7 +19,7 @@ static const char *speed_text(struct link_speed speed, char text[96])
 
 static void report_link(struct report *report, const struct links *links, int a, int b, const char *name)
 {
-    const struct link *link = links_between(links, a, b);
+    const struct host_link *link = links_between(links, a, b);
     char own[96], usual[96];
     if (link->state == LINK_SILENT)
         report_add(report, DOCTOR_BAD, name, "check routes and firewalls, or use --interface", "no message returns");
@@ -55,7 +55,7 @@ bool report_links(struct report *report, const struct links *links, host_name *n
     char name[sizeof(host_name) * 2], usual[96];
     for (int a = 0; a < links->hosts; a++)
         for (int b = a + 1; b < links->hosts; b++) {
-            const struct link *link = links_between(links, a, b);
+            const struct host_link *link = links_between(links, a, b);
             if (link->state == LINK_UNTESTED)
                 continue;
             const bool works = link->state == LINK_WORKS;

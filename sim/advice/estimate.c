@@ -6,15 +6,13 @@
 
 #include "algos/algorithms/costs_nodes.h"
 #include "algos/plan/bucket.h"
-#include "algos/verify/verify.h"
-#include "base/hash.h"
 #include "sim/advice/advice.h"
 #include "sim/nccl_mpi.h"
 #include "sim/rounds.h"
 #include "sim/training.h"
 #include "sim/work.h"
 
-enum { BUCKETS_TRIED = 1200, HASHED_WORKERS = 4, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
+enum { BUCKETS_TRIED = 1200, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
 enum { ROUTED_WORKERS = 128 }; /* Only the messages of so many workers are followed along their routes. */
 #define ROUNDS_WORK 0.25 /* A segment costs the fast engine this share of the work that it costs the event engine. */
 /* The last two are tried only with libraries, which are quick to simulate. */
@@ -81,10 +79,9 @@ static enum status form_of(const struct sim_request *network, const struct shape
             mean_cost(shape, own, own == &platform->inter ? &platform->inter_pieces : &platform->intra_pieces),
         .reduce_s_per_byte = platform->reduce_s_per_byte};
     struct cost_model interface = {.seconds_per_byte = mean_cost(shape, &platform->inter, &platform->inter_pieces)};
-    bool fans_out = false;
-    if (!latency && platform->fanout_s_per_byte > 0)
-        TRY(sim_work_fans_out(shape, network->layout, &fans_out));
-    interface.seconds_per_byte += fans_out ? platform->fanout_s_per_byte : 0;
+    double extra = 0;
+    TRY(sim_extra_cost(platform, shape, network->layout, &extra));
+    interface.seconds_per_byte += extra;
     if (latency) {
         link = (struct cost_model){.latency_s = own->latency_s + overhead_s};
         interface = (struct cost_model){.latency_s = platform->inter.latency_s + overhead_s};
@@ -220,9 +217,7 @@ static enum status add_algorithm(const struct advice_request *request, const cha
     TRY_TO(done, spec_shape(&spec, request->train.network.layout, 0, PROBE, &shape));
     if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && shape->workers > 1)
         goto done;
-    made.schedule = hash_bytes(HASH_START, &shape->chunks, sizeof shape->chunks);
-    for (int k = 0; k < HASHED_WORKERS; k++)
-        TRY_TO(done, verify_hash_ops(shape, k * (shape->workers - 1) / (HASHED_WORKERS - 1), &made.schedule));
+    TRY_TO(done, sim_work_hash(shape, request->train.network.layout, &made.schedule));
     for (size_t i = 0; !baseline && i < list->count; i++)
         if (list->row[i].schedule == made.schedule)
             goto done;

@@ -2,33 +2,40 @@
 #include "sim/fit/schedules.h"
 
 #include <math.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/names.h"
 #include "sim/equations.h"
 #include "sim/nccl_mpi.h"
 #include "sim/work.h"
 
-enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */ };
+enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */, THREADS_MOST = 15 };
 #define CACHE 24e6   /* This cache size in bytes was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
 #define RAISE 0.05   /* A parameter is first raised by this fraction, to find how much it adds to a time. */
 #define SETTLED 0.98 /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
 #define BALANCED 1.1 /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
 #define EXACT 1e-3   /* The fit ends when its mean error falls below this value. */
+#define SAME 1e-3    /* A row keeps its critical path while its equation gives the simulated time this closely. */
+/* Critical paths are found with longer segments, until a row has at most so many, in all or for each message. */
+enum { ROUGH_SEGMENTS = 512, ROUGH_SEGMENTS_EACH = 4 };
 static const double piece_until[SLOPES - 1] = {64, 512, 4096, 32768, 262144, 2097152};
-/* TCP between nodes gets one slope for these pieces and the next. Rate limiters let short bursts pass, so a few small
- * messages seem faster than a stream of them can be. */
-enum { MERGED_PIECES = 4 };
 static const int site_sizes[] = {0, 8, 4, 16};
 
 struct row {
     const struct measurement *measured;
     struct layout layout;
     struct shape *shape;
-    size_t count; /* floats */
-    bool left_out, fans_out;
+    size_t count;          /* floats */
+    size_t rough_segment;  /* bytes */
+    double message;        /* the bytes of a long one */
+    struct figures shares; /* of the latest critical path */
+    double simulated_s;    /* with the latest figures */
+    bool left_out, fans_out, failed;
     bool flattered; /* see is_flattered() */
 };
 
@@ -61,18 +68,23 @@ static bool shape_row(struct fit *fit, struct row *row)
 {
     const struct measurement *measured = row->measured;
     char name[sizeof measured->allreduce];
-    struct sim_work work;
+    struct sim_work work = {0};
     struct spec spec;
     const bool foreign = translate(measured->allreduce, name, sizeof name);
+    const int per_node = (measured->workers + measured->nodes - 1) / measured->nodes;
     if (measured->workers > SIM_WORKERS_MOST || measured->bytes > SIM_BYTES_MOST || spec_parse(name, &spec) < 0)
         return false;
     const bool usable =
         spec.kind == SPEC_SCHEDULE && spec_is_exact(&spec) && !spec_is_size_dependent(&spec) &&
-        layout_groups(measured->workers, (measured->workers + measured->nodes - 1) / measured->nodes, &row->layout) >=
-            0 &&
+        (measured->layout != NULL ? layout_copy(measured->layout, &row->layout)
+                                  : layout_groups(measured->workers, per_node, &row->layout)) >= 0 &&
         spec_shape(&spec, &row->layout, 0, row->count, &row->shape) >= 0 &&
         sim_work_check(row->shape, 2 * row->count, sizeof(float), foreign ? 0 : fit->segment, &work) >= 0 &&
         sim_work_fans_out(row->shape, &row->layout, &row->fans_out) >= 0;
+    const double segments = work.segments / 2; /* The check was for twice the vector. */
+    row->message = work.largest / 2;
+    row->rough_segment =
+        fit->segment * (size_t)fmax(1, ceil(segments / fmax(ROUGH_SEGMENTS, ROUGH_SEGMENTS_EACH * work.messages)));
     fit->platform.whole_messages |= usable && foreign;
     spec_release(&spec);
     return usable;
@@ -161,9 +173,11 @@ static void collect(struct fit *fit, const struct measurement *all, size_t count
 
 /* ---- figures ---- */
 
+/* TCP between nodes gets one slope. Rate limiters let short bursts pass, so a few small messages seem faster than a
+ * stream of them can be. Long messages travel as segments, so their length does not matter either. */
 static int first_inter_piece(const struct fit *fit)
 {
-    return fit->platform.fair ? MERGED_PIECES : 0;
+    return fit->platform.fair ? SLOPES - 1 : 0;
 }
 
 static void apply_link(const double *figure, int first, struct link *link, struct pieces *pieces)
@@ -226,16 +240,19 @@ static struct figures guess_of(struct fit *fit)
 
 /* ---- fitting ---- */
 
-static struct sim_request request_of(const struct fit *fit, const struct row *row)
+static struct sim_request request_of(const struct fit *fit, const struct row *row, bool rough)
 {
-    return (struct sim_request){
-        .platform = &fit->platform, .layout = &row->layout, .segment = fit->segment, .overlap_reduction = true};
+    return (struct sim_request){.platform = &fit->platform,
+                                .layout = &row->layout,
+                                .segment = rough ? row->rough_segment : fit->segment,
+                                .overlap_reduction = true};
 }
 
 /* Like sim_time(), but with one simulation. */
-static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, double *seconds)
+static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, bool rough,
+                            double *seconds)
 {
-    const struct sim_request request = request_of(fit, row);
+    const struct sim_request request = request_of(fit, row, rough);
     const size_t chunks = row->shape->chunks, count = row->count;
     struct sim_result result;
     apply(fit, figures);
@@ -249,23 +266,26 @@ static bool may_matter(const struct fit *fit, const struct row *row, int figure)
 {
     const double bytes = (double)row->measured->bytes;
     const int piece = figure % (1 + SLOPES) - 1;
-    if (figure == FIGURE_FANOUT)
-        return row->fans_out;
+    if (figure >= FIGURE_FANOUT)
+        return figure == FIGURE_FANOUT && row->fans_out;
     if (figure > FIGURE_FAR)
         return platform_beyond_cache(&fit->platform, bytes) == (figure != FIGURE_REDUCE);
     if (figure < FIGURE_INTER ? row->layout.nodes == row->layout.workers : row->layout.nodes == 1)
         return false;
     const int first = figure < FIGURE_INTER ? 0 : first_inter_piece(fit);
+    if (figure != FIGURE_FAR && piece >= 0 && piece < SLOPES - 1 && piece_until[piece] < SAME * row->message)
+        return false;
     return figure == FIGURE_FAR || piece <= first || bytes > piece_until[piece - 1];
 }
 
 /* The shares are scaled to give the simulated time, because paths of equal length would each count in full. */
-static enum status linearise(struct fit *fit, const struct row *row, const struct figures *guess,
-                             const struct figures *figures, double raise, struct figures *shares)
+static enum status linearise(struct fit *fit, struct row *row, const struct figures *guess,
+                             const struct figures *figures, double raise)
 {
-    double seconds = 0, sum_s = 0;
-    *shares = (struct figures){0};
-    TRY(simulate(fit, row, figures, &seconds));
+    double *share = row->shares.value, seconds = row->simulated_s, sum_s = 0;
+    row->shares = (struct figures){0};
+    if (row->rough_segment != fit->segment)
+        TRY(simulate(fit, row, figures, true, &seconds));
     for (int k = 0; k < FIGURES; k++) {
         const double step = raise * fmax(figures->value[k], RAISE * guess->value[k]);
         struct figures raised = *figures;
@@ -273,34 +293,89 @@ static enum status linearise(struct fit *fit, const struct row *row, const struc
         if (step == 0 || !may_matter(fit, row, k))
             continue;
         raised.value[k] += step;
-        TRY(simulate(fit, row, &raised, &raised_s));
-        shares->value[k] = fmax(0, raised_s - seconds) / step;
-        sum_s += shares->value[k] * figures->value[k];
+        TRY(simulate(fit, row, &raised, true, &raised_s));
+        share[k] = fmax(0, raised_s - seconds) / step;
+        sum_s += share[k] * figures->value[k];
     }
+    share[FIGURE_GIVEN] = figures->value[FIGURE_GIVEN] * fmax(0, seconds - sum_s);
+    sum_s += share[FIGURE_GIVEN];
     for (int k = 0; sum_s > 0 && k < FIGURES; k++)
-        shares->value[k] *= seconds / sum_s / measurement_seconds(row->measured);
+        share[k] *= row->simulated_s / sum_s / measurement_seconds(row->measured);
     return STATUS_OK;
 }
 
-/* Fit the rows that are not left out. The loss is the sum of abs(log(simulated / measured)). */
-static enum status fit_rows(struct fit *fit, int iterations, struct figures *best, double *least)
+/* One visit to each row that is not left out. Threads share the rows. */
+struct visit {
+    const struct fit *fit;
+    const struct figures *guess, *figures;
+    bool rough;
+    double raise; /* 0 to simulate the rows; else to linearise those whose equation no longer gives that time */
+    atomic_size_t next;
+};
+
+static enum status visit_row(struct fit *fit, const struct visit *visit, struct row *row)
 {
-    const struct figures guess = guess_of(fit);
-    struct figures figures = *best = guess;
+    if (visit->raise == 0)
+        return simulate(fit, row, visit->figures, visit->rough, &row->simulated_s);
+    const double seconds = equations_ratio(&row->shares, visit->figures) * measurement_seconds(row->measured);
+    return fabs(seconds / row->simulated_s - 1) > SAME ? linearise(fit, row, visit->guess, visit->figures, visit->raise)
+                                                       : STATUS_OK;
+}
+
+/* The last rows come first, because they are usually the largest. */
+static void *visit_some(void *context)
+{
+    struct visit *visit = context;
+    struct fit own = *visit->fit;
+    for (size_t taken; (taken = atomic_fetch_add(&visit->next, 1)) < own.rows;) {
+        struct row *row = &own.row[own.rows - 1 - taken];
+        row->failed = !row->left_out && visit_row(&own, visit, row) < 0;
+    }
+    return NULL;
+}
+
+/* A row that failed is visited again, so that this thread gets the message. */
+static enum status visit_rows(struct fit *fit, struct visit visit)
+{
+    pthread_t thread[THREADS_MOST];
+    int started = 0;
+    visit.fit = fit;
+    while (started < THREADS_MOST && started + 1 < sysconf(_SC_NPROCESSORS_ONLN) &&
+           pthread_create(&thread[started], NULL, visit_some, &visit) == 0)
+        started++;
+    (void)visit_some(&visit);
+    while (started > 0)
+        (void)pthread_join(thread[--started], NULL);
+    for (struct row *row = fit->row; row < fit->row + fit->rows; row++)
+        if (row->failed)
+            TRY(visit_row(fit, &visit, row));
+    return STATUS_OK;
+}
+
+/* Fit the rows that are not left out. The loss is the sum of abs(log(simulated / measured)). A slow node hides the
+ * others' bandwidth, which therefore stays as it is given. */
+static enum status fit_rows(struct fit *fit, bool rough, struct figures *best, double *least)
+{
+    struct figures guess = guess_of(fit), figures = guess;
+    if (unequal_any(&fit->platform.unequal)) {
+        figures.value[FIGURE_GIVEN] = 1;
+        figures.value[FIGURE_INTER + SLOPES] = fit->platform.inter.seconds_per_byte;
+        guess.value[FIGURE_INTER + SLOPES] = 0;
+    }
+    TRY(visit_rows(fit, (struct visit){.figures = &figures, .rough = true}));
+    *best = figures;
     *least = INFINITY;
-    for (int i = 0; i < iterations; i++) {
+    for (int i = 0; i < (rough ? 1 : ITERATIONS); i++) {
         size_t count = 0;
-        double loss = 0, seconds = 0;
+        double loss = 0;
+        TRY(visit_rows(fit, (struct visit){.guess = &guess, .figures = &figures, .raise = RAISE / (1 + i * i)}));
         for (const struct row *row = fit->row; row < fit->row + fit->rows; row++)
             if (!row->left_out)
-                TRY(linearise(fit, row, &guess, &figures, RAISE / (1 + i * i), &fit->shares[count++]));
+                fit->shares[count++] = row->shares;
         equations_solve(fit->shares, count, &guess, &figures);
-        for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
-            if (row->left_out)
-                continue;
-            TRY(simulate(fit, row, &figures, &seconds));
-            loss += fabs(log(seconds / measurement_seconds(row->measured)));
-        }
+        TRY(visit_rows(fit, (struct visit){.figures = &figures, .rough = rough}));
+        for (const struct row *row = fit->row; row < fit->row + fit->rows; row++)
+            loss += row->left_out ? 0 : fabs(log(row->simulated_s / measurement_seconds(row->measured)));
         const bool settled = loss < EXACT * (double)count || fabs(loss - *least) < (1 - SETTLED) * loss;
         *best = loss < *least ? figures : *best;
         *least = fmin(*least, loss);
@@ -310,7 +385,7 @@ static enum status fit_rows(struct fit *fit, int iterations, struct figures *bes
     return STATUS_OK;
 }
 
-/* Only many nodes can show whether some are nearer than others. One iteration tells the sizes of a site apart. */
+/* Only many nodes can show whether some are nearer than others. One rough iteration tells the sizes of a site apart. */
 static enum status choose_sites(struct fit *fit)
 {
     struct figures figures;
@@ -318,7 +393,7 @@ static enum status choose_sites(struct fit *fit)
     int best = 0;
     for (size_t i = 0; fit->record.nodes >= FAR_FROM && i < sizeof site_sizes / sizeof *site_sizes; i++) {
         fit->platform.site_nodes = site_sizes[i];
-        TRY(fit_rows(fit, 1, &figures, &loss));
+        TRY(fit_rows(fit, true, &figures, &loss));
         if (loss < SETTLED * least) {
             best = site_sizes[i];
             least = loss;
@@ -340,13 +415,13 @@ static enum status fit_and_judge(struct fit *fit, bool left_out, struct fit_reco
 {
     struct figures figures;
     double loss = 0;
-    TRY(fit_rows(fit, ITERATIONS, &figures, &loss));
+    TRY(fit_rows(fit, false, &figures, &loss));
     for (int k = 0; k < FIGURES; k++)
         figures.value[k] = rounded(figures.value[k]);
     apply(fit, &figures);
     *count = 0;
     for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
-        const struct sim_request request = request_of(fit, row);
+        const struct sim_request request = request_of(fit, row, false);
         struct sim_result result;
         if (row->left_out != left_out)
             continue;

@@ -2,17 +2,29 @@
  *
  * A simulated time is the sum of the costs along its critical path. Raising each cost in turn shows how often it
  * occurs there, which gives one linear equation per row. The fit solves these equations, and repeats with the new
- * critical paths. It therefore needs no closed form, and `chorale sim allreduce` reproduces its predictions. */
+ * critical paths. It therefore needs no closed form, and `chorale sim allreduce` reproduces its predictions.
+ * Threads share the rows, and their number does not change the result. */
 #ifndef CHORALE_SIM_FIT_SCHEDULES_H
 #define CHORALE_SIM_FIT_SCHEDULES_H
 
 #include "sim/logs/measurements.h"
-#include "sim/platform.h"
+#include "sim/sim.h"
 
 /* Fit the links that the rows use, and set platform->measured.schedules. The other link stays if a library's fit has
  * set it. Rows need workers and nodes. Those of nccl and mpi are ignored, and unknown algorithms are named in `report`,
- * as are the errors. Does nothing else if no row remains. Returns STATUS_REFUSED if the sizes are too similar. */
+ * as are the errors. Does nothing else if no row remains. Returns STATUS_REFUSED if the sizes are too similar.
+ * If the platform has unequal nodes or pairs, they and its bandwidth between nodes stay as they are. */
 enum status schedules_fit(const struct measurement *rows, size_t count, size_t segment, struct platform *platform,
                           struct text *report) MUST_CHECK;
+
+/* ---- timed.c ---- */
+
+/* Simulate one allreduce of `bytes`. The request needs a layout. */
+enum status schedules_predict(const struct sim_request *network, const char *spec, size_t bytes,
+                              double *seconds) MUST_CHECK;
+/* Set `extra` of each schedule in platform->measured.timed, from the `seconds` that it took for `bytes`. The fastest one
+ * then wins in the simulator too. `platform` is that of the request. */
+enum status schedules_fit_extras(const struct sim_request *network, size_t bytes, const double *seconds,
+                                 struct platform *platform, struct text *report) MUST_CHECK;
 
 #endif

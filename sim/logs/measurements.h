@@ -11,6 +11,8 @@
 #include "base/status.h"
 #include "base/text.h"
 
+struct layout;
+
 enum { MEASURED_WORKERS_MOST = 1 << 20, MEASURED_LIBRARIES = 8 };
 
 /* The specs that stand for a library's times: "nccl", "mpi", and those such as "nccl:algo=ring" for runs that set NCCL_ALGO. */
@@ -35,8 +37,9 @@ struct measurement {
     char origin[96];     /* the file and its line or row, for messages */
     int workers, nodes;  /* 0 if the file does not tell */
     size_t bytes;
-    double time_s, in_place_s; /* the second is NaN if the file has only one time */
-    bool unpaused;             /* The time is the mean of all workers, over calls without a barrier between them. */
+    double time_s, in_place_s;   /* the second is NaN if the file has only one time */
+    bool unpaused;               /* The time is the mean of all workers, over calls without a barrier between them. */
+    const struct layout *layout; /* of the job that calibrate itself measures; NULL for a file's row */
 };
 
 /* Start with {0}, and call measurements_release() even after a failure. */

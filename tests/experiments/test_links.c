@@ -1,7 +1,10 @@
-/* test_links.c - doctor's order of host pairs and its rule for slow and unreachable hosts, on made-up measurements. */
+/* test_links.c - the order of host pairs, the rule for slow and unreachable hosts, and the platform's lines that
+ * calibrate makes of them. All measurements are made up. */
+#include "cli/calibrate/slow.c"     /* NOLINT(bugprone-suspicious-include): it is in no library */
 #include "cli/doctor/links_judge.c" /* NOLINT(bugprone-suspicious-include): it is in no library */
 
 #include <criterion/criterion.h>
+#include <string.h>
 
 #include "base/text.h"
 #include "tests/base/expect.h"
@@ -33,21 +36,22 @@ static struct links healthy(int hosts)
     for (int a = 0; a < hosts; a++)
         for (int b = 0; b < a; b++) {
             const double noise = 0.9 + 0.05 * ((3 * a + b) % 5);
-            *links_between(&links, a, b) = (struct link){.state = LINK_WORKS, .speed = {2e-6 * noise, 12e9 * noise}};
+            *links_between(&links, a, b) =
+                (struct host_link){.state = LINK_WORKS, .speed = {2e-6 * noise, 12e9 * noise}};
         }
     return links;
 }
 
-static void set_host(const struct links *links, int host, struct link link)
+static void set_host(const struct links *links, int host, struct host_link link)
 {
     for (int other = 0; other < links->hosts; other++)
         if (other != host)
             *links_between(links, host, other) = link;
 }
 
-static struct link working(double latency, double bandwidth)
+static struct host_link working(double latency, double bandwidth)
 {
-    return (struct link){.state = LINK_WORKS, .speed = {latency, bandwidth}};
+    return (struct host_link){.state = LINK_WORKS, .speed = {latency, bandwidth}};
 }
 
 /* Judge and release the links. */
@@ -109,7 +113,7 @@ Test(links, one_slow_link_blames_no_host)
 
 Test(links, a_host_is_unreachable_only_if_all_of_its_tested_links_fail)
 {
-    const struct link silent = {.state = LINK_SILENT};
+    const struct host_link silent = {.state = LINK_SILENT};
     struct links links = healthy(5);
     set_host(&links, 2, silent);
     links_between(&links, 2, 4)->state = LINK_UNTESTED;
@@ -120,4 +124,52 @@ Test(links, a_host_is_unreachable_only_if_all_of_its_tested_links_fail)
     links = healthy(2); /* Either host could be at fault. */
     set_host(&links, 0, silent);
     expect_verdicts(&links, "");
+}
+
+/* Judge the links as calibrate does, and release them. */
+static void describe(struct links *links, struct platform *platform, struct text *report)
+{
+    host_name names[] = {"a", "b", "c", "d", "e", "f", "g"};
+    links->slow_share = 0.75;
+    EXPECT_OK(links_judge(links));
+    EXPECT_OK(slow_describe(links, names, platform, report));
+    region_release(&links->memory);
+}
+
+Test(links, noise_leaves_a_platform_s_nodes_equal)
+{
+    static struct platform platform;
+    struct text report = {0};
+    for (int hosts = 3; hosts <= 7; hosts++) {
+        struct links links = healthy(hosts);
+        describe(&links, &platform, &report);
+        cr_expect_not(unequal_any(&platform.unequal), "%s", text_string(&report));
+    }
+    text_release(&report);
+}
+
+Test(links, a_platform_gets_only_the_figure_that_makes_a_node_or_pair_slow)
+{
+    static struct platform platform;
+    const struct unequal *unequal = &platform.unequal;
+    struct text report = {0};
+    struct links links = healthy(7);
+    set_host(&links, 5, working(60e-6, 12.5e9));
+    set_host(&links, 2, working(2.5e-6, 8e9));
+    *links_between(&links, 0, 6) = working(2.5e-6, 1e9);
+    *links_between(&links, 1, 3) = working(1e-3, 11e9);
+    *links_between(&links, 2, 5) = working(60e-6, 8e9);
+    describe(&links, &platform, &report);
+    cr_expect_not_null(strstr(text_string(&report), "slow node 2 (c): 64000.0 Mbit/s"), "%s", text_string(&report));
+    cr_expect_not_null(strstr(text_string(&report), "slow pair 0 and 6 (a, g): 8000.0 Mbit/s"));
+    cr_expect_float_eq(platform.inter.seconds_per_byte * 12e9, 1, 0.06);
+    for (int node = 0; node < 7; node++) {
+        cr_expect_float_eq(unequal_node(unequal, node).seconds_per_byte * 8e9, node == 2, 1e-6, "node %d", node);
+        cr_expect_float_eq(unequal_node(unequal, node).latency_s / 60e-6, node == 5, 1e-6, "node %d", node);
+    }
+    cr_assert_eq(unequal->pairs, 4);
+    const struct link narrow = unequal_pair(unequal, 6, 0)->link, late = unequal_pair(unequal, 1, 3)->link;
+    cr_expect(narrow.latency_s < 0 && fabs(narrow.seconds_per_byte * 1e9 - 1) < 1e-6);
+    cr_expect(late.seconds_per_byte == 0 && fabs(late.latency_s * 1e3 - 1) < 1e-6);
+    text_release(&report);
 }

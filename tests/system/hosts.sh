@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # hosts.sh - jobs on hosts emulated by experiments/hosts.sh: shared memory within a host, tcp between hosts. Covers
-# every exact schedule, --inject, training, doctor, a signal, a killed worker, and a lost link with and without --tolerate.
+# every exact schedule, --inject, training, doctor, calibrate, a signal, a killed worker, and a lost link with and without --tolerate.
 #
 #   tests/system/hosts.sh [PROGRAM]        default build/release/chorale
 #
@@ -219,6 +219,16 @@ slow_host() {
         { grep -q '^note  job  *h3  *slow host' out || awk "BEGIN { exit !($(megabytes h1,h2) < 8) }"; }
 }
 
+# h3 has 2 MB/s, and the other hosts have no limit. Load can slow a link further, and make others seem slow too.
+calibration() {
+    "$hosts" once 3 --rate=100gbit,100gbit,16mbit --workers=2,1,1 -- "$program" calibrate --largest=256K --smallest=16K --force \
+        --deadline=200 --out=mine.txt >out 2>&1 || return 1
+    cat out
+    grep -q '^slow node 2 (h3)' out && grep -q '^the fit is .*stable' out &&
+        awk -F 'bandwidth=' '/^link inter node=2 / { found = $2 + 0 < 0.0022 } END { exit !found }' mine.txt &&
+        "$program" plan --platform=mine.txt --parameters=1M --step=0.1s --nodes=2+1+1 >out 2>&1
+}
+
 # h3 reaches the control server and nothing else, as behind a firewall.
 unreachable_with_deadline() {
     # shellcheck disable=SC2016 # the inner shell expands these
@@ -258,6 +268,7 @@ check "every exact schedule" all_schedules
 check "impairments" impaired
 check "training" training
 check "doctor names a slow host" slow_host
+check "calibrate names a slow host" calibration
 check "doctor names an unreachable host" unreachable_host
 check "a worker killed on another host" death
 check "a link that goes down" lost_link

@@ -1,0 +1,70 @@
+/* calibrate.h - the measurements of chorale calibrate under a launcher (cli/calibrate_job.h).
+ *
+ * Functions that take a stopwatch are collective. They time allreduce calls on the job's own comm, so the transport's
+ * options, --nodes and --inject apply. After a failure the worker can only be closed. */
+#ifndef CHORALE_CLI_CALIBRATE_H
+#define CHORALE_CLI_CALIBRATE_H
+
+#include "cli/doctor/doctor.h"
+#include "cli/doctor/links.h"
+#include "cli/worker/worker.h"
+#include "sim/sim.h"
+
+/* ---- stopwatch.c ---- */
+
+struct stopwatch {
+    struct worker worker;
+    float *vector; /* zeros, as long as the largest call */
+};
+
+/* The workers that make a call. Disjoint groups can be timed at once. */
+struct group {
+    int *ranks; /* NULL for all workers; else the schedule treats them as one node */
+    int count;  /* of `ranks`; 0 if this worker only waits */
+};
+
+/* Seconds per call. */
+struct lap {
+    double mean_s, least_s;
+};
+
+enum { SAMPLES_MOST = 7 };
+
+struct samples {
+    double seconds[SAMPLES_MOST]; /* rising */
+    int count;
+};
+
+/* Return the request that simulates the job's calls on `platform`. */
+struct sim_request stopwatch_network(const struct stopwatch *watch, const struct platform *platform);
+/* After a barrier, call `spec` for about `seconds`, and at least twice. The first third warms up connections and uses up
+ * a rate limiter's burst. With 0 seconds, make a single call. */
+enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                           double seconds, struct lap *lap) MUST_CHECK;
+/* The same for one group. All workers add the time of its slowest worker to the samples. */
+enum status stopwatch_sample(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                             double seconds, struct samples *samples) MUST_CHECK;
+/* Of two middle values the smaller counts, because disturbances only add time. */
+double samples_median(const struct samples *samples);
+
+/* ---- pairs.c ---- */
+
+/* Time all pairs of nodes with vectors of `bytes`, in rounds of disjoint pairs. Then call slow_describe(). */
+enum status pairs_measure(const struct stopwatch *watch, size_t bytes, struct platform *platform,
+                          struct text *report) MUST_CHECK;
+
+/* ---- slow.c: no clock and no network ---- */
+
+/* Name the slow nodes and pairs of judged links in `report`. Enter them into platform->unequal, and the others'
+ * bandwidth into platform->inter. `names` has one host for each node. */
+enum status slow_describe(const struct links *links, host_name *names, struct platform *platform,
+                          struct text *report) MUST_CHECK;
+
+/* ---- race.c ---- */
+
+/* Time the schedules that come close to the best on rank 0's platform, with vectors of `bytes`. On rank 0, store in the
+ * platform how much slower each one is than simulated. */
+enum status race_run(const struct stopwatch *watch, size_t bytes, struct platform *platform,
+                     struct text *report) MUST_CHECK;
+
+#endif

@@ -1,0 +1,76 @@
+/* pairs.c - times the first workers of each two nodes. The order and the verdicts are doctor's (links.h).
+ *
+ * A ring of two workers sends the vector once in each direction at the same time, and needs one round trip. */
+#include <math.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/calibrate/calibrate.h"
+
+#define SMALL_S 0.01  /* seconds for a pair's latency */
+#define LARGE_S 0.06  /* and for its bandwidth */
+#define SLOW 0.75     /* of the usual bandwidth; doctor's limit is lower, because it measures only once */
+#define MARGIN_S 1e-3 /* A worker that shares its core can answer this late. */
+enum { PASSES = 3 };
+
+/* A link keeps the best of its measurements. `all` has room for each worker's speed. */
+static enum status measure_round(const struct stopwatch *watch, size_t bytes, int round, struct link_speed *all,
+                                 struct links *links)
+{
+    const struct layout *layout = &watch->worker.layout;
+    const int rank = job_rank(watch->worker.job), node = layout->node_of[rank];
+    const int peer = links_first_worker(layout, links_partner(layout->nodes, round, node));
+    int ranks[] = {rank < peer ? rank : peer, rank < peer ? peer : rank};
+    const struct group group = {ranks, rank == links_first_worker(layout, node) && rank != peer ? 2 : 0};
+    struct lap small, large;
+    TRY(stopwatch_time(watch, group, "ring", 2 * sizeof(float), SMALL_S, &small));
+    TRY(stopwatch_time(watch, group, "ring", bytes, LARGE_S, &large));
+    const double transfer_s = fmax(large.mean_s - small.least_s, large.mean_s / 2);
+    const struct link_speed mine = {small.least_s / 2, group.count > 0 ? (double)bytes / transfer_s : 0};
+    TRY(job_allgather(watch->worker.job, &mine, sizeof mine, all));
+    for (int a = 0; a < layout->nodes; a++) {
+        const int b = links_partner(layout->nodes, round, a);
+        if (b <= a)
+            continue;
+        const struct link_speed one = all[links_first_worker(layout, a)], other = all[links_first_worker(layout, b)];
+        struct host_link *link = links_between(links, a, b);
+        link->speed.latency =
+            fmin(link->state == LINK_WORKS ? link->speed.latency : INFINITY, fmax(one.latency, other.latency));
+        link->speed.bandwidth = fmax(link->speed.bandwidth, fmin(one.bandwidth, other.bandwidth));
+        link->state = LINK_WORKS;
+    }
+    return STATUS_OK;
+}
+
+static enum status measure_all(const struct stopwatch *watch, size_t bytes, struct links *links, host_name **names)
+{
+    const struct layout *layout = &watch->worker.layout;
+    struct link_speed *all = NULL;
+    host_name mine = "";
+    TRY(links_create(layout->nodes, links));
+    TRY(NEW_IN(&links->memory, all, (size_t)layout->workers));
+    TRY(NEW_IN(&links->memory, *names, (size_t)layout->workers));
+    links->slow_share = SLOW;
+    links->margin = MARGIN_S;
+    for (int pass = 0; pass == 0 || (pass < PASSES && links->slow > 0); pass++) {
+        for (int round = 0; round < links_rounds(layout->nodes); round++)
+            TRY(measure_round(watch, bytes, round, all, links));
+        TRY(links_judge(links));
+    }
+    (void)snprintf(mine, sizeof mine, "%s", job_host(watch->worker.job));
+    TRY(job_allgather(watch->worker.job, mine, sizeof mine, *names));
+    for (int node = 0; node < layout->nodes; node++)
+        memmove((*names)[node], (*names)[links_first_worker(layout, node)], sizeof mine);
+    return STATUS_OK;
+}
+
+enum status pairs_measure(const struct stopwatch *watch, size_t bytes, struct platform *platform, struct text *report)
+{
+    struct links links = {0};
+    host_name *names = NULL;
+    enum status status = measure_all(watch, bytes, &links, &names);
+    if (status >= 0)
+        status = slow_describe(&links, names, platform, report);
+    region_release(&links.memory);
+    return status;
+}

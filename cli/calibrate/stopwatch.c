@@ -1,0 +1,96 @@
+/* stopwatch.c - times allreduce calls for a given duration, so that slow links take no longer than fast ones. */
+#include <math.h>
+#include <stdlib.h>
+
+#include "base/clock.h"
+#include "base/sort.h"
+#include "cli/calibrate/calibrate.h"
+
+struct sim_request stopwatch_network(const struct stopwatch *watch, const struct platform *platform)
+{
+    return (struct sim_request){.platform = platform,
+                                .layout = &watch->worker.layout,
+                                .segment = comm_segment(watch->worker.comm),
+                                .overlap_reduction = true};
+}
+
+/* The first element carries each worker's vote to stop, so that all make the same number of calls. */
+static enum status call_for(struct collective *collective, float *vector, double seconds, struct lap *lap)
+{
+    const double began = clock_seconds();
+    double now = began, latest_s = 0, total_s = 0;
+    int calls = 0;
+    lap->least_s = INFINITY;
+    do {
+        const double before = now;
+        vector[0] = before - began + latest_s >= seconds;
+        TRY(collective_start(collective, vector, vector));
+        TRY(collective_wait(collective));
+        now = clock_seconds();
+        latest_s = now - before;
+        lap->least_s = fmin(lap->least_s, latest_s);
+        if (vector[0] > 0 || before - began >= seconds / 3) {
+            total_s += latest_s;
+            calls++;
+        }
+    } while (vector[0] == 0);
+    lap->mean_s = total_s / calls;
+    return STATUS_OK;
+}
+
+enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                           double seconds, struct lap *lap)
+{
+    const struct worker *worker = &watch->worker;
+    struct collective_request request = {.team = comm_world(worker->comm),
+                                         .name = spec,
+                                         .count = (bytes + sizeof(float) - 1) / sizeof(float),
+                                         .dtype = DTYPE_F32,
+                                         .op = REDUCE_SUM};
+    struct collective *collective = NULL;
+    struct shape *shape = NULL;
+    struct layout flat = {0};
+    struct spec parsed;
+    enum status status;
+    *lap = (struct lap){0};
+    if (group.ranks != NULL && group.count == 0)
+        return job_barrier(worker->job);
+    TRY(spec_parse(spec, &parsed));
+    if (group.ranks != NULL) {
+        TRY_TO(done, layout_flat(group.count, &flat));
+        TRY_TO(done, team_create(worker->comm, group.ranks, group.count, &request.team));
+    }
+    TRY_TO(done, spec_shape(&parsed, group.ranks != NULL ? &flat : &worker->layout, 0, request.count, &shape));
+    request.shape = shape;
+    TRY_TO(done, collective_create(&request, &collective));
+    TRY_TO(done, job_barrier(worker->job));
+    status = call_for(collective, watch->vector, seconds, lap);
+done:
+    collective_destroy(collective);
+    team_destroy(request.team);
+    shape_destroy(shape);
+    layout_release(&flat);
+    spec_release(&parsed);
+    return status;
+}
+
+enum status stopwatch_sample(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                             double seconds, struct samples *samples)
+{
+    struct lap mine, *all = NULL;
+    double slowest_s = 0;
+    TRY(stopwatch_time(watch, group, spec, bytes, seconds, &mine));
+    TRY(NEW(all, (size_t)job_size(watch->worker.job)));
+    const enum status status = job_allgather(watch->worker.job, &mine, sizeof mine, all);
+    for (int r = 0; r < job_size(watch->worker.job); r++)
+        slowest_s = fmax(slowest_s, all[r].mean_s);
+    free(all);
+    samples->seconds[samples->count++] = slowest_s;
+    qsort(samples->seconds, (size_t)samples->count, sizeof(double), compare_doubles);
+    return status;
+}
+
+double samples_median(const struct samples *samples)
+{
+    return samples->seconds[(samples->count - 1) / 2];
+}
