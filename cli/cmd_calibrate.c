@@ -70,8 +70,8 @@ enum { FILE_MOST = 1 << 28 }; /* bytes */
 
 struct rows {
     struct calibration_row *row;
-    size_t count, capacity;
-    const char *inject; /* the --inject value that all rows share, or NULL */
+    size_t count, capacity, timed; /* the last includes the rows that are skipped */
+    const char *inject;            /* the --inject value that all rows share, or NULL */
 };
 
 /* True if the row has no wrong results and used no compression. */
@@ -99,7 +99,6 @@ static enum status check_inject(const json_t *row, const char *path, struct rows
 static enum status collect_rows(const json_t *all, const struct option_values *options, struct rows *rows)
 {
     const char *path = option_text(options, "bench");
-    size_t timed = 0;
     for (size_t i = 0; i < json_array_size(all); i++) {
         const json_t *row = json_array_get(all, i);
         const char *name = record_word(row, "allreduce");
@@ -107,7 +106,7 @@ static enum status collect_rows(const json_t *all, const struct option_values *o
         double bytes = 0, workers = 0;
         if (name == NULL || isnan(time_s))
             continue;
-        timed++;
+        rows->timed++;
         if (record_whole(row, "bytes", 0, (double)SIM_BYTES_MOST, &bytes) < 0)
             return records_blame(all, i, path);
         if ((size_t)bytes < option_size(options, "smallest") || (size_t)bytes > option_size(options, "largest") ||
@@ -119,14 +118,14 @@ static enum status collect_rows(const json_t *all, const struct option_values *o
         TRY(GROW(rows->row, rows->capacity, rows->count + 1));
         rows->row[rows->count++] = (struct calibration_row){name, (int)workers, (size_t)bytes, time_s};
     }
-    if (timed == 0)
+    if (rows->timed == 0)
         return fail(STATUS_REFUSED,
                     "%s: no row has \"allreduce\" and \"time_us\": pass the output of chorale bench --json", path);
     if (rows->count == 0)
         return fail(STATUS_REFUSED,
                     "%s: all %zu rows are compressed, wrong, or outside --smallest and --largest: widen the range, or "
                     "measure again",
-                    path, timed);
+                    path, rows->timed);
     return STATUS_OK;
 }
 
@@ -193,6 +192,9 @@ static enum status write_link(const struct option_values *options, const struct 
     text_add(&text, "; median error of the closed forms ");
     text_add_fixed(&text, record->median * 100, 1);
     text_add(&text, " %\n");
+    if (rows->timed > rows->count)
+        text_addf(&text, "# skipped %zu that are compressed, wrong, or outside --smallest and --largest\n",
+                  rows->timed - rows->count);
     if (rows->inject != NULL) {
         text_add(&text, "# measured with --inject=");
         add_in_comment(&text, rows->inject);

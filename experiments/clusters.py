@@ -28,6 +28,7 @@ OPEN_MPI = {"ring": "ring", "recursive_doubling": "rd", "rabenseifner": "rabense
 SIZES = [4**k for k in range(2, 16)]  # 16 B to 1 GiB
 PARTS = {
     "larger": "NCCL: more nodes, from a cluster's smallest multi-node log",
+    "mpi": "MPI: more nodes, from a cluster's smallest multi-node log",
     "derived": "NCCL by the faster of `ring` and `dbt`: the bundled DGX platforms on their own clusters",
     "unfitted": "NCCL: the bundled DGX platforms on other A100 and H100 clusters",
     "own": "Open MPI's algorithms: each run's fit, on its own rows",
@@ -68,10 +69,10 @@ def ring_or_tree(study: Clusters, platform: str, rows: list[Row]) -> list[Row]:
     return [min(pair, key=lambda row: row.predicted_us) for pair in zip(ring, tree)]
 
 
-def nccl_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]]:
+def library_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]]:
     clusters: dict[str, list[tuple[int, list[str]]]] = {}
     for log in table_of(sources.read_text(encoding="utf-8")):
-        if log["nodes"] and "ccl" in log["tool"].lower() and "failed" not in log["file"]:
+        if log["nodes"] and "failed" not in log["file"]:
             words = [f"--from={log_of(study, sources, log)}", "--keep-wrong", f"-n{log['workers']}"]
             words += [f"--node-workers={int(log['workers']) // int(log['nodes'])}"]
             words += [f"--node-rate={log['node_gbit_s']}Gbit/s"] if log["node_gbit_s"] else []
@@ -89,7 +90,8 @@ def nccl_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]]:
         for gpu, platform in GPUS.items():
             if gpu in name and name not in BUNDLED:
                 unfitted += study.predict(platform, rows)
-    return {"larger": larger, "derived": derived, "unfitted": unfitted}
+    nccl, mpi = ([row for row in larger if (row.allreduce == "mpi") == wanted] for wanted in (False, True))
+    return {"larger": nccl, "mpi": mpi, "derived": derived, "unfitted": unfitted}
 
 
 def leonardo_parts(study: Clusters, path: pathlib.Path) -> dict[str, list[Row]]:
@@ -177,7 +179,7 @@ class Clusters(Experiment):
         folder, parts = pathlib.Path(self.args.words[0]), {}
         try:
             with tempfile.TemporaryDirectory() as self.scratch:
-                for name, compare in (("sources.csv", nccl_parts), ("leonardo_allreduce.csv", leonardo_parts)):
+                for name, compare in (("sources.csv", library_parts), ("leonardo_allreduce.csv", leonardo_parts)):
                     for path in sorted([*folder.glob(name), *folder.glob(f"*/{name}")])[:1]:
                         parts.update(compare(self, path))
         except KeyError as error:

@@ -186,7 +186,9 @@ static enum status add_table_rows(const struct table *table, json_t *rows)
         /* rccl-tests writes the nodes before the ranks, and leaves them out of its header. */
         const bool rccl = line->cells == head->cells + 1 && table_column(head, "rankspernode") < head->cells;
         const size_t unnamed = rccl ? table_column(head, "ranks") : line->cells;
-        if (!rccl && line->cells > head->cells && is_numeric(line->cell[head->cells]))
+        /* Further cells are unnamed columns if all rows have them, and no comma can have split the last number. */
+        if (!rccl && line->cells > head->cells && is_numeric(line->cell[head->cells]) &&
+            (line->cells != head[1].cells || strchr(line->cell[head->cells - 1], '.') == NULL))
             return fail(STATUS_FORMAT,
                         "line %zu has more cells than the header: name all columns, and quote numbers with commas",
                         line->line);
@@ -204,7 +206,9 @@ static enum status add_table_rows(const struct table *table, json_t *rows)
 
 enum status records_of_table(const char *text, json_t **rows)
 {
-    static const char *const sizes[] = {"bytes", "size|size_bytes|size_kb|size_mb|message_size|msg_size"};
+    static const char *const sizes[] = {"bytes",
+                                        "size|nbytes|message_size|msg_size|payload|size_b|size_bytes|size_kb|size_kib|"
+                                        "size_mb|size_mib|size_gb|size_gib|message_size_bytes|msg_size_bytes"};
     enum status status = STATUS_OK;
     bool found = read_json(text, rows, NULL);
     for (size_t k = 0; k < sizeof sizes / sizeof *sizes && !found; k++) {

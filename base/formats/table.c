@@ -19,6 +19,8 @@ struct reader {
     char **cell; /* the cells of the current row */
     size_t capacity;
     struct table *table;
+    const char *column;
+    bool commented; /* the first header begins with '#', so further ones may too */
 };
 
 /* ---- cells ---- */
@@ -64,7 +66,7 @@ size_t table_column(const struct table_row *row, const char *column)
 }
 
 /* Return the separator with which `line` has the cell `column` among others, or 0. */
-static char separator_of(struct reader *reader, const char *line, const char *column)
+static char separator_of(struct reader *reader, const char *line)
 {
     for (const char *separator = ",;\t|"; *separator != '\0'; separator++) {
         bool last = false, found = false;
@@ -76,7 +78,7 @@ static char separator_of(struct reader *reader, const char *line, const char *co
             if (reader->field.length == 0)
                 continue;
             reader->field.data[strcspn(reader->field.data, "([")] = '\0'; /* A unit may follow. */
-            found = found || name_choose(name_trim(reader->field.data), column, NULL) >= 0;
+            found = found || name_choose(name_trim(reader->field.data), reader->column, NULL) >= 0;
         }
         if (found && cells > 1)
             return *separator;
@@ -84,18 +86,34 @@ static char separator_of(struct reader *reader, const char *line, const char *co
     return 0;
 }
 
-static enum status find_header(struct reader *reader, const char *name, const char *column)
+/* The same for a line that begins with '#'. It is a header, as numpy.savetxt writes it, if the next line has a number. */
+static char commented_separator(struct reader *reader)
+{
+    const char separator = separator_of(reader, reader->at + 1), ends[] = {'\n', separator, '\0'};
+    if (separator == '\t' && reader->table->separator == 0 && reader->line > 1)
+        return 0; /* It heads a printed table, whose title may name another collective. */
+    for (const char *at = strchr(reader->at, '\n'); separator != 0 && at != NULL && at[1] != '#';) {
+        at += 1 + strspn(at + 1, " ");
+        if (strspn(at, DIGITS) > 0)
+            return separator;
+        at += strcspn(at, ends);
+        at = *at == separator ? at : NULL;
+    }
+    return 0;
+}
+
+static enum status find_header(struct reader *reader, const char *name)
 {
     for (; *reader->at != '\0' && reader->line <= TITLE_LINES; reader->line++) {
-        if (*reader->at != '#')
-            reader->table->separator = separator_of(reader, reader->at, column);
+        reader->commented = *reader->at == '#';
+        reader->table->separator = reader->commented ? commented_separator(reader) : separator_of(reader, reader->at);
         if (reader->table->separator != 0)
             return STATUS_OK;
         reader->at += strcspn(reader->at, "\n");
         reader->at += *reader->at != '\0';
     }
     return fail(STATUS_FORMAT, "%s:1: the column %s is missing, or no commas, semicolons or tabs separate the columns",
-                name, column);
+                name, reader->column);
 }
 
 static enum status read_rows(struct reader *reader, const char *name)
@@ -103,6 +121,7 @@ static enum status read_rows(struct reader *reader, const char *name)
     struct table *table = reader->table;
     while (*reader->at != '\0') {
         struct table_row row;
+        reader->at += reader->commented && *reader->at == '#' && commented_separator(reader) != 0;
         const enum status status = read_row(reader, &row);
         if (status < 0)
             return fail_context(status, "%s:%zu", name, row.line);
@@ -188,13 +207,13 @@ enum status table_number(const struct table *table, const char *cell, double *va
 
 enum status table_parse(const char *text, const char *name, const char *column, struct table *table)
 {
-    struct reader reader = {.line = 1, .table = table};
+    struct reader reader = {.line = 1, .table = table, .column = column};
     char *copy = NULL;
     *table = (struct table){0};
     TRY(memory_string(&copy, text));
     lines_mend_ends(copy);
     reader.at = copy;
-    enum status status = find_header(&reader, name, column);
+    enum status status = find_header(&reader, name);
     if (status >= 0)
         status = read_rows(&reader, name);
     if (status >= 0)

@@ -1,7 +1,8 @@
 /* table.h - reads tables as programs and spreadsheets save them. docs/values.md lists the accepted forms.
  *
  * The header is the first row with a given column. Rows above it are a title. The header also shows whether commas,
- * semicolons or tabs separate the cells. Empty rows and lines that begin with '#' are skipped. */
+ * semicolons or tabs separate the cells. Empty rows and lines that begin with '#' are skipped, but the header
+ * may begin with '#' if a row with a number follows it directly. */
 #ifndef CHORALE_BASE_TABLE_H
 #define CHORALE_BASE_TABLE_H
 

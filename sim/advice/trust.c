@@ -76,8 +76,12 @@ struct trust trust_of(const struct platform *platform, const char *library, cons
 {
     const struct measured *measured = &platform->measured;
     const struct fit_record *fit = library != NULL ? &measured->library : &measured->schedules;
-    if (fit->nodes == 0)
-        return (struct trust){.basis = measured->curves > 0 ? "derived" : "data sheet", .error = ERROR_UNFITTED};
+    if (fit->nodes == 0 && measured->curves == 0)
+        return (struct trust){.basis = "data sheet", .error = ERROR_UNFITTED};
+    if (fit->nodes == 0) { /* Derived links have the gaps of their source. */
+        const struct trust source = of_library(platform, measured->curve[0].library, layout, (double)bytes);
+        return (struct trust){.basis = "derived", .error = ERROR_UNFITTED, .unmeasured = source.unmeasured};
+    }
     struct trust trust = library != NULL ? of_library(platform, library, layout, (double)bytes)
                                          : of_schedules(platform, layout, (double)bytes);
     trust.error = fmax(trust.error, fmax(fit->median, fit->p95 / TAIL));

@@ -10,7 +10,7 @@
 #define APART 1.5       /* two times that differ by this factor disagree */
 #define FAR_APART 10.0  /* the public logs in docs/results.md have spikes of up to 7 times */
 #define IMPOSSIBLE 1e13 /* bytes per second; several times the rate of any link between GPUs */
-#define MISREAD "if a point marks thousands, or if the unit is another, correct the rows; or else pass --force"
+#define MISREAD "check the unit, whether a point marks thousands, and whether runs are mixed; or pass --force"
 enum { SIZES_APART = 3 }; /* in a row; fewer can be spikes */
 
 static int compare_runs(const struct measurement *a, const struct measurement *b)
@@ -61,11 +61,11 @@ static enum status check_repeats(const struct measurement *row, size_t count, bo
 }
 
 /* A curve lowers each time to those of larger sizes. Refuse if it then misses half of its sizes, or a twentieth and more
- * than one by far. */
+ * than one by far. Times that fall at every third step are those of two runs with alternating sizes. */
 static enum status check_rising(const struct measurement *row, size_t count)
 {
-    const struct measurement *least = NULL, *high = NULL, *low = NULL;
-    int sizes = 0, missed = 0, far = 0;
+    const struct measurement *least = NULL, *next = NULL, *high = NULL, *low = NULL;
+    int sizes = 0, missed = 0, far = 0, falls = 0;
     for (size_t i = count; i-- > 0;) {
         if (i > 0 && row[i - 1].bytes == row[i].bytes)
             continue;
@@ -78,11 +78,14 @@ static enum status check_rising(const struct measurement *row, size_t count)
         sizes++;
         missed += ratio > APART;
         far += ratio > FAR_APART;
+        falls += next != NULL && measurement_seconds(&row[i]) > APART * measurement_seconds(next);
+        next = &row[i];
         if ((double)row[i].bytes > IMPOSSIBLE * measurement_seconds(&row[i]))
             return fail(STATUS_REFUSED, "%s: %zu B cannot take only %g us: " MISREAD, row[i].origin, row[i].bytes,
                         measurement_seconds(&row[i]) * 1e6);
     }
-    if (high != NULL && (2 * missed > sizes || (far > 1 && 20 * far > sizes)))
+    if (high != NULL &&
+        (2 * missed > sizes || (far > 1 && 20 * far > sizes) || (falls >= SIZES_APART && 3 * falls > sizes)))
         return fail(STATUS_REFUSED,
                     "the fit misses %d of %d sizes, because the time falls from %g us in %s to %g us in %s: " MISREAD,
                     missed, sizes, measurement_seconds(high) * 1e6, high->origin, measurement_seconds(low) * 1e6,

@@ -31,8 +31,8 @@ const char *measured_library(const char *name)
 const char *measured_forced(const char *algo)
 {
     char name[40];
-    (void)snprintf(name, sizeof name, "nccl:algo=%s", algo);
-    return measured_library(name) != NULL ? measured_library(name) : measured_libraries[0];
+    (void)snprintf(name, sizeof name, "nccl:algo=%s", name_begins(algo, "allreduce:") ? strchr(algo, ':') + 1 : algo);
+    return measured_library(name) != NULL ? measured_library(name) : "nccl";
 }
 
 static const char *const skip_reasons[SKIPS] = {
@@ -80,7 +80,7 @@ static size_t noise_at(const char *text)
 static bool is_label(const char *word)
 {
     const size_t length = strlen(word);
-    return word[length - 1] == ':' || (word[0] == '[' && word[length - 1] == ']') ||
+    return (word[length - 1] == ':' && !name_begins(word, "nccl_")) || (word[0] == '[' && word[length - 1] == ']') ||
            (length >= 10 && word[4] == '-' && word[7] == '-');
 }
 

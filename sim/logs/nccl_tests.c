@@ -29,7 +29,8 @@ struct reading {
     struct run {
         bool other;                 /* the title names another collective */
         bool headed, root, cputime; /* there is a heading; it has these columns */
-        int extra;                  /* the columns between the two halves */
+        int extra;                  /* the columns of a half beyond the usual ones; -1 if it lacks #wrong */
+        int wrong;                  /* the columns between busbw and #wrong */
     } run;
 
     uint64_t *host; /* hashes of the distinct hosts in the list of ranks */
@@ -186,12 +187,14 @@ static enum status read_row(struct reading *reading, const struct log_line *line
     TRY(begin_row(reading, line, &k));
     for (; reading->bytes > 0 && k < end; k++) {
         const double value = log_number(line->word[k]);
-        if (take_half(reading)) { /* This word counts the wrong elements. Old versions print a small error. */
-            if (value >= 1)
+        if (take_half(reading)) { /* Old versions print a small error in place of the count of wrong elements. */
+            const int at = k + reading->run.wrong;
+            const char *wrong = reading->run.extra >= 0 && at < end ? line->word[at] : "?";
+            if (log_number(wrong) >= 1)
                 TRY(measurements_failed(reading->list));
             /* sendrecv has the columns and the ratio of an allreduce on 2 GPUs, but checks nothing in place. */
-            reading->other |= reading->halves == 2 && reading->checked && strcmp(line->word[k], "N/A") == 0;
-            reading->checked = !isnan(value);
+            reading->other |= reading->halves == 2 && reading->checked && strcmp(wrong, "N/A") == 0;
+            reading->checked = !isnan(log_number(wrong));
             k += reading->run.extra;
         } else if (!isnan(value) && (reading->values > 0 || value > 0)) {
             if (reading->values == 3)
@@ -231,7 +234,11 @@ static enum status read_rank(struct reading *reading, const struct log_line *lin
         *ranks = (struct ranks){.device = gpu, .varied = strchr(bus, ':') != NULL};
         for (int k = device + 3; k < line->words; k++)
             text_addf(&name, k > device + 3 ? " %s" : "%s", line->word[k]);
-        (void)snprintf(reading->list->conditions, sizeof reading->list->conditions, "%s", text_string(&name));
+        char *known = reading->list->conditions;
+        if (name.length > 0 && known[0] != '\0' && strstr(name.data, known) == NULL && strstr(known, name.data) == NULL)
+            text_addf(&reading->list->notes, "the runs are of %s and of %.80s: fit each cluster by itself\n", known,
+                      name.data);
+        (void)snprintf(known, sizeof reading->list->conditions, "%s", text_string(&name));
         text_release(&name);
     }
     while (h < ranks->hosts && reading->host[h] != host)
@@ -249,13 +256,16 @@ static enum status read_rank(struct reading *reading, const struct log_line *lin
 /* "NCCL_ALGO=Ring" holds for the rest of the file. In a command or in NCCL's debug line, it holds for one run. */
 static void read_algo(struct reading *reading, const struct log_line *line, int at)
 {
-    const char *equals = strstr(line->word[at], "NCCL_ALGO=");
+    const char *value = strstr(line->word[at], "NCCL_ALGO") + strlen("NCCL_ALGO");
     const bool debug = log_has(line, "INFO") && log_has(line, "environment");
-    const char *value = equals != NULL ? strchr(equals, '=') + 1 : debug ? line->word[line->words - 1] : "";
+    const bool spaced = at + 2 < line->words && strcmp(line->word[at + 1], "=") == 0,
+               colon = at + 1 < line->words && strcmp(value, ":") == 0;
     char algo[24];
-    if ((equals == NULL && !debug && !log_has(line, "unset")) || (line->word[0][0] == '#' && log_has(line, "export")))
+    if (!(*value == '=' || spaced || colon || debug || log_has(line, "unset")) ||
+        (line->word[0][0] == '#' && log_has(line, "export")))
         return;
-    value += strspn(value, "\"'");
+    value = debug ? line->word[line->words - 1] : spaced || colon ? line->word[at + 1 + spaced] : value;
+    value += strspn(value, "=\"'");
     (void)snprintf(algo, sizeof algo, "%.*s", (int)strcspn(value, "\"'.;)"), value);
     /* A script that is printed before its output names several values, and does not show which run has which. */
     const bool unclear = reading->announced && !debug && reading->library != measured_forced(algo);
@@ -280,14 +290,16 @@ static enum status read_line(struct reading *reading, const struct log_line *lin
         return read_row(reading, line);
     TRY(end_row(reading));
     TRY(end_table(reading));
-    reading->library = ends && reading->once ? "nccl" : reading->library;
+    reading->library = reading->once && (ends || !reading->announced) ? "nccl" : reading->library;
     reading->run = (struct run){.other = begins ? !log_has(line, "all_reduce") : heading && reading->run.other,
                                 .headed = heading,
                                 .root = log_has(line, "root"),
                                 .cputime = log_has(line, "cputime")};
-    for (int k = algbw + HALF; heading && k < line->words; k++)
+    for (int k = algbw + HALF - 1; heading && k < line->words; k++)
         if (strcmp(line->word[k], "algbw") == 0)
             reading->run.extra = k - algbw - HALF;
+    if (heading && log_find(line, "wrong") > algbw + 2)
+        reading->run.wrong = log_find(line, "wrong") - algbw - 2;
     return STATUS_OK;
 }
 

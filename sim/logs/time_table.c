@@ -48,32 +48,35 @@ static double quantity(const json_t *row, const char *names, const char *dimensi
 
 static double bytes_of(const json_t *row)
 {
-    const double bytes = quantity(row, "bytes", "B", 1);
+    const double bytes = quantity(row, "bytes|nbytes", "B", 1);
     return isnan(bytes) ? quantity(row, "size|message_size|msg_size|payload", "B", 1) : bytes;
 }
 
-/* Tables in the manner of nccl-tests have the column algbw, and microseconds. */
 static double seconds_of(const json_t *row)
 {
-    double seconds = quantity(row, "time|median|latency", "s", NAN);
-    if (isnan(seconds))
-        seconds = quantity(row, "avg|mean|t_avg|avg_latency|avg_time|duration", "s", NAN);
-    return isnan(seconds) && record_member(row, "algbw") != NULL ? record_number(row, "time") * 1e-6 : seconds;
+    const double seconds = quantity(row, "time|median|latency", "s", NAN);
+    return isnan(seconds) ? quantity(row, "avg|mean|t_avg|avg_latency|avg_time|duration|elapsed", "s", NAN) : seconds;
 }
 
+/* Some columns may name a benchmark, as in "osu_allgather". In the others, only the name of a collective counts. */
 static bool is_other_collective(const json_t *row)
 {
-    static const char *const columns[] = {"collective", "coll", "name", "op", "operation", "test", "benchmark", "tool"};
-    static const char *const others[] = {"gather", "scatter", "alltoall", "bcast", "broadcast", "sendrecv", "reduce"};
-    for (size_t c = 0; c < sizeof columns / sizeof *columns; c++) {
+    static const char *const others[] = {"allgather", "reducescatter", "gather",   "scatter", "alltoall",
+                                         "bcast",     "broadcast",     "sendrecv", "barrier", "p2p",
+                                         "pingpong",  "hypercube",     "reduce"};
+    const char *key;
+    json_t *cell;
+    json_object_foreach((json_t *)row, key, cell)
+    {
         char plain[64] = "";
         size_t length = 0;
-        for (const char *at = record_word(row, columns[c]); at != NULL && *at != '\0' && length < sizeof plain - 1;
-             at++)
+        for (const char *at = json_string_value(cell); at != NULL && *at != '\0' && length < sizeof plain - 1; at++)
             if (strchr("_- ", *at) == NULL)
                 plain[length++] = name_lower(*at);
         for (size_t k = 0; k < sizeof others / sizeof *others; k++)
-            if (strstr(plain, others[k]) != NULL && strstr(plain, "allreduce") == NULL)
+            if (strstr(plain, others[k]) != NULL && strstr(plain, "allreduce") == NULL &&
+                (record_is_called(key, "collective|coll|name|op|operation|test|benchmark|tool") ||
+                 (strcmp(plain, others[k]) == 0 && !record_is_called(key, "allreduce|algorithm|transport"))))
                 return true;
     }
     return false;
@@ -103,7 +106,7 @@ static bool is_selected(const json_t *row, const char *select)
 /* Rows of different clusters or conditions must not share a fit. */
 static enum status check_alike(const json_t *first, const json_t *row)
 {
-    static const char *const columns[] = {"cluster", "run", "inject", "collective"};
+    static const char *const columns[] = {"cluster", "run", "inject"};
     for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
         const json_t *a = record_member(first, columns[k]), *b = record_member(row, columns[k]),
                      *known = a != NULL ? a : b;
@@ -118,16 +121,14 @@ static enum status check_alike(const json_t *first, const json_t *row)
 /* A table without algorithms holds the times of a library: MPI if the benchmark is one of MPI's, else NCCL. */
 static const char *allreduce_of(const json_t *row)
 {
-    const char *name = record_word(row, "allreduce|algorithm"), *tool = record_word(row, "tool|library");
-    const char *forced = record_word(row, "nccl_algo");
+    const char *name = record_word(row, "allreduce|algorithm"), *tool = record_word(row, "tool|library|backend");
+    const char *forced = record_word(row, "nccl_algo|algo");
     if (name != NULL && name_choose(name, "nccl|rccl", NULL) < 0 && (tool == NULL || !name_begins(tool + 1, "ccl")))
         return measured_library(name) != NULL ? measured_library(name) : name;
-    if (name != NULL || forced != NULL)
-        return measured_forced(forced != NULL ? forced : name);
-    return tool != NULL && (name_begins(tool, "osu") || name_begins(tool, "imb") || strstr(tool, "MPI") != NULL ||
-                            name_same(tool, "mpi"))
-               ? "mpi"
-               : "nccl";
+    if (name == NULL && tool != NULL &&
+        (name_begins(tool, "osu") || name_begins(tool, "imb") || strstr(tool, "MPI") != NULL || name_same(tool, "mpi")))
+        return "mpi";
+    return measured_forced(forced != NULL ? forced : name != NULL ? name : "");
 }
 
 /* chorale bench describes its network as "tcp, ..., segment 131072 B, window 32". */
@@ -156,18 +157,26 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
         TRY(measurements_failed(list));
     if (wire != NULL && dtype != NULL && strcmp(wire, dtype) != 0)
         return measurements_skip(list, SKIP_ENCODED, 1);
+    if (isnan(made.time_s) && record_member(row, "algbw") != NULL) { /* nccl-tests has microseconds and GB/s. */
+        const double gb_s = record_number(row, "algbw");
+        made.time_s = record_number(row, "time") * 1e-6;
+        if (gb_s >= ALGBW_LEAST && fabs(log2(bytes / made.time_s * 1e-9 / gb_s)) > 1)
+            return fail(STATUS_FORMAT, "%s %zu: the time has no unit: call its column time_us or time_ms", list->unit,
+                        list->at);
+    }
     if (isnan(made.time_s) && algbw < ALGBW_LEAST * 1e9)
         return measurements_skip(list, SKIP_IMPRECISE, 1);
-    if (bytes < 1000 && bytes > floor(bytes))
+    if (bytes < 1000 && bytes > floor(bytes) && record_number(row, "bytes|size") == bytes)
         return fail(STATUS_FORMAT,
                     "%s %zu: a size is no whole number of bytes: remove the marks between thousands, or "
                     "name the unit, as in size (MiB)",
                     list->unit, list->at);
     made.time_s = isnan(made.time_s) ? bytes / algbw : made.time_s;
-    TRY(count_of(row, "workers|ranks|gpus", list, &made.workers));
-    TRY(count_of(row, "nodes", list, &made.nodes));
-    TRY(count_of(row, "ranks_per_node", list, &per_node));
+    TRY(count_of(row, "workers|ranks|gpus|world_size|nranks", list, &made.workers));
+    TRY(count_of(row, "nodes|num_nodes|nnodes", list, &made.nodes));
+    TRY(count_of(row, "ranks_per_node|gpus_per_node|workers_per_node|ppn", list, &per_node));
     TRY(count_of(row, "gpus_per_rank", list, &per_rank));
+    made.workers = made.workers > 0 ? made.workers : (int)fmin((double)made.nodes * per_node, MEASURED_WORKERS_MOST);
     made.nodes = made.nodes == 0 && per_node > 0 ? (made.workers + per_node - 1) / per_node : made.nodes;
     if (per_rank > 1 && record_member(row, "workers|gpus") == NULL)
         made.workers = (int)fmin((double)made.workers * per_rank, MEASURED_WORKERS_MOST);
@@ -186,8 +195,9 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
                        inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
     list->tool = transport != NULL ? "chorale bench" : tool;
     struct measurement *last = list->count > 0 ? &list->row[list->count - 1] : NULL;
+    const char *flag = record_word(row, "in_place");
     const bool in_place = json_is_true(record_member(row, "in_place")) || record_number(row, "in_place") == 1 ||
-                          (record_word(row, "in_place") != NULL && name_same(record_word(row, "in_place"), "true"));
+                          (flag != NULL && name_same(flag, "true"));
     if (in_place && last != NULL && measured_library(allreduce) != NULL && strcmp(last->allreduce, allreduce) == 0 &&
         (double)last->bytes == bytes && last->workers == made.workers && isnan(last->in_place_s) &&
         made.time_s >= 1e-9) {

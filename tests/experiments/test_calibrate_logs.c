@@ -98,6 +98,8 @@ Test(calibrate_logs, runs_that_disagree_are_refused)
     calibrate("'*.log'", "up to 10 % slower");
     WRITE_RUNS("b.log", {RUN(9, 3, 150, 4)});
     calibrate("'*.log'", "predict each other badly");
+    WRITE_RUNS("b.log", {RUN(9, 3, 30, 80), .before = "# Rank 0 Pid 7 on host0 device 0 [0x1] Other\n"});
+    calibrate("'*.log'", "the runs are of GPU and of Other");
 }
 
 Test(calibrate_logs, forced_algorithms_keep_their_own_times)
@@ -122,6 +124,7 @@ Test(calibrate_logs, fewer_gpus_per_node_get_their_share_of_the_interfaces)
     calibrate("a.log", "left out");
     expect_time(predict("nccl", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 92)}, 0x1p30, "layout");
     cr_expect_geq(predict("nccl", 5, 4, "1G").error, 0.5);
+    expect_time(predict("ring", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 92)}, 0x1p30, "layout");
     WRITE_RUNS("b.log", {RUN(3, 4, 45, 150)}); /* A log of this layout wins over one of as many nodes. */
     calibrate("a.log b.log", "left out");
     expect_time(predict("nccl", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 150)}, 0x1p30, "");
@@ -208,6 +211,9 @@ Test(calibrate_logs, a_fit_that_misses_its_rows_is_refused)
     REFUSED("calibrate a.csv", 2, "cannot take only", "thousands");
     write_table("nccl", 3, 2, 50);
     REFUSED("calibrate a.csv", 2, "the fit misses 2 of 15 sizes");
+    program_write("a.csv", "nodes,workers,bytes,time_us\n3,3,1M,300\n3,3,2M,150\n3,3,4M,1200\n3,3,8M,600\n"
+                           "3,3,16M,4800\n3,3,32M,2400\n3,3,64M,19200\n");
+    REFUSED("calibrate a.csv", 2, "the fit misses 3 of 7 sizes", "runs are mixed");
     write_table("nccl", 0, 1, 50); /* A single spike is left out. */
     calibrate("a.csv", "left out");
     write_table("ring", 0, 0, 1);
