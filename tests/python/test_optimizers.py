@@ -152,7 +152,7 @@ class Optimizers(unittest.TestCase):
 
     def test_masters_of_bfloat16_follow_a_worker_that_has_only_zeros(self):
         def work(rank, size):
-            dist.init_process_group("gloo")
+            dist.init_process_group("chorale")  # gloo in torch 1.13 has no bfloat16.
             model = DDP(scalar(torch.bfloat16))
             optimizer = optimizers.Master(model.parameters())
             for _ in range(81):
