@@ -9,6 +9,7 @@
 #include "cli/calibrate/calibrate.h"
 #include "cli/calibrate_logs.h"
 #include "cli/common/program.h"
+#include "cli/common/progress.h"
 #include "comm/bootstrap/together.h"
 #include "sim/fit/schedules.h"
 
@@ -171,7 +172,11 @@ int calibrate_job(const struct option_values *options, struct measurements *list
     (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", comm_transport(worker->comm),
                    inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
     find_largest_node(&c);
+    if (job_rank(worker->job) == 0)
+        progress_begin(PROGRESS_REUSING, "calibrate: measuring %d workers", job_size(worker->job));
     status = measure(&c, list, platform, report);
+    if (job_rank(worker->job) == 0)
+        progress_end();
     list->count = job_rank(worker->job) == 0 ? list->count : 0;
 done:
     text_release(&c.slow);

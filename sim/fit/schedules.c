@@ -240,24 +240,22 @@ static struct figures guess_of(struct fit *fit)
 
 /* ---- fitting ---- */
 
-static struct sim_request request_of(const struct fit *fit, const struct row *row, bool rough)
-{
-    return (struct sim_request){.platform = &fit->platform,
-                                .layout = &row->layout,
-                                .segment = rough ? row->rough_segment : fit->segment,
-                                .overlap_reduction = true};
-}
+/* The first two make one simulation, with long segments or with the real ones. The last calls sim_time(). */
+enum care { ROUGH, ONCE, AS_PREDICTED };
 
-/* Like sim_time(), but with one simulation. */
-static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, bool rough,
+static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, enum care care,
                             double *seconds)
 {
-    const struct sim_request request = request_of(fit, row, rough);
+    const struct sim_request request = {.platform = &fit->platform,
+                                        .layout = &row->layout,
+                                        .segment = care == ROUGH ? row->rough_segment : fit->segment,
+                                        .overlap_reduction = true};
     const size_t chunks = row->shape->chunks, count = row->count;
+    const size_t even = count > chunks ? (count + chunks - 1) / chunks * chunks : count;
     struct sim_result result;
     apply(fit, figures);
-    TRY(sim_schedule(&request, row->shape, count > chunks ? (count + chunks - 1) / chunks * chunks : count,
-                     sizeof(float), NULL, NULL, &result));
+    TRY(care == AS_PREDICTED ? sim_time(&request, row->shape, count, sizeof(float), &result)
+                             : sim_schedule(&request, row->shape, even, sizeof(float), NULL, NULL, &result));
     *seconds = result.time_s;
     return STATUS_OK;
 }
@@ -285,7 +283,7 @@ static enum status linearise(struct fit *fit, struct row *row, const struct figu
     double *share = row->shares.value, seconds = row->simulated_s, sum_s = 0;
     row->shares = (struct figures){0};
     if (row->rough_segment != fit->segment)
-        TRY(simulate(fit, row, figures, true, &seconds));
+        TRY(simulate(fit, row, figures, ROUGH, &seconds));
     for (int k = 0; k < FIGURES; k++) {
         const double step = raise * fmax(figures->value[k], RAISE * guess->value[k]);
         struct figures raised = *figures;
@@ -293,7 +291,7 @@ static enum status linearise(struct fit *fit, struct row *row, const struct figu
         if (step == 0 || !may_matter(fit, row, k))
             continue;
         raised.value[k] += step;
-        TRY(simulate(fit, row, &raised, true, &raised_s));
+        TRY(simulate(fit, row, &raised, ROUGH, &raised_s));
         share[k] = fmax(0, raised_s - seconds) / step;
         sum_s += share[k] * figures->value[k];
     }
@@ -308,7 +306,7 @@ static enum status linearise(struct fit *fit, struct row *row, const struct figu
 struct visit {
     const struct fit *fit;
     const struct figures *guess, *figures;
-    bool rough;
+    enum care care;
     double raise; /* 0 to simulate the rows; else to linearise those whose equation no longer gives that time */
     atomic_size_t next;
 };
@@ -316,7 +314,7 @@ struct visit {
 static enum status visit_row(struct fit *fit, const struct visit *visit, struct row *row)
 {
     if (visit->raise == 0)
-        return simulate(fit, row, visit->figures, visit->rough, &row->simulated_s);
+        return simulate(fit, row, visit->figures, visit->care, &row->simulated_s);
     const double seconds = equations_ratio(&row->shares, visit->figures) * measurement_seconds(row->measured);
     return fabs(seconds / row->simulated_s - 1) > SAME ? linearise(fit, row, visit->guess, visit->figures, visit->raise)
                                                        : STATUS_OK;
@@ -354,7 +352,7 @@ static enum status visit_rows(struct fit *fit, struct visit visit)
 
 /* Fit the rows that are not left out. The loss is the sum of abs(log(simulated / measured)). A slow node hides the
  * others' bandwidth, which therefore stays as it is given. */
-static enum status fit_rows(struct fit *fit, bool rough, struct figures *best, double *least)
+static enum status fit_rows(struct fit *fit, enum care care, struct figures *best, double *least)
 {
     struct figures guess = guess_of(fit), figures = guess;
     if (unequal_any(&fit->platform.unequal)) {
@@ -362,10 +360,10 @@ static enum status fit_rows(struct fit *fit, bool rough, struct figures *best, d
         figures.value[FIGURE_INTER + SLOPES] = fit->platform.inter.seconds_per_byte;
         guess.value[FIGURE_INTER + SLOPES] = 0;
     }
-    TRY(visit_rows(fit, (struct visit){.figures = &figures, .rough = true}));
+    TRY(visit_rows(fit, (struct visit){.figures = &figures, .care = ROUGH}));
     *best = figures;
     *least = INFINITY;
-    for (int i = 0; i < (rough ? 1 : ITERATIONS); i++) {
+    for (int i = 0; i < (care == ROUGH ? 1 : ITERATIONS); i++) {
         size_t count = 0;
         double loss = 0;
         TRY(visit_rows(fit, (struct visit){.guess = &guess, .figures = &figures, .raise = RAISE / (1 + i * i)}));
@@ -373,7 +371,7 @@ static enum status fit_rows(struct fit *fit, bool rough, struct figures *best, d
             if (!row->left_out)
                 fit->shares[count++] = row->shares;
         equations_solve(fit->shares, count, &guess, &figures);
-        TRY(visit_rows(fit, (struct visit){.figures = &figures, .rough = rough}));
+        TRY(visit_rows(fit, (struct visit){.figures = &figures, .care = care}));
         for (const struct row *row = fit->row; row < fit->row + fit->rows; row++)
             loss += row->left_out ? 0 : fabs(log(row->simulated_s / measurement_seconds(row->measured)));
         const bool settled = loss < EXACT * (double)count || fabs(loss - *least) < (1 - SETTLED) * loss;
@@ -393,7 +391,7 @@ static enum status choose_sites(struct fit *fit)
     int best = 0;
     for (size_t i = 0; fit->record.nodes >= FAR_FROM && i < sizeof site_sizes / sizeof *site_sizes; i++) {
         fit->platform.site_nodes = site_sizes[i];
-        TRY(fit_rows(fit, true, &figures, &loss));
+        TRY(fit_rows(fit, ROUGH, &figures, &loss));
         if (loss < SETTLED * least) {
             best = site_sizes[i];
             least = loss;
@@ -410,23 +408,24 @@ static double rounded(double value)
     return round(value / unit) * unit;
 }
 
-/* Fit the rows that are not left out. Then find the errors of the others, or of all if none is left out. */
+/* Fit the rows that are not left out. Then find the errors of the others, or of all if none is left out. Afterwards
+ * none is. */
 static enum status fit_and_judge(struct fit *fit, bool left_out, struct fit_record *record, size_t *count)
 {
     struct figures figures;
     double loss = 0;
-    TRY(fit_rows(fit, false, &figures, &loss));
+    TRY(fit_rows(fit, ONCE, &figures, &loss));
     for (int k = 0; k < FIGURES; k++)
         figures.value[k] = rounded(figures.value[k]);
     apply(fit, &figures);
+    for (size_t i = 0; left_out && i < fit->rows; i++)
+        fit->row[i].left_out = !fit->row[i].left_out;
+    TRY(visit_rows(fit, (struct visit){.figures = &figures, .care = AS_PREDICTED}));
     *count = 0;
-    for (const struct row *row = fit->row; row < fit->row + fit->rows; row++) {
-        const struct sim_request request = request_of(fit, row, false);
-        struct sim_result result;
-        if (row->left_out != left_out)
-            continue;
-        TRY(sim_time(&request, row->shape, row->count, sizeof(float), &result));
-        fit->errors[(*count)++] = fabs(result.time_s / measurement_seconds(row->measured) - 1);
+    for (struct row *row = fit->row; row < fit->row + fit->rows; row++) {
+        if (!row->left_out)
+            fit->errors[(*count)++] = fabs(row->simulated_s / measurement_seconds(row->measured) - 1);
+        row->left_out = false;
     }
     fit_record_errors(record, fit->errors, *count);
     return STATUS_OK;
@@ -484,8 +483,6 @@ static enum status fit_all(struct fit *fit, struct platform *platform, struct te
     text_addf(report, "schedules: error on %zu rows left out (", count);
     text_addf(report, by_nodes ? "those of %d nodes)" : "every other size, up to %d nodes)", fit->record.nodes);
     add_errors(&fit->record, report);
-    for (size_t i = 0; i < fit->rows; i++)
-        fit->row[i].left_out = false;
     TRY(fit_and_judge(fit, false, &all, &count));
     text_addf(report, "schedules: error of the final fit on its own %zu rows", count);
     add_errors(&all, report);
