@@ -33,7 +33,7 @@ def _spec() -> str:
 
 
 class _Taken(Training):
-    """A training whose optimizer the script calls directly."""
+    """The script sees its optimizer and its gradients as it left them."""
 
     def __init__(self, optimizer: Optimizer, model: torch.nn.Module, shared: Any, ranks: _job.Ranks) -> None:
         super().__init__(Replica(model, optimizer, None, shared), _spec(), ranks, _job.settings.steps)
@@ -61,7 +61,11 @@ class _Taken(Training):
     def step(self, skips: bool = False, call: Optional[Callable[..., Any]] = None, closure: Optional[Closure] = None) -> Any:
         if self.steps & (self.steps + 1) == 0 and not self.is_averaged():
             _orphans.check()
-        return super().step(skips, call, closure)
+        gradients = [p.grad for p in self.replica.trained] if skips else []
+        result = super().step(skips, call, closure)
+        for p, gradient in zip(self.replica.trained, gradients):
+            p.grad = gradient
+        return result
 
     def finish(self, extensible: bool = False) -> bool:
         if self.engine and self.engine.is_plain:  # DDP leaves nothing to do, and join() allows unequal loops.

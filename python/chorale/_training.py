@@ -182,10 +182,8 @@ class Training:
         return result
 
     def _act(self, engine: Engine, skips: bool, call: Optional[Callable[..., Any]], closure: Optional[Closure]) -> Any:
-        """The script's gradients outlast the step."""
         untouched = not skips and not engine.asynchronous and engine.updates_first(self.steps)
         self.update.prepare(call, closure, passes_inside=untouched)
-        gradients = [] if untouched else [p.grad for p in self.replica.trained]
         if not (closure and untouched):
             self._pass_ended(engine)
         if skips:
@@ -193,8 +191,6 @@ class Training:
         result = engine.step(self.steps, skips)
         if closure and untouched:
             self._pass_ended(engine)
-        for p, gradient in zip(self.replica.trained, gradients):
-            p.grad = gradient
         return self.update.end_step(result)
 
     def _step_ended(self, steps: int) -> None:
