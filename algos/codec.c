@@ -130,11 +130,10 @@ static enum status refuse_sums(const struct wire_format *format, const struct sh
     struct text names = {0};
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     if (shape->traits & TRAIT_MIXING)
-        return fail(
-            STATUS_REFUSED,
-            "gossip over nodes sends partial sums, as over sites, so the error of the wire format %s would grow "
-            "at each hop: use graph=[NAME:over=workers], or --wire=f16 or bf16",
-            format->codec->name);
+        return fail(STATUS_REFUSED,
+                    "gossip over nodes or sites sends partial sums, so the error of the wire format %s would grow "
+                    "at each hop: use graph=[NAME:over=workers], or --wire=f16 or bf16",
+                    format->codec->name);
     for (size_t i = 0; i < count; i++)
         if ((algorithms[i]->traits & TRAIT_WHOLE_INPUTS) && algorithm_in_all(algorithms[i]))
             text_addf(&names, "%s%s", names.length > 0 ? ", " : "", algorithms[i]->name);

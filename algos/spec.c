@@ -274,7 +274,8 @@ static enum status split_item(char **rest, char **item)
     return STATUS_OK;
 }
 
-static enum status parse_options(char *rest, int depth, struct spec *spec)
+/* A method's over= is short for that option of its graph. It is left in *over until the graph is known. */
+static enum status parse_options(char *rest, int depth, struct spec *spec, const char **over)
 {
     while (rest != NULL) {
         char *item;
@@ -283,9 +284,37 @@ static enum status parse_options(char *rest, int depth, struct spec *spec)
         if (equals == NULL || equals == item)
             return fail(STATUS_USAGE, "\"%s\" is not an option: use key=value", item);
         *equals = '\0';
-        TRY(set_option(spec, name_trim(item), name_trim(equals + 1), depth));
+        const char *key = name_trim(item);
+        if (!name_same(key, "over") || entry_of(spec->table, key) != NULL || entry_of(spec->table, "graph") == NULL)
+            TRY(set_option(spec, key, name_trim(equals + 1), depth));
+        else if (*over == NULL)
+            *over = name_trim(equals + 1);
+        else
+            return fail(STATUS_USAGE, "over is given twice");
     }
     return STATUS_OK;
+}
+
+/* `over` replaces the choice of a default or of a preset, but not that of a graph which the user has `typed`. */
+static enum status set_graph_over(struct spec *spec, const char *over, bool typed, int depth)
+{
+    struct spec graph;
+    struct text canonical = {0};
+    enum status status;
+    TRY(parse_at(option_text(&spec->options, "graph"), OPTION_GRAPH, depth + 1, &graph));
+    if (graph.kind != SPEC_GRAPH)
+        status = fail(STATUS_USAGE, "over=%s: %s picks its partners by time: use a graph, such as graph=ring", over,
+                      spec_name(&graph));
+    else if (typed && option_given(&graph.options, "over"))
+        status = fail(STATUS_USAGE, "over is given twice");
+    else
+        status = option_set(&graph.options, "over", over);
+    spec_canonical(&graph, &canonical);
+    if (status >= 0)
+        status = option_set(&spec->options, "graph", text_string(&canonical));
+    text_release(&canonical);
+    spec_release(&graph);
+    return status;
 }
 
 /* Look up `name` in the catalogue and expand presets. A nested spec (depth > 0) must name an allreduce algorithm. */
@@ -362,9 +391,13 @@ static enum status need_file(const struct spec *spec)
 
 static enum status finish_spec(char *options, int depth, const struct spec *base, struct spec *spec)
 {
+    const char *over = NULL;
     TRY(begin_options(spec));
-    TRY(parse_options(options, depth, spec));
+    TRY(parse_options(options, depth, spec, &over));
+    const bool typed = over != NULL && option_given(&spec->options, "graph");
     TRY(inherit_options(base, spec));
+    if (over != NULL)
+        TRY(set_graph_over(spec, over, typed, depth));
     return need_file(spec);
 }
 

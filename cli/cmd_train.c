@@ -115,10 +115,12 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     return STATUS_OK;
 }
 
-static enum status train(struct plan *plan, const struct worker *worker, const struct library *library,
+static enum status train(struct plan *plan, struct worker *worker, const struct library *library,
                          struct tolerance *tolerance)
 {
     struct train_settings *settings = &plan->settings;
+    if (settings->first_version > 0) /* Earlier releases ignored sites. */
+        TRY(layout_set_sites(&worker->layout, NULL));
     TRY(init_join(settings, worker));
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
     const struct train_request request = {.settings = settings,

@@ -71,8 +71,6 @@ struct link platform_worst_link(const struct platform *platform, int nodes, bool
 
 /* True if `name` is a rate such as 940Mbit/s, and no file. 10GbE is none, because it names a bundled platform. */
 bool platform_is_rate(const char *name);
-#define PLATFORM_RATE_ASSUMES                                                                                          \
-    "one worker per node, this payload rate in each direction, 25 us of latency, and sums at 4 GB/s"
 /* Read a file. A rate in its place describes equal nodes. */
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
 /* Unlike platform_read(), this refuses a line `table`, which names another file. */

@@ -14,7 +14,8 @@
  * simulating the bundled platforms.
  *
  * On several sites, the workers of a site share one port in the same way. The candidates then include hierarchies with
- * fewer rounds between the sites. Earlier releases ignore sites.
+ * fewer rounds between the sites. In `hierarchical`, segments flow around the ring of sites, so its latencies overlap
+ * with its bytes. Earlier releases ignore sites.
  *
  * The defaults were measured with two workers and ordinary memory on an EPYC (Zen 3). Latency and bandwidth are the
  * medians of five fits by `chorale calibrate`. The overhead is set so that a round costs the measured 0.75 us.
@@ -157,15 +158,31 @@ static struct cost_model interface_of(const struct shape_request *request)
     return (struct cost_model){.latency_s = latency_us * 1e-6, .seconds_per_byte = 1e-9 / gb_per_s};
 }
 
-static double share_of(const struct shape_request *request, const char *candidate)
+static bool is_favoured(const struct shape_request *request, const char *candidate)
 {
     const struct layout *layout = request->layout;
     const bool shares = shares_interfaces(request) || (layout->sites > 0 && layout->workers > layout->sites);
-    return shares && strcmp(candidate, "hierarchical") == 0 ? HIERARCHY_SHARE : 1;
+    return shares && strcmp(candidate, "hierarchical") == 0;
+}
+
+/* Estimate the time that the sites' ports add. */
+static enum status far_seconds(const struct shape_request *request, const struct shape *shape, bool overlaps,
+                               double *seconds)
+{
+    const struct layout sites = layout_sites_as_nodes(request->layout);
+    const struct cost_model interface = interface_of(request);
+    const struct cost_model far = {.latency_s = option_real(request->options, "far-latency") * 1e-6,
+                                   .seconds_per_byte = 1e-9 / option_real(request->options, "far-bandwidth")};
+    double latencies_s = 0;
+    TRY(costs_between_nodes(shape, &sites, &interface, &far, bytes_of(request), seconds));
+    if (overlaps)
+        TRY(costs_between_nodes(shape, &sites, &interface, &far, 0, &latencies_s));
+    *seconds = fmin(*seconds, fmax(latencies_s, *seconds - latencies_s) + far.latency_s);
+    return STATUS_OK;
 }
 
 /* Estimate a candidate's time from its cost formula. The estimate may stop early once it exceeds `limit_s`. */
-static enum status form_seconds(const struct shape_request *request, const struct shape *shape, double share,
+static enum status form_seconds(const struct shape_request *request, const struct shape *shape, bool favoured,
                                 double limit_s, double *seconds)
 {
     const struct option_values *options = request->options;
@@ -173,6 +190,7 @@ static enum status form_seconds(const struct shape_request *request, const struc
                                      .seconds_per_byte = 1e-9 / option_real(options, "bandwidth"),
                                      .reduce_s_per_byte = option_real(options, "reduce") * 1e-9};
     const struct cost_model interface = interface_of(request);
+    const double share = favoured ? HIERARCHY_SHARE : 1;
     size_t messages = 0;
     double lost_s = 0, far_s = 0;
     TRY(shape_traffic(shape, 0, request->count, 1, NULL, &messages));
@@ -180,12 +198,8 @@ static enum status form_seconds(const struct shape_request *request, const struc
                2 * (double)messages * option_real(options, "overhead") * 1e-6;
     if (*seconds * share < limit_s && knows_nodes(request))
         TRY(costs_between_nodes(shape, request->layout, &model, &interface, bytes_of(request), &lost_s));
-    if (*seconds * share < limit_s && request->layout->sites > 0) {
-        const struct layout sites = layout_sites_as_nodes(request->layout);
-        const struct cost_model far = {.latency_s = option_real(options, "far-latency") * 1e-6,
-                                       .seconds_per_byte = 1e-9 / option_real(options, "far-bandwidth")};
-        TRY(costs_between_nodes(shape, &sites, &interface, &far, bytes_of(request), &far_s));
-    }
+    if (*seconds * share < limit_s && request->layout->sites > 0)
+        TRY(far_seconds(request, shape, favoured, &far_s));
     *seconds = (*seconds + lost_s + far_s) * share;
     return STATUS_OK;
 }
@@ -205,7 +219,7 @@ static enum status consider_spec(const struct shape_request *request, const char
     if (shape == NULL || !suits(request, shape))
         goto done;
     if (measured_s == NULL)
-        TRY_TO(done, form_seconds(request, shape, share_of(request, candidate), choice->seconds, &seconds));
+        TRY_TO(done, form_seconds(request, shape, is_favoured(request, candidate), choice->seconds, &seconds));
     spec_canonical(&spec, &name);
     status = consider(choice, shape, text_string(&name), seconds);
     shape = NULL;

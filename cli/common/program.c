@@ -265,7 +265,10 @@ enum status program_platform(const char *text, struct platform *platform)
     }
     TRY(platform_read(text, platform));
     if (!job_is_worker())
-        program_note(NULL, "a rate as a platform assumes " PLATFORM_RATE_ASSUMES);
+        program_note(NULL,
+                     "a rate as a platform is each node's payload rate in each direction. It assumes 25 us between "
+                     "nodes, sums at 4 GB/s, and one worker per node. With --nodes, it assumes 2 us and 5 GB/s "
+                     "within a node");
     return STATUS_OK;
 }
 

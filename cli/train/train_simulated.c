@@ -139,6 +139,8 @@ static enum status open_times(struct simulated_run *run)
     if (settings->spec.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
+    for (int c = 0; settings->first_version > 0 && c < run->times.columns; c++) /* Earlier releases ignored sites. */
+        TRY(layout_set_sites(&run->times.column[c].layout, NULL));
     settings->layout = times_layout(&run->times);
     settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));

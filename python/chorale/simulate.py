@@ -97,6 +97,16 @@ def _note(text: str) -> None:
     print(f"chorale.simulate: {text}", file=sys.stderr, flush=True)
 
 
+def _note_rates(platforms: List[str]) -> None:
+    for platform in platforms:
+        with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
+            if loop.facts.platform.endswith(b"bit/s") and not os.path.isfile(platform):
+                _note("a rate as a platform is each node's payload rate in each direction. It assumes 25 us between nodes, "
+                      "sums at 4 GB/s, and one worker per node. For larger nodes, edit the output of "
+                      f"`chorale parse network {shlex.quote(platform)}`, and pass that file")
+                return
+
+
 def _check_files(options: argparse.Namespace) -> None:
     _command.check_script(options, "method platform figure inject pass csv replica shared-model")
     if options.csv.suffix != ".csv":
@@ -323,6 +333,7 @@ def _simulate(options: argparse.Namespace) -> int:
     began = time.monotonic()
     _check_files(options)
     study = _Study(options, _plan(options))
+    _note_rates(options.platforms)
     os.environ.setdefault("OMP_NUM_THREADS", "1")  # torchrun does the same, and the thread count changes the bits.
     if options.figure:
         _command.require("matplotlib")

@@ -11,12 +11,23 @@
 #include "sim/unequal/unequal.h"
 
 #define TABLE_FILE_LIMIT ((size_t)1 << 20)
+#define FROM "from|source|src"
+#define TO "to|destination|dest|dst|target"
+#define CURE "write one row per pair, not a square matrix, under headings such as from,to,rtt_ms,gbit_s"
 
 struct column {
-    const char *dimension;
     size_t index;
     double unit; /* in seconds or bytes per second; 0 if there is no such column */
 };
+
+/* Return the index of the first heading among `names`, or the number of columns. */
+static size_t column_of(const struct table *table, const char *names)
+{
+    size_t i = 0;
+    while (i < table->row->cells && name_choose(table->row->cell[i], names, NULL) < 0)
+        i++;
+    return i;
+}
 
 /* Return the unit at the end of a heading such as delay_ms, gbit_s or "Rate (Mbit/s)", or 0. */
 static double unit_of(const char *heading, const char *dimension)
@@ -52,22 +63,23 @@ static bool has_numbers(const struct table *table, size_t column)
 static enum status read_header(const struct table *table, struct column *delay, struct column *rate, int *ways)
 {
     const struct table_row *header = table->row;
+    const size_t from = column_of(table, FROM), to = column_of(table, TO);
+    if (from == header->cells || to == header->cells)
+        return fail(STATUS_FORMAT, "the column from or to is missing: " CURE);
     for (size_t i = 0; i < header->cells; i++) {
-        const char *heading = header->cell[i];
-        if (i == table_column(header, "from") || i == table_column(header, "to"))
+        const double as_rate = unit_of(header->cell[i], "B/s");
+        const double unit = as_rate > 0 ? as_rate : unit_of(header->cell[i], "s");
+        struct column *column = as_rate > 0 ? rate : delay;
+        if (i == from || i == to || (unit <= 0 && !has_numbers(table, i)))
             continue;
-        struct column *column = unit_of(heading, rate->dimension) > 0 ? rate : delay;
-        if (unit_of(heading, column->dimension) <= 0 && !has_numbers(table, i))
-            continue;
-        if (column->unit > 0 || unit_of(heading, column->dimension) <= 0)
+        if (column->unit > 0 || unit <= 0)
             return fail(STATUS_FORMAT,
-                        "the column \"%s\" is unclear: keep from, to, one delay and one rate, with units as in rtt_ms "
-                        "and gbit_s",
-                        heading);
-        *column = (struct column){column->dimension, i, unit_of(heading, column->dimension)};
+                        "the column \"%s\" is unclear: keep one delay and one rate, with units as in rtt_ms and gbit_s",
+                        header->cell[i]);
+        *column = (struct column){i, unit};
     }
-    if (table_column(header, "to") == header->cells || (delay->unit <= 0 && rate->unit <= 0))
-        return fail(STATUS_FORMAT, "a column is missing: use headings such as from,to,rtt_ms,gbit_s");
+    if (delay->unit <= 0 && rate->unit <= 0)
+        return fail(STATUS_FORMAT, "no column has a delay or a rate: " CURE);
     const char *heading = delay->unit > 0 ? header->cell[delay->index] : "";
     const int told = has_word(heading, "rtt") || has_word(heading, "round") || has_word(heading, "ping") ? 2
                      : has_word(heading, "way")                                                          ? 1
@@ -98,8 +110,8 @@ static enum status read_cell(const struct table *table, const struct table_row *
 
 static enum status read_rows(const struct table *table, int ways, struct unequal *unequal, size_t *line)
 {
-    struct column delay = {.dimension = "s"}, rate = {.dimension = "B/s"};
-    const size_t from = table_column(table->row, "from"), to = table_column(table->row, "to");
+    struct column delay = {0}, rate = {0};
+    const size_t from = column_of(table, FROM), to = column_of(table, TO);
     const bool creates = unequal->sites == 0;
     *line = table->row->line;
     TRY(read_header(table, &delay, &rate, &ways));
@@ -125,7 +137,9 @@ enum status unequal_parse_table(const char *text, const char *name, int ways, st
 {
     struct table table;
     size_t line = 0;
-    enum status status = table_parse(text, name, "from", &table);
+    enum status status = table_parse(text, name, FROM, &table);
+    if (status == STATUS_FORMAT && table.separator == 0)
+        status = fail(STATUS_FORMAT, "%s:1: the column from is missing: " CURE, name);
     if (status >= 0 && table.rows > 0 && read_rows(&table, ways, unequal, &line) < 0)
         status = fail_context(STATUS_FORMAT, "%s:%zu", name, line);
     table_release(&table);

@@ -454,7 +454,10 @@ Test(graph_specs, are_canonical_and_include_the_hash_of_their_file)
     for (size_t i = 0; i < LENGTH(texts); i++)
         text_release(&texts[i]);
     EXPECT_FAIL(STATUS_USAGE, "graph=[torus:rows=2]", spec_parse("gossip:graph=torus:rows=2", &spec));
-    EXPECT_FAIL(STATUS_USAGE, "graph=[NAME:over=nodes]", spec_parse("gossip:over=nodes", &spec));
+    EXPECT_FAIL(STATUS_USAGE, "twice", spec_parse("gossip:over=nodes,graph=[ring:over=sites]", &spec));
+    EXPECT_FAIL(STATUS_USAGE, "twice", spec_parse("gossip:over=nodes,over=sites", &spec));
+    EXPECT_FAIL(STATUS_USAGE, "by time", spec_parse("ad-psgd:over=sites", &spec));
+    EXPECT_FAIL(STATUS_USAGE, "sites", spec_parse("gossip:over=racks", &spec));
     EXPECT_FAIL(STATUS_USAGE, "graph=[NAME:rows=2]", spec_parse("noloco:graph=torus,rows=2", &spec));
     EXPECT_FAIL(STATUS_USAGE, "did you mean rows?", spec_parse("gossip:graph=[torus:row=2]", &spec));
     EXPECT_FAIL(STATUS_USAGE, "matrix:file=PATH", spec_parse("gossip:graph=matrix", &spec));

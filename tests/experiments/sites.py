@@ -56,8 +56,8 @@ class Sites(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout
 
-    def time_us(self, platform, spec, workers, size):
-        words = [f"--platform={platform}", f"--allreduce={spec}", "-n", str(workers), f"--bytes={size}"]
+    def time_us(self, platform, spec, workers, size, *more):
+        words = [f"--platform={platform}", f"--allreduce={spec}", "-n", str(workers), f"--bytes={size}", *more]
         return json.loads(self.output("sim", "allreduce", *words, "--json"))["time_us"]
 
     def step_ms(self, spec, *words):
@@ -79,7 +79,21 @@ class Sites(unittest.TestCase):
 
     def test_gossip_sends_one_model_from_each_site(self):
         model_ms = 25557032 * 4 / 0.118e9 * 1e3
-        self.assertTrue(model_ms < self.step_ms(GOSSIP, "-n", "16") <= 1050)
+        self.assertTrue(model_ms < self.step_ms("gossip:over=sites", "-n", "16") <= 1050)
+
+    def test_a_method_passes_over_to_its_graph(self):
+        for short, full in [
+            ("gossip:over=sites", GOSSIP),
+            ("sgp:over=nodes,graph=[torus:rows=2]", "sgp:graph=[torus:rows=2,over=nodes]"),
+            ("d2:over=sites", "d2:graph=[ring:weight=0.25,over=sites]"),
+            ("choco:over=nodes", "choco:graph=[ring:over=nodes]"),
+        ]:
+            self.assertEqual(self.output("parse", "specs", short), self.output("parse", "specs", full))
+
+    def test_auto_is_never_slower_than_hierarchical_on_large_vectors(self):
+        for workers, size in (16, "16M"), (16, "32M"), (12, "24M"), (20, "48M"):
+            auto, plain = (self.time_us("wan-1g", spec, workers, size) for spec in ("auto", "hierarchical"))
+            self.assertLessEqual(auto, plain, (workers, size))
 
     def test_hierarchical_and_auto_use_sites(self):
         """A ring of 4 sites has 6 rounds of 20 ms, and sends 1.5 vectors through each site's port."""
@@ -115,7 +129,8 @@ class Sites(unittest.TestCase):
 
     def test_a_rate_is_a_platform_and_names_its_assumptions(self):
         self.assertAlmostEqual(self.time_us("800Mbps", "rd", 2, 4096), 25 + 4096 / 100 + 4096 / 4000, 3)
-        self.assertIn("25 us", run("parse", "network", "940Mbit/s").stderr)
+        self.assertAlmostEqual(self.time_us("800Mbps", "rd", 2, 4096, "--nodes=1x2"), 2 + 4096 / 5000 + 4096 / 4000, 3)
+        self.assertRegex(run("parse", "network", "940Mbit/s").stderr, "25 us.* 4 GB/s.* 2 us and 5 GB/s")
         self.assertIn("platform ethernet-10g", self.output("parse", "network", "10GbE"))
 
     def test_real_workers_have_the_bits_of_simulated_ones(self):

@@ -154,6 +154,18 @@ Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
         expect_resumes(&runs[k], 3);
 }
 
+/* The run has two nodes, which this platform puts into two sites. */
+Test(released_runs, their_runs_ignore_sites)
+{
+    unpack("0.3.0");
+    drop(shell(0, "cp -r auto simulated"));
+    json_t *simulated = output_of(resume(0, "simulated", "--steps=4 --platform=aws-regions --profile=p100-fp32"));
+    cr_expect_null(json_string_value(json_object_get(simulated, "sites")));
+    json_decref(simulated);
+    cr_assert_eq(setenv("CHORALE_PLATFORM", "aws-regions", 1), 0);
+    expect_resumes(&(struct released_run){"auto", "auto:release=0.3.0", false}, 3);
+}
+
 /* Expect every value of `stored` in `ours`, which may have more fields. The simulator's own effort may differ. */
 static void expect_holds(const json_t *ours, json_t *stored, const char *name)
 {

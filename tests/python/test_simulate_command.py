@@ -105,6 +105,11 @@ class Command(unittest.TestCase):
                 self.assertIn(word, line)
                 self.assertEqual(os.listdir(self.folder), ["s.py"])
 
+    def test_a_rate_names_its_assumptions(self):
+        output = self.launch("-n 2 --pass=1 --platform=ideal,940Mbps,1Gbit/s s.py")
+        self.assertEqual(output.count("assumes 25 us between nodes, sums at 4 GB/s, and one worker per node"), 1)
+        self.assertIn("chorale parse network 940Mbps", output)
+
     def test_script_without_method(self):
         for given in "", "--pass=1":
             output = self.launch(f"--method=ring --method=local {given} s.py --figure=a.pdf", "pass", code=1)

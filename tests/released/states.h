@@ -24,6 +24,9 @@ static const struct released_state {
     {"top-k", "all-pairs", "top-k:ratio=0.1"},
 };
 enum { RELEASED_STATES = sizeof released_states / sizeof released_states[0] };
+/* These ran on the platform sites.txt, which is in the folder of their files. */
+static const struct released_state states_on_sites[] = {{"sites-hierarchical", "hierarchical", NULL},
+                                                        {"sites-auto", "auto", NULL}};
 
 static inline chorale_method_options states_options(const struct released_state *state)
 {

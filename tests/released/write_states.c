@@ -1,6 +1,7 @@
 /* write_states.c - writes the files of states.h into the current folder. Link it with a release's libchorale. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "tests/released/states.h"
 
@@ -12,9 +13,10 @@ static void check(int good, const char *name)
     abort();
 }
 
-static void write_file(const struct released_state *run)
+static void write_file(const struct released_state *run, const char *platform)
 {
-    const chorale_method_options options = states_options(run);
+    chorale_method_options options = states_options(run);
+    options.platform = platform;
     chorale_method *method;
     char state[4096];
     FILE *file = fopen(run->file, "wb");
@@ -34,6 +36,8 @@ static void write_file(const struct released_state *run)
 int main(void)
 {
     for (size_t k = 0; k < RELEASED_STATES; k++)
-        write_file(&released_states[k]);
+        write_file(&released_states[k], NULL);
+    for (size_t k = 0; access("sites.txt", R_OK) == 0 && k < sizeof states_on_sites / sizeof *states_on_sites; k++)
+        write_file(&states_on_sites[k], "sites.txt");
     return 0;
 }

@@ -143,6 +143,8 @@ Test(unequal, a_table_has_units_and_ways)
         int ways;
     } same[] = {{"from,to,delay_ms,gbit_s\na,b,30,2\n", 1},
                 {"from,to,delay_ms,Gbit S,note\n\xc3\xa9 \xc3\xa8,b,60,2,new\n", 2},
+                {"src,dst,rtt_ms,bandwidth_gbps\na,b,60,2\n", 0},
+                {"Source,Destination,Latency (ms),Mbit/s\na,b,30,2000\n", 1},
                 {"from,to,rtt_ms,mbps\na,a,1,9\nb,a,60,2000\n", 0},
                 {"Rate (MB/s);To;From;One-way delay [s]\r\n250;1;0;0,03\r\n", 0}};
     for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
@@ -157,6 +159,8 @@ Test(unequal, a_table_has_units_and_ways)
                                            {"from,to,rtt_ms,rate\na,b,1,1\n", "\"rate\" is unclear"},
                                            {"from,to,rtt_ms\na,b,1\na,c\n", "t.csv:3"},
                                            {"from,to,gbit_s\na,b,0\n", "out of bounds"},
+                                           {",a,b\na,0,5\nb,5,0\n", "not a square matrix"},
+                                           {"from,a,b\na,0,5\nb,5,0\n", "not a square matrix"},
                                            {"from,to,gbit_s\n", "no pair"}};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         load(BASE);
