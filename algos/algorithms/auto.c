@@ -241,7 +241,7 @@ static enum status choose_by_form(const struct shape_request *request, struct ch
     if (request->layout->sites == 0)
         return STATUS_OK;
     TRY(consider_spec(request, "hierarchical:inter=all-pairs", NULL, choice));
-    return consider_spec(request, "hierarchical:inter=allgather-reduce", NULL, choice);
+    return consider_spec(request, "hierarchical:inter=one-shot", NULL, choice);
 }
 
 static enum status consider_curve(const struct shape_request *request, const struct cost_curve *curve,

@@ -100,7 +100,7 @@ def _note(text: str) -> None:
 def _note_rates(platforms: List[str]) -> None:
     for platform in platforms:
         with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
-            if loop.facts.platform.endswith(b"bit/s") and not os.path.isfile(platform):
+            if loop.facts.platform.endswith("bit/s") and not os.path.isfile(platform):
                 _note("a rate as a platform is each node's payload rate in each direction. It assumes 25 us between nodes, "
                       "sums at 4 GB/s, and one worker per node. For larger nodes, edit the output of "
                       f"`chorale parse network {shlex.quote(platform)}`, and pass that file")

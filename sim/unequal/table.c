@@ -130,6 +130,9 @@ static enum status read_rows(const struct table *table, int ways, struct unequal
         TRY(unequal_add_named(unequal, row->cell[from], row->cell[to], creates,
                               (struct link){delay_s / ways, 1 / bytes_per_s}));
     }
+    const int last = unequal->pairs_of_nodes && unequal->pairs > 0 ? unequal->pair[unequal->pairs - 1].from : 0;
+    if (last > 2 && unequal->pair[0].from == 1 && unequal->pairs == (long long)last * (last - 1))
+        return fail(STATUS_FORMAT, "the table has all pairs of the nodes 1 to %d: number them from 0", last);
     return table->rows > 1 ? STATUS_OK : fail(STATUS_FORMAT, "the table has no pair: add rows, or remove it");
 }
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 BUILD = Path(sys.argv.pop(1)).resolve()
 PROGRAM = str(BUILD / "chorale")
+PACKAGE = str(Path(__file__).resolve().parents[2] / "python")
 GOSSIP = "gossip:graph=[one-peer-exponential:over=sites]"
 NODES = """platform mine
 node workers=1
@@ -33,7 +34,7 @@ assert list(vector) == [0.875 if group.rank < 2 else 1.25] * 4, vector
 
 
 def run(*words, **variables):
-    environment = {**os.environ, "CHORALE_LIBRARY": str(BUILD / "libchorale.so"), **variables}
+    environment = {**os.environ, "CHORALE_LIBRARY": str(BUILD / "libchorale.so"), "PYTHONPATH": PACKAGE, **variables}
     return subprocess.run([PROGRAM, *words], capture_output=True, text=True, check=False, env=environment, timeout=200)
 
 
@@ -99,6 +100,7 @@ class Sites(unittest.TestCase):
         """A ring of 4 sites has 6 rounds of 20 ms, and sends 1.5 vectors through each site's port."""
         self.assertAlmostEqual(self.time_us("wan-1g", "hierarchical", 16, "1K") / 120e3, 1, delta=0.01)
         self.assertAlmostEqual(self.time_us("wan-1g", "auto", 16, "1K") / 20e3, 1, delta=0.01)
+        self.assertAlmostEqual(self.time_us("wan-1g", "auto", 24, "16K", "--nodes=12x2") / 20e3, 1, delta=0.05)
         for spec in "hierarchical", "auto":
             self.assertAlmostEqual(self.time_us("wan-1g", spec, 16, "128M") / (1.5 * 2**27 / 118), 1, delta=0.06)
         for size in "1K", "1M", "32M":

@@ -161,6 +161,7 @@ Test(unequal, a_table_has_units_and_ways)
                                            {"from,to,gbit_s\na,b,0\n", "out of bounds"},
                                            {",a,b\na,0,5\nb,5,0\n", "not a square matrix"},
                                            {"from,a,b\na,0,5\nb,5,0\n", "not a square matrix"},
+                                           {"from,to,rtt_ms\n1,2,5\n1,3,5\n2,3,5\n", "number them from 0"},
                                            {"from,to,gbit_s\n", "no pair"}};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         load(BASE);
