@@ -66,8 +66,6 @@ double platform_site_s_per_byte(const struct platform *platform, int site);
 /* Multiply all latencies, and all times per byte, between nodes and between sites. 0 removes that cost. A platform owns
  * no memory, so an assignment copies it. */
 void platform_scale_network(struct platform *platform, double latency, double per_byte);
-/* Return the longest latency and the lowest rate that the first `nodes` nodes have within a site, or between sites. */
-struct link platform_worst_link(const struct platform *platform, int nodes, bool far);
 
 /* True if `name` is a rate such as 940Mbit/s, and no file. 10GbE is none, because it names a bundled platform. */
 bool platform_is_rate(const char *name);

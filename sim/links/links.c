@@ -84,24 +84,25 @@ static struct link worse(struct link a, struct link b)
     return (struct link){fmax(a.latency_s, b.latency_s), fmax(a.seconds_per_byte, b.seconds_per_byte)};
 }
 
-struct link platform_worst_link(const struct platform *platform, int nodes, bool far)
+/* Return the longest latency and the lowest rate among the first `nodes` nodes. */
+static struct link worst_link(const struct platform *platform, int nodes)
 {
     const struct unequal *unequal = &platform->unequal;
-    struct link worst = {far ? platform->far.latency_s : platform->inter.latency_s, 0};
+    struct link worst = {platform->inter.latency_s, 0};
     int sites = 0;
     for (int n = 0; n < nodes; n++) {
-        const int site = platform_site(platform, n);
-        struct link own = far ? (struct link){0, platform_site_s_per_byte(platform, site)} : unequal_node(unequal, n);
-        if (!far && own.seconds_per_byte <= 0)
-            own.seconds_per_byte = platform->inter.seconds_per_byte;
+        struct link own = unequal_node(unequal, n);
+        own.seconds_per_byte = own.seconds_per_byte > 0 ? own.seconds_per_byte : platform->inter.seconds_per_byte;
         worst = worse(worst, own);
-        sites = site < sites ? sites : site + 1;
+        sites += platform_site(platform, n) == sites;
     }
-    const int ends = far == unequal->pairs_of_nodes ? 0 : far ? sites : nodes;
+    for (int s = 0; sites > 1 && s < sites; s++)
+        worst = worse(worst, (struct link){platform->far.latency_s, platform_site_s_per_byte(platform, s)});
+    const int ends = unequal->pairs_of_nodes ? nodes : sites;
     for (const struct pair *pair = unequal->pair; pair < unequal->pair + unequal->pairs; pair++)
         if (pair->from < ends && pair->to < ends)
             worst = worse(worst, pair->link);
-    return far && sites < 2 ? (struct link){0, 0} : worst;
+    return worst;
 }
 
 void platform_cost_model(const struct platform *platform, int workers, struct cost_model *model)
@@ -109,7 +110,7 @@ void platform_cost_model(const struct platform *platform, int workers, struct co
     const int nodes = (workers - 1) / platform->node_workers + 1;
     struct link link = nodes == 1 ? platform->intra : platform->inter;
     if (nodes > 1 && unequal_any(&platform->unequal))
-        link = worse(platform_worst_link(platform, nodes, false), platform_worst_link(platform, nodes, true));
+        link = worst_link(platform, nodes);
     model->latency_s = link.latency_s;
     model->seconds_per_byte = link.seconds_per_byte;
     model->reduce_s_per_byte = platform->reduce_s_per_byte;
