@@ -133,6 +133,7 @@ static enum status invent(const struct option_values *options, const struct plat
                                                        .overlap_reduction = true},
                                            .count = option_size(options, "bytes") / sizeof(float),
                                            .tunes_segment = worker == NULL && !option_given(options, "segment"),
+                                           .measures = worker != NULL,
                                            .path = option_text(options, "out")};
     const bool prints = worker == NULL || job_rank(worker->job) == 0;
     const bool writes = worker == NULL || job_local_rank(worker->job) == 0;

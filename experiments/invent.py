@@ -22,7 +22,7 @@ from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 HOSTS = 8
-TASKS = {"allreduce of 8 MiB": (1e8, "8M", "1M"), "ResNet-50 step": (1e9, "25M", "4M")}  # bit/s, vector, calibrate's largest
+TASKS = {"allreduce of 8 MiB": (1e8, "8M"), "ResNet-50 step": (1e9, "25M")}  # bit/s, and the vector or bucket
 USUAL = ["ring", "all-pairs", "rhd"]
 SEGMENTS = ["16K", "64K", "1M"]
 
@@ -39,7 +39,7 @@ class Invent(Experiment):
         return ({"task": task} for task in TASKS)
 
     def measure(self, task: str) -> Rows:
-        (rate, size, largest), slow = TASKS[task], random.randrange(1, HOSTS - 1)
+        (rate, size), slow = TASKS[task], random.randrange(1, HOSTS - 1)
         rates = ",".join(f"{rate / (1 + (host == slow)):.0f}bit" for host in range(HOSTS))
         platform, run = self.out / f"{size}.txt", self.out / "run"
 
@@ -59,7 +59,7 @@ class Invent(Experiment):
             steps = (run / "metrics.jsonl").read_text(encoding="utf-8").splitlines()[1:]  # The first opens connections.
             return float(median(json.loads(step)["step_ms"] for step in steps))
 
-        launch("calibrate", f"--largest={largest}", f"--out={platform}")
+        launch("calibrate", "--force", f"--out={platform}")
         found = re.findall(r"^link inter node=(\S+) .*?bandwidth=(\S+)", platform.read_text(encoding="utf-8"), re.M)
         if [node for node, _ in found] != [str(slow)]:
             raise Failure(f"calibrate did not name node {slow} alone: see {platform}, and use an idle machine")

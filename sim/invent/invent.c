@@ -265,7 +265,7 @@ static enum status add_trees(const struct invent_request *request, const struct 
     return STATUS_OK;
 }
 
-enum status invent_search(const struct invent_request *request, struct invention *invention)
+static enum status search(const struct invent_request *request, struct invention *invention)
 {
     const struct platform *platform = request->network.platform;
     const size_t workers = (size_t)request->network.layout->workers;
@@ -286,6 +286,28 @@ enum status invent_search(const struct invent_request *request, struct invention
     costly.network.platform = &slower;
     return add_trees(request, &costly, fmin(platform->send_overhead_s, platform->receive_overhead_s) < MESSAGE_S,
                      invention);
+}
+
+/* A fitted cost of fanning out, or a discount on short messages, is a guess for schedules that were never timed. Such
+ * guesses must not keep a candidate from its measurement. */
+enum status invent_search(const struct invent_request *request, struct invention *invention)
+{
+    if (!request->measures)
+        return search(request, invention);
+    struct platform plain = *request->network.platform;
+    struct invent_request open = *request;
+    struct sim_result result;
+    plain.fanout_s_per_byte = 0;
+    for (int i = 0; i < plain.inter_pieces.count; i++)
+        plain.inter_pieces.seconds_per_byte[i] =
+            fmax(plain.inter_pieces.seconds_per_byte[i], plain.inter.seconds_per_byte);
+    open.network.platform = &plain;
+    TRY(search(&open, invention));
+    for (int i = 0; i < invention->finalists; i++) {
+        TRY(simulate(request, &invention->finalist[i], INFINITY, &result));
+        invention->finalist[i].time_s = result.time_s;
+    }
+    return sim_bound(&request->network, request->count, sizeof(float), &invention->bound);
 }
 
 enum status invent_choose(const struct invent_request *request, struct invention *invention,

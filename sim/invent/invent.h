@@ -15,6 +15,7 @@ struct invent_request {
     struct sim_request network; /* needs a layout; trees use its segment size, and so does the catalogue at first */
     size_t count;               /* f32 elements */
     bool tunes_segment;         /* also try the catalogue with other segment sizes */
+    bool measures;              /* The caller will time the finalists, so they are selected without fitted guesses. */
     const char *path;           /* the file that the spec of trees names; nothing is written */
 };
 
@@ -29,7 +30,7 @@ struct finalist {
 
 struct invention {
     struct bound bound;
-    /* The catalogue's best come first, fastest first. Then follow the trees, of different shapes, that beat them by
+    /* The catalogue's best come first. Then follow the trees, of different shapes, that beat them by
      * more than INVENT_ERROR, both on the platform and with at least 1 us per send and receive. */
     struct finalist finalist[INVENT_KNOWN + INVENT_SHAPES];
     int finalists, known;

@@ -137,6 +137,20 @@ Test(invent, measured_times_overrule_simulated_ones)
     invention_release(&invention);
 }
 
+Test(invent, a_fitted_fanout_cost_keeps_no_trees_from_being_measured)
+{
+    EXPECT_OK(platform_parse(INTER "link inter node=3 bandwidth=0.5GB/s\nfanout cost=2ns/B\n", "text", &platform));
+    struct invent_request request = request_of("5x1", MIB);
+    for (int measures = 0; measures < 2; measures++) {
+        struct invention invention;
+        request.measures = measures;
+        EXPECT_OK(invent_search(&request, &invention));
+        cr_expect_eq(invention.finalists > invention.known, request.measures);
+        cr_expect(!measures || invention.finalist[invention.known].time_s > 3e-9 * MIB, "the time includes the cost");
+        invention_release(&invention);
+    }
+}
+
 /* ---- random platforms ---- */
 
 static uint64_t seed, draws;
