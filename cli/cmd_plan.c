@@ -61,7 +61,8 @@ static enum status read_inputs(struct planning *planning)
                                         .segment = option_size(options, "segment"),
                                         .overlap_reduction = true};
     planning->request = (struct advice_request){.train = workload_request(&planning->model, network),
-                                                .script = !planning->model.built_in};
+                                                .script = !planning->model.built_in,
+                                                .gpu = planning->model.gpu};
     choose_reducers(planning);
     return STATUS_OK;
 }

@@ -106,6 +106,6 @@ void workload_assumptions(const struct workload *workload, struct text *text)
                        "--step.\n# A large embedding is ready last, and costs more: python3 -m chorale.simulate "
                        "--profile-out measures the order.\n");
     if (workload->shards > 1)
-        text_addf(text, "# Each %d consecutive workers are one replica, whose own traffic counts as compute.\n",
+        text_addf(text, "# A replica has %d consecutive workers. Its own traffic counts as compute.\n",
                   workload->shards);
 }

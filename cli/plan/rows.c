@@ -33,6 +33,8 @@ static void add_exchange(const struct planning *planning, const struct candidate
     text_addf(text, " --overlap=%s%s", row->overlap ? "bucket" : "none", row->wire[0] == 'b' ? " --wire=bf16" : "");
     if (planning->request.train.accumulate > 1)
         text_addf(text, " --accumulate=%d", planning->request.train.accumulate);
+    if (row->segment > 0 || option_given(planning->options, "segment"))
+        text_addf(text, " --segment=%zu", candidate_request(&planning->request, row).network.segment);
 }
 
 static void add_ddp(const struct planning *planning, const struct candidate *row, struct text *text)
@@ -78,17 +80,15 @@ static void add_simulation(const struct planning *planning, const struct candida
 {
     static const char *const kept[] = {"platform", "workers", "nodes", "profile", "parameters",
                                        "step",     "shards",  "batch", NULL};
-    const struct sim_train_request request = candidate_request(&planning->request, row);
     text_add(text, "chorale sim train");
     planning_add_given(planning, kept, text);
     add_exchange(planning, row, text);
-    if (row->segment > 0 || option_given(planning->options, "segment"))
-        text_addf(text, " --segment=%zu", request.network.segment);
     if (row->steps > 0)
         text_addf(text, " --steps=%d", row->steps);
     text_add(text, option_flag(planning->options, "whole-tensors") ? " --whole-tensors" : "");
     text_add(text, row->derived ? " --library-overhead" : "");
-    text_add(text, request.network.platform == &planning->on_gpu ? " --reduce-on=gpu" : "");
+    if (candidate_request(&planning->request, row).network.platform == &planning->on_gpu)
+        text_add(text, " --reduce-on=gpu");
 }
 
 static json_t *row_json(const struct planning *planning, const struct candidate *row, bool exact)

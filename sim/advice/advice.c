@@ -141,15 +141,21 @@ static double best_step_s(const struct candidates *list)
     return best_s;
 }
 
-/* Name the first candidate that was wanted but not simulated, if its closed form is clearly ahead. */
-static void note_untried(const struct candidate *untried, const struct candidates *done, struct text *text)
+/* Name the first candidate that was wanted but not simulated, if its closed form is clearly ahead. A derived one does not
+ * displace the winner. */
+static enum status note_ahead(struct advice *advice)
 {
-    if (untried == NULL || untried->estimate_s >= CLEAR_LEAD * best_step_s(done))
-        return;
-    text_addf(text, "too long to simulate here: %s --bucket=", untried->spec);
-    bucket_describe(untried->bucket, text);
-    text_addf(text, ", whose closed form gives %ld %% less time; check it with chorale sim train\n",
-              lround(100 * (1 - untried->estimate_s / best_step_s(done))));
+    struct candidate *ahead = &advice->ahead;
+    const double share = ahead->estimate_s / best_step_s(&advice->exact);
+    if (share > 0 && share < CLEAR_LEAD) {
+        text_addf(&advice->untried, "too long to simulate here: %s --bucket=", ahead->spec);
+        bucket_describe(ahead->bucket, &advice->untried);
+        text_addf(&advice->untried, ", whose closed form gives %ld %% less time; check it with chorale sim train\n",
+                  lround(100 * (1 - share)));
+    }
+    if (share >= CLEAR_LEAD || ahead->derived)
+        ahead->estimate_s = 0;
+    return text_check(&advice->untried);
 }
 
 /* The more events a candidate needs, the better its estimate must be. */
@@ -193,8 +199,9 @@ static enum status simulate_promising(const struct advice_request *request, bool
     /* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
     for (size_t i = 0; !quick && done->count == 0 && i < all->count; i++)
         TRY(simulate_exact(request, all->row[i], done, &(double){INFINITY}));
-    note_untried(untried, done, &advice->untried);
-    return text_check(&advice->untried);
+    if (untried != NULL)
+        advice->ahead = *untried;
+    return STATUS_OK;
 }
 
 /* Without a library's times, a ring stands for DDP's allreduce. The defaults are a candidate too, if they are measured. */
@@ -268,6 +275,15 @@ static enum status find_limit(const struct advice_request *request, struct advic
     return text_check(&advice->untried);
 }
 
+static bool is_unequal(const struct platform *platform, const struct layout *layout)
+{
+    int workers[INVENT_WORKERS_MOST] = {0};
+    bool unequal = unequal_any(&platform->unequal) || layout->sites > 0;
+    for (int r = 0; r < layout->workers; r++)
+        unequal |= ++workers[layout->node_of[r]] * layout->nodes > layout->workers;
+    return unequal;
+}
+
 /* Inventing pays only on unequal networks. On others, its gains vanish once a message has a cost. */
 static enum status find_bound(const struct advice_request *request, struct advice *advice)
 {
@@ -279,8 +295,7 @@ static enum status find_bound(const struct advice_request *request, struct advic
     double forward_s, backward_s;
     TRY(sim_bound(&train->network, count, sizeof(float), &advice->bound));
     if (advice->limit != COST_BANDWIDTH || best->result.library != NULL || train->profile->shards > 0 ||
-        layout->workers > INVENT_WORKERS_MOST ||
-        !(unequal_any(&train->network.platform->unequal) || layout->workers % layout->nodes != 0))
+        layout->workers > INVENT_WORKERS_MOST || !is_unequal(train->network.platform, layout))
         return STATUS_OK;
     TRY(sim_bound(&train->network, bucket, sizeof(float), &one));
     profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
@@ -302,7 +317,6 @@ enum status advice_exact(const struct advice_request *request, bool quick, struc
     sort_by(&all, false);
     if (status >= 0)
         status = simulate_promising(request, quick, &all, advice);
-    advice->estimated = all.count;
     free(all.row);
     TRY(status);
     if (!quick)
@@ -318,6 +332,7 @@ enum status advice_exact(const struct advice_request *request, bool quick, struc
         mark_tie(advice, &advice->exact.row[i]);
     if (quick)
         return STATUS_OK;
+    TRY(note_ahead(advice));
     TRY(find_limit(request, advice));
     return find_bound(request, advice);
 }
@@ -332,6 +347,16 @@ struct way {
     int steps; /* if the algorithm is costly: one period, and the 2 steps that do not count; 0 for the steady state */
 };
 
+/* A method uses the ring, which everybody knows, unless the other schedule gains 1 %. */
+static const struct candidate *ring_or(const struct candidates *exact, const struct candidate *other)
+{
+    for (const struct candidate *row = other; row < exact->row + exact->count; row++)
+        if (strcmp(row->spec, "ring") == 0 && row->steps == 0 &&
+            row->result.step_s < (1 + ADVICE_LEAST_GAIN) * other->result.step_s)
+            return row;
+    return other;
+}
+
 /* The best schedule that is not too costly for a method, which simulates several of its steps. No method runs on NCCL
  * or MPI, so a library is the last resort. */
 static const struct candidate *affordable(const struct candidates *exact, double events)
@@ -341,7 +366,7 @@ static const struct candidate *affordable(const struct candidates *exact, double
         if (row->result.library != NULL)
             continue;
         if (row->steps == 0 || (double)row->result.totals.events <= events)
-            return row;
+            return ring_or(exact, row);
         first = first != NULL ? first : row;
     }
     return first != NULL ? first : exact->row;
@@ -358,6 +383,7 @@ static struct candidate candidate_of(const struct advice_request *request, const
     struct candidate made = *inner;
     made.wire = way->wire;
     made.steps = inner->steps > 0 ? way->steps : 0;
+    made.ddp &= request->gpu || inner->result.library != NULL;
     if (way->method == NULL)
         return made;
     made.bucket = made.overlap && made.bucket < least ? least : made.bucket;
@@ -398,6 +424,12 @@ static enum status simulate_way(const struct advice_request *request, const stru
     return text_check(&advice->untried);
 }
 
+/* PyTorch's MPI backend has no 16-bit floats. */
+static bool has_bf16(const struct candidate *row)
+{
+    return strcmp(row->spec, "mpi") != 0;
+}
+
 enum status advice_inexact(const struct advice_request *request, struct advice *advice)
 {
     static const struct way ways[] = {{NULL, false, "bf16", 1},
@@ -413,7 +445,7 @@ enum status advice_inexact(const struct advice_request *request, struct advice *
     const double variant_most = request->train.workers >= MANY_WORKERS ? EVENTS_COSTLY / 2 : EVENTS_COSTLY;
     /* DDP's hook is the easiest change, and its best bucket may be another one. */
     for (const struct candidate *row = best + 1; row < best + advice->exact.count; row++)
-        if (row->ddp && (double)row->result.totals.events <= EVENTS_FREE && request->train.workers > 1)
+        if (row->ddp && has_bf16(row) && (double)row->result.totals.events <= EVENTS_FREE && request->train.workers > 1)
             TRY(simulate(request, candidate_of(request, ways, row), &advice->inexact, &(double){EVENTS_COSTLY}));
     for (size_t k = 0; request->train.workers > 1 && k < sizeof ways / sizeof *ways; k++) {
         const struct candidates *done = &advice->inexact;
@@ -421,7 +453,8 @@ enum status advice_inexact(const struct advice_request *request, struct advice *
         if (strcmp(ways[k].wire, "bf16") == 0 && (double)plain->result.totals.events > variant_most &&
             (ways[k].method != NULL || best->result.efficiency >= ADVICE_NEAR_IDEAL))
             continue;
-        TRY(simulate_way(request, &ways[k], advice, &left));
+        if (ways[k].method != NULL || has_bf16(best))
+            TRY(simulate_way(request, &ways[k], advice, &left));
     }
     for (struct candidate *row = advice->inexact.row; row < advice->inexact.row + advice->inexact.count; row++) {
         row->extra_steps = best->result.step_s / row->result.step_s - 1;

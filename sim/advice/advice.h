@@ -20,6 +20,7 @@ struct advice_request {
     /* The model runs in PyTorch, where a method exchanges after the backward pass. If nothing on the platform was
      * measured, `ring` stands for DDP's own allreduce. */
     bool script;
+    bool gpu;                   /* PyTorch's bf16 hook needs NCCL, and so a GPU */
     const struct platform *ddp; /* the platform of DDP's own allreduce; NULL for that of `train` */
 };
 
@@ -51,8 +52,8 @@ struct candidates {
 
 struct advice {
     struct candidate today; /* DDP's defaults; its step_s is 0 if it takes too long to simulate */
+    struct candidate ahead; /* too long to simulate, but clearly the fastest by its estimate_s; else that is 0 */
     struct candidates exact, inexact;
-    size_t estimated;    /* all exact candidates, simulated or not */
     struct text untried; /* lines on candidates that may win, but take too long to simulate; or empty */
     double reach_s;      /* the error of a difference to the winner's step */
     double gain[COSTS];  /* the winner's step divided by that without the cost, minus 1; NaN if too long to simulate */

@@ -133,6 +133,26 @@ class Models(Case):
         self.write("cpu.txt", "model m parameters=350000000\ndevice cpu threads=8\nstep fixed=0.2s per_image=0s backward=0.667\n")
         self.assertEqual(self.json("plan --platform=ethernet-100g --profile=cpu.txt -n 4")["limit"], "reduction")
 
+    def test_cpus_keep_their_reductions_and_get_no_hook(self):
+        head = ("platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\nlink inter latency=1us bandwidth=9GB/s\n"
+                "reduce cost=2ns/B\n")
+        self.write("fit.txt", f"{head}fit schedules nodes=3 workers=3 smallest=8B largest=32MiB median=0.01 p95=0.02\n")
+        self.write("mpi.txt", f"{head}library mpi nodes=3 workers=3\ntimes 8=5us 1M=1ms 1G=1s\n")
+        self.write("cpu.txt", "model m parameters=2000000\ndevice a pass of 1 ms (measured on cpu)\n"
+                              "step fixed=1ms per_image=0s backward=0.667\n")
+        fitted = self.json("plan -n 3 --platform=fit.txt --parameters=2M --step=1ms")
+        self.assertEqual(fitted["limit"], "reduction")
+        self.assertNotIn("--reduce-on", json.dumps(fitted))
+        for words in "940Mbit/s --profile=cpu.txt", "mpi.txt --parameters=2M --step=1ms":
+            self.assertNotIn("compress_hook", json.dumps(self.json(f"plan -n 3 --platform={words}")))
+        self.assertRegex(self.text("plan -n 3 --platform=940Mbit/s --profile=cpu.txt"),
+                         r"(?s)--method=\S+ --wire=bf16 train.py.*device: a pass of 1 ms \(measured on cpu\)")
+
+    def test_the_hook_keeps_the_default_bucket_unless_another_gains(self):
+        text = self.text("plan --platform=940Mbit/s -n 2 --parameters=124M --step=0.3s")
+        self.assertEqual(re.findall("Distributed.*", text), ["DistributedDataParallel(model) with bf16_compress_hook"])
+        self.assertIn("# Today: from a data sheet", text)
+
     def test_the_order_of_the_gradients_counts(self):
         blocks = [(30000, 0.02 / 3000, 0.04 / 3000)] * 3000
         self.write("late.txt", profile_text([(40 * 10**6, 0, 0), *blocks], "buckets ddp"))
@@ -189,6 +209,13 @@ class Unequal(Case):
                 rows = self.json(f"sim train {words} --bucket={bucket} --allreduce={usual}")["rows"]
                 self.assertLess(best_ms, 1.02 * min(row["step_ms"] for row in rows if not row["refused"]), (platform, bucket))
 
+    def test_no_row_is_best_if_a_formula_says_that_another_is_far_faster(self):
+        self.write("far.txt", "platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\nreduce cost=0ns/B\n"
+                              "link inter latency=50ms bandwidth=9GB/s\nlink inter node=1 bandwidth=5GB/s\n")
+        text = self.text("plan --platform=far.txt -n 2 --parameters=30B --step=1ms")
+        self.assertRegex(text, r"Probably the fastest exact way, at 240\d\d ms.*\n  torchrun")
+        self.assertNotRegex(text, "  best  |The best")
+
     def test_gossip_follows_the_sites(self):
         words = "--platform=wan-1g -n 16 --parameters=5M --step=10ms"
         gossip = next(row for row in self.json(f"plan {words}")["inexact"]
@@ -200,6 +227,7 @@ class Unequal(Case):
         for useless in "ethernet-10g --step=1ms", "slow-node --step=1s":
             self.assertNotIn("chorale invent", self.text(f"{words}={useless}"))
         command = re.search("chorale (invent .*)", self.text(f"{words}=slow-node --step=1ms")).group(1)
+        self.assertGreaterEqual(int(re.search(r"--bytes=(\d+)", command).group(1)), 25 * MIB)
         invented = self.json(command)["allreduce"]
         step_ms = self.json(f"sim train{words[4:]}=slow-node --step=1ms --bucket=all --allreduce={invented}")["step_ms"]
         self.assertLess(1.14 * step_ms, self.json(f"{words}=slow-node --step=1ms")["exact"][0]["step_ms"])
