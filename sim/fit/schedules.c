@@ -15,12 +15,12 @@
 #include "sim/work.h"
 
 enum { ITERATIONS = 6, LEAST_SPREAD = 16, FAR_FROM = 32 /* nodes */, THREADS_MOST = 15 };
-#define CACHE 24e6   /* This cache size in bytes was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
-#define RAISE 0.05   /* A parameter is first raised by this fraction, to find how much it adds to a time. */
-#define SETTLED 0.98 /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
-#define BALANCED 1.1 /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
-#define EXACT 1e-3   /* The fit ends when its mean error falls below this value. */
-#define SAME 1e-3    /* A row keeps its critical path while its equation gives the simulated time this closely. */
+#define CACHE 24e6      /* This cache size in bytes was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
+#define RAISE 0.05      /* A parameter is first raised by this fraction, to find how much it adds to a time. */
+#define SETTLED 0.98    /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
+#define BALANCED 1.1    /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
+#define EXACT 1e-3      /* The fit ends when its mean error falls below this value. */
+#define NEGLIGIBLE 1e-3 /* A costly fit spends no simulation on this fraction of a row's time. */
 /* Critical paths are found with longer segments, until a row has at most so many, in all or for each message. */
 enum { ROUGH_SEGMENTS = 512, ROUGH_SEGMENTS_EACH = 4 };
 static const double piece_until[SLOPES - 1] = {64, 512, 4096, 32768, 262144, 2097152};
@@ -47,6 +47,7 @@ struct fit {
     struct platform platform; /* its costs are those that were applied last */
     struct fit_record record;
     size_t segment;
+    double neglected;  /* NEGLIGIBLE if some row has rough segments, else 0 */
     bool intra, inter; /* some row uses this link */
 };
 
@@ -160,6 +161,7 @@ static void collect(struct fit *fit, const struct measurement *all, size_t count
             continue;
         }
         fit->row[fit->rows++] = row;
+        fit->neglected = row.rough_segment > fit->segment ? NEGLIGIBLE : fit->neglected;
         fit->intra |= row.layout.nodes < row.layout.workers;
         fit->inter |= row.layout.nodes > 1;
         if (row.layout.nodes >= record->nodes)
@@ -271,7 +273,7 @@ static bool may_matter(const struct fit *fit, const struct row *row, int figure)
     if (figure < FIGURE_INTER ? row->layout.nodes == row->layout.workers : row->layout.nodes == 1)
         return false;
     const int first = figure < FIGURE_INTER ? 0 : first_inter_piece(fit);
-    if (figure != FIGURE_FAR && piece >= 0 && piece < SLOPES - 1 && piece_until[piece] < SAME * row->message)
+    if (figure != FIGURE_FAR && piece >= 0 && piece < SLOPES - 1 && piece_until[piece] < fit->neglected * row->message)
         return false;
     return figure == FIGURE_FAR || piece <= first || bytes > piece_until[piece - 1];
 }
@@ -316,8 +318,9 @@ static enum status visit_row(struct fit *fit, const struct visit *visit, struct 
     if (visit->raise == 0)
         return simulate(fit, row, visit->figures, visit->care, &row->simulated_s);
     const double seconds = equations_ratio(&row->shares, visit->figures) * measurement_seconds(row->measured);
-    return fabs(seconds / row->simulated_s - 1) > SAME ? linearise(fit, row, visit->guess, visit->figures, visit->raise)
-                                                       : STATUS_OK;
+    return fabs(seconds / row->simulated_s - 1) >= fit->neglected
+               ? linearise(fit, row, visit->guess, visit->figures, visit->raise)
+               : STATUS_OK;
 }
 
 /* The last rows come first, because they are usually the largest. */
