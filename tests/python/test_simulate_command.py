@@ -157,7 +157,8 @@ class Command(unittest.TestCase):
 
     def test_stopped_worker_is_named(self):
         def work(*_):
-            job = _jobs.Job("a", 3, lambda _, rank, *__: signal.raise_signal(signal.SIGSTOP) if rank == 1 else time.sleep(DEADLINE))
+            job = _jobs.Job("a", 3, lambda _, rank, *__:
+                            signal.raise_signal(signal.SIGSTOP) if rank == 1 else time.sleep(DEADLINE))
             job.start()
             os.waitid(os.P_PID, job.processes[1].pid, os.WSTOPPED | os.WNOWAIT)
             text = job.delay()
@@ -195,7 +196,7 @@ class Command(unittest.TestCase):
     def test_pass_leaves_out_the_method_in_any_order(self):
         """The script's own clock makes a pass take 3 s, an update 2 s, and the method's work 100 s."""
         script = ("import time, chorale._record as record; now = [0]; time.perf_counter = lambda: now[0]; time.now = now\n"
-                  "record.current._schedstat = None" + SCRIPT.replace("    optimizer.step()", "    now[0] += 3; optimizer.step()"))
+                  "record.current._schedstat = None" + SCRIPT.replace("optimizer.step()", "now[0] += 3; optimizer.step()"))
         script = script.replace("optimizer = torch.optim.SGD(", "class Slow(torch.optim.SGD):\n    def step(self):\n"
                                 "        now[0] += 2\noptimizer = Slow(")
         (self.folder / "m.py").write_text("import time\ndef step(worker):\n    time.now[0] += 100\n")
