@@ -17,7 +17,7 @@ from torch.optim import Optimizer
 import chorale
 
 from . import _job
-from ._replica import Replica, optimized
+from ._replica import Replica, flatten, optimized
 from ._sharded import local
 
 _WATCHED_UPDATES = 16  # Some forms of Lookahead create their copy after 5 to 10 updates.
@@ -43,8 +43,16 @@ def leaves(value: Any, depth: int = 3) -> list:
 
 
 def _is_foreign(optimizer: Any) -> bool:
-    """The updates of torch.optim start from the model's weights."""
-    return issubclass(type(optimizer), Optimizer) and not type(optimizer).__module__.startswith(("torch.optim", "chorale."))
+    """The updates of torch.optim start from the model's weights. A wrapper need not be an Optimizer."""
+    kind = type(optimizer)
+    return (issubclass(kind, Optimizer) or hasattr(kind, "param_groups")) and not kind.__module__.startswith(
+        ("torch.optim", "chorale."))
+
+
+def _resembles(copies: List[Tensor], values: List[Tensor]) -> bool:
+    """Moments and step sizes are not this close to many weights by chance."""
+    copy, value = flatten(copies, torch.float32), flatten(values, torch.float32)
+    return len(value) >= _SAMPLE // 2 and bool((copy - value).norm() < value.norm() / 4)
 
 
 class Copies:
@@ -52,7 +60,7 @@ class Copies:
 
     def __init__(self, replica: Replica) -> None:
         self.replica, self._steps = replica, 0
-        self._owners: Set[Optimizer] = set()
+        self._owners: List[Any] = []
         self._masters: Set[str] = set()
         self._suspects: Set[str] = set()  # These have equalled the weights.
         self._judged: Set[str] = set()
@@ -61,7 +69,7 @@ class Copies:
     def _find(self) -> Dict[str, List[Tuple[int, Tensor]]]:
         """Return the tensors that are shaped like the weights, each with its parameter's index."""
         indices, parameters = {id(p): k for k, p in enumerate(self.replica.trained)}, optimized(self.replica.optimizer)
-        found = collections.defaultdict(list)
+        found: Dict[str, dict] = collections.defaultdict(dict)  # A wrapper may share its state with its optimizer.
         for owner in self._owners:
             named = [(key, p, own) for p in parameters for key, own in getattr(owner, "state", {}).get(p, {}).items()]
             lists = {name: leaves(value) for name, value in vars(owner).items() if name != "state"}
@@ -70,8 +78,8 @@ class Copies:
             for name, p, own in named:
                 if (id(p) in indices and isinstance(own, Tensor) and local(own).shape == local(p).shape and
                         local(own).data_ptr() != local(p).data_ptr()):
-                    found[str(name)].append((indices[id(p)], local(own)))
-        return found
+                    found[str(name)][id(own)] = indices[id(p)], local(own)
+        return {name: list(copies.values()) for name, copies in found.items()}
 
     def _judge(self, name: str, copies: List[Tuple[int, Tensor]], before: List[Tensor]) -> None:
         values = self.replica.values
@@ -85,7 +93,7 @@ class Copies:
             self._masters.add(name)
         elif not is_old:
             self._judged.add(name)
-            if is_new or name in self._suspects:
+            if is_new or name in self._suspects or _resembles(own, new):
                 _job.warn(f"the optimizer keeps weights of its own in {name!r}, which no method exchanges: its updates can "
                           "undo the exchanges: compare a short run with synchronous, or use another optimizer")
         self._suspects.add(name)
@@ -106,10 +114,11 @@ class Copies:
     @contextlib.contextmanager
     def followed(self, update: int) -> Iterator[List[Tensor]]:
         """Surround an update, counted from 1. Yield a sample of the weights as long as the optimizer is examined."""
-        if update == 1:  # A wrapper that omits Optimizer.__init__() shows only as a caller.
+        if update == 1:  # A wrapper may show only as a caller, and keep its copy in the wrapped optimizer's state.
             callers = [frame.f_locals.get("self") for frame, _ in traceback.walk_stack(sys._getframe())
                        if "step" in frame.f_code.co_name]
-            self._owners = set(filter(_is_foreign, [self.replica.optimizer, *callers]))
+            if any(map(_is_foreign, [self.replica.optimizer, *callers])):
+                self._owners = [self.replica.optimizer, *filter(_is_foreign, callers)]
         self._follow()
         before = sample(self.replica.values) if self._owners and update <= _WATCHED_UPDATES else []
         yield before

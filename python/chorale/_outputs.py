@@ -108,7 +108,8 @@ class Outputs:
         found = {key: indices[local(tensor).data_ptr()] for key, tensor in state.items()
                  if type(local(tensor)) in (Tensor, Parameter) and local(tensor).layout == torch.strided and
                  local(tensor).data_ptr() in indices}
-        shared = self.shared() if found and replaces else None
+        whole = replaces and all(state[key].shape == self.replica.trained[k].shape for key, k in found.items())
+        shared = self.shared() if found and whole else None  # A hook of state_dict() may return parts of a parameter.
         if shared:
             copies = {k: state[key].detach().clone() for key, k in found.items()}  # Tied weights stay tied.
             assign([local(copy) for copy in copies.values()], [shared[k] for k in copies])

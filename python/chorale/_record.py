@@ -36,6 +36,7 @@ class Silence:
 
     simulates = False
     waits = 0  # the depth of waiting()
+    losses: List[Any] = []  # the tensors of the current pass
 
     def write(self, kind: str, *values: Any) -> None:
         pass
@@ -89,7 +90,7 @@ class Record(Silence):
     def __init__(self, path: Path, rank: int, purpose: str, places: Any) -> None:
         self.rank, self.purpose, self._places, self._entered = rank, purpose, places, 0
         self.steps = 0
-        self.losses: List[Any] = []  # the tensors of the current pass
+        self.losses = []
         self.declared: Optional[int] = None
         self._file, self._pid = open(path, "ab", buffering=0), os.getpid()
         self._events: List[tuple] = []

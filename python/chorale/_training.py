@@ -122,6 +122,10 @@ class Training:
                                trained=self.replica.trained, model=self.replica.model)
         if len(unfinished) > 1 or self.inherited:
             return
+        size = _job.replica_size()
+        if size > 1 and _ddp.claims(self.replica.trained):
+            _job.warn(f"--replica: all {size} ranks of a replica exchange the whole model, so {engine.name} sends {size} "
+                      "times the bytes that it needs: to send each part once, use FSDP2 with a mesh of replicas x shards")
         if any(p.is_cuda for p in self.replica.trained):
             _job.warn("methods have never been tested with CUDA parameters: " +
                       "each exchange copies them through host memory: " * bool(engine.group and not engine.backend) +
@@ -129,7 +133,7 @@ class Training:
         if _job.place()[0] == 0 and not _record.current.simulates:
             transport = f", {self.group.description}" if engine.group else ""
             transport = ", carrier=torch" * bool(engine.backend) + transport
-            each = f" replicas of {_job.replica_size()}" if _job.replica_size() > 1 else ""
+            each = f" replicas of {size}" * (size > 1)
             sys.stderr.write(f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n")
 
     # ---- steps ----

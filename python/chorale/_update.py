@@ -43,11 +43,15 @@ class Update:
         return loss if result is None else result
 
     def _pass(self, closure: Closure, clips: bool) -> Any:
+        booked = len(_record.current.losses)
         with torch.enable_grad(), _collectives.listed():  # The closure's collectives are the script's.
             loss = closure()
+        if self.loss is None:
+            self.loss = loss
+        else:  # The trial points of a line search are not the step's loss.
+            del _record.current.losses[booked:]
         if clips:
             self.replica.clip_gradients()
-        self.loss = loss if self.loss is None else self.loss
         return loss
 
     def _replay(self) -> Closure:

@@ -263,7 +263,8 @@ class _Study:
         if self.parameters:
             self.files.write(options.csv, _curves.csv_text(self.curves, dict(
                 workers=options.workers, pass_s=self.timing.pass_seconds, pass_source=self.source, inject=options.inject,
-                seed=options.seed, script=shlex.join(options.command), ready=" ".join(map(str, self.timing.ready or ())))))
+                seed=options.seed, script=shlex.join(self._flags() + options.command),
+                ready=" ".join(map(str, self.timing.ready or ())))))
         if run.steps and run.first.meetings:
             name = re.sub(r"[^\w.=-]+", "_", job.name)
             self.files.write(options.csv.with_suffix(f".{name}.meetings.txt"), run.first.meetings)
@@ -299,10 +300,14 @@ class _Study:
                 return  # The script would fail with any method.
             self._release(queue)
 
+    def _flags(self) -> List[str]:
+        """These options change what the script does, so the CSV file has them before the script's name."""
+        options = self.options
+        return [f"--replica={options.replica}"] * (options.replica != "1") + ["--shared-model"] * options.shared_model
+
     def title(self) -> str:
         options = self.options
-        extras = "".join(f", {text}" for text in (options.wire, options.inject) if text)
-        extras += f", --replica={options.replica}" * (options.replica != "1")
+        extras = "".join(f", {text}" for text in (options.wire, options.inject, *self._flags()) if text)
         return (f"{Path(options.command[0]).name} on {options.workers} simulated workers: {self.parameters:,} parameters, "
                 f"{1e3 * (self.timing.pass_seconds or 0):g} ms per pass ({self.source}){extras}")
 

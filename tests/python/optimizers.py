@@ -106,6 +106,24 @@ class Lookahead(Optimizer):
             p.copy_(self.state.setdefault(p, {"slow": p.clone()})["slow"].lerp_(p, 0.5))
 
 
+class LookaheadInState(Lookahead):
+    """As in timm, the slow weights are in the inner optimizer's state."""
+
+    @torch.no_grad()
+    def step(self, closure=None):
+        self.inner.step()
+        self.count += 1
+        for p in self.param_groups[0]["params"] if self.count % 3 == 0 else ():
+            p.copy_(self.inner.state[p].setdefault("slow", p.clone()).lerp_(p, 0.5))
+
+
+class MirrorDescent(Base):
+    """After an update, its copy equals neither the old weights nor the new ones."""
+
+    def update(self, p, state, rate):
+        p.lerp_(state.setdefault("z", p.clone()).sub_(p.grad, alpha=rate), 0.1)
+
+
 class Owners(Base):
     """As in distributed Muon, one rank updates each tensor."""
 

@@ -129,6 +129,10 @@ class Optimizers(unittest.TestCase):
             self.assertEqual((found.results, found.rows), (plain.results, [{**row, "script": own["script"]}
                                                                            for row, own in zip(plain.rows, found.rows)]))
 
+    def test_the_loss_of_a_line_search_is_that_of_its_first_point(self):
+        run = simulated(2, functools.partial(each, names=["LBFGS"]), "gossip")
+        assert_close([run.column("training_loss")[1]], [sum(loss_of(matrices(), 0, rank).item() for rank in range(2)) / 2])
+
     def test_method_clips_the_gradient_of_a_closure(self):
         def work(rank, size):
             model = scalar()
@@ -142,7 +146,8 @@ class Optimizers(unittest.TestCase):
     def test_collectives_and_lagging_copies_are_named(self):
         refused = "Owners", "GatheredUpdates", "ZeRO"
         warned = {"CommonNorm": "calls allreduce between the replicas", "DualAveraging": "weights of its own in 'start'",
-                  "ScheduleFree": "weights of its own in 'z'", "Lookahead": "weights of its own in 'slow'"}
+                  "ScheduleFree": "weights of its own in 'z'", "Lookahead": "weights of its own in 'slow'",
+                  "MirrorDescent": "weights of its own in 'z'", "LookaheadInState": "weights of its own in 'slow'"}
         work = functools.partial(each, names=[*warned, *refused])
         for found in launched(3, work, "local:period=2").results[0], simulated(3, work, "gossip:graph=one-way-ring").results[0]:
             for name in refused:

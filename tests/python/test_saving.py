@@ -100,14 +100,16 @@ def through_dcp(folder, way, resumes, replicas=None):
 @needs_dcp
 class Distributed(unittest.TestCase):
     def run_twice(self, size, cases, first, then=None, *options):
-        def work(rank, size, resumes):
+        """A process's first use of FSDP2 is slow, so there the same workers resume, with a new model and optimizer."""
+        def work(rank, size, runs):
             dist.init_process_group("gloo")
-            found = [heard(through_dcp, folder, way, resumes, replicas) for way, replicas in cases]
+            found = [[heard(through_dcp, folder, way, resumes, replicas) for way, replicas in cases] for resumes in runs]
             dist.barrier()
             return found
+        starts = [(first, [False, True])] if cases[-1][1] else [(first, [False]), (then or first, [True])]
         with tempfile.TemporaryDirectory() as folder:
-            return [launched(size, functools.partial(work, resumes=resumes), method, *options).results
-                    for resumes, method in ((False, first), (True, then or first))]
+            return [run for method, runs in starts
+                    for run in zip(*launched(size, functools.partial(work, runs=runs), method, *options).results)]
 
     def check(self, size, cases, method, *options):
         unbroken, resumed = self.run_twice(size, cases, method, None, *options)
@@ -119,12 +121,13 @@ class Distributed(unittest.TestCase):
                 self.assertEqual(resumed[0][k][1], [])
 
     def test_a_resume_continues_the_losses_of_ddp(self):
-        for method in GOSSIP, DILOCO:
-            self.check(3, [(way, None) for way in ("default", "flat", "plain", "planner", "thread")], method)
+        """The way of saving does not depend on the method, so only one method tries them all."""
+        self.check(3, [(way, None) for way in ("default", "flat", "plain", "planner", "thread")], DILOCO)
+        self.check(3, [("default", None)], GOSSIP)
 
     def test_a_resume_continues_the_losses_of_fsdp2(self):
-        self.check(6, [("default", 3), ("flat", 3)], GOSSIP)
-        self.check(4, [("default", 2), ("flat", 2)], DILOCO)
+        self.check(6, [("default", 3)], GOSSIP)
+        self.check(4, [("flat", 2)], DILOCO)
 
     def test_a_resume_from_the_shared_model_continues_the_losses(self):
         self.check(4, [("flat", None), ("default", 2)], DILOCO, "--shared-model")
@@ -216,7 +219,12 @@ def evaluate_other_weights(model, _, teacher):
     return seen
 
 
-ACTIONS = {"save": lambda model, *_: flat(model.module.state_dict().values()),
+def save_a_row(model, *_):
+    model._register_state_dict_hook(lambda _, state, *__: {"row": next(iter(state.values()))[0]})
+    return flat(model.state_dict().values())
+
+
+ACTIONS = {"save a row": save_a_row, "save": lambda model, *_: flat(model.module.state_dict().values()),
            "evaluate": evaluate, "as lightning": evaluate_as_lightning,
            "save the average": lambda _, average, __: flat(average.state_dict().values())[1:],
            "save a copy": lambda _, average, __: flat(average.module.state_dict().values()),
@@ -275,6 +283,10 @@ class Outputs(unittest.TestCase):
                     assert_close([seen, last], [right[name], model], 1e-5)
                     self.assertTrue(name == "other weights" or not warnings, warnings)
 
+    def test_part_of_a_parameter_is_not_mistaken_for_the_shared_one(self):
+        (_, warnings), = launched(2, functools.partial(uses, cases=[("save a row", (4,))]), DILOCO, "--shared-model").results[0]
+        self.assertEqual(["the script saves" in warning for warning in warnings], [True])
+
     def test_training_on_the_shared_model_is_refused(self):
         def work(rank, size):
             dist.init_process_group("gloo")
@@ -323,10 +335,12 @@ class Replicas(unittest.TestCase):
         with tempfile.NamedTemporaryFile("w") as file:
             print("platform pairs\nnode workers=2\nreduce cost=0ns/B\nlink intra latency=0us bandwidth=100kB/s\n"
                   "link inter latency=0us bandwidth=10kB/s", file=file, flush=True)
-            run = simulated(4, plain_loop, DILOCO, "--replica=node", f"--platform={file.name}", "--ready=1")
+            run = simulated(4, plain_loop, DILOCO, "--replica=node", "--shared-model", f"--platform={file.name}", "--ready=1")
         seconds, sent = (numpy.diff([run.column(name)[step] for step in (3, 4, 5, 6)])
                          for name in ("simulated_s", "bytes_per_worker"))
         assert_close(sent, [200, 200, 400], 8)
+        self.assertIn("sends 2 times the bytes", run.output)
+        self.assertRegex(run.rows[0]["script"], "^--replica=node --shared-model /")
         assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.04], 1e-3)
 
     def test_replicas_resume_from_each_rank_or_from_rank_0(self):
