@@ -60,7 +60,7 @@ class Copies:
 
     def __init__(self, replica: Replica) -> None:
         self.replica, self._steps = replica, 0
-        self._owners: List[Any] = []
+        self._owners: Set[Optimizer] = set()
         self._masters: Set[str] = set()
         self._suspects: Set[str] = set()  # These have equalled the weights.
         self._judged: Set[str] = set()
@@ -117,8 +117,8 @@ class Copies:
         if update == 1:  # A wrapper may show only as a caller, and keep its copy in the wrapped optimizer's state.
             callers = [frame.f_locals.get("self") for frame, _ in traceback.walk_stack(sys._getframe())
                        if "step" in frame.f_code.co_name]
-            if any(map(_is_foreign, [self.replica.optimizer, *callers])):
-                self._owners = [self.replica.optimizer, *filter(_is_foreign, callers)]
+            foreign = list(filter(_is_foreign, [self.replica.optimizer, *callers]))
+            self._owners = {each for each in (self.replica.optimizer, *foreign) if foreign and isinstance(each, Optimizer)}
         self._follow()
         before = sample(self.replica.values) if self._owners and update <= _WATCHED_UPDATES else []
         yield before

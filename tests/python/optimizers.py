@@ -106,8 +106,13 @@ class Lookahead(Optimizer):
             p.copy_(self.state.setdefault(p, {"slow": p.clone()})["slow"].lerp_(p, 0.5))
 
 
-class LookaheadInState(Lookahead):
-    """As in timm, the slow weights are in the inner optimizer's state."""
+class LookaheadInState:
+    """This wrapper is no Optimizer. As in timm, the slow weights are in the inner optimizer's state."""
+
+    param_groups = property(lambda self: self.inner.param_groups)
+
+    def __init__(self, parameters):
+        self.inner, self.count = SGD(parameters, 0.05), 0
 
     @torch.no_grad()
     def step(self, closure=None):

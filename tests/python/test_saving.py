@@ -340,7 +340,7 @@ class Replicas(unittest.TestCase):
                          for name in ("simulated_s", "bytes_per_worker"))
         assert_close(sent, [200, 200, 400], 8)
         self.assertIn("sends 2 times the bytes", run.output)
-        self.assertRegex(run.rows[0]["script"], "^--replica=node --shared-model /")
+        self.assertRegex(run.rows[0]["script"], "^'--replica=node --shared-model /")  # Spreadsheets need the apostrophe.
         assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.04], 1e-3)
 
     def test_replicas_resume_from_each_rank_or_from_rank_0(self):

@@ -26,4 +26,5 @@ if [[ -n ${2-} ]]; then
     CHORALE_PROGRAM=$build/chorale "$newest" "$root/tests/experiments/weights_torch.py" "$2"
     exit
 fi
-"$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState
+"$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState \
+    test_optimizers test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_carrier.Placement
