@@ -108,7 +108,7 @@ class Outputs:
         found = {key: indices[local(tensor).data_ptr()] for key, tensor in state.items()
                  if type(local(tensor)) in (Tensor, Parameter) and local(tensor).layout == torch.strided and
                  local(tensor).data_ptr() in indices}
-        whole = replaces and all(state[key].shape == self.replica.trained[k].shape for key, k in found.items())
+        whole = replaces and all(local(state[key]).shape == self.replica.shapes[k] for key, k in found.items())
         shared = self.shared() if found and whole else None  # A hook of state_dict() may return parts of a parameter.
         if shared:
             copies = {k: state[key].detach().clone() for key, k in found.items()}  # Tied weights stay tied.
