@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "algos/plan/traffic.h"
 #include "base/file.h"
@@ -25,7 +26,7 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 1 << 20,
-     .help = "number of workers, at most 128; omit it under mpirun, srun or torchrun"},
+     .help = "number of workers, at most 128; omit it with --nodes, or under a launcher"},
     {.key = "bytes", .type = OPTION_SIZE, .default_text = "32M", .help = "size of the f32 vector, or of a bucket"},
     {.key = "out", .type = OPTION_STRING, .help = "file for the schedule; it is not written if the catalogue wins"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
@@ -89,17 +90,23 @@ static enum status print_result(const struct option_values *options, const struc
     const size_t bytes = request->count * sizeof(float);
     const struct trust trust = trust_of(network->platform, NULL, network->layout, bytes);
     const char *why = chosen->file.length == 0 ? invention->why_no_trees : NULL, *nodes = option_text(options, "nodes");
+    const struct finalist *tuned = &invention->tuned, *moved = &invention->moved;
+    const bool retunes = why != NULL && tuned->segment != chosen->segment;
     struct text text = {0};
     if (option_flag(options, "json")) {
         json_t *list = json_array();
         for (int i = 0; i < invention->finalists; i++)
             json_array_append_new(list, finalist_json(&invention->finalist[i]));
-        return program_print_json(
-            JSON_EXTEND(finalist_json(chosen), {"reason", json_name(why)}, {"proved", json_true()},
-                        {"bound_us", json_number(bound->time_s * 1e6)}, {"bound_link", json_name(bound->link)},
-                        {"platform", json_name(network->platform->name)},
-                        {"workers", json_integer(network->layout->workers)}, {"nodes", json_name(nodes)},
-                        {"bytes", json_count(bytes)}, {"trust", trust_json(&trust)}, {"candidates", list}));
+        return program_print_json(JSON_EXTEND(
+            finalist_json(chosen), {"reason", json_name(why)}, {"proved", json_true()},
+            {"bound_us", json_number(bound->time_s * 1e6)}, {"bound_link", json_name(bound->link)},
+            {"platform", json_name(network->platform->name)}, {"workers", json_integer(network->layout->workers)},
+            {"nodes", json_name(nodes)}, {"bytes", json_count(bytes)}, {"trust", trust_json(&trust)},
+            {"candidates", list}, {"other_segment", retunes ? finalist_json(tuned) : json_null()},
+            {"other_placement",
+             invention->moved_node > 0
+                 ? JSON_EXTEND(finalist_json(moved), {"first_node", json_integer(invention->moved_node)})
+                 : json_null()}));
     }
     text_addf(&text, "# platform %s, %d workers, %zu bytes: ", network->platform->name, network->layout->workers,
               bytes);
@@ -112,10 +119,21 @@ static enum status print_result(const struct option_values *options, const struc
         text_addf(&text, " %10zu  %s\n", one->segment, one->shape != NULL ? one->shape : one->spec);
     }
     text_addf(&text, "bound: %.2f us, set by %s\n", bound->time_s * 1e6, bound->link);
-    text_addf(&text, why != NULL ? "no file was written: %s\n" : "proved, and written to %s\n",
-              why != NULL ? why : request->path);
+    if (why == NULL)
+        text_addf(&text, "proved, and written to %s\n", request->path);
+    else
+        text_addf(&text, "no file was written%s: %s\n",
+                  file_is_plain(request->path) ? ", and the old one is unchanged" : "", why);
     text_addf(&text, "use --allreduce=%s --segment=%zu%s%s\n", chosen->spec, chosen->segment,
               nodes != NULL ? " --nodes=" : "", nodes != NULL ? nodes : "");
+    if (retunes)
+        text_addf(&text, "also measure --allreduce=%s --segment=%zu, which takes %.2f us in the simulation\n",
+                  tuned->spec, tuned->segment, tuned->time_s * 1e6);
+    if (invention->moved_node > 0)
+        text_addf(
+            &text,
+            "if node %d gets the first ranks, --allreduce=%s needs no file, and takes %.2f us in the simulation\n",
+            invention->moved_node, moved->spec, moved->time_s * 1e6);
     if (why != NULL && network->layout->sites > 0)
         text_addf(&text, "real workers need their sites: set CHORALE_PLATFORM=%s\n", option_text(options, "platform"));
     return program_print(&text);
@@ -161,13 +179,17 @@ done:
 static enum status check_options(const struct option_values *options, struct platform *platform)
 {
     const char *out = option_text(options, "out");
+    struct stat input, output;
     if (!option_given(options, "platform") || out == NULL || out[0] == '\0' ||
-        (worker_count(options) == 0 && !job_is_worker()))
+        (worker_count(options) == 0 && !option_given(options, "nodes") && !job_is_worker()))
         return fail(STATUS_USAGE,
                     "invent needs a platform, a worker count and a file: pass --platform=FILE -n N --out=FILE");
     if (strpbrk(out, ",[] \t\r\n") != NULL)
         return fail(STATUS_USAGE,
                     "--out=%s: a spec cannot name this file: use a path without commas, brackets or spaces", out);
+    if (stat(option_text(options, "platform"), &input) == 0 && stat(out, &output) == 0 &&
+        input.st_dev == output.st_dev && input.st_ino == output.st_ino)
+        return fail(STATUS_USAGE, "--out=%s would replace the platform: name another file", out);
     return program_platform(option_text(options, "platform"), platform);
 }
 

@@ -59,7 +59,14 @@ class Invent(Experiment):
             steps = (run / "metrics.jsonl").read_text(encoding="utf-8").splitlines()[1:]  # The first opens connections.
             return float(median(json.loads(step)["step_ms"] for step in steps))
 
-        launch("calibrate", "--force", f"--out={platform}")
+        forced = False
+        try:
+            launch("calibrate", f"--out={platform}")
+        except Failure as refusal:  # Follow the advice of a refused fit, as a user would. The table says so.
+            if "--force" not in str(refusal):
+                raise
+            forced = True
+            launch("calibrate", "--force", f"--out={platform}")
         found = re.findall(r"^link inter node=(\S+) .*?bandwidth=(\S+)", platform.read_text(encoding="utf-8"), re.M)
         if [node for node, _ in found] != [str(slow)]:
             raise Failure(f"calibrate did not name node {slow} alone: see {platform}, and use an idle machine")
@@ -75,7 +82,7 @@ class Invent(Experiment):
         forms = [[f"--allreduce={best['allreduce']}", *segment] for segment in [[], *([f"--segment={s}"] for s in SEGMENTS)]]
         sides = {"catalogue": min(forms, key=lambda form: bench("--iters=1", *form)[0]["time_us"]), "invented": ours}
         shared = {"rate": link_name(rate), "slow": slow, "wrong": wrong, "best": " ".join(sides["catalogue"]).partition("=")[2],
-                  "shape": invention["shape"],
+                  "shape": invention["shape"], "fit": "forced" if forced else "accepted",
                   "found": round(float(plain("rate", found[0][1])[0]) / (rate / 2 * Namespaces.payload_share), 3)}  # fmt: skip
         return [{**shared, "round": number, "side": side, "ms": round(time_ms(sides[side]), 1)}
                 for number, side in alternate(self.args.rounds, list(sides))]  # fmt: skip
@@ -83,9 +90,11 @@ class Invent(Experiment):
     @staticmethod
     def table(rows: Rows) -> str:
         return f"Times are ms: medians of {rows[-1]['round']} alternating runs (smallest..largest).\n\n" + markdown(
-            ["task", "catalogue's best", "slow host", "calibrated ÷ true rate", "wrong sums", "catalogue", "invented", "gain"],
-            ([f"{task}, {own[0]['rate']}", f"`{own[0]['best']}`", own[0]["slow"], f"{own[0]['found']:.2f}", own[0]["wrong"],
-              *(spread(column(own, "ms", side=side)) for side in ("catalogue", "invented")), f"{gain(own):.2f}"]
+            ["task", "catalogue's best", "slow host", "calibrated ÷ true rate", "fit", "wrong sums", "catalogue", "invented",
+             "gain"],
+            ([f"{task}, {own[0]['rate']}", f"`{own[0]['best']}`", own[0]["slow"], f"{own[0]['found']:.2f}", own[0]["fit"],
+              own[0]["wrong"], *(spread(column(own, "ms", side=side)) for side in ("catalogue", "invented")),
+              f"{gain(own):.2f}"]
              for task, own in groups(rows, "task").items()), texts=2)  # fmt: skip
 
     @staticmethod

@@ -12,11 +12,11 @@
 
 #define MESSAGE_S 1e-6    /* A gain must survive this cost of each send and each receive. */
 #define HOPELESS 1.25     /* A schedule is not simulated if one link is busy for this multiple of the best time. */
-#define EVENTS_TUNING 8e6 /* the budget for other segment sizes */
+#define EVENTS_TUNING 1e8 /* the budget for other segment sizes, divided by the workers */
 #define EVENTS_CHEAP 5e4  /* Up to this cost, every spec is tried with every segment size. */
 #define PRICE_SCALE 0.03  /* of the time that seems within reach */
 #define NOISE 1.02        /* Times rise and fall by this factor from one chunk count to the next. */
-enum { SPECS_MOST = 128, COMMON_SEGMENTS = 3 };
+enum { SPECS_MOST = 128, KNOWN_SPEC_BYTES = 96, COMMON_SEGMENTS = 3, USUAL_CHUNKS = 64, MEASURED_CHUNKS_MOST = 256 };
 enum { CHUNKS_MOST = 4096, CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
 
 static enum status copy_file(void *file, const char *path, char **text, size_t *length)
@@ -94,30 +94,34 @@ done:
 
 /* ---- the catalogue ---- */
 
-/* Append specs, one per line: all algorithms, other options, and hierarchies over nodes and over sites. */
+/* Append specs, one per line: all algorithms, other options, and hierarchies over nodes and over sites. In a spec
+ * with "chunks=]" or a final "chunks=", tune_chunks() fills in the number. */
 static void list_specs(const struct layout *layout, struct text *specs)
 {
-    static const char *const parts[] = {"ring", "all-pairs", "rhd", "rd", "dbt", "multi-ring"}; /* 3 can be intra. */
-    const bool shared = layout->nodes > 1 && layout->nodes < layout->workers;
+    static const char *const intra[] = {"ring", "all-pairs", "rhd", "binomial"};
+    static const char *const inter[] = {"ring", "all-pairs",  "pairwise",      "rhd",
+                                        "rd",   "multi-ring", "[dbt:chunks=]", "[chain:chunks=]"};
+    const size_t intras = sizeof intra / sizeof *intra;
     size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);
     text_add(specs, "ring\n"); /* It wins ties. */
     for (size_t i = 0; i < count; i++)
         if (algorithm_in_all(all[i]) && all[i] != algorithm_find("ring"))
             text_addf(specs, "%s\n", all[i]->name);
-    text_add(specs, "multi-ring:rings=3\nmulti-ring:rings=4\nmulti-ring:rings=8\nrhd:order=far\nrhd:fold=split\n"
-                    "chain:chunks=64\nbinary-tree:chunks=64\ndbt:chunks=64\ndbt:chunks=256\ndual-root:chunks=64\n");
-    text_add(specs, layout->sites > 0 ? "dbt:over=sites,chunks=64\nmulti-ring:over=sites\n" : "");
-    for (size_t i = 0; i < 3 * sizeof parts / sizeof *parts; i++) {
-        if (shared)
-            text_addf(specs, "hierarchical:over=nodes,intra=%s,inter=%s\n", parts[i % 3], parts[i / 3]);
+    text_add(specs, "multi-ring:rings=3\nmulti-ring:rings=4\nmulti-ring:rings=6\nmulti-ring:rings=8\nrhd:order=far\n"
+                    "rhd:fold=split\nsra:radix=3\nsra:radix=8\nchain:chunks=\nbinary-tree:chunks=\ndbt:chunks=\n"
+                    "binary-tree:numbering=post-order,chunks=\ndual-root:chunks=\n");
+    text_add(specs, layout->sites > 0 ? "dbt:over=sites,chunks=\nmulti-ring:over=sites\n" : "");
+    for (size_t i = 0; i < intras * sizeof inter / sizeof *inter; i++) {
+        if (layout->nodes > 1 && layout->nodes < layout->workers)
+            text_addf(specs, "hierarchical:over=nodes,intra=%s,inter=%s\n", intra[i % intras], inter[i / intras]);
         if (layout->sites > 0 && layout->sites < layout->nodes)
-            text_addf(specs, "hierarchical:over=sites,intra=%s,inter=%s\n", parts[i % 3], parts[i / 3]);
+            text_addf(specs, "hierarchical:over=sites,intra=%s,inter=%s\n", intra[i % intras], inter[i / intras]);
     }
 }
 
 struct trial {
-    const char *spec;
+    char spec[KNOWN_SPEC_BYTES];
     size_t segment;
     double time_s, events; /* `events` is for the request's segment size */
 };
@@ -134,15 +138,55 @@ static void move_up(struct trial *trial, size_t index)
 static struct finalist finalist_of(const char *spec, size_t segment, double time_s)
 {
     struct finalist finalist = {.segment = segment, .time_s = time_s, .measured_s = NAN};
-    (void)snprintf(finalist.spec, sizeof finalist.spec, "%s", spec);
+    (void)snprintf(finalist.spec, sizeof finalist.spec, "%.*s", KNOWN_SPEC_BYTES, spec);
     return finalist;
+}
+
+/* Time a line of list_specs() with this chunk count, and keep it in *trial if it is faster. */
+static enum status try_spec(const struct invent_request *request, const char *line, int chunks, double best_s,
+                            struct trial *trial)
+{
+    const char *gap = strstr(line, "chunks=");
+    struct trial next = {.segment = request->network.segment};
+    struct sim_result result;
+    if (gap != NULL)
+        (void)snprintf(next.spec, sizeof next.spec, "%.*schunks=%d%s", (int)(gap - line), line, chunks,
+                       gap + strlen("chunks="));
+    else
+        (void)snprintf(next.spec, sizeof next.spec, "%s", line);
+    const struct finalist one = finalist_of(next.spec, next.segment, 0);
+    TRY(simulate(request, &one, best_s, &result));
+    next.time_s = result.time_s;
+    next.events = (double)result.events;
+    *trial = next.time_s < trial->time_s ? next : *trial;
+    return STATUS_OK;
+}
+
+/* Time a line of list_specs(). Halve its chunk count while that saves time, and then double it, unless one link alone
+ * needs more than `best_s`. Real networks punish tiny chunks, so candidates for measuring get fewer. */
+static enum status tune_chunks(const struct invent_request *request, const char *line, double best_s,
+                               struct trial *trial)
+{
+    const double most = fmin(request->measures ? MEASURED_CHUNKS_MOST : CHUNKS_MOST,
+                             MESSAGES_MOST / 4.0 / request->network.layout->workers);
+    *trial = (struct trial){.time_s = INFINITY};
+    TRY(try_spec(request, line, USUAL_CHUNKS, best_s, trial));
+    for (int doubles = 0; doubles < 2 && strstr(line, "chunks=") != NULL; doubles++) {
+        double before_s = INFINITY;
+        for (int chunks = USUAL_CHUNKS; trial->time_s < before_s && chunks > 1 && 2 * chunks * doubles <= most;) {
+            before_s = trial->time_s;
+            chunks = doubles ? 2 * chunks : chunks / 2;
+            TRY(try_spec(request, line, chunks, best_s / HOPELESS, trial));
+        }
+    }
+    return STATUS_OK;
 }
 
 /* Try other segment sizes, for the fastest specs first. */
 static enum status tune_segments(const struct invent_request *request, struct trial *trial, size_t trials)
 {
     static const size_t kibibytes[] = {1024, 64, 1 << 20, 4096, 512, 128, 32, 16, 4};
-    double left = EVENTS_TUNING;
+    double left = EVENTS_TUNING / request->network.layout->workers;
     for (size_t s = 0; s < sizeof kibibytes / sizeof *kibibytes; s++)
         for (size_t i = 0; i < trials && isfinite(trial[i].time_s); i++) {
             size_t segment = kibibytes[s] << 10;
@@ -151,22 +195,24 @@ static enum status tune_segments(const struct invent_request *request, struct tr
             const double cost = trial[i].events * (double)request->network.segment / (double)segment;
             const struct finalist one = finalist_of(trial[i].spec, segment, 0);
             struct sim_result result;
-            if (cost > left || (s >= COMMON_SEGMENTS && cost > (i < INVENT_KNOWN ? 4 : 1) * EVENTS_CHEAP))
+            if (cost > fmax(left, EVENTS_CHEAP) ||
+                (s >= COMMON_SEGMENTS && cost > (i < INVENT_KNOWN ? 4 : 1) * EVENTS_CHEAP))
                 continue;
-            TRY(simulate(request, &one, INFINITY, &result));
+            TRY(simulate(request, &one, trial[0].time_s / HOPELESS, &result));
             left -= (double)result.events;
             if (result.time_s < trial[i].time_s)
-                trial[i] = (struct trial){trial[i].spec, segment, result.time_s, trial[i].events};
+                trial[i].segment = segment;
+            trial[i].time_s = fmin(trial[i].time_s, result.time_s);
             move_up(trial, i);
         }
     return STATUS_OK;
 }
 
-/* Make the fastest specs the first finalists. */
+/* Make the fastest specs the first finalists, and set invention->tuned. */
 static enum status tune_catalogue(const struct invent_request *request, struct invention *invention)
 {
     enum status status;
-    struct trial trial[SPECS_MOST];
+    struct trial trial[SPECS_MOST] = {0};
     struct text specs = {0};
     size_t trials = 0;
     char *rest = NULL;
@@ -174,19 +220,18 @@ static enum status tune_catalogue(const struct invent_request *request, struct i
     TRY_TO(done, text_check(&specs));
     for (const char *spec;
          trials < SPECS_MOST && (spec = strtok_r(trials == 0 ? specs.data : NULL, "\n", &rest)) != NULL;) {
-        const struct finalist one = finalist_of(spec, request->network.segment, 0);
-        struct sim_result result;
-        TRY_TO(done, simulate(request, &one, trials > 0 ? trial[0].time_s : INFINITY, &result));
-        trial[trials] = (struct trial){spec, one.segment, result.time_s, (double)result.events};
+        TRY_TO(done, tune_chunks(request, spec, trials > 0 ? trial[0].time_s : INFINITY, &trial[trials]));
         move_up(trial, trials++);
     }
-    if (request->tunes_segment && sim_segment(&request->network) > 0)
-        TRY_TO(done, tune_segments(request, trial, trials));
     for (size_t i = 0; i < trials && i < INVENT_KNOWN && isfinite(trial[i].time_s); i++)
         invention->finalist[invention->known++] = finalist_of(trial[i].spec, trial[i].segment, trial[i].time_s);
     invention->finalists = invention->known;
     if (invention->known == 0)
-        status = fail(STATUS_REFUSED, "invent: no algorithm can be simulated at this size: use a larger --segment");
+        TRY_TO(done,
+               fail(STATUS_REFUSED, "invent: no algorithm can be simulated at this size: use a larger --segment"));
+    if (request->tunes_segment && sim_segment(&request->network) > 0)
+        TRY_TO(done, tune_segments(request, trial, trials));
+    invention->tuned = finalist_of(trial[0].spec, trial[0].segment, trial[0].time_s);
 done:
     text_release(&specs);
     return status;
@@ -238,30 +283,66 @@ static enum status add_trees(const struct invent_request *request, const struct 
                              struct invention *invention)
 {
     struct invention other = {0};
-    invention->why_no_trees = "trees gain no more than the simulator's error";
+    invention->why_no_trees = request->network.platform->fanout_s_per_byte > 0
+                                  ? "trees gain no more than the simulator's error, but the platform's fanout cost "
+                                    "is only a guess for them: run invent under a launcher to measure them"
+                                  : "trees gain no more than the simulator's error";
     for (int i = 0; i < INVENT_SHAPES; i++) {
         struct finalist *trees = &invention->finalist[invention->finalists];
         struct packing packing = shapes[i];
         struct sim_result result;
         packing.network = &costly->network;
         packing.bytes = (double)(request->count * sizeof(float));
-        packing.scale_s = PRICE_SCALE * fmax(invention->bound.time_s, invention->finalist[0].time_s / 2);
+        packing.scale_s = PRICE_SCALE * fmax(invention->bound.time_s, invention->tuned.time_s / 2);
         TRY(pack_shape(costly, packing, trees));
         const double costly_s = result.time_s = trees->time_s;
         if (differs && isfinite(costly_s))
             TRY(simulate(request, trees, INFINITY, &result));
         trees->time_s = result.time_s;
-        bool keeps = gains(trees->time_s, invention->finalist[0].time_s);
-        if (keeps && differs) {
+        bool keeps = gains(trees->time_s, invention->tuned.time_s);
+        if (keeps && !gains(costly_s, invention->tuned.time_s)) { /* The cost slows the catalogue too. */
             if (other.known == 0)
                 TRY(tune_catalogue(costly, &other));
             invention->why_no_trees = "the gain of trees does not survive 1 us per send and receive";
-            keeps = gains(costly_s, other.finalist[0].time_s);
+            keeps = gains(costly_s, other.tuned.time_s);
         }
         invention->finalists += keeps;
         if (!keeps)
             text_release(&trees->file);
     }
+    return STATUS_OK;
+}
+
+/* Some of the catalogue's trees send only one vector from the first node. Find out whether a slow node in that place
+ * makes the invented trees needless. Nodes can only trade places if nothing but their own links tells them apart. */
+static enum status move_slowest(const struct invent_request *request, struct invention *invention)
+{
+    static const char *const lines[] = {"binary-tree:numbering=post-order,chunks=", "dbt:chunks=", "chain:chunks="};
+    const struct layout *layout = request->network.layout;
+    struct platform moved = *request->network.platform;
+    struct invent_request swapped = *request;
+    struct trial best = {.time_s = INFINITY}, one;
+    struct link *own = moved.unequal.node;
+    int slowest = 0, surplus = 0;
+    for (int node = 1; node < layout->nodes && node < moved.unequal.nodes; node++)
+        slowest = own[node].seconds_per_byte > own[slowest].seconds_per_byte ? node : slowest;
+    for (int r = 0; r < layout->workers; r++)
+        surplus += (layout->node_of[r] == slowest) - (layout->node_of[r] == 0);
+    if (invention->finalists == invention->known || slowest == 0 || surplus != 0 || layout->sites > 0 ||
+        moved.unequal.pairs > 0)
+        return STATUS_OK;
+    own[0] = own[slowest];
+    own[slowest] = request->network.platform->unequal.node[0];
+    swapped.network.platform = &moved;
+    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++) {
+        TRY(tune_chunks(&swapped, lines[i], best.time_s, &one));
+        best = one.time_s < best.time_s ? one : best;
+    }
+    invention->moved = finalist_of(best.spec, best.segment, best.time_s);
+    invention->moved_node = slowest;
+    for (int i = invention->known; i < invention->finalists; i++)
+        if (gains(invention->finalist[i].time_s, best.time_s))
+            invention->moved_node = 0;
     return STATUS_OK;
 }
 
@@ -277,15 +358,16 @@ static enum status search(const struct invent_request *request, struct invention
                     INVENT_WORKERS_MOST, INVENT_BYTES_MOST >> 30);
     TRY(sim_bound(&request->network, request->count, sizeof(float), &invention->bound));
     TRY(tune_catalogue(request, invention));
-    if (!gains(invention->bound.time_s, invention->finalist[0].time_s))
+    if (!gains(invention->bound.time_s, invention->tuned.time_s))
         return STATUS_OK;
     struct platform slower = *platform;
     struct invent_request costly = *request;
     slower.send_overhead_s = fmax(platform->send_overhead_s, MESSAGE_S);
     slower.receive_overhead_s = fmax(platform->receive_overhead_s, MESSAGE_S);
     costly.network.platform = &slower;
-    return add_trees(request, &costly, fmin(platform->send_overhead_s, platform->receive_overhead_s) < MESSAGE_S,
-                     invention);
+    TRY(add_trees(request, &costly, fmin(platform->send_overhead_s, platform->receive_overhead_s) < MESSAGE_S,
+                  invention));
+    return move_slowest(request, invention);
 }
 
 /* A fitted cost of fanning out, or a discount on short messages, is a guess for schedules that were never timed. Such
@@ -307,6 +389,7 @@ enum status invent_search(const struct invent_request *request, struct invention
         TRY(simulate(request, &invention->finalist[i], INFINITY, &result));
         invention->finalist[i].time_s = result.time_s;
     }
+    invention->tuned = invention->finalist[0];
     return sim_bound(&request->network, request->count, sizeof(float), &invention->bound);
 }
 

@@ -12,9 +12,9 @@
 enum { INVENT_KNOWN = 3, INVENT_SHAPES = 4, INVENT_SPEC_BYTES = 4608 };
 
 struct invent_request {
-    struct sim_request network; /* needs a layout; trees use its segment size, and so does the catalogue at first */
+    struct sim_request network; /* needs a layout; all finalists use its segment size */
     size_t count;               /* f32 elements */
-    bool tunes_segment;         /* also try the catalogue with other segment sizes */
+    bool tunes_segment;         /* Trees must also beat the catalogue with other segment sizes. */
     bool measures;              /* The caller will time the finalists, so they are selected without fitted guesses. */
     const char *path;           /* the file that the spec of trees names; nothing is written */
 };
@@ -30,10 +30,14 @@ struct finalist {
 
 struct invention {
     struct bound bound;
-    /* The catalogue's best come first. Then follow the trees, of different shapes, that beat them by
+    /* The catalogue's best come first. Then follow the trees, of different shapes, that beat `tuned` by
      * more than INVENT_ERROR, both on the platform and with at least 1 us per send and receive. */
     struct finalist finalist[INVENT_KNOWN + INVENT_SHAPES];
     int finalists, known;
+    struct finalist tuned; /* the catalogue's best with any segment size that was tried */
+    /* The catalogue's best tree if the slowest node is the first. `moved_node` is 0 unless this can replace the trees. */
+    struct finalist moved;
+    int moved_node;
     const char *why_no_trees; /* a phrase for the case that the catalogue is chosen */
 };
 

@@ -43,8 +43,8 @@ static void expect_reproduced(const char *options, const char *spec_begins)
     (void)snprintf(words, sizeof words, "invent %s --out=a.trees --json", options);
     json_t *found = json_of(words);
     cr_expect(strncmp(string_of(found, "allreduce"), spec_begins, strlen(spec_begins)) == 0, "%s", words);
-    (void)snprintf(words, sizeof words, "sim allreduce %s --allreduce='%s' --segment=%lld --json", options,
-                   string_of(found, "allreduce"), (long long)integer_of(found, "segment"));
+    (void)snprintf(words, sizeof words, "sim allreduce %s --allreduce='%s' --json", options,
+                   string_of(found, "allreduce"));
     json_t *again = json_of(words);
     cr_expect_eq(number_of(again, "time_us"), number_of(found, "time_us"), "%s", words);
     cr_expect_leq(number_of(found, "bound_us"), number_of(found, "time_us"), "%s", words);
@@ -56,9 +56,39 @@ Test(invent, sim_reproduces_the_time_of_the_named_spec)
 {
     expect_reproduced("--platform=ethernet-10g -n 5 --bytes=8M", "");
     expect_reproduced("--platform=ideal -n 1 --bytes=0", "ring");
-    expect_reproduced("--platform=wan-1g -n 7 --nodes=2+1+1+1+2 --bytes=12", "");
+    expect_reproduced("--platform=wan-1g --nodes=2+1+1+1+2 --bytes=12", "");
+    expect_reproduced("--platform=fdr-4gpu -n 8 --bytes=1M --segment=64K", "");
+    expect_reproduced("--platform=wan-1g -n 6 --bytes=2M", "");
     cr_expect_not(file_exists("a.trees"), "the catalogue has won so far");
     expect_reproduced("--platform=slow.txt -n 5 --bytes=700000", "trees:file=a.trees");
+}
+
+static double time_of(const char *words)
+{
+    json_t *found = json_of(words);
+    const double time_us = number_of(found, "time_us");
+    json_decref(found);
+    return time_us;
+}
+
+Test(invent, names_the_placement_that_needs_no_file)
+{
+    char words[256];
+    program_write("first.txt",
+                  "platform slow\nnode workers=1\nlink intra latency=1us bandwidth=4GB/s\nreduce cost=0.1ns/B\n"
+                  "link inter latency=10us bandwidth=0.1GB/s\nlink inter node=0 bandwidth=0.05GB/s\n");
+    json_t *found = json_of("invent " SLOW " --out=a --json");
+    const json_t *other = json_object_get(found, "other_placement");
+    cr_assert(json_is_object(other));
+    cr_expect_eq(integer_of(other, "first_node"), 3);
+    (void)snprintf(words, sizeof words, "sim allreduce --platform=first.txt -n 5 --bytes=512K --allreduce='%s' --json",
+                   string_of(other, "allreduce"));
+    cr_expect_eq(time_of(words), number_of(other, "time_us"));
+    cr_expect_leq(number_of(other, "time_us"),
+                  time_of("sim allreduce --platform=first.txt -n 5 --bytes=512K --allreduce=chain:chunks=512 --json"));
+    prints("invent --platform=first.txt -n 5 --bytes=512K --out=a", "the old one is unchanged");
+    prints("verify --allreduce=trees:file=a -n 5", "");
+    json_decref(found);
 }
 
 Test(invent, its_file_runs_wherever_an_algorithm_does)
@@ -138,5 +168,6 @@ Test(invent, refuses_what_it_cannot_do_before_it_searches)
     REFUSED("invent --platform=slow.txt -n 64 --bytes=2G --out=a", 2, "64G");
     REFUSED("invent " SLOW, 2, "--out=FILE");
     REFUSED("invent " SLOW " --out=a,b", 2, "commas");
+    REFUSED("invent " SLOW " --out=./slow.txt", 2, "would replace the platform");
     REFUSED("invent " SLOW " --out=missing/a", 1, "missing");
 }

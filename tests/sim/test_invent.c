@@ -1,5 +1,7 @@
 /* test_invent.c - the bound against closed forms and against every schedule, and the search against both. */
+#include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "algos/verify/verify.h"
 #include "base/rng.h"
@@ -146,6 +148,7 @@ Test(invent, a_fitted_fanout_cost_keeps_no_trees_from_being_measured)
         request.measures = measures;
         EXPECT_OK(invent_search(&request, &invention));
         cr_expect_eq(invention.finalists > invention.known, request.measures);
+        cr_expect(measures || strstr(invention.why_no_trees, "under a launcher") != NULL);
         cr_expect(!measures || invention.finalist[invention.known].time_s > 3e-9 * MIB, "the time includes the cost");
         invention_release(&invention);
     }
@@ -292,8 +295,10 @@ static bool try_platform(uint64_t number)
             continue;
         (void)snprintf(one.spec, sizeof one.spec, "%s", i < count ? all[i]->name : tuned[i - count]);
         const double time_s = checked_time(&request, &one, text.data);
-        cr_expect_geq(time_s, chosen->time_s, "%s with segments of %zu beats %s by %.4f: %s", one.spec, one.segment,
-                      chosen->spec, chosen->time_s / time_s, text.data);
+        const double best_s =
+            one.segment == chosen->segment ? chosen->time_s : fmin(chosen->time_s, invention.tuned.time_s);
+        cr_expect_geq(time_s, best_s, "%s with segments of %zu beats %s by %.4f: %s", one.spec, one.segment,
+                      chosen->spec, best_s / time_s, text.data);
     }
     const bool invented = chosen->shape != NULL;
     invention_release(&invention);
