@@ -15,7 +15,7 @@ from chorale.lab.peers import PYTHON
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, markdown
 
-PERIOD = 8
+PERIOD = 5
 CASES = ("diloco", "sgd"), ("diloco", "adamw"), ("gossip", "adamw")
 
 
@@ -23,6 +23,7 @@ class MethodStep(Experiment):
     options = (
         Option("other", None, "another checkout with build/release, which runs in turn with this one", FILE),
         Option("rounds", "3", "repetitions; each starts with the other checkout", whole(1, 9999)),
+        Option("width", "707", "of each of the 50 layers; the default gives 25M parameters", whole(1, 9999)),
         PYTHON,
     )
 
@@ -35,13 +36,14 @@ class MethodStep(Experiment):
         variables = {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo"}
         if checkout == "other":
             root = pathlib.Path(self.args.other).resolve()
-            variables.update(PYTHONPATH=f"{root}/comm/python", CHORALE_LIBRARY=f"{root}/build/release/libchorale.so.0")
+            variables.update(PYTHONPATH=f"{root}/python:{root}/comm/python",  # Release 0.3.0 has the second folder.
+                             CHORALE_LIBRARY=f"{root}/build/release/libchorale.so.0")
             if not pathlib.Path(variables["CHORALE_LIBRARY"]).exists():
                 raise Failure(f"--other={root}: it has no libchorale: run its experiments/setup.sh")
         spec = f"diloco:period={PERIOD}" if method == "diloco" else method
         found = json.loads(self.output(self.program, "run", "-n2", "--", self.python("torch"), "-m", "chorale.launch",
                                        f"--method={spec}", EXPERIMENTS / "bench/torch_step.py", optimizer, 2 * PERIOD,
-                                       **variables))  # fmt: skip
+                                       self.args.width, **variables))  # fmt: skip
         steps = [step for number, step in enumerate(found["steps"], 1) if number > 1 and number % PERIOD]
         return {**{key: round(median(step[key] for step in steps), 2) for key in ("plain_ms", "ms")},
                 "last_ms": round(found["steps"][-1]["ms"], 2), "held": round(max(step["held"] for step in found["steps"]), 2),

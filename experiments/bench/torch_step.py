@@ -1,4 +1,4 @@
-"""Times step() of 25M parameters under chorale.launch, in turn with the plain optimizer's. method_step.py runs this."""
+"""Times step() under chorale.launch, in turn with the plain optimizer's. method_step.py runs this."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from typing import Any, Callable
 import torch
 import torch.distributed as dist
 
-WIDTH, LAYERS = 707, 50
+WIDTH, LAYERS = int(sys.argv[3]), 50
 RULES: dict = {"sgd": (torch.optim.SGD, {"momentum": 0.9}), "adamw": (torch.optim.AdamW, {})}
 
 

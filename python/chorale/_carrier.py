@@ -1,7 +1,7 @@
 """Carries a method's exchanges by the script's own backend of torch.distributed, where the tensors are."""
 import functools
 import itertools
-from typing import Any, Callable, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 import torch
 import torch.distributed as dist
@@ -20,7 +20,17 @@ def is_torch(device: torch.device, default: Optional[str]) -> bool:
         return device.type != "cpu" and dist.is_initialized() and dist.get_backend() not in ("gloo", "chorale")
     if name == "torch" and not dist.is_initialized():
         raise Error("carrier=torch: the script has no process group: call init_process_group() before the first step")
+    if name == "torch" and device.type != "cpu" and dist.get_backend() == "gloo":
+        raise Error(f"carrier=torch: gloo cannot send tensors on {device.type}: use the backend nccl, or carrier=chorale")
     return name == "torch"
+
+
+def _timeout(world: Any, device: torch.device) -> Dict[str, Any]:
+    """A new group would get torch's default timeout, although the script may have raised its own for long evaluations."""
+    try:
+        return {"timeout": (world._get_backend(device) if hasattr(world, "_get_backend") else world).options._timeout}
+    except (AttributeError, RuntimeError):  # Not all backends have options.
+        return {}
 
 
 @functools.lru_cache(maxsize=None)
@@ -28,7 +38,8 @@ def _team(world: Any, ranks: _job.Ranks, device: torch.device) -> Any:
     """The exchanges get their own group, so they do not queue behind the script's calls. All ranks create all groups."""
     size = world.size()
     firsts = _job.gather(_job.group(), ranks[0])[0] if len(ranks) < size else [0] * size
-    teams = {first: dist.new_group([r for r in range(size) if firsts[r] == first]) for first in sorted(set(firsts))}
+    teams = {first: dist.new_group([r for r in range(size) if firsts[r] == first], **_timeout(world, device))
+             for first in sorted(set(firsts))}
     dist.all_reduce(torch.zeros(1, device=device), group=teams[ranks[0]])  # NCCL's first call needs all members.
     return teams[ranks[0]]
 

@@ -3,7 +3,7 @@
 The entry is in the first parameter group, under the key "chorale RANK", because checkpoint libraries keep the groups'
 keys. It is a tuple of one dictionary, which torch.distributed.checkpoint stores whole. entry_of() lists the fields.
 Layout 1 has no number, stands under the state's key "chorale", and has only "steps", "rates" and "vectors".
-Layout 2 lacks "moments" and "shared".
+Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole state.
 """
 import sys
 import weakref

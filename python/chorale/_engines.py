@@ -1,7 +1,8 @@
 """The ways to make one step: by the optimizer alone, or by a method of the catalogue. _plugin.py has a third."""
 import contextlib
 import math
-from typing import Any, Callable, Dict, List, Optional
+import mmap
+from typing import Any, Callable, Dict, List, Optional, Set
 
 import torch
 from torch import Tensor
@@ -11,7 +12,7 @@ import chorale
 from . import Error, _collectives, _job, _record, _turns
 from ._carrier import Backend
 from ._exchanges import Exchanges
-from ._replica import Replica, assign, flatten
+from ._replica import Replica, assign, checksum, flatten
 from ._turns import GRADIENT, PARAMETERS, Act
 from ._vectors import Vectors, members
 
@@ -60,6 +61,10 @@ class Engine:
 
     def save(self) -> Dict[str, Any]:
         return {}
+
+    def save_last(self) -> Dict[str, Any]:
+        """Like save(), but only finish() follows, so the result may share the engine's memory."""
+        return self.save()
 
     def load(self, entry: Dict[str, Any], copy: bool) -> None:
         """Restore what save() returned, on another rank if `copy` is set. The model stays until show()."""
@@ -117,6 +122,11 @@ def _reads_gradient(acts: List[Act]) -> bool:
     return next((GRADIENT in act.reads for act in acts if GRADIENT in (act.vector, *act.reads)), False)
 
 
+def _blank(size: int) -> Tensor:
+    """Return zero bytes, which take no memory until they are written."""
+    return torch.frombuffer(mmap.mmap(-1, size, mmap.MAP_PRIVATE), dtype=torch.uint8)
+
+
 def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
     """Check a method of the catalogue without communication, and return its facts."""
     with _turns.Loop(group, replica.sizes, method=spec, wire=_job.chosen_wire()) as loop:
@@ -153,6 +163,7 @@ class Catalogue(Engine):
         self._exchanges = Exchanges(self.loop, group, self.backend, self._vectors)
         self._turn: Optional[_turns.Turn] = None
         self._loaded: Dict[int, Tensor] = {}  # the vectors of a state that belong to the model and the optimizer
+        self._kept: Set[int] = set()  # The last state shares the memory of these vectors.
         self._equal = set(members(self.loop.facts.saved_vectors))  # These vectors are the same on all workers.
         self._stable_rate = 0.0 if _job.place()[0] == 0 and isinstance(replica.optimizer, torch.optim.SGD) else math.inf
         self._read_facts()
@@ -192,16 +203,21 @@ class Catalogue(Engine):
     def _perform(self, acts: List[Act], step: int) -> Any:
         """Return the optimizer's result."""
         vectors, exchanges, result = self._vectors, self._exchanges, None
+        for vector in self._kept & {written for act in acts for written in (act.vector, act.sent)}:
+            vectors.own[vector] = vectors.own[vector].clone()
         for index, act in enumerate(acts):
             with _record.current.waiting(_record.IN_METHOD):
                 if act.kind == _turns.ACT_EXCHANGE:
                     self._watch.report()
                     exchanges.start(index, act, step)
+                elif act is acts[-1] and vectors.parked:
+                    exchanges.wait(set(vectors.parked))
+                    vectors.unpark()
                 elif act is acts[-1] and not self.asynchronous and exchanges.renames(act):
                     vectors.own[act.vector] = vectors.own.pop(act.term[0])
                 elif act.kind == _turns.ACT_COMBINE:
                     exchanges.wait({act.vector, *act.reads}, act)
-                    vectors.combine(act)
+                    vectors.combine(act, parks=not self.asynchronous and vectors.can_park(act, acts[index + 1:]))
                 else:
                     exchanges.wait({act.vector, *act.reads, PARAMETERS, _turns.MOMENTUM, _turns.SQUARES})
                     if act.term[0] == GRADIENT and _reads_gradient(acts[index + 1:]):
@@ -338,31 +354,53 @@ class Catalogue(Engine):
         self._watch.report()
         self._exchanges.check_finite(self._vectors.parts(PARAMETERS), "parameters", self._turn.step)
 
-    def _stored(self, state: Tensor) -> Dict[int, Tensor]:
-        vectors, count = members(self.loop.facts.saved_vectors), self.loop.facts.count
-        return dict(zip(vectors, state[_turns.STATE_VECTORS:][:4 * count * len(vectors)].view(torch.float32).split(count)))
+    def _gap(self) -> slice:
+        """Return the place of the vectors in the library's state."""
+        facts = self.loop.facts
+        return slice(_turns.STATE_VECTORS, _turns.STATE_VECTORS + 4 * facts.count * len(members(facts.saved_vectors)))
 
-    def save(self) -> Dict[str, Any]:
+    def _copy_of(self, vector: int) -> Tensor:
+        flat = torch.empty(self.loop.facts.count, dtype=torch.float32, device="cpu")
+        assign(self._vectors.split(flat), self._vectors.parts(vector))
+        return flat
+
+    def save_last(self) -> Dict[str, Any]:
+        return self.save(last=True)
+
+    def save(self, last: bool = False) -> Dict[str, Any]:
+        """The library's state is saved with zeros as its vectors, which are cut out. "live" has those that a resume needs."""
         if self.asynchronous:
             return {}
         self._settle()
-        state = torch.zeros(self.loop.facts.state_bytes, dtype=torch.uint8, device="cpu")
-        for vector, flat in self._stored(state).items():
-            if vector < _turns.OWN or vector in self._vectors.own:  # The others are still zero, or scratch.
-                assign(self._vectors.split(flat), self._vectors.parts(vector))
+        facts, own, gap = self.loop.facts, self._vectors.own, self._gap()
+        state = _blank(facts.state_bytes)
         self.loop.save(self._rank, state.data_ptr())
-        return {"vectors": state, "equal": sorted(self._equal)}
+        saved = set(members(facts.saved_vectors & ~facts.scratch_vectors))
+        self._kept = saved & set(own) if last else set()
+        live = {vector: own[vector] if vector in self._kept else self._copy_of(vector)
+                for vector in sorted(saved - {PARAMETERS}) if vector < _turns.OWN or vector in own}  # The others are zero.
+        shared = self.shared()
+        is_shared = shared and all(torch.equal(value, part.to(value)) for value, part in zip(self.replica.values, shared))
+        live[PARAMETERS] = live[facts.shared_vector] if is_shared else self._copy_of(PARAMETERS)
+        return {"vectors": torch.cat([state[:gap.start], state[gap.stop:]]), "live": live, "equal": sorted(self._equal),
+                "live_sum": checksum(*(live[vector] for vector in sorted(live)))}
 
     def load(self, entry: Dict[str, Any], copy: bool) -> None:
-        state = entry["vectors"].cpu().contiguous()
+        state, gap, live = entry["vectors"].cpu().contiguous(), self._gap(), entry.get("live", {})
         if "python" in entry:
             raise Error(f"load: the state is of {entry['method']}: resume with the same method")
+        if live:
+            if len(state) < gap.start or checksum(*(live[vector] for vector in sorted(live))) != entry["live_sum"]:
+                raise Error("load: the state is truncated or damaged: use another checkpoint")
+            cut, state = state, _blank(len(state) + gap.stop - gap.start)
+            state[:gap.start], state[gap.stop:] = cut[:gap.start], cut[gap.start:]
         self._exchanges.wait_for_all()
         self._exchanges.drop_early()
         self.loop.load(self._rank, state.data_ptr(), len(state), copy)
-        stored = self._stored(state)
+        facts = self.loop.facts
+        stored = {**dict(zip(members(facts.saved_vectors), state[gap].view(torch.float32).split(facts.count))), **live}
         self._loaded = {vector: stored.pop(vector) for vector in list(stored) if vector < _turns.OWN}
-        self._put(stored)
+        self._put({vector: flat for vector, flat in stored.items() if not facts.scratch_vectors >> vector & 1})
         self._equal = {*self._loaded, *stored} if copy else set(entry.get("equal", stored if self.shared() else ()))
         self._watch.forget()
         self._read_facts()

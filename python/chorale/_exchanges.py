@@ -46,8 +46,8 @@ class Exchanges:
             _job.broadcast(self._group, flat)
 
     def check_finite(self, tensors: Sequence[Tensor], name: str, step: int) -> None:
-        device = tensors[0].device
-        if not torch.stack([bound.to(device, torch.float32) for each in tensors for bound in each.aminmax()]).isfinite().all():
+        bounds = [bound.to(tensors[0].device) for each in tensors for bound in each.float().aminmax()]
+        if not torch.stack(bounds).isfinite().all():
             text = f'step {step}: vector "{name}" of rank {self._group.rank} is not finite: lower the learning rate'
             self._group.abort(text)
             raise Error(text, "format")

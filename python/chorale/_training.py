@@ -294,7 +294,7 @@ class Training:
         with self._guarded():
             if engine.group and engine.replicated:
                 self._keep_equal(audits=True)
-            self.last_state = engine.save() if extensible else None
+            self.last_state = engine.save_last() if extensible else None
             engine.finish(self.steps)
             self._conclude()
         self._final = None
@@ -302,7 +302,10 @@ class Training:
 
     def _finish_at_exit(self) -> None:
         if not self.failed and not _exit.closer()._cause():
-            self.finish()
+            try:
+                self.finish()
+            finally:  # An engine that finish() has opened would otherwise outlive its group.
+                self.close()
 
 
 # ---- calls of torch that are no steps, and steps that torch leaves out ----

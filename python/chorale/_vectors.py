@@ -2,9 +2,12 @@
 
 The model is the vector PARAMETERS, and the optimizer's state is MOMENTUM and SQUARES. The script's gradients are
 GRADIENT until an act other than an update needs it. All other vectors are flat float32 tensors.
+
+An outer step overwrites the model with the shared model. So from the outer gradient until then, the shared model is parked
+in the model's tensors, and the outer gradient uses its flat tensor. This saves one vector.
 """
 import itertools
-from typing import Any, Dict, List, Optional, Sequence
+from typing import Any, Dict, List, Optional, Sequence, Tuple
 
 import torch
 from torch import Tensor
@@ -12,7 +15,7 @@ from torch import Tensor
 from . import Error
 from ._replica import Replica, assign, clones, unflatten
 from ._sharded import local
-from ._turns import GRADIENT, MOMENTUM, OWN, PARAMETERS, SQUARES, Act
+from ._turns import ACT_COMBINE, ACT_UPDATE, GRADIENT, MOMENTUM, OWN, PARAMETERS, SQUARES, Act
 
 # torch's optimizers have these names for the vectors.
 _MOMENTS = {MOMENTUM: ("momentum_buffer", "exp_avg"), SQUARES: ("exp_avg_sq", "square_avg")}
@@ -25,12 +28,17 @@ def members(vectors: int) -> List[int]:
     return [vector for vector in range(vectors.bit_length()) if vectors >> vector & 1]
 
 
+def _storage(tensor: Any) -> int:
+    return (tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage())._cdata
+
+
 class Vectors:
     """`facts` are the method's. The caller first ends any exchange of a vector that it uses here."""
 
     def __init__(self, replica: Replica, facts: Any) -> None:
         self.replica, self.facts = replica, facts
         self.own: Dict[int, Tensor] = {}
+        self.parked: Tuple[int, ...] = ()  # the vector that is in the model's tensors, and the one that has its memory
         self._starts = [0, *itertools.accumulate(replica.sizes)]
         self._tensor_at = {start: k for k, start in enumerate(self._starts)}
         self._absent: Dict[tuple, Tensor] = {}  # stands in for state that the optimizer has not created yet
@@ -40,7 +48,7 @@ class Vectors:
 
     def flat(self, vector: int) -> Optional[Tensor]:
         """Return None for the vectors of the model and the optimizer. The others get their memory here."""
-        if vector not in self.own and (vector == GRADIENT or vector >= OWN):
+        if vector not in self.own and vector not in self.parked and (vector == GRADIENT or vector >= OWN):
             self.own[vector] = self.new()
             if vector == GRADIENT:
                 self._take_gradients(self.own[vector])
@@ -62,7 +70,7 @@ class Vectors:
         flat = self.flat(vector)
         if flat is not None:
             return self.split(flat, act)
-        values = self.replica.values if vector == PARAMETERS else self._moments(vector)
+        values = self.replica.values if vector == PARAMETERS or vector in self.parked else self._moments(vector)
         return [value.detach() for value in self._covered(values, act)]
 
     def _covered(self, parts: List[Tensor], act: Optional[Act]) -> List[Tensor]:
@@ -84,13 +92,34 @@ class Vectors:
 
     # ---- sums ----
 
-    def combine(self, act: Act) -> None:
+    def can_park(self, act: Act, later: List[Act]) -> bool:
+        """Return whether the act makes an outer gradient, and nothing needs the model until the last act overwrites it."""
+        shared, values = self.facts.shared_vector, self.replica.values
+        if not later or set(act.reads) != {shared, PARAMETERS} or act.vector in self.own:
+            return False
+        *between, last = later
+        return (act.vector in members(self.facts.scratch_vectors) and act.count == last.count == self.facts.count and
+                (last.kind, last.vector, last.reads, last.factor[0]) == (ACT_COMBINE, PARAMETERS, [shared], 1) and
+                all(each.kind != ACT_UPDATE and PARAMETERS not in (each.vector, each.sent, *each.reads) and
+                    (each.kind == ACT_COMBINE or shared not in (each.vector, each.sent)) for each in between) and
+                all(value.dtype == torch.float32 for value in values) and len(set(map(_storage, values))) == len(values))
+
+    def unpark(self) -> None:
+        """This stands for the last act, because the model has its values already."""
+        (shared, scratch), self.parked = self.parked, ()
+        self.own[shared] = self.own.pop(scratch)
+        assign(self.parts(shared), self.replica.values)
+
+    def combine(self, act: Act, parks: bool) -> None:
         """Separate products and sums give the bits of comm/kernels/combine.c."""
         factors = act.factor[:act.terms]
         terms = [self.parts(vector, act) for vector in act.reads]
         if factors == [1]:
             assign(self.parts(act.vector, act), terms[0])
             return
+        if parks:
+            self.parked = self.facts.shared_vector, act.vector
+            self.own[act.vector] = self.own.pop(self.facts.shared_vector)
         piece = max(_SMALLEST_PIECE, self.facts.count // _PIECES)
         for tensors in zip(self.parts(act.vector, act), *terms):
             tensors = torch.atleast_1d(*tensors)
@@ -100,6 +129,8 @@ class Vectors:
                 total = first * factors[0]
                 for source, factor in zip(others, factors[1:]):
                     total += source if factor == 1 else source * factor
+                if parks:
+                    sources[act.reads.index(PARAMETERS)].copy_(target)
                 target.copy_(total)
 
     # ---- updates ----

@@ -1,8 +1,10 @@
 """Where a method runs: on the model's own tensors, with libchorale or torch's backend as the carrier."""
 import copy
 import ctypes
+import datetime
 import functools
 import importlib.util
+import io
 import os
 import re
 import tempfile
@@ -170,7 +172,38 @@ class Checks(unittest.TestCase):
                 return str(error), bool(model.weight.isfinite())
         for rank, (text, finite) in enumerate(Job(3, work).results):
             self.assertIn('step 2: vector "delta" of rank 1 is not finite', text)
-            self.assertEqual(finite, rank != 1)
+            self.assertTrue(finite, rank)
+
+    @on_workers(2)
+    def test_narrow_types_other_strides_and_shared_memory_give_the_plain_result(rank, size):
+        """The weights stay small multiples of 1/4, which every type holds."""
+        def run(spec, carrier, change):
+            first = torch.arange(24.0).remainder(5).view(2, 3, 2, 2)
+            model = nn.ParameterList(map(nn.Parameter, change(first, first.clone())))
+            optimizer = Method(model, torch.optim.SGD(model.parameters(), 1), spec, carrier=carrier)
+            for _ in range(3):
+                model[0].grad = torch.full_like(model[0], 1 + rank)
+                model[1].grad = torch.full_like(model[1], 1 + rank) if model[0].data_ptr() != model[1].data_ptr() else None
+                optimizer.step()
+            optimizer.finish()
+            return model[0].tolist()
+        init("gloo")
+        changes = [lambda a, b: (a.bfloat16(), b.half()), lambda a, b: (a, a),
+                   lambda a, b: (a.contiguous(memory_format=torch.channels_last), b.transpose(0, 1))]
+        for spec in "diloco:period=2,rate=1,momentum=0.5", "gossip:order=overlapped":
+            for carrier in "chorale", "torch":
+                right = run(spec, carrier, lambda a, b: (a, b))
+                for change in changes if "diloco" in spec else changes[::2]:
+                    expect.assertEqual(run(spec, carrier, change), right, (spec, carrier))
+        dist.barrier()
+
+    @on_workers(2)
+    def test_the_carriers_group_has_the_scripts_timeout(rank, size):
+        init("gloo", 7200)
+        with mock.patch.object(dist, "new_group", side_effect=dist.new_group) as new_group:
+            chorale._carrier.Backend((0, 1), torch.device("cpu"))
+        expect.assertEqual(new_group.call_args.kwargs, {"timeout": datetime.timedelta(hours=2)})
+        dist.barrier()
 
     def test_changed_weights_count_and_diloco_warns_once(self):
         def add(model):
@@ -247,23 +280,40 @@ class Placement(unittest.TestCase):
                 self.assertEqual((devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step))
                 self.assertTrue(step in exchanges or not read, (spec, step))
 
-    def test_diloco_holds_two_vectors_and_a_third_in_its_exchange(self):
+    def test_diloco_holds_two_vectors_and_keeps_a_third_to_extend_its_run(self):
         def work(rank, size):
             disable_huge_pages()
             model = nn.ParameterList(nn.Parameter(torch.ones(2**18)) for _ in range(32))  # 32 MiB
             optimizer, gradient = Method(model, torch.optim.SGD(model.parameters(), 1)), torch.rand(2**18)
             Path("/proc/self/clear_refs").write_text("5")  # This resets the peak.
             before = memory("VmRSS")
-            for _ in range(4):
+            for _ in range(5):
                 for p in model:
                     p.grad = gradient
                 optimizer.step()
-            return memory("VmRSS") - before, memory("VmHWM") - before
+            held, peak = memory("VmRSS") - before, memory("VmHWM") - before
+            optimizer.finish()
+            return held, peak, memory("VmRSS") - before
 
         def memory(field):  # It counts shared memory too.
             return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 2**15
-        held, peak = Job(2, work, CHORALE_METHOD="diloco:period=2").results[1]
-        self.assertTrue(2 <= held < 3 and peak < held + 1.2, (held, peak))
+        held, peak, finished = Job(2, work, CHORALE_METHOD="diloco:period=2").results[1]
+        self.assertTrue(2 <= held < 3 and peak < 3 and finished < held + 1.2, (held, peak, finished))
+
+    @on_workers(2)
+    def test_a_state_holds_only_the_vectors_that_a_resume_needs(rank, size):
+        """After an outer step, the model is the shared model."""
+        model = nn.Linear(100, 100, bias=False)
+        optimizer = Method(model, torch.optim.SGD(model.parameters(), 0.1), "diloco:period=2")
+        for vectors in None, 2, 3:
+            model(torch.ones(100) + rank).sum().backward()
+            optimizer.step()
+            state, file = optimizer.state_dict(), io.BytesIO()
+            torch.save(state, file)
+            expect.assertTrue(vectors is None or vectors < file.tell() / 40000 < vectors + 0.2, file.tell())
+        state["param_groups"][0][f"chorale {rank}"][0]["live"][_turns.OWN][7] += 1
+        with expect.assertRaisesRegex(chorale.Error, "damaged"):
+            optimizer.load_state_dict(state)
 
     def test_an_inner_step_copies_nothing(self):
         class Copies(TorchDispatchMode):

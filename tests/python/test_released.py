@@ -3,6 +3,7 @@ import csv
 import os
 import runpy
 import shutil
+import struct
 import tempfile
 import unittest
 from pathlib import Path
@@ -51,6 +52,9 @@ class Released(unittest.TestCase):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 3, 7))
             # The library's state begins with a checksum and a version, of 8 bytes each. Only they change.
             self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (2, 3))
+            # The entry now has the vectors apart, and lacks the last one, which no later step reads.
+            live = [byte for vector in sorted(entry["live"]) for byte in struct.pack("f", *entry["live"][vector])]
+            entry["vectors"][64:64] = live + stored["vectors"][76:80]
             del stored["vectors"][:16], entry["vectors"][:16]
             self.assertEqual({key: entry[key] for key in stored}, stored)
             self.assertEqual(final, saved["final"])
