@@ -44,9 +44,13 @@ struct calibration {
     struct text slow;                       /* the report on nodes and pairs */
 };
 
+/* The smallest vectors all show the same latency, so few of them suffice. */
 static size_t size_at(const struct calibration *c, int k)
 {
-    return c->smallest << (2 * k);
+    size_t bytes = c->smallest;
+    while (k-- > 0)
+        bytes *= bytes < 512 ? 16 : 4;
+    return bytes;
 }
 
 static void find_largest_node(struct calibration *c)

@@ -289,6 +289,8 @@ static enum status calibrate(const struct option_values *options, char **argv, c
     }
     if (status >= 0 && *exit_code == 0 && (logs || list.count > 0))
         status = write_fit(options, &list, &platform, &report);
+    if (measures && status == STATUS_REFUSED) /* The slow nodes are known even if the fit is poor. */
+        (void)fputs(text_string(&report), stderr);
     text_release(&report);
     measurements_release(&list);
     return status;

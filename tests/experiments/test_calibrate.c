@@ -98,7 +98,7 @@ Test(calibrate, measures_its_own_job_under_a_launcher)
 
 Test(calibrate, the_largest_node_also_runs_alone)
 {
-    expect_script("\"$CHORALE\" run -n 5 -- \"$CHORALE\" calibrate --nodes=2+3 --largest=32 --rows | cut -d, -f1-4 | "
+    expect_script("\"$CHORALE\" run -n 5 -- \"$CHORALE\" calibrate --nodes=2+3 --largest=128 --rows | cut -d, -f1-4 | "
                   "grep ,1,3,",
-                  "ring,1,3,8\nring,1,3,32\nrd,1,3,8\nrd,1,3,32\n");
+                  "ring,1,3,8\nring,1,3,128\nrd,1,3,8\nrd,1,3,128\n");
 }
