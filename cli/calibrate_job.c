@@ -17,10 +17,10 @@
 #define STREAM ((size_t)256 << 10) /* bytes; such a vector outlasts the burst that a rate limiter lets pass */
 #define ROW_S 0.015                /* for each row in each pass */
 #define LONG_S 0.03                /* No larger vector follows a call whose bytes take this long. */
-#define PAIR_S 0.02                /* The job's ring needs this long for the vector of a pair, */
-#define RACE_S 0.15                /* and this long for that of the race. */
+#define PAIR_S 0.02                /* A pair's vector takes the job's ring this long. */
+#define RACE_S 0.15                /* The race's vector takes the job's ring this long. */
 #define STABLE 0.05                /* A pass may change the predicted times by this fraction on average. */
-#define DEADLINE_S 20.0            /* After PASSES_LEAST passes, no further one starts later than this. */
+#define DEADLINE_S 20.0            /* No pass after the first PASSES_LEAST starts later than this. */
 enum { SIZES_MOST = 24, PASSES_LEAST = 3 };
 
 /* ring separates latency and bandwidth, rd adds reductions, and circulant sends to several nodes. A slow network hides
@@ -95,13 +95,13 @@ static enum status measure_series(struct calibration *c, int s, struct measureme
     return STATUS_OK;
 }
 
-/* Return the vector whose bytes take the job's ring `seconds`, or longer if its latency is high. */
+/* Return the vector whose bytes take the job's ring `seconds`. */
 static size_t bytes_for(const struct calibration *c, double seconds)
 {
     const int last = c->sizes[0] - 1;
-    const double bytes = (double)size_at(c, last) * (seconds + 4 * samples_median(&c->samples[0][0])) /
-                         samples_median(&c->samples[0][last]);
-    return (size_t)fmin(fmax(bytes, STREAM), (double)c->largest) / 1024 * 1024;
+    const double last_s = samples_median(&c->samples[0][last]);
+    const double bytes_s = fmax(last_s - samples_median(&c->samples[0][0]), last_s / 2);
+    return (size_t)fmin(fmax((double)size_at(c, last) * seconds / bytes_s, STREAM), (double)c->largest) / 1024 * 1024;
 }
 
 /* Fit a platform that has the slow nodes of `known`. *change is the mean change of the job's predicted times. */
@@ -128,30 +128,31 @@ static enum status measure(struct calibration *c, struct measurements *list, str
     struct job *job = c->watch.worker.job;
     const int nodes = c->watch.worker.layout.nodes;
     const uint64_t deadline = deadline_after(DEADLINE_S);
-    const bool streams = c->largest >= STREAM, fits = job_rank(job) == 0 && !option_flag(c->options, "rows");
+    const bool rows_only = option_flag(c->options, "rows"), streams = c->largest >= STREAM && !rows_only;
+    const bool fits = job_rank(job) == 0 && !rows_only;
     struct platform known = {0};
-    enum status fitted = STATUS_OK;
-    double change = fits ? 1 : 0;
+    double change = 0;
     int passes = 0;
     for (bool done = false; !done;) {
         list->count = 0;
         text_clear(report);
         for (int s = 0; s < SERIES; s++)
             TRY(measure_series(c, s, list));
-        if (passes++ == 0 && nodes > 2 && streams)
+        if (++passes == 2 && nodes > 2 && streams)
             TRY(pairs_measure(&c->watch, bytes_for(c, PAIR_S), &known, &c->slow));
         job_enter(job, JOB_FILES); /* The others wait without a deadline. */
-        fitted = fits ? fit(c, list, &known, platform, report, &change) : STATUS_OK;
+        if (fits && passes + 1 >= PASSES_LEAST)
+            TRY(fit(c, list, &known, platform, report, &change));
         job_enter(job, JOB_COMPUTES);
-        done = (fitted >= 0 && change <= STABLE) || passes == SAMPLES_MOST ||
-               (passes >= PASSES_LEAST && deadline_passed(deadline));
+        done = passes >= PASSES_LEAST && (change <= STABLE || passes == SAMPLES_MOST || deadline_passed(deadline));
         TRY(together_broadcast(job, 0, &done, sizeof done));
     }
-    TRY(fitted);
+    if (nodes > 2 && !streams)
+        text_add(&c->slow, "the pairs of nodes were not timed: that needs --largest=256K or more\n");
     text_addf(report, "the fit is %s after %d passes: the last one changed its times by %.0f %%%s\n%s",
               change <= STABLE ? "stable" : "NOT stable", passes, 100 * change,
               change <= STABLE ? "" : "; calibrate again when hosts and network are idle", text_string(&c->slow));
-    if (nodes > 1 && streams && !option_flag(c->options, "rows"))
+    if (nodes > 1 && streams)
         TRY(race_run(&c->watch, bytes_for(c, RACE_S), platform, report));
     return text_check(report);
 }

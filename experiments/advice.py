@@ -3,9 +3,10 @@
 
 On each rate and layout, chorale calibrate measures the hosts several times, and chorale plan ranks
 the ways to train each model on each of these platforms. Workers with --device=replay then run the
-four leading algorithms of every plan, its winner without overlap, and the usual algorithms with each
-of --buckets. All of them make a short run. The winners, and all that may be the fastest, then take
-turns at --repeats longer runs. Finished runs are not repeated."""
+four leading algorithms of every plan, its winner without overlap, every schedule that calibrate
+found close, and the winners and the usual algorithms with each of --buckets. All of them make a short
+run. The winners, and all that may be the fastest, then take turns at --repeats longer runs. Finished
+runs are not repeated."""
 
 from __future__ import annotations
 
@@ -134,6 +135,9 @@ class Advice(Experiment):
         winners = [plan[0] for plan in plans]
         usual = itertools.product([name for name in USUAL if name != "hierarchical" or per_host > 1], self.args.buckets)
         wanted = [*winners, *itertools.chain(*plans), *(one._replace(bucket="all") for one in winners)]
+        close = [name for platform in platforms for name in re.findall(r"^schedule (\S+)", platform.read_text("utf-8"), re.M)]
+        wanted += [winners[0]._replace(allreduce=name) for name in close]
+        wanted += [one._replace(bucket=bucket) for one in winners for bucket in self.args.buckets]
         wanted += itertools.starmap(Choice, usual)
         steps = {one: run(one, 0, min(SHORT, self.args.steps)) for one in dict.fromkeys(wanted)}
         medians: dict[Choice, list[float]] = {one: [] for one in steps}
@@ -143,9 +147,10 @@ class Advice(Experiment):
                 steps[one] += more
                 medians[one].append(median(more))
         return [{**one._asdict(), "wins": winners.count(one), "measured_ms": median(times),
-                 "predicted_ms": median(ask(platform, "sim", "train", *one.words())["step_ms"] for platform in platforms),
+                 "predicted_ms": ask(platform, "sim", "train", *one.words())["step_ms"],
                  "spread": max(medians[one]) / min(medians[one]) - 1 if len(medians[one]) > 1 else None,
-                 "hosts": hosts.name, "steps": len(times)} for one, times in steps.items()]  # fmt: skip
+                 "hosts": hosts.name, "steps": len(times)}
+                for (one, times), platform in zip(steps.items(), itertools.cycle(platforms))]  # fmt: skip
 
     @staticmethod
     def table(rows: Rows) -> str:
@@ -155,8 +160,8 @@ class Advice(Experiment):
                  for name, winner, fastest, loss in verdicts(rows))  # fmt: skip
         spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
         noise = f" The longer runs of one candidate differ by {median(spreads):.1f} % in the median." if spreads else ""
-        return (f"Hosts: {rows[0]['hosts']}. A winner's time is the median of {rows[0]['steps']} steps.{noise} A prediction "
-                f"is the median over the calibrations.\n\n{markdown(head.split('|'), lines, texts=3)}\n"
+        return (f"Hosts: {rows[0]['hosts']}. A winner's time is the median of {rows[0]['steps']} steps.{noise} The calibrations "
+                f"take turns at predicting the candidates.\n\n{markdown(head.split('|'), lines, texts=3)}\n"
                 + "Plan's winner is {}, and loses at most {:.1f} %. ".format(*summary(rows))
                 + "The step times of the {} candidates have a median error of {}, and a 95th percentile of {}.\n".format(
                     len(rows), *errors(rows)))  # fmt: skip

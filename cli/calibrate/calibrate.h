@@ -55,8 +55,8 @@ enum status pairs_measure(const struct stopwatch *watch, size_t bytes, struct pl
 
 /* ---- slow.c: no clock and no network ---- */
 
-/* Name the slow nodes and pairs of judged links in `report`. Enter them into platform->unequal, and the others'
- * bandwidth into platform->inter. `names` has one host for each node. */
+/* Name the slow nodes and pairs of judged links in `report`. Enter them into platform->unequal. Beside a node
+ * of less bandwidth, enter the others' into platform->inter. `names` has one host for each node. */
 enum status slow_describe(const struct links *links, host_name *names, struct platform *platform,
                           struct text *report) MUST_CHECK;
 

@@ -25,8 +25,8 @@ static enum status measure_round(const struct stopwatch *watch, size_t bytes, in
     struct lap small, large;
     TRY(stopwatch_time(watch, group, "ring", 2 * sizeof(float), SMALL_S, &small));
     TRY(stopwatch_time(watch, group, "ring", bytes, LARGE_S, &large));
-    const double transfer_s = fmax(large.mean_s - small.least_s, large.mean_s / 2);
-    const struct link_speed mine = {small.least_s / 2, group.count > 0 ? (double)bytes / transfer_s : 0};
+    const double transfer_s = large.mean_s - small.least_s; /* Below a round trip, it tells nothing about the rate. */
+    const struct link_speed mine = {small.least_s / 2, transfer_s > small.least_s ? (double)bytes / transfer_s : 0};
     TRY(job_allgather(watch->worker.job, &mine, sizeof mine, all));
     for (int a = 0; a < layout->nodes; a++) {
         const int b = links_partner(layout->nodes, round, a);

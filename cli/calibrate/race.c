@@ -17,6 +17,7 @@
 #define SEGMENTS_MOST 1e6 /* Nor is it if that takes long. */
 #define CLOSE 1.25        /* A schedule runs if its simulated time is within this multiple of the best one. */
 #define BEHIND 1.08       /* It drops out if even its best time exceeds this multiple of the best median. */
+#define SHORTEST_S 0.01   /* In a shorter call, the workers' unequal starts would decide. */
 enum { ROUNDS_LEAST = 3 };
 
 struct race {
@@ -60,6 +61,7 @@ static enum status choose(const struct sim_request *network, size_t bytes, struc
     enum status status = candidates_list(&request, &list);
     if (status >= 0)
         status = simulate_candidates(network, bytes, &list);
+    list.count = list.count > 0 && list.row[0].estimate_s >= SHORTEST_S ? list.count : 0;
     for (size_t i = 0; i < list.count && i < TIMED_MOST && list.row[i].estimate_s <= CLOSE * list.row[0].estimate_s;
          i++) {
         struct timed_schedule *runner = &race->runner[race->count++];

@@ -10,25 +10,39 @@ static struct link own_link(const struct links *links, struct link_speed speed, 
                             double usual_latency_s)
 {
     return (struct link){links_is_late(links, speed, usual) ? round(speed.latency * 1e7) / 1e7 : usual_latency_s,
-                         speed.bandwidth < links->slow_share * usual.bandwidth ? 1e-3 / ceil(speed.bandwidth / 1e3)
-                                                                               : 0};
+                         links_is_narrow(links, speed, usual) ? 1e-3 / ceil(speed.bandwidth / 1e3) : 0};
 }
 
 static void add_speed(struct link_speed speed, struct text *report)
 {
-    text_add_fixed(report, speed.bandwidth * 8e-6, 1);
-    text_add(report, " Mbit/s, latency ");
+    if (speed.bandwidth > 0)
+        text_add_fixed(report, speed.bandwidth * 8e-6, 1);
+    text_add(report, speed.bandwidth > 0 ? " Mbit/s, latency " : "an unknown rate, latency ");
     text_add_fixed(report, speed.latency * 1e6, 1);
     text_add(report, " us\n");
+}
+
+/* The slow links are the usual ones if they are the majority, as between sites. */
+static void describe_usual(const struct links *links, struct text *report)
+{
+    struct link_speed best = {INFINITY, 0};
+    for (const struct link_host *host = links->host; host < links->host + links->hosts; host++)
+        best = (struct link_speed){fmin(best.latency, host->best.latency), fmax(best.bandwidth, host->best.bandwidth)};
+    text_addf(report, "the median pair of the %d nodes has ", links->hosts);
+    add_speed(links->usual, report);
+    if (links_is_late(links, links->usual, best) || links_is_narrow(links, links->usual, best)) {
+        text_add(report, "most pairs are slower than the best, so describe fast nodes or sites by hand; the best has ");
+        add_speed(best, report);
+    } else if (links->slow == 0) {
+        text_add(report, "no node or pair is slow\n");
+    }
 }
 
 enum status slow_describe(const struct links *links, host_name *names, struct platform *platform, struct text *report)
 {
     struct unequal *unequal = &platform->unequal;
     int named = 0, lost = 0;
-    text_addf(report, "%d slow among %d nodes and their pairs; the median pair has ", links->slow, links->hosts);
-    add_speed(links->usual, report);
-    platform->inter.seconds_per_byte = 1 / links->usual.bandwidth;
+    describe_usual(links, report);
     for (int a = 0; a < links->hosts; a++) {
         if (!links->host[a].slow || a >= OWN_NODES_MOST)
             continue;
@@ -36,6 +50,8 @@ enum status slow_describe(const struct links *links, host_name *names, struct pl
         add_speed(links->host[a].best, report);
         unequal->node[a] = own_link(links, links->host[a].best, links->usual_best, 0);
         unequal->nodes = a + 1;
+        if (unequal->node[a].seconds_per_byte > 0)
+            platform->inter.seconds_per_byte = 1 / fmax(links->usual.bandwidth, links->host[a].best.bandwidth);
     }
     for (int a = 0; a < links->hosts; a++)
         for (int b = a + 1; b < links->hosts; b++) {

@@ -24,7 +24,7 @@ enum link_state {
 
 struct link_speed {
     double latency;   /* seconds */
-    double bandwidth; /* bytes per second */
+    double bandwidth; /* bytes per second; 0 if the latency hides it */
 };
 
 struct host_link {
@@ -62,7 +62,9 @@ int links_first_worker(const struct layout *layout, int host);
 
 /* A speed is late if it has over three times the usual latency, and `margin` seconds more. */
 bool links_is_late(const struct links *links, struct link_speed speed, struct link_speed usual);
-/* A speed is slow if it has less than `slow_share` of the usual bandwidth, or if it is late.
+/* A speed is narrow if it has less than `slow_share` of the usual bandwidth. */
+bool links_is_narrow(const struct links *links, struct link_speed speed, struct link_speed usual);
+/* A speed is slow if it is late or narrow.
  * A host is slow if even its best link is slow beside `usual_best`. Other links are compared with `usual`.
  * A host is unreachable if all of its tested links failed, while a link between other hosts works. */
 enum status links_judge(struct links *links) MUST_CHECK;

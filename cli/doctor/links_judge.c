@@ -74,9 +74,14 @@ bool links_is_late(const struct links *links, struct link_speed speed, struct li
     return speed.latency > fmax(SLOW_LATENCY * usual.latency, usual.latency + links->margin);
 }
 
+bool links_is_narrow(const struct links *links, struct link_speed speed, struct link_speed usual)
+{
+    return speed.bandwidth > 0 && speed.bandwidth < links->slow_share * usual.bandwidth;
+}
+
 static bool is_slow(const struct links *links, struct link_speed speed, struct link_speed usual)
 {
-    return speed.bandwidth < links->slow_share * usual.bandwidth || links_is_late(links, speed, usual);
+    return links_is_narrow(links, speed, usual) || links_is_late(links, speed, usual);
 }
 
 static struct link_host summarise(const struct links *links, int host)

@@ -1,13 +1,14 @@
 /* schedules.c - see schedules.h. */
+#define _GNU_SOURCE /* sched_getaffinity */
 #include "sim/fit/schedules.h"
 
 #include <math.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/names.h"
 #include "sim/equations.h"
@@ -47,8 +48,9 @@ struct fit {
     struct platform platform; /* its costs are those that were applied last */
     struct fit_record record;
     size_t segment;
-    double neglected;  /* NEGLIGIBLE if some row has rough segments, else 0 */
-    bool intra, inter; /* some row uses this link */
+    double neglected;        /* NEGLIGIBLE if some row has rough segments, else 0 */
+    double given_s_per_byte; /* between nodes; 0 if it is fitted */
+    bool intra, inter;       /* some row uses this link */
 };
 
 /* ---- rows ---- */
@@ -242,8 +244,11 @@ static struct figures guess_of(struct fit *fit)
 
 /* ---- fitting ---- */
 
-/* The first two make one simulation, with long segments or with the real ones. The last calls sim_time(). */
-enum care { ROUGH, ONCE, AS_PREDICTED };
+enum care {
+    ROUGH,       /* one simulation with long segments */
+    ONCE,        /* one simulation with the real segments */
+    AS_PREDICTED /* sim_time() */
+};
 
 static enum status simulate(struct fit *fit, const struct row *row, const struct figures *figures, enum care care,
                             double *seconds)
@@ -340,8 +345,10 @@ static enum status visit_rows(struct fit *fit, struct visit visit)
 {
     pthread_t thread[THREADS_MOST];
     int started = 0;
+    cpu_set_t allowed;
+    const int cores = sched_getaffinity(0, sizeof allowed, &allowed) == 0 ? CPU_COUNT(&allowed) : 1;
     visit.fit = fit;
-    while (started < THREADS_MOST && started + 1 < sysconf(_SC_NPROCESSORS_ONLN) &&
+    while (started < THREADS_MOST && started + 1 < cores &&
            pthread_create(&thread[started], NULL, visit_some, &visit) == 0)
         started++;
     (void)visit_some(&visit);
@@ -358,9 +365,9 @@ static enum status visit_rows(struct fit *fit, struct visit visit)
 static enum status fit_rows(struct fit *fit, enum care care, struct figures *best, double *least)
 {
     struct figures guess = guess_of(fit), figures = guess;
-    if (unequal_any(&fit->platform.unequal)) {
-        figures.value[FIGURE_GIVEN] = 1;
-        figures.value[FIGURE_INTER + SLOPES] = fit->platform.inter.seconds_per_byte;
+    figures.value[FIGURE_GIVEN] = unequal_any(&fit->platform.unequal);
+    if (fit->given_s_per_byte > 0) {
+        figures.value[FIGURE_INTER + SLOPES] = fit->given_s_per_byte;
         guess.value[FIGURE_INTER + SLOPES] = 0;
     }
     TRY(visit_rows(fit, (struct visit){.figures = &figures, .care = ROUGH}));
@@ -411,8 +418,8 @@ static double rounded(double value)
     return round(value / unit) * unit;
 }
 
-/* Fit the rows that are not left out. Then find the errors of the others, or of all if none is left out. Afterwards
- * none is. */
+/* Fit the rows that are not left out. Then find the errors of the others, or of all if none is left out. No row is
+ * left out afterwards. */
 static enum status fit_and_judge(struct fit *fit, bool left_out, struct fit_record *record, size_t *count)
 {
     struct figures figures;
@@ -503,6 +510,7 @@ enum status schedules_fit(const struct measurement *rows, size_t count, size_t s
     struct fit fit = {.platform = *platform, .segment = segment};
     struct region memory = {0};
     enum status status;
+    fit.given_s_per_byte = platform->unequal.nodes > 0 ? platform->inter.seconds_per_byte : 0;
     TRY_TO(done, NEW_IN(&memory, fit.row, count));
     TRY_TO(done, NEW_IN(&memory, fit.shares, count));
     TRY_TO(done, NEW_IN(&memory, fit.errors, count));

@@ -13,7 +13,7 @@
 /* Fit the links that the rows use, and set platform->measured.schedules. The other link stays if a library's fit has
  * set it. Rows need workers and nodes. Those of nccl and mpi are ignored, and unknown algorithms are named in `report`,
  * as are the errors. Does nothing else if no row remains. Returns STATUS_REFUSED if the sizes are too similar.
- * If the platform has unequal nodes or pairs, they and its bandwidth between nodes stay as they are. */
+ * The platform's own nodes and pairs stay. Beside own nodes, so does the bandwidth between nodes, if it has one. */
 enum status schedules_fit(const struct measurement *rows, size_t count, size_t segment, struct platform *platform,
                           struct text *report) MUST_CHECK;
 

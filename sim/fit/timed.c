@@ -41,7 +41,10 @@ enum status schedules_fit_extras(const struct sim_request *network, size_t bytes
         const double missing_s = seconds[i] / scale - plain_s[i], slope_s = doubled_s[i] - plain_s[i];
         timed[i].extra = missing_s > 0 && slope_s > 0 ? round(1e3 * missing_s / slope_s) / 1e3 : 0;
     }
-    text_addf(report, "%d close schedules were timed with %zu KiB, and %s was the fastest\n", count, bytes / 1024,
-              timed[best].spec);
+    text_addf(report,
+              "%s was the fastest of %d close schedules at %zu KiB; their times count with --nodes=", timed[best].spec,
+              count, bytes / 1024);
+    layout_describe(network->layout, report);
+    text_add(report, "\n");
     return STATUS_OK;
 }

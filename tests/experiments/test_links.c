@@ -173,3 +173,29 @@ Test(links, a_platform_gets_only_the_figure_that_makes_a_node_or_pair_slow)
     cr_expect(late.seconds_per_byte == 0 && fabs(late.latency_s * 1e3 - 1) < 1e-6);
     text_release(&report);
 }
+
+Test(links, far_pairs_are_reported_even_if_they_are_the_majority)
+{
+    static struct platform platform;
+    struct text report = {0};
+    struct links links = healthy(7);
+    for (int a = 0; a < 4; a++)
+        for (int b = 4; b < 7; b++)
+            *links_between(&links, a, b) = working(0.05, 0);
+    describe(&links, &platform, &report);
+    cr_expect_not_null(strstr(text_string(&report), "most pairs are slower"), "%s", text_string(&report));
+    cr_expect_null(strstr(text_string(&report), "no node or pair is slow"));
+    text_release(&report);
+}
+
+Test(links, a_node_that_is_only_late_sets_no_bandwidth)
+{
+    static struct platform platform;
+    struct text report = {0};
+    struct links links = healthy(5);
+    set_host(&links, 4, working(0.1, 0));
+    describe(&links, &platform, &report);
+    const struct link own = unequal_node(&platform.unequal, 4);
+    cr_expect(fabs(own.latency_s - 0.1) < 1e-9 && own.seconds_per_byte == 0 && platform.inter.seconds_per_byte == 0);
+    text_release(&report);
+}
