@@ -65,7 +65,8 @@ static const struct option options_table[] = {
 
 #define MEDIAN_MOST 0.2 /* the errors of a fit of schedules on its own rows */
 #define P95_MOST 0.75
-#define COARSE 3              /* The three parameters of --bench may miss by so many times as much. */
+#define OWN_JOB 2 /* A job's own rows cannot be misread, but rate limiters and shared cores distort its small calls. */
+#define COARSE 3  /* The three parameters of --bench may miss by so many times as much. */
 enum { FILE_MOST = 1 << 28 }; /* bytes */
 
 struct rows {
@@ -249,7 +250,8 @@ static enum status write_fit(const struct option_values *options, const struct m
         calibrate_rows(list, &text);
         return write_text(options, &text);
     }
-    TRY(check_errors(options, platform->measured.schedules.own_median, platform->measured.schedules.own_p95, 1));
+    TRY(check_errors(options, platform->measured.schedules.own_median, platform->measured.schedules.own_p95,
+                     list->row[0].layout != NULL ? OWN_JOB : 1));
     for (struct link *link = &platform->intra; link != NULL;
          link = link == &platform->intra ? &platform->inter : NULL) {
         link->latency_s = rounded(link->latency_s);

@@ -31,7 +31,7 @@ USUAL = ("ring", "recursive-halving-doubling", "double-binary-tree", "hierarchic
 LEADERS = 4  # algorithms from the top of plan's ranking
 SKIPPED = 1  # The first step opens connections and touches memory.
 SHORT = 3  # timed steps of a candidate's first run
-BEHIND = 1.05  # A candidate stops once even its best step exceeds this multiple of the best median.
+BEHIND = 1.02  # A candidate stops once even its best step exceeds this multiple of the best median.
 GOOD = 5  # A winner may lose this many percent against the fastest run.
 
 
@@ -96,7 +96,7 @@ class Advice(Experiment):
         Option("buckets", "256K,1M", "bucket sizes of the usual algorithms", SIZES),
         Option("calibrations", "5", "calibrations of each rate and layout", whole(1, 99)),
         Option("repeats", "2", "longer runs of each close candidate", whole(1, 99)),
-        Option("steps", "7", "timed steps per longer run", whole(1, 9999)),
+        Option("steps", "5", "timed steps per longer run", whole(1, 9999)),
     )
     kind, patience_s = "Emulated", 600
 

@@ -104,7 +104,8 @@ class Rules(unittest.TestCase):
 
     def test_the_last_rate_holds_for_further_hosts(self):
         self.assertEqual(options.links("1e+9bit/s, 10GbE+1GbE,2gbit + 2gbit"), [1e9, (1e10, 1e9), 2e9])
-        self.assertEqual([emulated.Hosts((1e9, 2e9, 3e9), 1).rates(hosts) for hosts in (2, 4)], [[1e9, 2e9], [1e9, 2e9, 3e9, 3e9]])
+        hosts = emulated.Hosts((1e9, 2e9, 3e9), 1)
+        self.assertEqual([hosts.rates(2), hosts.rates(4)], [[1e9, 2e9], [1e9, 2e9, 3e9, 3e9]])
         for wrong in ("1gbit+", "+1gbit", "1gbit+1bit", "1gbit++2gbit"):
             self.assertRaises(ValueError, options.links, wrong)
 
