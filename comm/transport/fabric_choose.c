@@ -1,4 +1,5 @@
 /* fabric_choose.c - the providers to try for a request. All workers decide from the same gathered data, so they agree. */
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -196,6 +197,8 @@ enum status fabric_choose(const struct fabric_request *request, struct fabric_pl
     TRY(survey_offers(request->job, &plan->fi, shm || (plan->automatic && survey.elsewhere < 0),
                       plan->automatic || (!raw && strcmp(name, "tcp") == 0), &survey));
     plan->one_network = survey.one_network;
+    if (request->bypasses_node) /* The caller may delay messages, which the kernel does not see. */
+        survey.round_trip_s = (double)INFINITY;
     if (plan->automatic)
         plan_automatic(plan, &survey, job_size(request->job));
     else

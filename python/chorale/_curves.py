@@ -67,7 +67,7 @@ def quantity(curves: Sequence[Curve]) -> str:
 
 def _target(series: Sequence[List[float]], evaluated: bool) -> tuple:
     """Return the worst final value of the curves that improve, and a sign: 1 for a loss, -1 for an accuracy."""
-    sign = -1 if evaluated and all(values[-1] >= values[0] for values in series) else 1
+    sign = -1 if evaluated and 2 * sum(values[-1] >= values[0] for values in series) > len(series) else 1
     ends = [sign * values[-1] for values in series if sign * values[-1] < sign * values[0]]
     return sign * max(ends, default=math.nan), sign
 

@@ -189,8 +189,8 @@ class Queue:
         return text + "".join(f"; {job.name} at step {job.run.steps}{job.delay()}" for job in self.running)
 
     def _clear(self) -> None:
-        if self.line_is_open:
-            print("\r\033[K", end="", file=sys.stderr, flush=True)
+        with contextlib.suppress(OSError):  # After a hang-up the terminal is gone, but the workers must still be stopped.
+            print("\r\033[K" * self.line_is_open, end="", file=sys.stderr, flush=True)
         self.line_is_open = False
 
     def _show(self, line: str) -> None:

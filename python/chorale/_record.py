@@ -60,6 +60,10 @@ class Silence:
     def log(self, name: str, value: float) -> None:
         pass
 
+    def stepping(self) -> ContextManager[None]:
+        """The time in this context depends on the method, so only the optimizer's counts as part of a pass."""
+        return contextlib.nullcontext()
+
     def waiting(self, place: int = 0) -> ContextManager[None]:
         """The time in this context is no part of a pass."""
         return contextlib.nullcontext()
@@ -103,8 +107,8 @@ class Record(Silence):
         self._schedstat: Optional[int] = None
         with contextlib.suppress(OSError):
             self._schedstat = os.open("/proc/self/schedstat", os.O_RDONLY)
-        self._began = self._backward_began = self._step_began = self._busy()
-        self._updated = 0.0  # the optimizer's time since _step_began
+        self._began = self._backward_began = self._busy()
+        self._updated = 0.0  # the part of the current step that belongs to the pass
 
     def write(self, kind: str, *values: Any) -> None:
         self._events.append((kind, *values))
@@ -177,8 +181,14 @@ class Record(Silence):
         self._gradients[key] = self._busy() - self._backward_began
 
     @contextlib.contextmanager
+    def stepping(self) -> Iterator[None]:
+        began, self._updated = self._busy(), 0.0
+        yield
+        self._waited += self._busy() - began - self._updated
+
+    @contextlib.contextmanager
     def updating(self) -> Iterator[None]:
-        """The optimizer's time belongs to the pass. The rest of a step depends on the method, so it does not."""
+        """The time in this context belongs to the pass, although it is within stepping()."""
         began = self._busy()
         yield
         self._updated += self._busy() - began
@@ -187,6 +197,8 @@ class Record(Silence):
         self.write("log", self.steps + bool(self.losses), name, value)
 
     def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
+        with self.updating():  # Reading the losses waits until a GPU has finished the pass.
+            loss = sum(map(float, self.losses))
         if lane in self._stepped or not self._stepped:
             now = self._busy()
             if self.rank == 0 and self._own_steps <= TIMED_STEPS:
@@ -195,9 +207,8 @@ class Record(Silence):
             self.steps = (self.steps if self._stepped else steps) + (not asynchronous)
             self._began, self._stepped, self._own_steps = now, set(), self._own_steps + 1
         self._stepped.add(lane)
-        self._step_began, self._updated = self._busy(), 0.0
         if self.losses:
-            self.write("loss", self.steps + asynchronous, sum(map(float, self.losses)), len(self.losses))
+            self.write("loss", self.steps + asynchronous, loss, len(self.losses))
         if self._buckets:
             self.write("buckets", self.steps, [call for call, _ in self._buckets])
         self._events += [("call", self.steps, call) for call in self._calls]
@@ -207,8 +218,6 @@ class Record(Silence):
 
     def end_step(self, steps: Optional[int] = None) -> None:
         self.steps = steps or self.steps
-        self._waited += self._busy() - self._step_began - self._updated
-        self._step_began, self._updated = self._busy(), 0.0
         enough = self.purpose == "memory" or (self.purpose == "trial" and self.declared and self._own_steps >= TRIAL_STEPS)
         with self.waiting():
             if self.rank == 0:

@@ -173,14 +173,15 @@ class Training:
             if not self.began:
                 self._begin()
             engine = self.open()
-            if not engine.exact:
-                self.outputs.begin_step()
-            result = self._act(engine, skips, call, closure)
-            if not engine.asynchronous:
-                self._step_ended(self.steps + 1)
-            elif engine.over:  # A slow or dead worker's remaining steps change nothing.
-                self._conclude()
-            self.outputs.end_step()
+            with _record.current.stepping():
+                if not engine.exact:
+                    self.outputs.begin_step()
+                result = self._act(engine, skips, call, closure)
+                if not engine.asynchronous:
+                    self._step_ended(self.steps + 1)
+                elif engine.over:  # A slow or dead worker's remaining steps change nothing.
+                    self._conclude()
+                self.outputs.end_step()
         if self.steps == _job.settings.steps and not engine.asynchronous:
             self.finish(extensible=True)
         return result

@@ -21,10 +21,11 @@ import sys
 import textwrap
 import time
 from pathlib import Path
-from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set
+from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Union
 
 from . import Error, _command, _curves, _jobs, _profile, _turns
 from .plots import canvas, runs, simulate_figure
+from ._record import WARM_STEPS
 from ._run import Run, Timing
 
 _UNITS = {"": 1, "m": 1e3, "milli": 1e3, "u": 1e6, "\u03bc": 1e6, "micro": 1e6, "n": 1e9, "nano": 1e9, "min": 1 / 60}
@@ -155,14 +156,15 @@ class _Files:
     def __init__(self) -> None:
         self.written: List[Path] = []
 
-    def write(self, path: Path, text: str) -> None:
-        data, target = text.encode(errors="surrogateescape"), path.resolve()
+    def write(self, path: Path, content: Union[str, bytes]) -> None:
+        data, target = content.encode(errors="surrogateescape") if isinstance(content, str) else content, path.resolve()
         try:
-            if path not in self.written and target.is_file() and target.stat().st_size and target.read_bytes() != data:
+            in_place = target.exists() and not (target.is_file() and os.access(target.parent, os.W_OK))  # as /dev/stdout
+            if not in_place and path not in self.written and target.exists() and target.read_bytes() not in (b"", data):
                 names = (target.with_suffix(f".{number}{target.suffix}") for number in itertools.count(1))
                 kept = target.rename(next(name for name in names if not os.path.lexists(name)))
                 _note(f"the earlier {path} is now {kept.name}")
-            if target.exists() and not target.is_file():  # such as /dev/stdout
+            if in_place:
                 path.write_bytes(data)
             else:
                 runs.write(target, data)
@@ -286,6 +288,7 @@ class _Study:
         queue = _jobs.Queue([], most)
         self._release(queue)
         for job in queue:
+            earlier = self.timing.pass_seconds, self.timing.ready, self.profiled
             self._learn(job.run, complete=job.failure is None)
             if job.subject.method == "none" and job.name == "trial":
                 if job.failure:
@@ -298,6 +301,8 @@ class _Study:
                     self.tasks.append(_Task(job.subject.method, remaining))
             if job.failure and job.failure[0] in (None, "script") and not (job.run.steps or queue.running or self.parameters):
                 return  # The script would fail with any method.
+            if job.failure and job.run.steps < WARM_STEPS and self.tasks:  # Its passes were cold, so another must measure.
+                self.timing.pass_seconds, self.timing.ready, self.profiled = earlier
             self._release(queue)
 
     def _flags(self) -> List[str]:
@@ -326,8 +331,8 @@ class _Study:
             self.files.write(self.options.profile_out,
                              _profile.text(run.warm_passes(), run.tensors, self.timing.pass_seconds, source))
         if self.options.figure and any(curve.values() or curve.logs for curve in self.curves):
-            canvas.save(simulate_figure.figure(self.curves, self.title()), str(self.options.figure))
-            self.files.written.append(self.options.figure)
+            drawing = simulate_figure.figure(self.curves, self.title())
+            self.files.write(self.options.figure, canvas.rendered(drawing, self.options.figure.suffix))
         elif self.options.figure:
             raise Error("cannot draw the figure: the script never calls loss.backward(): call chorale.log(loss=...)")
         if self.files.written:

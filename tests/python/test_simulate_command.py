@@ -225,6 +225,11 @@ optimizer.step()
         self.assertEqual([round(loss, 3) for loss in self.column("training_loss")], [64, 64])
         self.assertRegex(output, r"sum\s+of\s+a\s+step's\s+2\s+calls")
 
+    def test_training_that_fails_at_once_does_not_set_the_pass(self):
+        (self.folder / "a.py").write_text("def step(worker):\n    assert worker.steps < 2\n")
+        output = self.launch("-n 3 --method=a.py --method=local s.py", code=1)
+        self.assertEqual(output.count("A pass takes"), 2)
+
     def test_profile_has_the_order_of_the_gradients(self):
         script = """
 import torch, chorale.torch
@@ -293,6 +298,11 @@ class Presentation(unittest.TestCase):
             head, *rows = _curves.table([curve("a", fast), curve("b", slow), curve("c", fast[:1], "failed")]).splitlines()
             self.assertIn("s to 5.000", head)
             self.assertEqual([row.split()[5] for row in rows], ["10.00", "20.00", "-"])
+
+    def test_one_collapsed_run_does_not_turn_an_accuracy_into_a_loss(self):
+        head, *rows = _curves.table([curve("a", [2, 6, 9]), curve("b", [2, 3, 5]), curve("c", [2, 7, 1])]).splitlines()
+        self.assertIn("s to 5.000", head)
+        self.assertEqual([row.split()[5] for row in rows], ["10.00", "20.00", "-"])
 
     def test_one_easy_batch_reaches_no_target(self):
         def noisy(method, step_seconds, loss):
