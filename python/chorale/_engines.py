@@ -87,12 +87,20 @@ class _Watch:
         self._watches = facts.push_sum or (facts.keeps_vectors and not facts.replicated)
         self._left: Optional[Tensor] = None
         self._changed: Optional[Tensor] = None
+        self._addresses: List[int] = []
+        self._views: List[Tensor] = []
+        self._alike = False
 
     def _sample(self) -> Tensor:
-        values = [value.detach() for value in self._replica.values]
-        if not self._facts.push_sum:
-            values = [each.as_strided((min(_SAMPLE, each.numel()),), (max(1, each.numel() // _SAMPLE),)) for each in values]
-        return flatten(values, torch.float32, self._replica.device).view(torch.int32)
+        values, device = self._replica.values, self._replica.device
+        if self._facts.push_sum:
+            return flatten(values, torch.float32, device).view(torch.int32)
+        if self._addresses != (addresses := [value.data_ptr() for value in values]):  # New views would slow each step.
+            self._addresses, self._views = addresses, [
+                each.detach().as_strided((min(_SAMPLE, each.numel()),), (max(1, each.numel() // _SAMPLE),)) for each in values]
+            self._alike = all((each.device, each.dtype) == (device, values[0].dtype) for each in values)
+        sample = torch.cat(self._views).float() if self._alike else flatten(self._views, torch.float32, device)
+        return sample.view(torch.int32)
 
     def remember(self) -> None:
         self._left = self._sample() if self._watches else None
