@@ -100,7 +100,7 @@ class Invent(Experiment):
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         gains = ", ".join(f"**{gain(own):.2f}** times ({task})" for task, own in groups(rows, "task").items())
-        return [("Invented allreduce, 8 hosts, one at half rate, emulated", f"faster than the catalogue's best by {gains}",
+        return [("invented allreduce, 8 hosts, one at half rate, emulated", f"faster than the catalogue's best by {gains}",
                  "little or none on equal links, or if the slow host is the first or the last")]  # fmt: skip
 
 
