@@ -3,7 +3,7 @@
 
 One host has half the rate, and only chorale calibrate's platform tells chorale invent which. It is
 drawn at random from the inner ranks: at either end, dbt:chunks=64 already comes near the bound.
-The catalogue's best is chosen by measuring, among several algorithms and segment sizes."""
+The catalogue's best is chosen by running the same task, among several algorithms and segment sizes."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 HOSTS = 8
 TASKS = {"allreduce of 8 MiB": (1e8, "8M"), "ResNet-50 step": (1e9, "25M")}  # bit/s, and the vector or bucket
-USUAL = ["ring", "all-pairs", "rhd"]
-SEGMENTS = ["16K", "64K", "1M"]
+USUAL = ["ring", "rhd", "dual-root:chunks=256", "binary-tree:chunks=64"]
+SEGMENTS = ["32K", "1M"]
 
 
 def gain(rows: Rows) -> float:
@@ -78,9 +78,9 @@ class Invent(Experiment):
         ours = [f"--allreduce={invention['allreduce']}"]
         wrong = bench("--iters=1", "--check", *ours)[0]["wrong"]
         specs = dict.fromkeys([one["allreduce"] for one in invention["candidates"] if one["shape"] is None] + USUAL)
-        best = min(bench("--iters=1", "--allreduce=" + " ".join(specs)), key=lambda row: row["time_us"])
-        forms = [[f"--allreduce={best['allreduce']}", *segment] for segment in [[], *([f"--segment={s}"] for s in SEGMENTS)]]
-        sides = {"catalogue": min(forms, key=lambda form: bench("--iters=1", *form)[0]["time_us"]), "invented": ours}
+        best = min((time_ms(form), form) for form in ([f"--allreduce={spec}"] for spec in specs))
+        best = min(best, *((time_ms(form), form) for form in ([*best[1], f"--segment={size}"] for size in SEGMENTS)))
+        sides = {"catalogue": best[1], "invented": ours}
         shared = {"rate": link_name(rate), "slow": slow, "wrong": wrong, "best": " ".join(sides["catalogue"]).partition("=")[2],
                   "shape": invention["shape"], "fit": "forced" if forced else "accepted",
                   "found": round(float(plain("rate", found[0][1])[0]) / (rate / 2 * Namespaces.payload_share), 3)}  # fmt: skip
