@@ -7,6 +7,8 @@
 #include "base/memory.h"
 #include "sim/nccl_mpi.h"
 
+#define LEAST_RATE 1.0 /* bytes per second; a platform file cannot hold a lower one */
+
 #define APART 1.5       /* two times that differ by this factor disagree */
 #define FAR_APART 10.0  /* the public logs in docs/results.md have spikes of up to 7 times */
 #define IMPOSSIBLE 1e13 /* bytes per second; several times the rate of any link between GPUs */
@@ -165,8 +167,8 @@ static void derive_links(struct platform *platform)
     platform->inter.latency_s = platform->intra.latency_s = total_s / (within + between);
     const double rate =
         nccl_mpi_exceeds(&platform->measured, last) ? (double)INFINITY : nccl_mpi_rate(&platform->measured);
-    platform->inter.seconds_per_byte = 1 / fmin(nccl_mpi_bandwidth(last), rate);
-    platform->intra.seconds_per_byte = 1 / nccl_mpi_bandwidth(one != NULL ? one : last);
+    platform->inter.seconds_per_byte = 1 / fmax(LEAST_RATE, fmin(nccl_mpi_bandwidth(last), rate));
+    platform->intra.seconds_per_byte = 1 / fmax(LEAST_RATE, nccl_mpi_bandwidth(one != NULL ? one : last));
     if (one == NULL || one == last)
         return;
     platform->intra.latency_s = fmin(platform->intra.latency_s, smallest_overhead(one) / (2.0 * (one->workers - 1)));

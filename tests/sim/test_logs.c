@@ -3,6 +3,7 @@
 
 #include "base/rng.h"
 #include "sim/logs/measurements.h"
+#include "sim/nccl_mpi.h"
 #include "tests/sim/support.h"
 
 #define HEADING "# size count type redop root time algbw busbw #wrong time algbw busbw #wrong\n"
@@ -241,6 +242,21 @@ Test(logs, mpi_benchmarks_and_tables)
         expect_relative(12.5e-6, list.row->time_s, 1e-12, "time");
         measurements_release(&list);
     }
+}
+
+Test(logs, a_fit_of_absurd_times_can_be_read_again)
+{
+    struct measurements list = {0};
+    struct platform platform = {.name = "slow"};
+    struct text report = {0}, written = {0};
+    cr_assert_eq(measurements_parse("nodes,workers,bytes,time_s\n2,4,8,100\n2,4,64,800\n2,4,512,6400\n", "log", &list),
+                 STATUS_OK);
+    cr_assert_eq(nccl_mpi_fit(list.row, list.count, false, &platform, &report), STATUS_OK);
+    platform_text(&platform, &written);
+    cr_expect_eq(platform_parse(text_string(&written), "written", &platform), STATUS_OK, "%s", status_message());
+    text_release(&report);
+    text_release(&written);
+    measurements_release(&list);
 }
 
 Test(logs, clusters_are_not_mixed)
