@@ -124,7 +124,7 @@ class Command(unittest.TestCase):
         self.assertEqual(self.column("training_loss"), [2100 * (100 - 2 * step) for step in range(6)])
 
     def test_failure_keeps_other_results(self):
-        for fault, pattern, steps in [("model.weight.grad /= 0", "local diverged: ", 3),
+        for fault, pattern, steps in [("model.weight.grad /= 0", "local diverged: ", 6),  # Only exchanges check values.
                                       ("1 / 0", r'worker 0 raised.*\n.*\n  File "s.py", line 11', 3),
                                       ("os.kill(os.getpid(), 9)", "local failed: worker 0 was killed", 3)]:
             with self.subTest(fault):
