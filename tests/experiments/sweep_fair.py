@@ -51,7 +51,8 @@ class Sweeps(unittest.TestCase):
         return found
 
     def test_no_default_method_gains_5_percent_from_another_schedule(self):
-        exact = [entry["name"] for entry in query("list")["algorithms"] if "equal-bits" in entry["traits"]]
+        exact = [entry["name"] for entry in query("list")["algorithms"]
+                 if "equal-bits" in entry["traits"] and "needs-file" not in entry["traits"]]
         hosts, checked = emulated.Loopback(1e9, None), []
         for cell in self.commands():
             name = cell["allreduce"].partition(":")[0]
