@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Checks the advice of chorale plan by running it on emulated hosts.
 
-On each rate and layout, chorale calibrate measures the hosts several times, and chorale plan ranks
-the ways to train each model on each of these platforms. Workers with --device=replay then run the
-four leading algorithms of every plan, its winner without overlap, every schedule that calibrate
-found close, and the winners and the usual algorithms with each of --buckets. All of them make a short
-run. The winners, and all that may be the fastest, then take turns at --repeats longer runs. Finished
-runs are not repeated."""
+On each rate and layout, chorale calibrate measures the hosts several times, and chorale plan
+ranks the ways to train each model on each of these platforms. Workers with --device=replay then
+run the four leading algorithms of every plan, its winner without overlap, every schedule that
+calibrate found close, and the winners and the usual algorithms with each of --buckets. All of
+them make a short run. The winners, and all that may be the fastest, then take turns at
+--repeats longer runs. Finished runs are not repeated."""
 
 from __future__ import annotations
 
