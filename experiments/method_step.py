@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times a method's step() on two PyTorch workers with 25M parameters, beside the plain optimizer's, and counts its memory."""
+"""Times a method's step() beside the plain optimizer's, with 25M parameters, and counts its memory."""
 
 from __future__ import annotations
 
