@@ -251,7 +251,7 @@ static enum status write_fit(const struct option_values *options, const struct m
         return write_text(options, &text);
     }
     TRY(check_errors(options, platform->measured.schedules.own_median, platform->measured.schedules.own_p95,
-                     list->row[0].layout != NULL ? OWN_JOB : 1));
+                     list->row != NULL && list->row[0].layout != NULL ? OWN_JOB : 1));
     for (struct link *link = &platform->intra; link != NULL;
          link = link == &platform->intra ? &platform->inter : NULL) {
         link->latency_s = rounded(link->latency_s);
