@@ -99,7 +99,7 @@ void list_release(struct text_list *list)
 struct series {
     enum status (*read)(const char *text, const struct series *series, size_t *value);
     long long least, most; /* of counts */
-    long long factor;      /* of a range that names none; 1 = consecutive numbers */
+    long long factor;      /* A range without its own factor uses this one. 1 gives consecutive numbers. */
     size_t *value, count, capacity;
 };
 

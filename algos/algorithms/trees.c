@@ -26,7 +26,7 @@ struct trees {
     size_t messages, message_capacity, first_capacity;
 };
 
-/* What one worker holds of one chunk. */
+/* The state of one chunk on one worker. */
 struct copy {
     enum { INPUT, PARTIAL_SUM, SENT, SUM } holds;
     uint32_t received; /* the latest round that changed it, counted from 1 */
@@ -35,7 +35,7 @@ struct copy {
 struct reader {
     struct lines lines;
     struct copy *copy; /* [chunk * workers + worker] */
-    int *messages;     /* of each chunk so far */
+    int *messages;     /* the number of messages read so far, for each chunk */
     uint32_t *sent_in; /* each worker's latest round with a send, counted from 1 */
 };
 
