@@ -48,6 +48,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # ---- select ----
 
+# Up to 0.4.0, the names of all these suites began with `experiments`. Those names still select them.
+once_experiments='cli|lab|sweep|package|experiments'
 presets=(release asan tsan)
 selection=()
 case $tier in
@@ -60,8 +62,10 @@ named)
     for name in "${names[@]}"; do
         case $name in
         asan | tsan) presets+=("$name") && continue ;;
-        suites) begins='^(base|algos|comm|nn|sim|experiments)[.]' ;;
-        base* | algos* | comm* | nn* | sim* | experiments*) begins=^${name//./[.]} ;;
+        suites) begins="^(base|algos|comm|nn|sim|$once_experiments)[.]" ;;
+        experiments) begins="^($once_experiments)[.]" ;;
+        experiments.*) begins=${name//./[.]} && begins="^($once_experiments)${begins#experiments}" ;;
+        base* | algos* | comm* | nn* | sim* | cli* | lab* | package* | sweep.*) begins=^${name//./[.]} ;;
         *) begins="^${name//./[.]}\$|^${name//./[.]}[.]" ;;
         esac
         grep -qE "$begins" <<<"$known" || usage "$name is no step or suite: use suites, asan, tsan, $(

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # pytorch.sh BUILD [PYTHON]: runs the PyTorch examples and the benchmark against the installed Python package.
-# shellcheck source=tests/experiments/scratch.sh
-source "$(dirname "$0")/scratch.sh"
+# shellcheck source=tests/base/scratch.sh
+source "$(dirname "$0")/../base/scratch.sh"
 
 python=${2:-$("$root/experiments/python.sh" torch || true)}
 skip_if_sanitized

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # timing_programs.sh BUILD: runs the timing programs that no experiment starts, at a tiny size.
-# shellcheck source=tests/experiments/scratch.sh
-source "$(dirname "$0")/scratch.sh"
+# shellcheck source=tests/base/scratch.sh
+source "$(dirname "$0")/../base/scratch.sh"
 
 shows '^ring  *4 workers .* [1-9][0-9]* ns median' "$build/experiments/bench_progression" ring 4
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # newest.sh BUILD: builds the program with conda-forge's oneDNN 3, and runs it on libfabric 2. Its loss must match BUILD's.
-# shellcheck source=tests/experiments/scratch.sh
-source "$(dirname "$0")/../experiments/scratch.sh"
+# shellcheck source=tests/base/scratch.sh
+source "$(dirname "$0")/../base/scratch.sh"
 
 setting() {
     sed -n "s/^$1:[A-Z]*=//p" "$build/CMakeCache.txt"

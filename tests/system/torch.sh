@@ -2,8 +2,8 @@
 # torch.sh BUILD [suite|Torch|Hub]: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
 # With `suite` it runs PyTorch's own tests on the backend instead. Torch and Hub name the classes of weights_torch.py.
 # The environment takes 6 GB. It stays in the user's cache, and is brought up to date in each run.
-# shellcheck source=tests/experiments/scratch.sh
-source "$(dirname "$0")/../experiments/scratch.sh"
+# shellcheck source=tests/base/scratch.sh
+source "$(dirname "$0")/../base/scratch.sh"
 
 skip_if_sanitized
 environment=${XDG_CACHE_HOME:-$HOME/.cache}/chorale/newest-torch
@@ -23,7 +23,7 @@ if [[ ${2-} == suite ]]; then
     exit
 fi
 if [[ -n ${2-} ]]; then
-    CHORALE_PROGRAM=$build/chorale "$newest" "$root/tests/experiments/weights_torch.py" "$2"
+    CHORALE_PROGRAM=$build/chorale "$newest" "$root/tests/cli/weights_torch.py" "$2"
     exit
 fi
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState \

@@ -1,0 +1,226 @@
+/* test_calibrate_logs.c - chorale calibrate keeps runs apart, refuses misfits, and marks what no log has measured. */
+#include <criterion/criterion.h>
+#include <math.h>
+
+#include "base/text.h"
+#include "tests/cli/support_program.h"
+
+TestSuite(calibrate_logs, .init = program_setup, .fini = program_teardown);
+
+/* A run of nccl-tests whose allreduce has a fixed latency and a fixed bus bandwidth. */
+struct run {
+    int nodes, per_node;
+    double latency_us, gb_s;
+    const char *before;
+    size_t smallest;           /* 0 = 8 B */
+    bool one_name, last_alone; /* all hosts have one name; only the last rank is listed */
+};
+
+static double true_us(struct run run, double bytes)
+{
+    return run.latency_us + 2 * (1 - 1.0 / (run.nodes * run.per_node)) * bytes / run.gb_s * 1e-3;
+}
+
+static void write_runs(const char *name, const struct run *runs, size_t count)
+{
+    struct text text = {0};
+    for (const struct run *run = runs; run < runs + count; run++) {
+        const int workers = run->nodes * run->per_node;
+        text_add(&text, run->before != NULL ? run->before : "");
+        for (int r = run->last_alone ? workers - 1 : 0; r < workers; r++)
+            text_addf(&text, "# Rank %d Pid 7 on host%d device %d [0000:%02d:00] GPU\n", r,
+                      run->one_name ? 0 : r / run->per_node, r % run->per_node, r % run->per_node);
+        for (size_t bytes = run->smallest > 0 ? run->smallest : 8; bytes <= (size_t)8 << 30; bytes *= 2) {
+            const double us = true_us(*run, (double)bytes), algbw = (double)bytes / us * 1e-3;
+            text_addf(&text, "%zu %zu float sum -1 %.2f %.2f %.2f 0\n", bytes, bytes / 4, us, algbw,
+                      algbw * 2 * (workers - 1) / workers);
+        }
+    }
+    program_write(name, text_string(&text));
+    text_release(&text);
+}
+#define WRITE_RUNS(name, ...)                                                                                          \
+    write_runs(name, (const struct run[]){__VA_ARGS__}, sizeof(const struct run[]){__VA_ARGS__} / sizeof(struct run))
+#define RUN(n, each, us, rate) .nodes = (n), .per_node = (each), .latency_us = (us), .gb_s = (rate)
+
+/* Write mine.txt, and expect these words in the report. */
+static void calibrate(const char *options, const char *words)
+{
+    char line[200];
+    struct outcome outcome;
+    (void)snprintf(line, sizeof line, "calibrate %s --out=mine.txt", options);
+    program_run(line, &outcome);
+    cr_assert_eq(outcome.exit_code, 0, "%s: %s", line, outcome.err);
+    cr_expect(contains(outcome.out, words), "%s: %s", line, outcome.out);
+    outcome_release(&outcome);
+}
+
+struct prediction {
+    double us, error;
+    bool within;
+    char unmeasured[16];
+};
+
+static struct prediction predict(const char *allreduce, int nodes, int per_node, const char *bytes)
+{
+    char line[200];
+    (void)snprintf(line, sizeof line,
+                   "sim allreduce --allreduce=%s -n %d --nodes=%dx%d --bytes=%s --platform=mine.txt --json", allreduce,
+                   nodes * per_node, nodes, per_node, bytes);
+    json_t *row = program_json(line);
+    const json_t *trust = json_object_get(row, "trust"), *unmeasured = json_object_get(trust, "unmeasured");
+    struct prediction made = {number_of(row, "time_us"), number_of(trust, "error"),
+                              json_is_true(json_object_get(trust, "within_range")), ""};
+    (void)snprintf(made.unmeasured, sizeof made.unmeasured, "%s",
+                   json_is_string(unmeasured) ? json_string_value(unmeasured) : "");
+    json_decref(row);
+    return made;
+}
+
+static void expect_time(struct prediction made, struct run truth, double bytes, const char *unmeasured)
+{
+    cr_expect_float_eq(made.us / true_us(truth, bytes), 1, 0.02, "%g us on %dx%d", made.us, truth.nodes,
+                       truth.per_node);
+    cr_expect_str_eq(made.unmeasured, unmeasured);
+    cr_expect(unmeasured[0] == '\0' || !made.within);
+}
+
+Test(calibrate_logs, runs_that_disagree_are_refused)
+{
+    WRITE_RUNS("a.log", {RUN(5, 3, 30, 80)}, {RUN(5, 3, 30, 4)});
+    REFUSED("calibrate a.log", 2, "two runs of 15 workers", "a.log line", "NCCL_ALGO=", "--force");
+    calibrate("a.log --force", "the fastest of several runs counts");
+    expect_time(predict("nccl", 5, 3, "1G"), (struct run){RUN(5, 3, 30, 80)}, 0x1p30, "");
+    WRITE_RUNS("a.log", {RUN(5, 3, 30, 80)});
+    WRITE_RUNS("b.log", {RUN(5, 3, 90, 80)});
+    REFUSED("calibrate '*.log'", 2, "a.log line", "b.log line");
+    WRITE_RUNS("b.log", {RUN(5, 3, 33, 78)});
+    calibrate("'*.log'", "up to 10 % slower");
+    WRITE_RUNS("b.log", {RUN(9, 3, 150, 4)});
+    calibrate("'*.log'", "predict each other badly");
+    WRITE_RUNS("b.log", {RUN(9, 3, 30, 80), .before = "# Rank 0 Pid 7 on host0 device 0 [0x1] Other\n"});
+    calibrate("'*.log'", "the runs are of GPU and of Other");
+}
+
+Test(calibrate_logs, forced_algorithms_keep_their_own_times)
+{
+    const struct run ring = {RUN(5, 3, 140, 45), .before = "NCCL_ALGO=Ring\n"},
+                     tree = {RUN(5, 3, 40, 30), .before = "NCCL_ALGO=Tree\n"};
+    WRITE_RUNS("a.log", ring, tree);
+    calibrate("a.log", "left out");
+    expect_time(predict("nccl:algo=ring", 5, 3, "1K"), ring, 1024, "");
+    expect_time(predict("nccl:algo=tree", 5, 3, "1G"), tree, 0x1p30, "");
+    expect_time(predict("nccl", 5, 3, "1K"), tree, 1024, "algorithm");
+    expect_time(predict("nccl", 5, 3, "1G"), ring, 0x1p30, "algorithm");
+    expect_time(predict("nccl:algo=ring", 47, 3, "1K"), (struct run){RUN(47, 3, 1400, 45)}, 1024,
+                ""); /* 10 times the hops */
+    REFUSED("sim allreduce --allreduce=nccl:algo=nvls --platform=mine.txt --json", 2, "no times");
+    REFUSED("train --allreduce=nccl:algo=ring --model=lenet --data=synthetic --steps=1 --out=run", 2, "NCCL_ALGO=ring");
+}
+
+Test(calibrate_logs, fewer_gpus_per_node_get_their_share_of_the_interfaces)
+{
+    WRITE_RUNS("a.log", {RUN(5, 8, 45, 184)});
+    calibrate("a.log", "left out");
+    expect_time(predict("nccl", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 92)}, 0x1p30, "layout");
+    cr_expect_geq(predict("nccl", 5, 4, "1G").error, 0.5);
+    expect_time(predict("ring", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 92)}, 0x1p30, "layout");
+    WRITE_RUNS("b.log", {RUN(3, 4, 45, 150)}); /* A log of this layout wins over one of as many nodes. */
+    calibrate("a.log b.log", "left out");
+    expect_time(predict("nccl", 5, 4, "1G"), (struct run){RUN(5, 4, 45, 150)}, 0x1p30, "");
+    WRITE_RUNS("a.log", {RUN(5, 8, 45, 3)}); /* One GPU fills a slow interface. */
+    calibrate("a.log", "left out");
+    expect_time(predict("nccl", 5, 1, "1G"), (struct run){RUN(5, 1, 45, 3)}, 0x1p30, "layout");
+}
+
+Test(calibrate_logs, only_a_log_exceeds_the_nominal_rate)
+{
+    WRITE_RUNS("a.log", {RUN(2, 8, 30, 440)});
+    calibrate("a.log --node-rate=3200Gbit/s", "so few nodes");
+    expect_time(predict("nccl", 2, 8, "1G"), (struct run){RUN(2, 8, 30, 440)}, 0x1p30, "");
+    for (int per_node = 1; per_node <= 9; per_node += 2)
+        cr_expect_geq(predict("nccl", 2, per_node, "1G").us,
+                      true_us((struct run){RUN(2, per_node, 0, 50 * fmin(per_node, 8))}, 0x1p30));
+    WRITE_RUNS("a.log", {RUN(9, 4, 60, 800)});
+    calibrate("a.log --node-rate=1600Gbit/s", "--node-rate does not limit them");
+    expect_time(predict("nccl", 5, 4, "8G"), (struct run){RUN(5, 4, 60, 800)}, 0x1p33, "");
+    expect_time(predict("nccl", 19, 4, "8G"), (struct run){RUN(19, 4, 60, 800)}, 0x1p33, "layout");
+}
+
+Test(calibrate_logs, sizes_without_a_log_are_marked)
+{
+    struct outcome outcome;
+    WRITE_RUNS("a.log", {RUN(5, 3, 40, 180), .smallest = 1 << 30});
+    WRITE_RUNS("b.log", {RUN(3, 3, 40, 180)});
+    calibrate("a.log b.log", "the latency and smaller vectors are not measured");
+    cr_expect_str_eq(predict("nccl", 5, 3, "25M").unmeasured, "size");
+    cr_expect_geq(predict("nccl", 5, 3, "25M").error, 0.5);
+    cr_expect(predict("nccl", 3, 3, "25M").within && predict("nccl", 5, 3, "2G").within);
+    script_run("sed -n 's/^link inter latency=\\([0-9]*\\).*/\\1/p' mine.txt", &outcome);
+    cr_expect_str_eq(outcome.out, "4\n"); /* About 40 us over 4 + 2 lg 5 hops */
+    outcome_release(&outcome);
+    program_write("a.csv", "nodes,workers,bytes,time_us\n5,15,8,40\n5,15,1G,9000\n");
+    calibrate("a.csv", "left out");
+    cr_expect_str_eq(predict("nccl", 5, 3, "25M").unmeasured, "size");
+}
+
+Test(calibrate_logs, options_must_agree_with_the_hosts)
+{
+    WRITE_RUNS("a.log", {RUN(5, 1, 35, 11)});
+    REFUSED("calibrate a.log --node-workers=5", 2, "5 workers on 5 nodes", "--force");
+    calibrate("a.log --node-workers=5 --force --node-rate=100Gbit/s", "logs are of one node");
+    WRITE_RUNS("a.log", {RUN(3, 3, 35, 11), .one_name = true});
+    REFUSED("calibrate a.log --node-rate=100Gbit/s", 2, "equal names", "--node-workers");
+    calibrate("a.log --node-workers=3", "up to 3 nodes");
+    WRITE_RUNS("a.log", {RUN(3, 3, 35, 11), .last_alone = true}, {RUN(5, 3, 35, 11), .last_alone = true});
+    REFUSED("calibrate a.log", 2, "runs of 9 and of 15 workers", "--node-workers");
+    calibrate("a.log --node-workers=3 --largest=1G", "a.log: skipped 6 rows outside --smallest and --largest");
+}
+
+Test(calibrate_logs, mpi_logs_get_their_counts_and_their_own_error)
+{
+    program_write("osu_6.log", "# OSU MPI Allreduce Latency Test\n8M 1000\n16M 2000\n32M 4000\n64M 8000\n");
+    program_write("osu_12.log", "# OSU MPI Allreduce Latency Test\n8M 1100\n16M 2200\n32M 4400\n64M 8800\n");
+    REFUSED("calibrate 'osu_*.log' -n 6,12 --node-workers=3", 2, "6 workers to osu_12.log");
+    REFUSED("calibrate osu_6.log -n 6,12 --node-workers=3", 2, "-n 12");
+    calibrate("osu_6.log -n 6 --node-workers=3", "osu_6.log: 6 workers");
+    cr_expect_float_eq(predict("mpi", 2, 3, "16M").error, 0.1, 1e-9);
+    cr_expect_float_eq(predict("mpi", 7, 3, "16M").error, 0.5, 1e-9);
+    calibrate("'osu_*.log' -n 12,6 --node-workers=3", "osu_12.log: 12 workers");
+    cr_expect_float_eq(predict("mpi", 7, 3, "16M").error, 0.4, 1e-9);
+}
+
+/* The times of `count` sizes from the `from`th on are `factor` times what the others suggest. */
+static void write_table(const char *allreduce, int from, int count, double factor)
+{
+    struct text text = {0};
+    text_add(&text, "allreduce;nodes;workers;bytes;time_us\n");
+    for (int k = 0; k < 15; k++)
+        text_addf(&text, "%s;3;3;%d;%.3f\n", allreduce, 64 << k,
+                  (40 + (64 << k) * 2e-3) * (k >= from && k < from + count ? factor : 1));
+    program_write("a.csv", text_string(&text));
+    text_release(&text);
+}
+
+Test(calibrate_logs, a_fit_that_misses_its_rows_is_refused)
+{
+    write_table("nccl", 13, 2, 1e-3); /* 1.089 for 1089 */
+    REFUSED("calibrate a.csv", 2, "the fit misses 13 of 15 sizes", "thousands", "--force");
+    calibrate("a.csv --force", "left out");
+    write_table("nccl", 0, 15, 1e-5);
+    REFUSED("calibrate a.csv", 2, "cannot take only", "thousands");
+    write_table("nccl", 3, 2, 50);
+    REFUSED("calibrate a.csv", 2, "the fit misses 2 of 15 sizes");
+    program_write("a.csv", "nodes,workers,bytes,time_us\n3,3,1M,300\n3,3,2M,150\n3,3,4M,1200\n3,3,8M,600\n"
+                           "3,3,16M,4800\n3,3,32M,2400\n3,3,64M,19200\n");
+    REFUSED("calibrate a.csv", 2, "the fit misses 3 of 7 sizes", "runs are mixed");
+    write_table("nccl", 0, 1, 50); /* A single spike is left out. */
+    calibrate("a.csv", "left out");
+    write_table("ring", 0, 0, 1);
+    calibrate("a.csv", "own 15 rows: median 0 %");
+    write_table("ring", 3, 2, 50);
+    REFUSED("calibrate a.csv", 2, "misses its own rows", "--force");
+    calibrate("a.csv --force", "own 15 rows");
+    write_table("ring", 3, 4, 0.01);
+    REFUSED("calibrate --bench=a.csv", 2, "misses its own rows", "--force");
+}

@@ -1,0 +1,364 @@
+/* test_released_runs.c - run folders that the releases wrote (tests/released/RUNS.md), and files of a newer version. */
+#include <math.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "tests/cli/support_program.h"
+
+TestSuite(released_runs, .init = program_setup, .fini = program_teardown, .timeout = 600);
+
+#define FAR "recursive-halving-doubling:order=far"
+#define OVER_WORKERS "gossip:graph=[one-peer-exponential:over=workers]"
+#define TIMES " --platform=ethernet-1g --profile=p100-fp32 --json"
+
+/* Run a shell script and expect this exit code. The caller releases the outcome. */
+__attribute__((format(printf, 2, 3))) static struct outcome shell(int exit_code, const char *format, ...)
+{
+    char script[2048];
+    struct outcome outcome;
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(script, sizeof script, format, arguments);
+    va_end(arguments);
+    script_run(script, &outcome);
+    cr_assert_eq(outcome.exit_code, exit_code, "%s: exit code %d: %s", script, outcome.exit_code, outcome.err);
+    return outcome;
+}
+
+static void drop(struct outcome outcome)
+{
+    outcome_release(&outcome);
+}
+
+static json_t *output_of(struct outcome outcome)
+{
+    json_t *json = json_loads(outcome.out, 0, NULL);
+    cr_assert_not_null(json, "%s", outcome.out);
+    outcome_release(&outcome);
+    return json;
+}
+
+static void expect_error(struct outcome outcome, const char *fragment)
+{
+    expect_one_line(&outcome, fragment);
+    cr_expect(contains(outcome.err, fragment), "%s", outcome.err);
+    outcome_release(&outcome);
+}
+
+static void unpack(const char *release)
+{
+    drop(shell(0, "tar --no-same-owner -mxzf '" CHORALE_SOURCE_DIR "/tests/released/%s/runs.tar.gz'", release));
+}
+
+static struct outcome resume(int exit_code, const char *name, const char *more)
+{
+    return shell(exit_code, "ONEDNN_MAX_CPU_ISA=AVX2 \"$CHORALE\" train $(cat %s/options) --out=%s --resume --json %s",
+                 name, name, more);
+}
+
+/* Return the lines of a folder's log as an array. */
+static json_t *log_of(const char *name, const char *suffix)
+{
+    return output_of(shell(0, "echo \"[$(paste -sd, %s%s/metrics.jsonl)]\"", name, suffix));
+}
+
+static void expect_close(const json_t *ours, const json_t *theirs, const char *key, double tolerance, const char *name)
+{
+    const double expected = number_of(theirs, key);
+    cr_expect_leq(fabs(number_of(ours, key) - expected), tolerance * fabs(expected), "%s: %s is %.9g, expected %.9g",
+                  name, key, number_of(ours, key), expected);
+}
+
+struct released_run {
+    const char *name;
+    const char *spec;   /* the meaning of its --allreduce, in today's spelling */
+    bool has_residuals; /* These are stored in the processor's order of weights, so the losses need the same order. */
+};
+
+static void expect_logs_agree(const struct released_run *run, bool same_backend)
+{
+    json_t *ours = log_of(run->name, ""), *theirs = log_of(run->name, ".expected");
+    cr_assert(json_array_size(ours) == 7 && json_array_size(theirs) == 7, "%s", run->name);
+    for (size_t step = 0; step < 7; step++) {
+        const json_t *line = json_array_get(ours, step), *expected = json_array_get(theirs, step);
+        const bool exact = step < 3 || same_backend || !run->has_residuals;
+        expect_close(line, expected, "loss", exact ? 1e-4 : 0.2, run->name);
+        expect_close(line, expected, "lr", 1e-9, run->name);
+        expect_close(line, expected, "images", 0, run->name);
+        if (json_object_get(expected, "bytes_sent") != NULL)
+            expect_close(line, expected, "bytes_sent", 0, run->name);
+    }
+    json_decref(ours);
+    json_decref(theirs);
+}
+
+/* The second resume starts from a checkpoint of this version, which must still know the run's release. */
+static void expect_resumes(const struct released_run *run, int data_rules)
+{
+    drop(resume(0, run->name, "--steps=5"));
+    json_t *ours = output_of(resume(0, run->name, "--steps=7"));
+    json_t *theirs = output_of(shell(0, "cat %s.expected/summary.json", run->name));
+    cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
+    cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
+    cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
+    cr_expect_str_eq(string_of(ours, "pointwise"), data_rules < 3 ? "onednn" : "auto");
+    cr_expect_eq(integer_of(ours, "resumed_at"), 5);
+    cr_expect_str_eq(string_of(ours, "overlap"), string_of(theirs, "overlap"));
+    expect_close(ours, theirs, "bucket_bytes", 0, run->name);
+    expect_close(ours, theirs, "loss_first", 1e-9, run->name);
+    expect_close(ours, theirs, "steps_timed", 0, run->name);
+    expect_close(ours, theirs, "quantiles_of_steps", 0, run->name);
+    expect_logs_agree(run, json_equal(json_object_get(json_object_get(ours, "versions"), "backend"),
+                                      json_object_get(json_object_get(theirs, "versions"), "backend")));
+    json_decref(ours);
+    json_decref(theirs);
+}
+
+Test(released_runs, runs_of_e98d41f_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"last-keep", "ring", false},
+                                               {"double-buffered", "double-buffered", false},
+                                               {"gossip-nodes", OVER_WORKERS, false},
+                                               {"gossip-int8", OVER_WORKERS, true},
+                                               {"gossip-alone", OVER_WORKERS, false},
+                                               {"top-k", "one-shot", true},
+                                               {"rhd", FAR, false}};
+    unpack("e98d41f");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 1);
+    /* Each step of this gossip sends one model, and the release's log has no running total. */
+    json_t *summary = output_of(shell(0, "cat gossip-nodes/summary.json"));
+    cr_expect_eq(integer_of(summary, "bytes_sent_per_step"), 4 * integer_of(summary, "parameters"));
+    cr_expect_eq(integer_of(summary, "bytes_sent"), 4 * integer_of(summary, "parameters") * 7);
+    json_decref(summary);
+}
+
+Test(released_runs, runs_of_81d4c50_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {
+        {"rhd", FAR, false}, {"diloco", "diloco:inner=[" FAR "],period=2", false}, {"sgp", "sgp", true}};
+    unpack("81d4c50");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 2);
+}
+
+Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"auto", "auto:release=0.3.0", false}};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 3);
+}
+
+/* The run has two nodes, which this platform puts into two sites. */
+Test(released_runs, their_runs_ignore_sites)
+{
+    unpack("0.3.0");
+    drop(shell(0, "cp -r auto simulated"));
+    json_t *simulated = output_of(resume(0, "simulated", "--steps=4 --platform=aws-regions --profile=p100-fp32"));
+    cr_expect_null(json_string_value(json_object_get(simulated, "sites")));
+    json_decref(simulated);
+    cr_assert_eq(setenv("CHORALE_PLATFORM", "aws-regions", 1), 0);
+    expect_resumes(&(struct released_run){"auto", "auto:release=0.3.0", false}, 3);
+}
+
+/* Expect every value of `stored` in `ours`, which may have more fields. The simulator's own effort may differ. */
+static void expect_holds(const json_t *ours, json_t *stored, const char *name)
+{
+    const char *key;
+    json_t *inner;
+    if (json_is_object(stored)) {
+        json_object_foreach(stored, key, inner)
+        {
+            if (strcmp(key, "wall_s") != 0 && strcmp(key, "engine") != 0 && strcmp(key, "events") != 0)
+                expect_holds(json_object_get(ours, key), inner, key);
+        }
+    } else if (json_is_array(stored)) {
+        cr_expect_eq(json_array_size(ours), json_array_size(stored), "%s", name);
+        for (size_t i = 0; i < json_array_size(stored); i++)
+            expect_holds(json_array_get(ours, i), json_array_get(stored, i), name);
+    } else if (json_is_real(stored)) {
+        const double found = json_number_value(ours), expected = json_real_value(stored);
+        cr_expect(json_is_number(ours) && fabs(found - expected) <= 1e-9 * fabs(expected),
+                  "%s is %.12g, expected %.12g", name, found, expected);
+    } else {
+        cr_expect(json_equal(ours, stored), "%s differs", name);
+    }
+}
+
+static void expect_output_holds(struct outcome ours, struct outcome stored, const char *name)
+{
+    json_t *found = output_of(ours), *expected = output_of(stored);
+    expect_holds(found, expected, name);
+    json_decref(found);
+    json_decref(expected);
+}
+
+/* The output of --add-times has the whole summary and the whole platform. */
+Test(released_runs, a_summary_a_fitted_platform_and_a_profile_of_0_3_0_give_its_times)
+{
+    static const char *const names[] = {"allreduce", "train", "added"};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof names / sizeof *names; k++)
+        expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", names[k]), shell(0, "cat %s.json", names[k]),
+                            names[k]);
+}
+
+/* The header is the JSON after the first line, which has 62 bytes and states its length. */
+Test(released_runs, headers_of_0_3_0_are_read_whole)
+{
+    static const char *const files[] = {"rhd/checkpoint-000000003", "sgp/checkpoint-000000003", "diloco/final-model"};
+    unpack("0.3.0");
+    for (size_t k = 0; k < sizeof files / sizeof *files; k++)
+        expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", files[k]),
+                            shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", files[k], files[k]),
+                            files[k]);
+}
+
+Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_compared)
+{
+    unpack("81d4c50");
+    expect_error(resume(2, "rhd", "--steps=4 --allreduce=rhd:order=near"), "was made with --allreduce=" FAR);
+    /* Another version of oneDNN adds a note. */
+    expect_error(resume(0, "rhd", "--steps=4 2>err; code=$?; grep -v 'rounding may differ' err >&2; exit $code"),
+                 "continues unchanged with --allreduce=" FAR);
+    struct outcome outcome = resume(0, "rhd", "--steps=5 --allreduce=rhd:order=far --last=drop");
+    cr_expect_not(contains(outcome.err, "earlier release"), "%s", outcome.err);
+    outcome_release(&outcome);
+    /* A run of this version has no former meaning. */
+    drop(shell(0, "\"$CHORALE\" train $(cat rhd/options) --allreduce=rhd:order=far --steps=1 --out=new && "
+                  "cp rhd/options new"));
+    expect_error(resume(2, "new", "--steps=2"), "was made with --allreduce=" FAR);
+}
+
+Test(released_runs, files_are_inspected_as_stored)
+{
+    unpack("e98d41f");
+    json_t *header = output_of(shell(0, "\"$CHORALE\" data inspect double-buffered/checkpoint-000000003"));
+    cr_expect(json_is_true(json_object_get(header, "in_flight")));
+    json_decref(header);
+    unpack("81d4c50");
+    header = output_of(shell(0, "\"$CHORALE\" data inspect diloco/final-model"));
+    cr_expect_eq(integer_of(header, "step"), 3);
+    json_decref(header);
+}
+
+/* The oracle is a copy of the folder whose summary has today's version and the explicit spec. */
+static void expect_times_of(const char *name, const char *spec)
+{
+    char path[256];
+    json_t *summary = output_of(shell(0, "cp -r %s today && cat today/summary.json", name));
+    cr_assert_eq(json_object_set_new(summary, "allreduce", json_string(spec)), 0);
+    cr_assert_eq(json_object_set_new(summary, "accumulate", json_integer(1)), 0);
+    cr_assert_eq(json_object_set_new(summary, "summary_version", json_integer(4)), 0);
+    cr_assert_eq(json_dump_file(summary, "today/summary.json", 0), 0);
+    (void)snprintf(path, sizeof path, "\"$CHORALE\" train --nodes=%s --add-times=", string_of(summary, "nodes"));
+    json_t *expected = output_of(shell(0, "%stoday" TIMES " && rm -r today", path));
+    json_t *ours = output_of(shell(0, "%s%s" TIMES, path, name));
+    cr_expect_gt(json_object_size(json_object_get(ours, "simulated_s")), 0);
+    cr_expect(json_equal(json_object_get(ours, "simulated_s"), json_object_get(expected, "simulated_s")), "%s", name);
+    cr_expect_null(json_object_get(ours, "summary_version"), "the stored settings keep their spelling and version");
+    json_decref(summary);
+    json_decref(expected);
+    json_decref(ours);
+}
+
+Test(released_runs, added_times_have_the_former_meaning)
+{
+    unpack("e98d41f");
+    expect_times_of("gossip-nodes", OVER_WORKERS);
+    expect_times_of("last-keep.expected", "ring");
+    struct outcome outcome = resume(0, "gossip-nodes", "--steps=4");
+    cr_expect_not(contains(outcome.err, "metrics.jsonl"), "%s", outcome.err);
+    outcome_release(&outcome);
+    unpack("81d4c50");
+    drop(shell(0, "sed -i 's/\"nodes\": \"1x4\"/\"nodes\": \"2x2\"/' rhd/summary.json")); /* Here the order matters. */
+    expect_times_of("rhd", FAR);
+}
+
+static void expect_meetings_repeat(const char *release)
+{
+    unpack(release);
+    json_t *theirs = output_of(shell(0, "cat meetings/summary.json"));
+    json_t *ours =
+        output_of(shell(0, "printf %%s \"$(cat meetings/meetings.txt)\" >no-newline.txt && \"$CHORALE\" train "
+                           "$(cat meetings/options) --steps=7 --meetings=no-newline.txt --out=new --json"));
+    expect_close(ours, theirs, "loss_last", 1e-2, "meetings");
+    expect_close(ours, theirs, "bytes_sent", 0, "meetings");
+    json_decref(ours);
+    json_decref(theirs);
+    expect_error(shell(2,
+                       "sed -i 1s/meetings-1/meetings-2/ no-newline.txt && \"$CHORALE\" train $(cat meetings/options) "
+                       "--steps=7 --meetings=no-newline.txt --out=newer"),
+                 "no-newline.txt: the list was written by a newer chorale");
+}
+
+Test(released_runs, a_list_of_meetings_repeats_its_run)
+{
+    expect_meetings_repeat("81d4c50");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.3.0");
+}
+
+Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)
+{
+    static const char *const files[] = {"checkpoint-000000009", "checkpoint-000000001.worker-0", "final-model"};
+    static const char *const ways[] = {"--out=rhd --resume", "--resume=rhd/checkpoint-000000003",
+                                       "--out=other --resume=rhd", "--out=rhd"};
+    unpack("81d4c50");
+    for (size_t k = 0; k < sizeof ways / sizeof *ways; k++) {
+        char message[128];
+        const char *file = files[k % 3];
+        (void)snprintf(message, sizeof message, "rhd/%s: written by a newer chorale (version 10,", file);
+        drop(shell(0, "echo 'chorale checkpoint 10 of another layout' >rhd/%s && cksum rhd/* >sums", file));
+        expect_error(shell(2, "\"$CHORALE\" train $(cat rhd/options) --steps=9 %s", ways[k]), message);
+        drop(shell(0, "cksum rhd/* | cmp - sums && rm rhd/%s", file));
+    }
+    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 5,/' rhd/summary.json && cksum rhd/* >sums"));
+    expect_error(shell(2, "\"$CHORALE\" train --add-times=rhd" TIMES), "rhd/summary.json: written by a newer chorale");
+    drop(shell(0, "cksum rhd/* | cmp - sums"));
+}
+
+/* ---- options and fields of e98d41f ---- */
+
+/* With --bn=sync, three workers equal one worker with their global batch. The last batch leaves one worker empty. */
+Test(released_runs, a_kept_last_batch_weighs_all_images_equally)
+{
+    static const char options[] = "\"$CHORALE\" train --model=cnn --data=data --image-size=16 --threads=1 --eval=never "
+                                  "--lr=0.01 --lr-batch=0 --lr-schedule=constant --last=keep --steps=7 --json";
+    unpack("e98d41f");
+    drop(shell(0, "%s -n 1 --batch=12 --out=one", options));
+    json_t *summary = output_of(shell(0, "%s -n 3 --batch=4 --bn=sync --loaders=2 --out=three", options));
+    cr_expect_str_eq(string_of(json_object_get(summary, "data"), "last"), "keep");
+    json_t *one = log_of("one", ""), *three = log_of("three", "");
+    for (size_t step = 0; step < 7; step++) {
+        cr_expect_eq(integer_of(json_array_get(three, step), "images"), step == 4 ? 2 : 12);
+        expect_close(json_array_get(three, step), json_array_get(one, step), "loss", 1e-3, "three workers");
+    }
+    json_t *real = output_of(shell(0, "%s -n 3 --batch=2 --accumulate=2 --shard=fixed --out=real", options));
+    json_t *simulated =
+        output_of(shell(0, "%s -n 3 --batch=2 --accumulate=2 --shard=fixed --out=simulated" TIMES, options));
+    cr_expect(json_equal(json_object_get(real, "parameter_hash"), json_object_get(simulated, "parameter_hash")));
+    json_decref(summary);
+    json_decref(one);
+    json_decref(three);
+    json_decref(real);
+    json_decref(simulated);
+}
+
+Test(released_runs, options_of_the_engine_cache_are_accepted_with_a_note)
+{
+    struct outcome outcome =
+        shell(0, "\"$CHORALE\" train -n 2 --model=cnn --data=synthetic --image-size=8 --batch=2 "
+                 "--threads=1 --steps=1 --eval=never --engines=cache --convolutions=legacy --json");
+    expect_one_line(&outcome, "--engines");
+    cr_expect(contains(outcome.err, "have no effect"), "%s", outcome.err);
+    json_t *summary = output_of(outcome);
+    cr_expect(json_is_null(json_object_get(summary, "bytes_moved_per_step")));
+    cr_expect_str_eq(string_of(json_object_get(summary, "data"), "last"), "drop");
+    json_decref(summary);
+}

@@ -1,0 +1,65 @@
+#!/usr/bin/env python3
+"""Checks on the fake device that the sweep's untimed steps on GPUs hold every capture of a CUDA graph.
+
+    tests/sweep/graph_captures.py BUILD
+
+A capture in a timed step would slow some algorithms and not others. Graphs are keyed by the addresses of the parameters
+and the gradient, so a method that rotates its vectors captures later.
+"""
+
+import os
+import pathlib
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+import unittest
+
+import options
+
+BUILD = pathlib.Path(sys.argv[1]).resolve()
+SWEEP = "sweep --dry-run --device=cuda --modes=measured --model=cnn --image-size=8 --batch=2 --data=synthetic"
+
+
+class Captures(unittest.TestCase):
+    def chorale(self, words):
+        environment = {**os.environ, "CHORALE_MODULES": str(BUILD / "fake"), "CHORALE_FAKE": "idle report-captures gpus=9",
+                       "CHORALE_CUDA_IPC": "0"}
+        done = subprocess.run([BUILD / "chorale", *words], env=environment, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done
+
+    def check(self, spec, workers):
+        """Run the sweep's own command for an algorithm, and return the step of its last capture.
+
+        The command is the one for 2 workers, because the sweep refuses many more workers than cores. It never skips
+        fewer steps for more workers."""
+        with tempfile.TemporaryDirectory(prefix="chorale-captures-") as folder:
+            plan = self.chorale([*SWEEP.split(), "--gpus=2", f"--allreduce={spec}", f"--results={folder}"]).stdout
+            (command,) = re.findall(r" (train --.*) -n 2$", plan, re.MULTILINE)
+            words = shlex.split(command)
+            report = self.chorale([*words, "-n", str(workers), "--deterministic"]).stderr
+        given = dict(word[2:].split("=", 1) for word in words if "=" in word)
+        steps = [int(step) for step in re.findall(rf"last graph capture was in step (\d+) of {given['steps']}\n", report)]
+        self.assertEqual(len(steps), workers, report)
+        self.assertLess(max(steps), int(given["timing-skip"]))
+        return max(steps)
+
+    def test_the_default_algorithms(self):
+        for spec in options.SPECS.split():
+            with self.subTest(spec):
+                self.check(spec, 2)
+
+    def test_gossip_with_more_distinct_steps(self):
+        self.check("gossip", 9)
+
+    def test_diloco_which_reads_one_vector_once_per_round(self):
+        self.assertEqual(self.check("diloco", 3), 3 * 30)  # A graph is captured at its third run.
+
+
+if __name__ == "__main__":
+    if not (BUILD / "fake/chorale-device-cuda.so").exists():
+        print("skipped: the fake device needs the CUDA toolkit")
+        sys.exit(77)
+    unittest.main(argv=sys.argv[:1])
