@@ -13,8 +13,10 @@ import re
 import subprocess
 import sys
 
-from chorale.lab import pages, recorded
-from chorale.lab.tables import markdown
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "python"))
+
+from chorale.lab import pages, recorded  # noqa: E402
+from chorale.lab.tables import markdown  # noqa: E402
 
 WORKERS = 16
 BYTES = 1 << 20

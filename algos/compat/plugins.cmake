@@ -3,8 +3,10 @@
 # chorale_adapt_plugins(TARGET) looks at each source of TARGET in the folders of plug-ins:
 # - A graph or wire format that includes its old header is compiled inside an adapter.
 # - A file that uses a changed name, and does not compile as it is, gets the headers in shadow/.
+# The headers that only such files include are in include/.
 function(chorale_adapt_plugins target)
     set(compat ${CMAKE_CURRENT_FUNCTION_LIST_DIR})
+    target_include_directories(${target} PRIVATE ${compat}/include)
     file(STRINGS ${compat}/hide_names.h taken REGEX "^#undef [a-z]")
     list(TRANSFORM taken REPLACE "#undef " "")
     list(JOIN taken "|" taken)
@@ -35,7 +37,8 @@ function(chorale_adapt_plugins target)
         endif()
         if(old_names)
             execute_process(COMMAND ${CMAKE_C_COMPILER} -std=c11 -D_POSIX_C_SOURCE=200809L -I${PROJECT_SOURCE_DIR} -fsyntax-only
-                                    -Werror=implicit-function-declaration -Werror=incompatible-pointer-types ${path}
+                                    -I${compat}/include -Werror=implicit-function-declaration
+                                    -Werror=incompatible-pointer-types ${path}
                             RESULT_VARIABLE failed OUTPUT_QUIET ERROR_QUIET)
             if(failed)
                 message(STATUS "${path}: compiled with the headers of the first release")

@@ -222,7 +222,7 @@ shows "an old algorithm" '9 of 9' "$chorale" verify --allreduce=old-swing -n 1..
 shows "an old graph" '9 of 9' "$chorale" verify --allreduce=gossip:graph=old-one-peer-exponential -n 1..9
 shows "an old wire format" 'values : 0 OK' "$chorale" bench --allreduce=one-shot --wire=old-top-k -n 3 --sizes=4K --iters=2 --check
 for old in '#include "algos/strategy.h"\nconst struct strategy strategy_mine;' '#include "algos/strategies/inner.h"'; do
-    shows "an old strategy" 'error.*docs/compatibility.md' fails "${CC:-cc}" -I. -fsyntax-only -x c - < <(printf '%b\n' "$old")
+    shows "an old strategy" 'error.*docs/compatibility.md' fails "${CC:-cc}" -I. -Ialgos/compat/include -fsyntax-only -x c - < <(printf '%b\n' "$old")
 done
 
 # Every worker detects the error, but none may abort the job before rank 0 has printed the table.

@@ -1,0 +1,1 @@
+../../asynchronous.py

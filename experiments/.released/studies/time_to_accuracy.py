@@ -1,0 +1,1 @@
+../../time_to_accuracy.py

@@ -1,1 +1,0 @@
-../methods.py
