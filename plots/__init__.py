@@ -1,1 +1,1 @@
-"""Reads results and draws them. Importing a module needs neither libchorale nor matplotlib."""
+"""Draws figures and reports. Importing a module needs neither libchorale nor matplotlib."""

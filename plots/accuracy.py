@@ -12,7 +12,7 @@ import os
 import sys
 from typing import NamedTuple
 
-from chorale.plots import runs
+from chorale.results import runs
 from chorale.plots.canvas import MARGIN, PAGE_INCHES, Page, curve_style, import_pyplot, keep_literal, save
 from chorale.plots.training_figure import Curve, draw_tile
 

@@ -7,9 +7,10 @@ import json
 import math
 from typing import Any, NamedTuple, Sequence
 
-from chorale.plots import canvas, runs, spreadsheet
+from chorale.plots import canvas
+from chorale.results import runs, spreadsheet
 from chorale.plots.canvas import MARGIN, SMALL, Page
-from chorale.plots.networks import plural
+from chorale.results.networks import plural
 
 REQUIRED = ("allreduce", "workers", "bytes", "time_us")
 SETTINGS = ("mode", "platform", "transport", "device", "dtype", "op", "wire", "inject", "memory", "input", "calls")

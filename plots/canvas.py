@@ -20,7 +20,7 @@ import warnings
 from typing import Any, Callable, Sequence
 
 from chorale._places import EXPERIMENTS
-from chorale.plots import runs
+from chorale.results import runs
 
 INK, QUIET, GRID = "#22272e", "#5c6570", "#e4e7eb"
 FONT = "DejaVu Sans"

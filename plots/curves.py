@@ -8,9 +8,10 @@ import re
 import shlex
 from typing import Any, NamedTuple, Sequence
 
-from chorale.plots import canvas, spreadsheet
+from chorale.plots import canvas
+from chorale.results import spreadsheet
 from chorale.plots.canvas import MARGIN, Page
-from chorale.plots.spreadsheet import Unreadable
+from chorale.results.spreadsheet import Unreadable
 
 # A study's curves.csv has these columns. The first five are also those of chorale.simulate.
 COLUMNS = ("method", "platform", "step", "simulated_s", "bytes_per_worker", "value", "quantity", "seed", "panel", "status",

@@ -14,9 +14,10 @@ import os
 import sys
 from typing import Any, NamedTuple
 
-from chorale.plots import canvas, networks, published, runs, step_bars
+from chorale.plots import canvas, published, step_bars
+from chorale.results import networks, runs
 from chorale.plots.canvas import COLUMN_INCHES, INK, MARGIN, PAGE_INCHES, QUIET, SMALL, Page, Tile, import_pyplot, save
-from chorale.plots.networks import Cell, Network, Row
+from chorale.results.networks import Cell, Network, Row
 from chorale.plots.step_bars import Bar
 
 CURVES_FROM = 3  # A network with this many worker counts gets curves.

@@ -9,7 +9,8 @@ import sys
 from typing import Any
 
 from chorale.lab.options import FILE, Command, Option, Values, choice
-from chorale.plots import bench_figure, canvas, curves, efficiency, networks, report, runs, spreadsheet, training_figure
+from chorale.plots import bench_figure, canvas, curves, efficiency, report, training_figure
+from chorale.results import networks, runs, spreadsheet
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
 Draws results as one figure. All files must be of one kind:

@@ -15,8 +15,8 @@ import subprocess
 
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab.tables import from_csv
-from chorale.plots import runs
-from chorale.plots.networks import Network
+from chorale.results import runs
+from chorale.results.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
 PLATFORM, PROFILE, MODEL = "fdr-4gpu", "titanx-fp32", "resnet50"

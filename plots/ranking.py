@@ -13,8 +13,8 @@ import sys
 import textwrap
 from typing import NamedTuple
 
-from chorale.plots import networks, runs
-from chorale.plots.networks import Cell, Network, Place
+from chorale.results import networks, runs
+from chorale.results.networks import Cell, Network, Place
 
 WIDTH = 100  # characters
 LISTED_COUNTS = 2  # A network with more worker counts gets one table with a column for each.

@@ -14,8 +14,9 @@ import sys
 from html import escape
 from typing import Callable, Iterable, NamedTuple
 
-from chorale.plots import networks, ranking, runs
-from chorale.plots.networks import Cell, Network, Row
+from chorale.results import networks, runs
+from chorale.plots import ranking
+from chorale.results.networks import Cell, Network, Row
 
 HERE = pathlib.Path(__file__).resolve().parent
 VIEWS = {"overview": "overview", "times": "step times", "machine": "machine and loss"}

@@ -6,7 +6,7 @@ import functools
 import math
 from typing import Any, Sequence
 
-from chorale._curves import LIMITS, Curve, logged_names, quantity
+from chorale.results._curves import LIMITS, Curve, logged_names, quantity
 from chorale.plots import canvas
 from chorale.plots.canvas import MARGIN, PAGE_INCHES, Page
 

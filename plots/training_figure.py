@@ -8,9 +8,10 @@ import math
 import os
 from typing import Any, NamedTuple
 
-from chorale.plots import canvas, runs, step_bars
+from chorale.plots import canvas, step_bars
+from chorale.results import runs
 from chorale.plots.canvas import MARGIN, Page, Tile
-from chorale.plots.networks import plural
+from chorale.results.networks import plural
 from chorale.plots.step_bars import Bar
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.

@@ -24,7 +24,7 @@ add_custom_target(tsan_tests)
 
 # A Python test runs in an interpreter that has `python_modules`, which is chosen when the test starts.
 set(python_modules "numpy matplotlib")
-set(python_path PYTHONPATH=${CMAKE_SOURCE_DIR}/python:${CMAKE_SOURCE_DIR}/experiments/sweep)
+set(python_path PYTHONPATH=${CMAKE_SOURCE_DIR}/python:${CMAKE_SOURCE_DIR})
 
 # register_test(NAME COMMAND...) adds one test with the seconds and labels of its row in seconds.txt.
 function(register_test name program)

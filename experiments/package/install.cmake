@@ -44,7 +44,7 @@ foreach(link ${earlier_names})
         install(FILES ${CMAKE_CURRENT_BINARY_DIR}/studies/${earlier_name} DESTINATION ${data}/studies)
     endif()
 endforeach()
-foreach(folder . convex plots studies sweep)
+foreach(folder . convex plots studies)
     install(FILES chorale.py DESTINATION ${data}/${folder})
 endforeach()
 
@@ -68,11 +68,11 @@ foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
     endif()
 endforeach()
 
-# In the checkout, chorale.lab and chorale.plots are links. An installation gets the folders themselves.
+# In the checkout, chorale.plots is a link. An installation gets the folder itself.
 function(install_python_package folder)
     install(DIRECTORY ${CMAKE_SOURCE_DIR}/python/ DESTINATION ${folder}
-            REGEX "/(__pycache__|README.md|chorale/lab|chorale/plots)$" EXCLUDE)
-    install(DIRECTORY lab ${CMAKE_SOURCE_DIR}/plots DESTINATION ${folder}/chorale
+            REGEX "/(__pycache__|README.md|chorale/plots)$" EXCLUDE)
+    install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${folder}/chorale
             REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 endfunction()
 

@@ -7,6 +7,7 @@ import math
 import os
 import platform
 import re
+import runpy
 import shlex
 import shutil
 import signal
@@ -16,24 +17,28 @@ import tempfile
 import time
 import types
 
-import cells
-import dry_run
-import forms
-import login
-import options as options_of
-import origin
-import preflight
-from batch import Job, store
-from cells import Cell, Settings
+if not __package__:  # `python3 experiments/sweep` runs this file outside its package.
+    sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
+    runpy.run_module("sweep", run_name="__main__", alter_sys=True)
+
+from . import cells
+from . import dry_run
+from . import forms
+from . import login
+from . import options as options_of
+from . import origin
+from . import preflight
+from .batch import Job, store
+from .cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
 from chorale.lab.machine import CORES
-from chorale.plots import released
-from cluster import UNKNOWN, Cluster, reach_nodes
-from launchers import Refusal
-from options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, ROOT
-from rows import Held, Rows, read
-from running import Failure, Interrupted, log
+from chorale.results import released
+from .cluster import UNKNOWN, Cluster, reach_nodes
+from .launchers import Refusal
+from .options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, ROOT
+from .rows import Held, Rows, read
+from .running import Failure, Interrupted, log
 
 # For the time-left estimate: seconds per unit of Clock.weight_of(), assumed until a mode's first run has finished.
 FIRST_GUESS_S = {"measured": 15.0, "emulated": 1.5, "replayed": 1.5, "simulated": 0.05}

@@ -23,10 +23,10 @@ import sys
 from dataclasses import asdict, dataclass, field
 from typing import Any, Mapping, Sequence
 
-import rows
-from chorale.plots import released
-from chorale.plots.runs import json_object
-from launchers import GPU_OPTIONS, Refusal, ask, gist, plural, require
+from . import rows
+from chorale.results import released
+from chorale.results.runs import json_object
+from .launchers import GPU_OPTIONS, Refusal, ask, gist, plural, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))
 CHECK_SLURM = "check that Slurm works on this host, and run the same command again"

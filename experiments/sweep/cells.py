@@ -13,19 +13,19 @@ import socket
 import sys
 from dataclasses import dataclass, replace
 
-import dataset
-import forms
-import interval
-import origin
-import turns
-import twins
+from . import dataset
+from . import forms
+from . import interval
+from . import origin
+from . import turns
+from . import twins
 from chorale.lab import emulated, machine, stats
-from chorale.plots import released
-from chorale.plots.runs import stored_text
-from options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS
-from origin import stem
-from rows import COLUMNS
-from running import Failure, Local, output_of, result_of
+from chorale.results import released
+from chorale.results.runs import stored_text
+from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS
+from .origin import stem
+from .rows import COLUMNS
+from .running import Failure, Local, output_of, result_of
 
 BASELINE_SPEC = "none"
 SIMULATED_PIPELINE = {"segment": 262144, "window": 4}  # the defaults of chorale sim

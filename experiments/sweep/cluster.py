@@ -16,10 +16,10 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Iterable, Mapping
 
-import hostfile
-import launchers
-from launchers import Launcher, Refusal, plural
-from running import PATIENCE_S, WRONG_USAGE, Failure, follow_parent, log, run_program
+from . import hostfile
+from . import launchers
+from .launchers import Launcher, Refusal, plural
+from .running import PATIENCE_S, WRONG_USAGE, Failure, follow_parent, log, run_program
 
 PROBE_S = 180  # time limit for starting one short process per worker
 VISIBLE_S = 70  # NFS caches a folder's entries for up to 60 s.

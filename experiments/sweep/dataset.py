@@ -17,11 +17,11 @@ import re
 import zlib
 from typing import Any, Mapping, Sequence
 
-from batch import store
-from chorale.plots.runs import json_object
-from cluster import UNKNOWN
-from origin import GENERATED, read, stem
-from running import log
+from .batch import store
+from chorale.results.runs import json_object
+from .cluster import UNKNOWN
+from .origin import GENERATED, read, stem
+from .running import log
 
 CACHE = re.compile(r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE)  # nn/data/formats/tar_cache.h
 IMAGE = re.compile(r"\.(jpe?g|png|webp|xml)$", re.IGNORECASE)  # An XML file holds the label of one image.

@@ -7,13 +7,13 @@ import os
 import shlex
 from typing import Any, Sequence
 
-import cells
-import login
-import preflight
-from batch import Batch
-from cluster import UNKNOWN
-from launchers import Refusal, plural
-from running import Failure, log
+from . import cells
+from . import login
+from . import preflight
+from .batch import Batch
+from .cluster import UNKNOWN
+from .launchers import Refusal, plural
+from .running import Failure, log
 
 # Assumptions for the estimate. The rate is replaced by the baseline's once the table has it.
 START_S = 15.0  # launching a run, loading the data, tuning the kernels

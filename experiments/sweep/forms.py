@@ -7,8 +7,8 @@ import re
 from typing import Any, Sequence
 
 from chorale.lab import schedules
-from chorale.plots import released
-from running import WRONG_USAGE, Failure, output_of
+from chorale.results import released
+from .running import WRONG_USAGE, Failure, output_of
 
 NAMED_SCHEDULE = re.compile(r"\b(inner)\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import re
 
-from launchers import Refusal
+from .launchers import Refusal
 
 MOST_BYTES = 1 << 22
 MOST_HOSTS = 1 << 16

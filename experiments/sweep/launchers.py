@@ -13,7 +13,7 @@ import shutil
 import subprocess
 from typing import Mapping, Sequence
 
-from running import log
+from .running import log
 
 ANSWER_S = 120  # time limit for a query to the scheduler
 FIELDS = ("{workers}", "{nodes}", "{gpus_per_node}")

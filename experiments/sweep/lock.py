@@ -11,7 +11,7 @@ import fcntl
 import os
 import socket
 
-from launchers import Refusal, ask
+from .launchers import Refusal, ask
 
 
 class Held(Exception):

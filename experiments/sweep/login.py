@@ -7,13 +7,13 @@ import os
 import time
 from typing import Any, Sequence
 
-import preflight
-from batch import Batch, Job
-from chorale.plots import released
-from cluster import reach_nodes
-from launchers import Refusal, plural
-from lock import job_runs
-from running import Interrupted, log
+from . import preflight
+from .batch import Batch, Job
+from chorale.results import released
+from .cluster import reach_nodes
+from .launchers import Refusal, plural
+from .lock import job_runs
+from .running import Interrupted, log
 
 POLL_S = (1.0, 30.0)  # shortest and longest pause between two questions to Slurm
 

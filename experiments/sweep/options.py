@@ -5,7 +5,7 @@ import re
 import shlex
 import sys
 
-import launchers
+from . import launchers
 from chorale import _places
 from chorale.lab.options import FILE, FLAG, Command, Option, choice, plain, whole
 

@@ -10,7 +10,7 @@ import zlib
 
 from chorale._places import PROGRAM
 from chorale.lab.options import names_table, plain
-from options import ROOT
+from .options import ROOT
 
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h

@@ -10,8 +10,8 @@ import glob
 import os
 from typing import Any, Sequence
 
-from launchers import Refusal, plural
-from running import Failure, output_of
+from .launchers import Refusal, plural
+from .running import Failure, output_of
 
 MODULES = {
     "cuda": ("device-cuda", "load CUDA and cuDNN, and run experiments/setup.sh --cuda (see docs/gpu.md)"),

@@ -4,8 +4,8 @@ import itertools
 import os
 import sys
 
-from chorale.plots import runs, spreadsheet
-from lock import Held, Lock
+from chorale.results import runs, spreadsheet
+from .lock import Held, Lock
 
 COLUMNS = runs.COLUMNS
 

@@ -6,7 +6,7 @@ import resource
 import time
 from dataclasses import dataclass
 
-import interval
+from . import interval
 
 WIDE = 0.10  # largest accepted half-width of the 95 % interval, relative to the efficiency
 LACKED = 0.10  # largest accepted fraction of time that a worker waits for a core

@@ -9,7 +9,7 @@ import collections
 import os
 import tempfile
 
-from running import output_of
+from .running import output_of
 
 MOST_WORKERS = 16  # Twins are rare beyond this, and schedules get long.
 SIZES = (4 * 720720, 4 * 720720 * 32)  # bytes that 1 to 16 workers divide evenly; some schedules depend on the size

@@ -13,7 +13,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import chorale
-from . import _exit, _library
+from ._bindings import _exit, _library
 
 DEADLINE = 60
 

@@ -7,7 +7,8 @@ from typing import Any, Callable, Iterator, Optional
 
 import numpy
 
-from . import Error, _turns
+from . import Error
+from ._bindings import _turns
 
 __all__ = ["iterates"]
 

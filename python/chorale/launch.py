@@ -9,7 +9,8 @@ import os
 import sys
 from typing import Optional, Sequence
 
-from . import Error, _command
+from . import Error
+from ._training import _command
 
 
 def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
@@ -33,7 +34,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         options = _parse(argv)
         _command.check_script(options, "method wire meetings replica shared-model carrier")
         _command.require("torch")
-        from . import _job, _plugin, _takeover
+        from ._training import _job, _plugin, _takeover
         _job.settings = _job.Settings(_job.absolute(options.method), options.wire, options.seed, options.steps,
                                       options.meetings and os.path.abspath(options.meetings),
                                       replica=options.replica, shared_model=options.shared_model, carrier=options.carrier)

@@ -23,10 +23,15 @@ import time
 from pathlib import Path
 from typing import Any, Dict, List, NamedTuple, Optional, Sequence, Set, Union
 
-from . import Error, _command, _curves, _jobs, _profile, _turns
-from .plots import canvas, runs, simulate_figure
-from ._record import WARM_STEPS
-from ._run import Run, Timing
+from . import Error
+from ._training import _command
+from .results import _curves
+from ._simulate import _jobs, _profile
+from ._bindings import _turns
+from .plots import canvas, simulate_figure
+from .results import runs
+from .results._record import WARM_STEPS
+from ._simulate._run import Run, Timing
 
 _UNITS = {"": 1, "m": 1e3, "milli": 1e3, "u": 1e6, "\u03bc": 1e6, "micro": 1e6, "n": 1e9, "nano": 1e9, "min": 1 / 60}
 _SIZES = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
@@ -145,7 +150,8 @@ def _plan(options: argparse.Namespace) -> List[_Task]:
 
 
 def _work(settings: Any, options: argparse.Namespace, purpose: str, folder: str, *place: Any) -> None:
-    from . import _record, _worker
+    from .results import _record
+    from ._simulate import _worker
     settings.folder, _record.Record.times_gradients = folder, bool(options.profile_out)
     _worker.main(settings, options.command, options.module, purpose, *place)
 
@@ -191,7 +197,7 @@ class _Study:
         self.starts: Set[int] = set()
 
     def _job(self, task: _Task, purpose: str = "training") -> _jobs.Job:
-        from . import _job
+        from ._training import _job
         options, platform = self.options, task.platforms[0]
         with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
             settings = _job.Settings(_job.absolute(task.method), options.wire, options.seed, options.steps,
@@ -274,7 +280,7 @@ class _Study:
 
     def _release(self, queue: _jobs.Queue) -> None:
         """Queue the tasks that can start. If none can, a trial without exchanges measures the script."""
-        from . import _job
+        from ._training import _job
         ready = [task for task in self.tasks if not task.asynchronous or (self.timing.pass_seconds and self.length)]
         if not self.timing.pass_seconds:  # Only synchronous DDP shows its buckets. The options' order must not matter.
             ready = sorted(ready, key=lambda task: (not _job.allreduce_of(task.method), task.method))[:1]
@@ -348,7 +354,8 @@ def _simulate(options: argparse.Namespace) -> int:
     if options.figure:
         _command.require("matplotlib")
     threads = _command.require("torch").get_num_threads()
-    from . import _job, _plugin, _worker
+    from ._training import _job, _plugin
+    from ._simulate import _worker
     for method in filter(_job.python_file, options.methods):
         _plugin.read(_job.absolute(method))
     _worker.prepare()

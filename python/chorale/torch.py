@@ -14,10 +14,10 @@ from torch import Tensor
 
 import chorale
 from . import _backend
-from ._calls import Options, counts
-from ._method import Method
-from ._process_group import ProcessGroup, calls_of
-from ._work import Work, never_compiled
+from ._backend._calls import Options, counts
+from ._training._method import Method
+from ._backend._process_group import ProcessGroup, calls_of
+from ._backend._work import Work, never_compiled
 
 __all__ = ["Method", "Options", "ProcessGroup", "Work", "allreduce_hook", "counts"]
 

@@ -32,7 +32,7 @@ PACKAGE = """<object type="Package" os_index="{n}" {sets}>
 
 IN_THE_LIBRARY = """
 import ctypes, mmap, os, struct, sys, tempfile, time, chorale
-from chorale import _library
+from chorale._bindings import _library
 group = chorale.open(transport=sys.argv[1])
 library, count = _library.load(), 1 << 19
 with tempfile.TemporaryFile() as file:

@@ -19,7 +19,7 @@ except ImportError:
     print("skipped: NumPy is not installed")
     sys.exit(77)
 
-from chorale import _turns
+from chorale._bindings import _turns
 
 
 def run(*words):

@@ -8,7 +8,8 @@ import os
 import tempfile
 import unittest
 
-from chorale.plots import canvas, runs
+from chorale.plots import canvas
+from chorale.results import runs
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 PROGRAM = os.environ.get("CHORALE_PROGRAM", "")

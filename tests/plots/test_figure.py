@@ -12,7 +12,8 @@ from unittest import mock
 
 from support import AWKWARD, PROGRAM, ROOT, Folder, failed, labelled, needs_program, row, texts
 
-from chorale.plots import accuracy, canvas, efficiency, networks, published, runs
+from chorale.plots import accuracy, canvas, efficiency, published
+from chorale.results import networks, runs
 
 
 def spans(collection):

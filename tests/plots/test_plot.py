@@ -11,7 +11,8 @@ from unittest import mock
 
 from support import PROGRAM, ROOT, Folder, call, labelled, needs_program, row, texts
 
-from chorale.plots import canvas, plot, runs
+from chorale.plots import canvas, plot
+from chorale.results import runs
 
 # The CSV columns of bench in the first release, which had no intervals.
 FIRST_BENCH = ("allreduce,workers,transport,bytes,count,dtype,op,in_place,time_us,p50_us,p99_us,algbw,busbw,wrong,"

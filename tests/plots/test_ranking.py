@@ -7,7 +7,8 @@ import sys
 
 from support import ROOT, Folder, call, failed, row
 
-from chorale.plots import networks, ranking
+from chorale.results import networks
+from chorale.plots import ranking
 
 
 def places(*table):

@@ -11,7 +11,8 @@ import unittest
 
 from support import AWKWARD, Folder, failed, row
 
-from chorale.plots import efficiency, report, runs
+from chorale.plots import efficiency, report
+from chorale.results import runs
 
 BROWSER = shutil.which("chromium")
 

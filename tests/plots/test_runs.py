@@ -16,7 +16,7 @@ from unittest import mock
 
 import lock
 import rows
-from chorale.plots import runs, spreadsheet
+from chorale.results import runs, spreadsheet
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import chorale
-from chorale import _turns
+from chorale._bindings import _turns
 
 GPT = Path(__file__).resolve().parents[2] / "experiments/pytorch/gpt.py"
 STEPS = 4

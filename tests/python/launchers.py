@@ -8,7 +8,8 @@ from pathlib import Path
 
 from support import Job, expect
 
-from chorale import _worker, launch, simulate
+from chorale._simulate import _worker
+from chorale import launch, simulate
 
 _worker.prepare()
 SCRIPT = "import launchers; launchers.body()"

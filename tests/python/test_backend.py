@@ -14,7 +14,7 @@ from torch import nn
 from torch.distributed.nn import functional as differentiable
 
 import chorale.torch
-from chorale._work import TORCH
+from chorale._backend._work import TORCH
 from chorale.torch import Options, counts
 from support import DEADLINE, FORK, Job, execute, expect, init, on_workers
 

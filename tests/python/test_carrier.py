@@ -24,7 +24,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_flatten
 
 import chorale
-from chorale import _ddp, _job, _turns
+from chorale._training import _ddp, _job
+from chorale._bindings import _turns
 from chorale.torch import Method
 
 SIZES, STEPS, RATE = [6, 1, 11, 5], 7, 0.125
@@ -201,7 +202,7 @@ class Checks(unittest.TestCase):
     def test_the_carriers_group_has_the_scripts_timeout(rank, size):
         init("gloo", 7200)
         with mock.patch.object(dist, "new_group", side_effect=dist.new_group) as new_group:
-            chorale._carrier.Backend((0, 1), torch.device("cpu"))
+            chorale._training._carrier.Backend((0, 1), torch.device("cpu"))
         expect.assertEqual(new_group.call_args.kwargs, {"timeout": datetime.timedelta(hours=2)})
         dist.barrier()
 
@@ -272,7 +273,7 @@ class Placement(unittest.TestCase):
                     with Watch() as watch:
                         optimizer.step()
                     steps.append((watch.devices, watch.exchanges > 0, watch.reads > 0))
-            for training in list(chorale._training.unfinished):
+            for training in list(chorale._training._training.unfinished):
                 training.leave()
             return steps
         for spec, exchanges in ("diloco:period=3", [3]), ("gossip", [1, 2, 3, 4, 5]), (f"{EXAMPLES}/my_diloco.py:period=3", [3]):

@@ -22,7 +22,7 @@ from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import chorale
 import every_method
-from chorale import _record
+from chorale.results import _record
 from chorale.torch import Method
 from every_method import digest
 from launchers import simulated as simulate

@@ -16,7 +16,9 @@ from unittest import mock
 import launchers  # noqa: F401 (It imports what every run needs.)
 from support import DEADLINE, Job, execute
 
-from chorale import _curves, _jobs, simulate
+from chorale.results import _curves
+from chorale._simulate import _jobs
+from chorale import simulate
 from chorale.plots import simulate_figure
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
@@ -195,7 +197,7 @@ class Command(unittest.TestCase):
 
     def test_pass_leaves_out_the_method_in_any_order(self):
         """The script's own clock makes a pass take 3 s, an update 2 s, and the method's work 100 s."""
-        script = ("import time, chorale._record as record; now = [0]; time.perf_counter = lambda: now[0]; time.now = now\n"
+        script = ("import time, chorale.results._record as record; now = [0]; time.perf_counter = lambda: now[0]; time.now = now\n"
                   "record.current._schedstat = None" + SCRIPT.replace("optimizer.step()", "now[0] += 3; optimizer.step()"))
         script = script.replace("optimizer = torch.optim.SGD(", "class Slow(torch.optim.SGD):\n    def step(self):\n"
                                 "        now[0] += 2\noptimizer = Slow(")

@@ -16,7 +16,7 @@ from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_
 from torch.distributed.optim import ZeroRedundancyOptimizer
 
 import chorale.torch
-from chorale._process_group import calls_of
+from chorale._backend._process_group import calls_of
 from chorale.torch import Options, counts
 from support import DEADLINE, FORK, Job, disable_huge_pages, expect, init, on_workers
 
@@ -31,7 +31,7 @@ def equal(found, wanted, tolerance=0.0):
 
 def staged():
     """Send CPU tensors along the path of CUDA tensors."""
-    return mock.patch("chorale._memory.is_direct", lambda tensor: False)
+    return mock.patch("chorale._backend._memory.is_direct", lambda tensor: False)
 
 
 def strided(tensor):

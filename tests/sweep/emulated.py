@@ -11,8 +11,8 @@ import sys
 import tempfile
 import unittest
 
-import options
-import twins
+from experiments.sweep import options
+from experiments.sweep import twins
 from chorale._places import PROGRAM
 from chorale.lab import emulated
 

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import unittest
 
-import options
+from experiments.sweep import options
 
 BUILD = pathlib.Path(sys.argv[1]).resolve()
 SWEEP = "sweep --dry-run --device=cuda --modes=measured --model=cnn --image-size=8 --batch=2 --data=synthetic"

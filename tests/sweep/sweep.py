@@ -13,11 +13,11 @@ import types
 import unittest
 from unittest import mock
 
-import cells
-import options
-import origin
-import rows
-import turns
+from experiments.sweep import cells
+from experiments.sweep import options
+from experiments.sweep import origin
+from experiments.sweep import rows
+from experiments.sweep import turns
 from chorale.lab import emulated
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -26,10 +26,7 @@ CORES = 2
 
 def main_module():
     """Import experiments/sweep/__main__.py as an ordinary module."""
-    spec = importlib.util.spec_from_file_location("sweep_main", os.path.join(ROOT, "experiments", "sweep", "__main__.py"))
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
+    return importlib.import_module("experiments.sweep.__main__")
 
 
 def run(step_ms, used=0.97, waited=0.0, others=0.02, stolen=0.0, spread=0.01):

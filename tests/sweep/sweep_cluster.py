@@ -16,9 +16,9 @@ import tempfile
 import unittest
 from unittest import mock
 
-import hostfile
-import launchers
-import lock
+from experiments.sweep import hostfile
+from experiments.sweep import launchers
+from experiments.sweep import lock
 from chorale._places import PROGRAM
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -156,7 +156,7 @@ class Commands(Folder):
                 self.assertEqual((srun.per_node, [word for word in srun.prefix(1) if "gpus" in word]), (per_node, named))
         nodes = "  Nodes=a CPU_IDs=0-3 Mem=0 GRES=gpu:a100:4(IDX:0-3)\n  Nodes=b CPU_IDs=0 GRES=nic:1(IDX:0),gpu:2(IDX:0,2)\n"
         self.write(os.path.join(self.slurm, "job"), nodes)
-        with mock.patch("launchers.log") as log:
+        with mock.patch("experiments.sweep.launchers.log") as log:
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 2)
         self.assertIn("2 to 4 GPUs", log.call_args[0][0])
         for request in "gres:gpu:3", "gres/gpu:a100:3,gres/nic:1":  # as with --exclusive

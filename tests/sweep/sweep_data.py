@@ -14,7 +14,7 @@ import unittest
 import zlib
 from unittest import mock
 
-import dataset
+from experiments.sweep import dataset
 from chorale._places import PROGRAM
 
 IMAGE = pathlib.Path(__file__).resolve().parents[1] / "released/81d4c50/data/folder/train/a/1.jpg"

@@ -13,8 +13,8 @@ import types
 import unittest
 from unittest import mock
 
-import cells
-import turns
+from experiments.sweep import cells
+from experiments.sweep import turns
 from sweep import main_module
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab import emulated

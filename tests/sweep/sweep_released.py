@@ -12,10 +12,10 @@ import tempfile
 import unittest
 from unittest import mock
 
-import origin
+from experiments.sweep import origin
 
 from chorale.lab import machine
-from chorale.plots import released, runs
+from chorale.results import released, runs
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 FAR = "recursive-halving-doubling:order=far"

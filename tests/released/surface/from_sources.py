@@ -23,7 +23,7 @@ LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", 
 TABLES = ("import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
           "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
           "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}",
-          "from chorale import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}")
+          "from chorale.results import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}")
 
 
 def output(*words, **variables):

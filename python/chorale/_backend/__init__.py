@@ -1,0 +1,5 @@
+"""The backend "chorale" of torch.distributed. Importing this package does not import torch."""
+
+from ._backend import register
+
+__all__ = ["register"]

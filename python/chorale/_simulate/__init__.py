@@ -1,0 +1,1 @@
+"""Runs a PyTorch script on simulated workers, for chorale.simulate."""

@@ -1,0 +1,1 @@
+"""The runner of experiments, and the parts of `chorale study`."""

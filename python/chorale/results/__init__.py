@@ -1,0 +1,1 @@
+"""Reads, writes and migrates stored results. This needs neither libchorale nor matplotlib."""

@@ -1,0 +1,232 @@
+"""Reads and formats a sweep's runs.csv, for the sweep and the plots. released.py migrates the rows of older releases."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import sys
+import tempfile
+from dataclasses import dataclass
+
+from chorale.results import released, spreadsheet
+from chorale.results.spreadsheet import Unreadable
+
+VERSION = 4  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+COLUMNS = (
+    "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
+    "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
+    "host,started,kind,wire,bucket_bytes,overlap,threads,nodes,warmup_steps,repeats,step_ms_ci95,segment,window,"
+    "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
+    "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
+    "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults"
+).split(",")
+REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
+MODES = ("measured", "emulated", "replayed", "simulated")
+STATES = ("ok", "refused", "failed")
+CLUSTER_LAUNCHERS = ("slurm", "mpirun", "template")  # The other values of the column `launcher` mean one machine.
+COUNTS = ("workers", "batch")
+WHOLE = (*COUNTS, "image_size", "steps", "seed", "bucket_bytes", "threads", "warmup_steps", "repeats", "segment", "window")
+REALS: tuple[str, ...] = ("images_per_s", "step_ms_p50", "step_ms_p99", "step_ms_ci95", "compute_ms", "comm_ms", "exposed_ms")
+REALS += ("bytes_sent_per_step", "efficiency", "efficiency_ci95", "baseline_images_per_s", "loss", "consensus", "top1")
+REALS += ("cores_used", "cores_waited", "cores_others", "cores_stolen", "step_ms", "predicted_step_ms", "predicted_efficiency")
+REALS += ("image_wait_ms", "prediction_error")
+
+
+def number(text):
+    """Parse a field as a number. An empty or invalid field becomes nan."""
+    try:
+        return float(text)
+    except (TypeError, ValueError):
+        return math.nan
+
+
+def flaw(row):
+    """Return the reason why a row is invalid, or an empty string."""
+    for name, choices in (("mode", MODES), ("status", STATES)):
+        if row[name] not in choices:
+            return f"{name} is {row[name][:40]!r}: not one of {', '.join(choices)}"
+    if not row["allreduce"]:
+        return "allreduce is empty"
+    for name in (*COUNTS, *REALS):
+        text = row[name]
+        needed = name in COUNTS or (row["status"] == "ok" and name == "images_per_s")
+        if needed and not number(text) > 0 or text and not math.isfinite(number(text)):
+            return f"{name} is {text[:40]!r}: not a valid number"
+        if name in COUNTS and not text.isdecimal():
+            return f"{name} is {text[:40]!r}: not a whole number"
+    return ""
+
+
+@dataclass
+class Table:
+    """The contents of a runs.csv."""
+
+    rows: list[dict[str, str]]  # Each has all of COLUMNS and `extra`.
+    extra: list[str]  # the user's own columns
+    flaws: list[str]  # one message for each line that is missing from `rows`
+
+
+def names_of(header: list[str]) -> list[str]:
+    """Return a distinct name for each column. The user's own columns keep their spelling."""
+    names: dict[str, None] = {}
+    for place, text in enumerate(header, 1):
+        name = spreadsheet.column_name(text)
+        if name in COLUMNS and name in names:
+            raise Unreadable(f"two columns are named {name}: rename or remove one")
+        if name not in COLUMNS:
+            name = text or f"column {place}"
+            while name in names:
+                name += "+"
+        names[name] = None
+    for name in REQUIRED:
+        if name not in names:
+            raise Unreadable(f"the column {name} is missing: pass the runs.csv of a sweep")
+    return list(names)
+
+
+def row_of(fields: dict[str, str], mark: str) -> dict[str, str]:
+    """Return a row with every column in its plain spelling. Raises ValueError with the cause."""
+    row = {**dict.fromkeys(COLUMNS, ""), **fields}
+    if any(row[name] == "NA" for name in REALS):  # R writes this into every empty field.
+        row.update({name: "" for name in COLUMNS if row[name] == "NA"})
+    for name in filter(row.get, COLUMNS):
+        try:
+            if name in REALS:
+                row[name] = spreadsheet.real(row[name], mark)
+            else:
+                row[name] = spreadsheet.unprotect(spreadsheet.whole(row[name], mark) if name in WHOLE else row[name])
+        except ValueError as error:
+            raise ValueError(f"{name} is {row[name][:40]!r}: {error}") from None
+    if not row["program"].isalnum():  # A spreadsheet took the hash for a number.
+        row["program"] = released.settings_of(row["key"]).get("program", "").partition("+")[0] if row["program"] else ""
+    row.update(mode=row["mode"].lower(), status=row["status"].lower())
+    if problem := flaw(row):
+        raise ValueError(problem)
+    return row
+
+
+def check_version(rows: list[dict[str, str]]) -> None:
+    for row in rows:
+        if (version := number(row.get("table_version"))) > VERSION:
+            raise Unreadable(f"written by a newer chorale (table version {version:g}, this one reads 1 to {VERSION}): upgrade chorale")
+
+
+def parse(data: bytes) -> Table:
+    """Read the bytes of a table of any release. Raises Unreadable if the table as a whole is unusable."""
+    sheet = spreadsheet.parse(data, COLUMNS)
+    check_version([dict(zip(map(spreadsheet.column_name, sheet.header), record.fields or ())) for record in sheet.records])
+    names, found, flaws = names_of(sheet.header), {}, {}
+    least = max(place for place, name in enumerate(names, 1) if name in COLUMNS)
+    for record in sheet.records:
+        fields = record.fields
+        if fields is None:
+            flaws[record.line] = "a quotation mark is not closed, or a field is too long"
+        elif len(fields) < least or any(fields[len(names) :]):
+            flaws[record.line] = f"{len(fields)} fields, but the header has {len(names)}"
+        else:
+            found[record.line] = {**dict.fromkeys(names, ""), **dict(zip(names, fields))}
+    mark = spreadsheet.decimal_mark((row.get(name, "") for row in found.values() for name in REALS), sheet.separator)
+    rows = []
+    for line, given in found.items():
+        try:
+            rows.append(row_of(given, mark))
+        except ValueError as error:
+            flaws[line] = str(error)
+    if "table_version" not in names and "defaults" not in names:
+        released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
+    elif "defaults" not in names:
+        released.migrate_names([row for row in rows if row["table_version"] != "4"], 3)
+    for row in rows:
+        row["table_version"] = str(VERSION)
+    extra = [name for name, text in zip(names, sheet.header) if name not in COLUMNS and (text or any(row[name] for row in rows))]
+    rows = [{name: row[name] for name in (*COLUMNS, *extra)} for row in rows]
+    return Table(rows, extra, [f"line {line}: {flaws[line]}" for line in sorted(flaws)])
+
+
+def load(path):
+    """Return the rows of a runs.csv of any release, as dicts with every column. Raises Unreadable."""
+    try:
+        table = parse(spreadsheet.read(path))
+    except OSError as error:
+        raise Unreadable(f"{path}: {error.strerror}: pass the runs.csv of a sweep") from None
+    except Unreadable as error:
+        raise Unreadable(f"{path}: {error}") from None
+    if table.flaws:
+        raise Unreadable(f"{path}: {table.flaws[0]}: correct or remove that line")
+    return table.rows
+
+
+def stored_text(value) -> str:
+    """Return a value as the table holds it: on one line, and without bytes that are not UTF-8."""
+    return " ".join(str(value).splitlines()).strip().encode("utf-8", "replace").decode()
+
+
+def line(row: dict[str, str], extra: list[str]) -> str:
+    """Format a row as one line. The user's own columns are written as they were read, formulas included."""
+    texts = {name: stored_text(row[name]) for name in COLUMNS}
+    ours = [text if name in REALS else spreadsheet.protect(text) for name, text in texts.items()]
+    return spreadsheet.line([*ours, *(row.get(name, "") for name in extra)])
+
+
+def chosen(rows, notes):
+    """Keep one row per algorithm, mode, worker count, link and scaling. Prefer the row that the latest sweep used, then
+    the newest row. Local measurements count only on the host of the latest sweep, and not beside a cluster's."""
+
+    def counts(row):
+        if row["mode"] == "simulated" or row["launcher"] in CLUSTER_LAUNCHERS or row["key"] in keys:
+            return True
+        return row["host"] == notes.get("host", row["host"]) and notes.get("launcher") not in CLUSTER_LAUNCHERS
+
+    def point(row):
+        return row["allreduce"], row["mode"], row["workers"], row["link"], row["scaling"] or "weak"
+
+    keys = set(notes.get("keys", ()))
+    here = [row for row in rows if counts(row)]
+    best = {point(row): row for row in sorted(here, key=lambda row: (row["key"] in keys, row["started"]))}
+    return [row for row in here if best[point(row)] is row]
+
+
+def json_object(path):
+    """Return the object in a JSON file, or {} if the file is missing or damaged."""
+    try:
+        with open(path, encoding="utf-8-sig") as file:
+            notes = json.loads(file.read(spreadsheet.MOST_BYTES))
+    except (OSError, ValueError, RecursionError):
+        return {}
+    return notes if isinstance(notes, dict) else {}
+
+
+def provenance(path):
+    """Return the provenance.json beside the table, or {} if it is missing."""
+    return json_object(os.path.join(os.path.dirname(os.path.abspath(path)), "provenance.json"))
+
+
+def write(path, data):
+    """Replace the file atomically."""
+    folder = os.path.dirname(os.path.abspath(path))
+    descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=".plot-")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+        os.chmod(temporary, 0o644)
+        os.replace(temporary, path)
+    except BaseException:
+        os.unlink(temporary)
+        raise
+
+
+def run(name, work):
+    """Call work(input, output) and return the exit code: 0 done, 1 failed, 2 wrong usage."""
+    if len(sys.argv) != 3:
+        print(f"usage: {name} RUNS.csv RESULT", file=sys.stderr)
+        return 2
+    try:
+        work(*sys.argv[1:])
+    except Unreadable as error:
+        print(f"{name}: {error}", file=sys.stderr)
+        return 1
+    except OSError as error:
+        print(f"{name}: {error.filename or sys.argv[2]}: {error.strerror}", file=sys.stderr)
+        return 1
+    return 0
