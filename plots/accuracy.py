@@ -12,6 +12,7 @@ import os
 import sys
 from typing import NamedTuple
 
+from chorale._common.errors import Failure
 from chorale.results import runs
 from chorale.plots.canvas import MARGIN, PAGE_INCHES, Page, curve_style, import_pyplot, keep_literal, save
 from chorale.plots.training_figure import Curve, draw_tile
@@ -41,11 +42,11 @@ def load(folder):
             lines = [json.loads(line) for line in file if '"top1' in line]
         curves = {key: [point_of(line, key) for line in lines] for key in summary["simulated_s"]}
     except (OSError, ValueError) as error:
-        raise runs.Unreadable(f"{folder}: {error}: pass the folder of a finished run") from None
+        raise Failure(f"{folder}: {error}: pass the folder of a finished run") from None
     except KeyError:
-        raise runs.Unreadable(f"{folder}: simulated times are missing: use chorale train --add-times") from None
+        raise Failure(f"{folder}: simulated times are missing: use chorale train --add-times") from None
     if not lines:
-        raise runs.Unreadable(f"{folder}: the run has no evaluation: train with --eval=STEPS")
+        raise Failure(f"{folder}: the run has no evaluation: train with --eval=STEPS")
     return Run(folder, summary, curves)
 
 
@@ -61,7 +62,7 @@ def models(summaries):
         timed = f"{timed['model']}, {timed['parameters'] * 4e-6:.3g} MB, on {timed['device']}" if timed else "as in a list of meetings"
         names.add(f"Learnt: {summary['model']}, {summary['parameters']:,} parameters. Timed: {timed}")
     if len(names) > 1:
-        raise runs.Unreadable(f"the runs have different models ({'; '.join(sorted(names))}): draw them separately")
+        raise Failure(f"the runs have different models ({'; '.join(sorted(names))}): draw them separately")
     return names.pop()
 
 
@@ -101,5 +102,5 @@ if __name__ == "__main__":
         sys.exit(0 if "--help" in sys.argv else 2)
     try:
         main(sys.argv[1:-1], sys.argv[-1])
-    except (runs.Unreadable, OSError) as error:
+    except (Failure, OSError) as error:
         sys.exit(f"accuracy.py: {error}")

@@ -7,10 +7,11 @@ import json
 import math
 from typing import Any, NamedTuple, Sequence
 
+from chorale._common.errors import Failure
 from chorale.plots import canvas
-from chorale.results import runs, spreadsheet
+from chorale.results import spreadsheet
 from chorale.plots.canvas import MARGIN, SMALL, Page
-from chorale.results.networks import plural
+from chorale._common.text import plural
 
 REQUIRED = ("allreduce", "workers", "bytes", "time_us")
 SETTINGS = ("mode", "platform", "transport", "device", "dtype", "op", "wire", "inject", "memory", "input", "calls")
@@ -78,8 +79,8 @@ def load(path: str) -> list[Point]:
     """Read a result. If it has both kinds of call, the out-of-place calls count, as in bench's own summary."""
     try:
         points = [point_of(record, path) for record in records_of(spreadsheet.read(path))]
-    except (ValueError, RecursionError, runs.Unreadable) as error:
-        raise runs.Unreadable(f"{path}: {error}: pass the output of chorale bench --json or --format=csv") from None
+    except (ValueError, RecursionError, Failure) as error:
+        raise Failure(f"{path}: {error}: pass the output of chorale bench --json or --format=csv") from None
     apart = {(p.spec, p.workers) for p in points if p.settings["calls"] == "out of place" and p.time > 0}
     return [p for p in points if p.settings["calls"] != "in place" or (p.spec, p.workers) not in apart]
 
@@ -178,7 +179,7 @@ def figure(pyplot: Any, points: list[Point], width: float) -> Any:
     timed = sorted((point for point in points if point.time > 0 and point.bytes > 0), key=lambda point: point.bytes)
     if not timed:
         reason = next((f" ({point.refused})" for point in points if point.refused), "")
-        raise runs.Unreadable(f"no row has a time and a size above 0{reason}: run chorale bench again")
+        raise Failure(f"no row has a time and a size above 0{reason}: run chorale bench again")
     curves, counts = curves_of(timed), sorted({point.workers for point in timed})
     styles = {label: canvas.curve_style(index) for index, label in enumerate(curves)}
     by_size = len(counts) == 1 or timed[0].bytes != timed[-1].bytes

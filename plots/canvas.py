@@ -19,6 +19,7 @@ import tempfile
 import warnings
 from typing import Any, Callable, Sequence
 
+from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.results import runs
 
@@ -58,7 +59,7 @@ def import_pyplot() -> Any:
     try:
         import matplotlib
     except ImportError as error:
-        raise runs.Unreadable(f"{error}: install python3-matplotlib (experiments/setup.sh does)") from None
+        raise Failure(f"{error}: install python3-matplotlib (experiments/setup.sh does)") from None
     matplotlib.use("Agg")
     logging.getLogger("matplotlib.font_manager").setLevel(logging.ERROR)  # It warns if its cache takes long to build.
     from matplotlib import pyplot
@@ -168,7 +169,7 @@ def check_format(picture: str, formats: Sequence[str] = FORMATS) -> str:
     """Return the ending of the file name, which selects the format."""
     ending = os.path.splitext(picture)[1].lower()
     if ending not in formats:
-        raise runs.Unreadable(f"{picture}: unknown format: the name must end in one of {', '.join(formats)}")
+        raise Failure(f"{picture}: unknown format: the name must end in one of {', '.join(formats)}")
     return ending
 
 

@@ -8,10 +8,10 @@ import re
 import shlex
 from typing import Any, NamedTuple, Sequence
 
+from chorale._common.errors import Failure
 from chorale.plots import canvas
 from chorale.results import spreadsheet
 from chorale.plots.canvas import MARGIN, Page
-from chorale.results.spreadsheet import Unreadable
 
 # A study's curves.csv has these columns. The first five are also those of chorale.simulate.
 COLUMNS = ("method", "platform", "step", "simulated_s", "bytes_per_worker", "value", "quantity", "seed", "panel", "status",
@@ -47,11 +47,11 @@ def rows_of(path: str) -> list[tuple[int, dict[str, str]]]:
     names = [spreadsheet.column_name(name) for name in sheet.header]
     for name in COLUMNS[:5]:
         if name not in names:
-            raise Unreadable(f"the column {name} is missing: pass a study's folder, or the CSV file of chorale.simulate")
+            raise Failure(f"the column {name} is missing: pass a study's folder, or the CSV file of chorale.simulate")
     rows = []
     for record in sheet.records:
         if record.fields is None or any(record.fields[len(names) :]) or len(record.fields) < names.index("step") + 3:
-            raise Unreadable(f"line {record.line} does not fit the header: correct or remove it")
+            raise Failure(f"line {record.line} does not fit the header: correct or remove it")
         rows.append((record.line, {**dict.fromkeys(names, ""), **dict(zip(names, record.fields))}))
     numeric = [name for name in names if name in (*COLUMNS[2:6], "training_loss", "evaluation", "pass_s") or name[:4] == "log_"]
     mark = spreadsheet.decimal_mark((row[name] for _, row in rows for name in numeric), sheet.separator)
@@ -61,7 +61,7 @@ def rows_of(path: str) -> list[tuple[int, dict[str, str]]]:
                 known = name not in numeric or text in ("", "nan", "inf", "-inf")
                 row[name] = "" if text == "NA" else spreadsheet.unprotect(text) if known else spreadsheet.real(text, mark)
             except ValueError as error:
-                raise Unreadable(f"line {line}: {name} is {text[:40]!r}: {error}") from None
+                raise Failure(f"line {line}: {name} is {text[:40]!r}: {error}") from None
     return rows
 
 
@@ -72,7 +72,7 @@ def column_for(rows: Sequence[dict[str, str]], wanted: str) -> str:
     for name in names:
         if not wanted or name in (spreadsheet.column_name(wanted), f"log_{spreadsheet.column_name(wanted)}"):
             return name
-    raise Unreadable(f"no values of {wanted or 'a loss'}: it has {', '.join(re.sub('^log_', '', n) for n in names) or 'none'}")
+    raise Failure(f"no values of {wanted or 'a loss'}: it has {', '.join(re.sub('^log_', '', n) for n in names) or 'none'}")
 
 
 def load(path: str, wanted: str = "") -> list[Trace]:
@@ -81,12 +81,12 @@ def load(path: str, wanted: str = "") -> list[Trace]:
         numbered = rows_of(path)
         rows = [row for _, row in numbered]
         if not rows:
-            raise Unreadable("no rows: run the command again")
+            raise Failure("no rows: run the command again")
         if any(row.get("table_version", "1") not in ("", str(VERSION)) for row in rows):
-            raise Unreadable("a newer chorale wrote this file: use that version")
+            raise Failure("a newer chorale wrote this file: use that version")
         column = "value" if "value" in rows[0] else column_for(rows, wanted)
         if wanted and column == "value" and wanted != rows[0].get("quantity"):
-            raise Unreadable(f"the study has only {rows[0].get('quantity')}: run it again with --score={wanted}")
+            raise Failure(f"the study has only {rows[0].get('quantity')}: run it again with --score={wanted}")
         traces: dict[Any, Trace] = {}
         for line, row in numbered:
             script = row.get("script", "")
@@ -98,11 +98,11 @@ def load(path: str, wanted: str = "") -> list[Trace]:
                    tuple(filter(None, settings)), f"{row.get('seed', '')} {script}", row.get("status") or "ok")  # fmt: skip
             trace = traces.setdefault(key, Trace(path, *key, []))
             if not all(row[name] for name in COLUMNS[2:5]) and row[column]:
-                raise Unreadable(f"line {line} lacks its step, time or bytes: correct or remove it")
+                raise Failure(f"line {line} lacks its step, time or bytes: correct or remove it")
             if row[column] and math.isfinite(float(row[column])) and float(row["step"]) > 0:
                 trace.points.append({"value": float(row[column]), **{name: float(row[name]) for name in COLUMNS[2:5]}})
-    except (Unreadable, ValueError) as error:
-        raise Unreadable(f"{path}: {error}") from None
+    except (Failure, ValueError) as error:
+        raise Failure(f"{path}: {error}") from None
     return [trace._replace(points=windows(sorted(trace.points, key=lambda point: point["step"]))) for trace in traces.values()]
 
 

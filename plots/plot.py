@@ -8,6 +8,7 @@ import re
 import sys
 from typing import Any
 
+from chorale._common.errors import Failure
 from chorale.lab.options import FILE, Command, Option, Values, choice
 from chorale.plots import bench_figure, canvas, curves, efficiency, report, training_figure
 from chorale.results import networks, runs, spreadsheet
@@ -50,7 +51,7 @@ def parse(arguments: list[str]) -> Values:
         COMMAND.refuse(f"no file: {CURE}")
     try:
         options["ending"] = canvas.check_format(options.out, (*canvas.FORMATS, ".html"))
-    except runs.Unreadable as error:
+    except Failure as error:
         COMMAND.refuse(str(error))
     return options
 
@@ -62,7 +63,7 @@ def recognise_folder(path: str) -> list[tuple[str, str]]:
     for folders in ([path], sorted(os.path.join(path, name) for name in os.listdir(path))):
         if found := [("training", one) for one in folders if os.path.isfile(os.path.join(one, "metrics.jsonl"))]:
             return found
-    raise runs.Unreadable(f"{path}: the folder has neither runs.csv nor metrics.jsonl: {CURE}")
+    raise Failure(f"{path}: the folder has neither runs.csv nor metrics.jsonl: {CURE}")
 
 
 def recognise(path: str) -> list[tuple[str, str]]:
@@ -70,7 +71,7 @@ def recognise(path: str) -> list[tuple[str, str]]:
     if os.path.isdir(path):
         return recognise_folder(path)
     if os.path.exists(path) and not os.path.isfile(path):
-        raise runs.Unreadable(f"{path}: not a regular file: save the result to a file first")
+        raise Failure(f"{path}: not a regular file: save the result to a file first")
     with open(path, "rb") as file:
         head = file.read(HEAD_BYTES)
     if os.path.basename(path) in ("metrics.jsonl", "summary.json"):
@@ -85,8 +86,8 @@ def recognise(path: str) -> list[tuple[str, str]]:
     if "images_per_s" in text and "status" in text:
         return [("sweep", path)]
     if "algbw" in text:
-        raise runs.Unreadable(f"{path}: bench's text table lacks the settings: run chorale bench with --json")
-    raise runs.Unreadable(f"{path}: unknown kind of file: {CURE}")
+        raise Failure(f"{path}: bench's text table lacks the settings: run chorale bench with --json")
+    raise Failure(f"{path}: unknown kind of file: {CURE}")
 
 
 def sweep_figure(tables: list[str], width: float) -> Any:
@@ -103,11 +104,11 @@ def plot(options: Values) -> None:
     kind, paths = found[0][0], [path for _, path in found]
     for other, path in found:
         if other != kind:
-            raise runs.Unreadable(f"{paths[0]} is a {kind} result, and {path} a {other} result: draw them separately")
+            raise Failure(f"{paths[0]} is a {kind} result, and {path} a {other} result: draw them separately")
     if options.ending == ".html" and (kind != "sweep" or len(paths) > 1):
-        raise runs.Unreadable(f"{options.out}: a report needs exactly one sweep: use .pdf, .svg or .png")
+        raise Failure(f"{options.out}: a report needs exactly one sweep: use .pdf, .svg or .png")
     if kind != "study" and (options.x or options.y or options.log):
-        raise runs.Unreadable(f"--x, --y and --log apply to the curves of studies, not to a {kind} result: remove them")
+        raise Failure(f"--x, --y and --log apply to the curves of studies, not to a {kind} result: remove them")
     if kind == "study":
         traces = [trace for path in paths for trace in curves.load(path, options.y or "")]
         drawing = curves.figure(traces, options.x or "time", options.log or "", options.width)
@@ -125,14 +126,14 @@ def plot(options: Values) -> None:
         else:
             canvas.save(drawing, options.out)
     except OSError as error:
-        raise runs.Unreadable(f"{options.out}: {error.strerror}: pass -o with a file in a writable folder") from None
+        raise Failure(f"{options.out}: {error.strerror}: pass -o with a file in a writable folder") from None
 
 
 def main(arguments: list[str]) -> int:
     options = parse(arguments)
     try:
         plot(options)
-    except runs.Unreadable as error:
+    except Failure as error:
         print(f"chorale plot: {error}", file=sys.stderr)
         return 1
     except OSError as error:

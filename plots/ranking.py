@@ -13,7 +13,9 @@ import sys
 import textwrap
 from typing import NamedTuple
 
-from chorale.results import networks, runs
+from chorale._common.errors import Failure
+from chorale._common.text import plural
+from chorale.results import networks
 from chorale.results.networks import Cell, Network, Place
 
 WIDTH = 100  # characters
@@ -51,9 +53,9 @@ def verdict(network: Network) -> str:
         if len(places) < 2:
             continue
         exact, marked = [place for place in places if not place.cell.inexact], sum(bool(p.cell.mark) for p in places)
-        text = f"Fastest on {networks.plural(count, 'worker')}: {winner(places)}."
+        text = f"Fastest on {plural(count, 'worker')}: {winner(places)}."
         if all(len(place.ties) == len(places) - 1 for place in places):
-            text = f"On {networks.plural(count, 'worker')}: no difference between the {len(places)} algorithms."
+            text = f"On {plural(count, 'worker')}: no difference between the {len(places)} algorithms."
         elif exact and exact[0] is not places[0]:
             text += f" Fastest exact: {winner(exact)}."
         return text + (f" Uncertain: {marked} of {len(places)} cells are marked." if marked else "")
@@ -179,7 +181,7 @@ def main(arguments: list[str]) -> int:
     table = os.path.join(arguments[0], "runs.csv") if os.path.isdir(arguments[0]) else arguments[0]
     try:
         result = text(networks.group(networks.rows_of(table)))
-    except runs.Unreadable as error:
+    except Failure as error:
         print(f"ranking.py: {error}", file=sys.stderr)
         return 1
     encoding = sys.stdout.encoding or "utf-8"

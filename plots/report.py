@@ -14,6 +14,7 @@ import sys
 from html import escape
 from typing import Callable, Iterable, NamedTuple
 
+from chorale._common.errors import Failure
 from chorale.results import networks, runs
 from chorale.plots import ranking
 from chorale.results.networks import Cell, Network, Row
@@ -205,7 +206,7 @@ def write(rows: list[Row], path: str, png: bytes | None, result: str) -> None:
 def main(path: str, result: str) -> None:
     same = os.path.exists(result) and os.path.exists(path) and os.path.samefile(path, result)
     if same or result.lower().endswith((".csv", ".tsv", ".json")):
-        raise runs.Unreadable(f"{result}: the report would replace a table: name a file that ends in .html")
+        raise Failure(f"{result}: the report would replace a table: name a file that ends in .html")
     rows = runs.chosen(runs.load(path), runs.provenance(path))
     figure = pathlib.Path(os.path.abspath(path)).with_name("efficiency.png")
     write(rows, path, figure.read_bytes() if figure.exists() else None, result)

@@ -8,10 +8,10 @@ import math
 import os
 from typing import Any, NamedTuple
 
+from chorale._common.errors import Failure
 from chorale.plots import canvas, step_bars
-from chorale.results import runs
 from chorale.plots.canvas import MARGIN, Page, Tile
-from chorale.results.networks import plural
+from chorale._common.text import plural
 from chorale.plots.step_bars import Bar
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.
@@ -45,7 +45,7 @@ def summary_of(folder: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         summary = None
     if not isinstance(summary, dict):
-        raise runs.Unreadable(f"{path}: not a run's summary: remove it to draw the curves alone")
+        raise Failure(f"{path}: not a run's summary: remove it to draw the curves alone")
     return summary
 
 
@@ -60,7 +60,7 @@ def load(folder: str) -> Training:
             except (ValueError, KeyError, TypeError, RecursionError):
                 if not text.strip() or (not text.endswith(b"\n") and len(text) < MOST_LINE_BYTES):
                     continue
-                raise runs.Unreadable(f"{path}: line {number} is not a step's record: correct or remove it") from None
+                raise Failure(f"{path}: line {number} is not a step's record: correct or remove it") from None
             run.loss.xs.append(steps)
             run.loss.ys.append(real(line.get("loss")))
             top1 = real(line.get("top1_average", line.get("top1")))
@@ -69,7 +69,7 @@ def load(folder: str) -> Training:
                 curve.xs.append(real(x))
                 curve.ys.append(100 * top1)
     if not run.loss.xs:
-        raise runs.Unreadable(f"{path}: no steps yet: wait for the run, or train again")
+        raise Failure(f"{path}: no steps yet: wait for the run, or train again")
     if not run.accuracy and real(run.summary.get("top1")) >= 0:
         top1 = real(run.summary.get("top1_average"))
         run.accuracy[""] = Curve([run.loss.xs[-1]], [100 * (top1 if top1 >= 0 else run.summary["top1"])])

@@ -21,6 +21,8 @@ if not __package__:  # `python3 experiments/sweep` runs this file outside its pa
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
     runpy.run_module("sweep", run_name="__main__", alter_sys=True)
 
+from chorale._common.errors import Failure, Interrupted
+from chorale._common.text import duration
 from . import cells
 from . import dry_run
 from . import forms
@@ -35,10 +37,9 @@ from chorale.lab import emulated
 from chorale.lab.machine import CORES
 from chorale.results import released
 from .cluster import UNKNOWN, Cluster, reach_nodes
-from .launchers import Refusal
 from .options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, ROOT
-from .rows import Held, Rows, read
-from .running import Failure, Interrupted, log
+from .rows import Rows, read
+from .running import log
 
 # For the time-left estimate: seconds per unit of Clock.weight_of(), assumed until a mode's first run has finished.
 FIRST_GUESS_S = {"measured": 15.0, "emulated": 1.5, "replayed": 1.5, "simulated": 0.05}
@@ -116,10 +117,6 @@ class Clock:
             rate = self.spent[cell.mode] / self.weight[cell.mode] if known else FIRST_GUESS_S[cell.mode]
             total += rate * self.weight_of(cell)
         return total
-
-
-def duration(seconds):
-    return f"{seconds:.0f} s" if seconds < 100 else f"{seconds / 60:.0f} min"
 
 
 class Sweep:
@@ -377,7 +374,7 @@ def run_and_report(work, planned, batch, argv):
     except Interrupted as stop:
         log("interrupted: run the same command to resume")
         code = 128 + stop.number
-    except Refusal as error:
+    except Failure as error:
         log(str(error))
         code = 1
     for number in SIGNALS:
@@ -425,7 +422,7 @@ def main():
     except Interrupted as stop:
         log("interrupted before the first cell: run the same command to start over")
         return 128 + stop.number
-    except (Held, Failure, Refusal) as error:
+    except Failure as error:
         log(str(error))
     except OSError as error:
         log(f"{error.filename or 'system'}: {error.strerror}: the sweep needs a folder that it can write to (--results) and free space")

@@ -23,10 +23,12 @@ import sys
 from dataclasses import asdict, dataclass, field
 from typing import Any, Mapping, Sequence
 
+from chorale._common.errors import Failure
+from chorale._common.text import plural
 from . import rows
 from chorale.results import released
 from chorale.results.runs import json_object
-from .launchers import GPU_OPTIONS, Refusal, ask, gist, plural, require
+from .launchers import GPU_OPTIONS, ask, gist, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))
 CHECK_SLURM = "check that Slurm works on this host, and run the same command again"
@@ -76,7 +78,7 @@ class Job:
             job.cluster = job.cluster or clusters_in(job.placement)  # 0.3.0 stored only the options.
             return job
         except TypeError:
-            raise Refusal(f"{folder}/job.json: damaged, or from a newer chorale: upgrade, or move that folder away") from None
+            raise Failure(f"{folder}/job.json: damaged, or from a newer chorale: upgrade, or move that folder away") from None
 
     def save(self) -> None:
         store(self.path("job.json"), {name: value for name, value in asdict(self).items() if name != "folder"})
@@ -125,7 +127,7 @@ class Job:
 def state_of(number: str, cluster: str) -> str:
     """Return the state of an ended job, or an empty string if Slurm has forgotten it."""
     for command in (["squeue", "--states=all", "--format=%T"], ["sacct", "--allocations", "--parsable2", "--format=State"]):
-        with contextlib.suppress(Refusal):
+        with contextlib.suppress(Failure):
             answer = ask([*command, *on(cluster), "--noheader", f"--jobs={number}"], "")
             if words := re.sub("(?m)^CLUSTER: .*", "", answer).split():
                 return words[0]
@@ -159,7 +161,7 @@ class Batch:
         return {job.outcome().get("kind", "") for job in self.jobs if job.placement == self.placement}
 
     def check(self, nodes: int) -> None:
-        """Raise Refusal if Slurm is missing, or the partition has fewer nodes."""
+        """Raise Failure if Slurm is missing, or the partition has fewer nodes."""
         for command in ("sbatch", "squeue", "sinfo"):
             require(command, "run the sweep on a login node of a Slurm cluster, or use another --launcher")
         wanted = self.options["partition"] or os.environ.get("SBATCH_PARTITION") or ""
@@ -171,10 +173,10 @@ class Batch:
             sizes[name] = sizes.get(name, 0) + int(count)
         chosen = [name for name in sizes if (name.rstrip("*") in wanted.split(",") if wanted else name.endswith("*"))]
         if wanted and not chosen:
-            raise Refusal(f"--partition={wanted}: no such partition: use one of {', '.join(sizes).replace('*', '')}")
+            raise Failure(f"--partition={wanted}: no such partition: use one of {', '.join(sizes).replace('*', '')}")
         largest = max(chosen, key=sizes.__getitem__, default="")
         if largest and sizes[largest] < nodes:
-            raise Refusal(
+            raise Failure(
                 f"the largest run needs {nodes} nodes at {plural(self.per_node, 'worker')} per node, but partition "
                 f"{largest.rstrip('*')} has {sizes[largest]}: use another --partition, lower --gpus, or raise --gpus-per-node"
             )
@@ -244,7 +246,7 @@ class Batch:
         job.save()  # If this process dies during sbatch, the next sweep finds the job by its name.
         try:
             answer = ask(self.command(job, first), "check --partition, --account, --time and --sbatch-options")
-        except Refusal:
+        except Failure:
             if job.name not in queue(job.cluster):
                 shutil.rmtree(job.folder)
             raise

@@ -13,6 +13,7 @@ import socket
 import sys
 from dataclasses import dataclass, replace
 
+from chorale._common.errors import Failure, Refused
 from . import dataset
 from . import forms
 from . import interval
@@ -25,7 +26,7 @@ from chorale.results.runs import stored_text
 from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS
 from .origin import stem
 from .rows import COLUMNS
-from .running import Failure, Local, output_of, result_of
+from .running import Local, output_of, result_of
 
 BASELINE_SPEC = "none"
 SIMULATED_PIPELINE = {"segment": 262144, "window": 4}  # the defaults of chorale sim
@@ -511,7 +512,7 @@ def check_files(settings, cell):
     """Raise Failure if a file that the spec names has changed since the key was computed."""
     identity = settings.identity.get(cell.spec, cell.spec)
     if "#" in identity and identities(settings.program.path, [cell.spec])[cell.spec] != identity:
-        raise Failure("failed", "a file that the spec names changed meanwhile: run the sweep again")
+        raise Failure("a file that the spec names changed meanwhile: run the sweep again")
 
 
 def run(settings, cell, latest, simulated_rate):
@@ -519,7 +520,7 @@ def run(settings, cell, latest, simulated_rate):
     row = common_fields(settings, cell)
     try:
         if settings.options["scaling"] == "strong" and (batch := settings.batch(cell.mode)) % cell.workers:
-            raise Failure("refused", f"{cell.workers} workers cannot share a global batch of {batch} evenly: use another --batch")
+            raise Refused(f"{cell.workers} workers cannot share a global batch of {batch} evenly: use another --batch")
         if cell.mode == "simulated":
             fields = sim_fields(settings, cell, simulated_rate)
         else:
@@ -527,7 +528,7 @@ def run(settings, cell, latest, simulated_rate):
         check_files(settings, cell)
         row.update(fields, **form_fields(settings, cell), status="ok")
     except Failure as failure:
-        row.update(status=failure.status, reason=str(failure))
+        row.update(status="refused" if isinstance(failure, Refused) else "failed", reason=str(failure))
     except (OSError, KeyError, ValueError, ZeroDivisionError) as error:
         row.update(status="failed", reason=f"{type(error).__name__}: {error}")
     return complete(row), latest
@@ -555,7 +556,7 @@ def list_catalogue(program):
     """Return {name: kind} for the whole catalogue."""
     code, output, error = output_of([program, "list", "--json"])
     if code != 0:
-        raise Failure("failed", error)
+        raise Failure(error)
     return {entry["name"]: entry["kind"] for entry in json.loads(output)["algorithms"]}
 
 

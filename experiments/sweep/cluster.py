@@ -16,10 +16,12 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Iterable, Mapping
 
+from chorale._common.errors import WRONG_USAGE, Failure, Refused
+from chorale._common.text import plural
 from . import hostfile
 from . import launchers
-from .launchers import Launcher, Refusal, plural
-from .running import PATIENCE_S, WRONG_USAGE, Failure, follow_parent, log, run_program
+from .launchers import Launcher
+from .running import PATIENCE_S, follow_parent, log, run_program
 
 PROBE_S = 180  # time limit for starting one short process per worker
 VISIBLE_S = 70  # NFS caches a folder's entries for up to 60 s.
@@ -101,7 +103,7 @@ def launcher_of(options: Mapping[str, Any]) -> Launcher:
         return launchers.Template(per_node, extra, text)
     path = next(filter(None, (options["hostfile"], *map(os.environ.get, hostfile.VARIABLES))), None)
     if not path:
-        raise Refusal(f"--launcher={text} has no hosts: add --hostfile=FILE, with one host per line")
+        raise Failure(f"--launcher={text} has no hosts: add --hostfile=FILE, with one host per line")
     return launchers.Mpirun(per_node, extra, hostfile.read(path), path, text)
 
 
@@ -133,27 +135,27 @@ class Cluster:
         with open(f"{out}.log", encoding="utf-8", errors="replace") as file:
             errors = file.read()
         if code != 0 and message.startswith("chorale: "):
-            raise Failure("refused" if code == WRONG_USAGE else "failed", message)
+            raise (Refused if code == WRONG_USAGE else Failure)(message)
         if code != 0:
             cause = launchers.gist(re.sub("(?m)^.*chorale-worker on .*$", "", errors))
-            raise Failure("failed", f"{command[0]} ended with code {code}: {cause} ({out}.log)")
+            raise Failure(f"{command[0]} ended with code {code}: {cause} ({out}.log)")
         await_file(os.path.join(out, "summary.json"))
         with open(os.path.join(out, "summary.json"), encoding="utf-8") as file:
             summary = json.load(file)
         if summary["workers"] != workers:
-            raise Failure("failed", f"{command[0]} gave its processes no ranks, so each trained alone: see docs/running.md")
+            raise Failure(f"{command[0]} gave its processes no ranks, so each trained alone: see docs/running.md")
         return {**summary, "hosts": in_order(re.findall(r"chorale-worker on (\S+)", errors))}
 
     def counts(self) -> list[int]:
         """Return the default worker counts: powers of two, and all workers of all nodes."""
         if self.launcher.available is None:
-            raise Refusal("the number of nodes is unknown: name the worker counts, as in --gpus=1..16:x2")
+            raise Failure("the number of nodes is unknown: name the worker counts, as in --gpus=1..16:x2")
         most = self.launcher.available * self.launcher.per_node
         return sorted({most, *(1 << power for power in range(most.bit_length()))})
 
     def prepare(self, program: str, data: str, workers: int) -> None:
         """Write the workers' files beside the sweep's copy of the program, and check the nodes. `data` is a path that
-        the nodes must see, or empty. Raises Refusal."""
+        the nodes must see, or empty. Raises Failure."""
         self.program, self.data, self.most = program, data, workers
         folder = os.path.dirname(program)
         with open(os.path.join(folder, "worker.sh"), "w", encoding="utf-8", errors="surrogateescape") as file:
@@ -172,7 +174,7 @@ class Cluster:
         self.cores = self.launcher.cpus or min(len(node.cores) for node in self.found if node.workers == fullest) or 1
 
     def probe(self) -> list[Node]:
-        """Start a short process in place of each worker of the largest run. Raises Refusal if a node is unfit."""
+        """Start a short process in place of each worker of the largest run. Raises Failure if a node is unfit."""
         results = os.path.dirname(os.path.dirname(self.program))
         marker = os.path.join(os.path.dirname(self.program), f"probe-{secrets.token_hex(8)}")
         with open(marker, "w", encoding="ascii"):
@@ -184,22 +186,22 @@ class Cluster:
         if code != 0 or sum(node.workers for node in nodes) != self.most:
             cause = launchers.gist(errors) if code != 0 else f"it started {sum(node.workers for node in nodes)}"
             cure = f"check `{shlex.join(prefix)} hostname`"
-            raise Refusal(f"{prefix[0]} cannot start {plural(self.most, 'worker')} ({cause}): {cure}")
+            raise Failure(f"{prefix[0]} cannot start {plural(self.most, 'worker')} ({cause}): {cure}")
         if blind := [node for node in nodes if not node.shared]:
-            raise Refusal(f"{results}: not visible on {some(blind)}: use --results=FOLDER on a file system that all nodes share")
+            raise Failure(f"{results}: not visible on {some(blind)}: use --results=FOLDER on a file system that all nodes share")
         if broken := [node for node in nodes if node.error]:
             cure = "build it for the nodes, or load its libraries"
-            raise Refusal(f"chorale does not start on {some(broken)} ({broken[0].error}): {cure}")
+            raise Failure(f"chorale does not start on {some(broken)} ({broken[0].error}): {cure}")
         if empty := [node for node in nodes if not node.has_data]:
-            raise Refusal(f"{self.data}: not visible on {some(empty)}: use --data=PATH on a shared disk, or --data=synthetic")
+            raise Failure(f"{self.data}: not visible on {some(empty)}: use --data=PATH on a shared disk, or --data=synthetic")
         return nodes
 
     def check_again(self) -> None:
-        """Raise Refusal if the nodes are gone. After a lost node or an expired job, all further cells would fail."""
+        """Raise Failure if the nodes are gone. After a lost node or an expired job, all further cells would fail."""
         try:
             self.probe()
-        except Refusal as error:
-            raise Refusal(f"stopped, with all rows kept: run the same command on working nodes ({error})") from None
+        except Failure as error:
+            raise Failure(f"stopped, with all rows kept: run the same command on working nodes ({error})") from None
 
     def threads(self) -> int | str:
         """Return the default number of compute threads per worker."""
@@ -265,7 +267,7 @@ def await_file(path: str) -> None:
     deadline = time.monotonic() + VISIBLE_S
     while not os.path.exists(path):
         if time.monotonic() > deadline:
-            raise Failure("failed", f"{path}: not visible here after {VISIBLE_S} s: use --results=FOLDER on a shared disk")
+            raise Failure(f"{path}: not visible here after {VISIBLE_S} s: use --results=FOLDER on a shared disk")
         time.sleep(0.5)
         for folder in (os.path.dirname(os.path.dirname(path)), os.path.dirname(path)):
             if os.path.isdir(folder):

@@ -7,13 +7,14 @@ import os
 import shlex
 from typing import Any, Sequence
 
+from chorale._common.errors import Failure
+from chorale._common.text import plural
 from . import cells
 from . import login
 from . import preflight
 from .batch import Batch
 from .cluster import UNKNOWN
-from .launchers import Refusal, plural
-from .running import Failure, log
+from .running import log
 
 # Assumptions for the estimate. The rate is replaced by the baseline's once the table has it.
 START_S = 15.0  # launching a run, loading the data, tuning the kernels
@@ -101,5 +102,5 @@ def show(work: Any, missing: Sequence[Any], batch: Batch | None, folder: str) ->
     print(f"# {plural(len(missing), 'cell')} to run: about {least:.2f} node-hours, or {most:.2f} if all are noisy and repeat")
     try:
         preflight.check_build(settings, remote)
-    except Refusal as error:  # The plan is still of use, for example on a laptop.
+    except Failure as error:  # The plan is still of use, for example on a laptop.
         log(f"warning: without --dry-run, this sweep would be refused: {error}")

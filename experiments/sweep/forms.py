@@ -6,9 +6,10 @@ import json
 import re
 from typing import Any, Sequence
 
+from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale.lab import schedules
 from chorale.results import released
-from .running import WRONG_USAGE, Failure, output_of
+from .running import output_of
 
 NAMED_SCHEDULE = re.compile(r"\b(inner)\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
 
@@ -31,7 +32,7 @@ class Forms:
         if tuple(words) not in self.answers:
             code, output, error = output_of([self.program, *words, "--json"])
             if code != 0:
-                raise Failure("refused" if code == WRONG_USAGE else "failed", error or f"exit code {code} and no message")
+                raise (Refused if code == WRONG_USAGE else Failure)(error or f"exit code {code} and no message")
             self.answers[tuple(words)] = json.loads(output)
         return self.answers[tuple(words)]
 
@@ -42,7 +43,7 @@ class Forms:
         try:
             return schedules.fastest(self.query, spec, options, buckets=False).spec
         except Failure as failure:
-            if failure.status != "refused":
+            if not isinstance(failure, Refused):
                 raise
             return spec  # The cell's own run reports the refusal, unless only the simulator refuses.
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import re
 
-from .launchers import Refusal
+from chorale._common.errors import Failure
+
 
 MOST_BYTES = 1 << 22
 MOST_HOSTS = 1 << 16
@@ -55,14 +56,14 @@ def parse(line: str) -> tuple[list[str], int]:
 
 
 def read(path: str) -> dict[str, int]:
-    """Return {host: slots}. The slots of a repeated host add up, because PBS writes one line per slot. Raises Refusal."""
+    """Return {host: slots}. The slots of a repeated host add up, because PBS writes one line per slot. Raises Failure."""
     try:
         with open(path, "rb") as file:
             data = file.read(MOST_BYTES + 1)
     except OSError as error:
-        raise Refusal(f"{path}: {error.strerror}: --hostfile needs a file with one host per line") from None
+        raise Failure(f"{path}: {error.strerror}: --hostfile needs a file with one host per line") from None
     if len(data) > MOST_BYTES:
-        raise Refusal(f"{path}: larger than {MOST_BYTES >> 20} MiB: --hostfile needs a file with one host per line")
+        raise Failure(f"{path}: larger than {MOST_BYTES >> 20} MiB: --hostfile needs a file with one host per line")
     text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", errors="replace")
     slots: collections.Counter[str] = collections.Counter()
     for number, line in enumerate(text.splitlines(), 1):
@@ -70,10 +71,10 @@ def read(path: str) -> dict[str, int]:
             try:
                 hosts, count = parse(line)
             except ValueError as error:
-                raise Refusal(f"{path}: line {number}: {line[:40]!r} {error}") from None
+                raise Failure(f"{path}: line {number}: {line[:40]!r} {error}") from None
             slots.update(dict.fromkeys(hosts, count))
             if len(slots) > MOST_HOSTS:
-                raise Refusal(f"{path}: more than {MOST_HOSTS} hosts: list only the hosts of this sweep")
+                raise Failure(f"{path}: more than {MOST_HOSTS} hosts: list only the hosts of this sweep")
     if not slots:
-        raise Refusal(f"{path}: no hosts: write one host per line")
+        raise Failure(f"{path}: no hosts: write one host per line")
     return dict(slots)

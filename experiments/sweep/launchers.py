@@ -13,6 +13,8 @@ import shutil
 import subprocess
 from typing import Mapping, Sequence
 
+from chorale._common.errors import Failure
+from chorale._common.text import plural
 from .running import log
 
 ANSWER_S = 120  # time limit for a query to the scheduler
@@ -29,14 +31,6 @@ GPU_REQUESTS = re.compile(r"SLURM_(GPUS(_PER_(TASK|SOCKET))?|(CPUS|NTASKS)_PER_G
 GPU_OPTIONS = re.compile(r"--gres(=|$)|--gpus|-G")
 
 
-class Refusal(Exception):
-    """The sweep cannot run on this cluster. The message names the cause and the cure."""
-
-
-def plural(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
-
-
 def gist(text: str) -> str:
     """Return the first sentence of a launcher's error output, as one line. Open MPI wraps it in boxes of dashes."""
     lines = [line.strip() for line in text.splitlines() if line.strip(" -=")]
@@ -46,22 +40,22 @@ def gist(text: str) -> str:
 
 def require(command: str, cure: str) -> None:
     if shutil.which(command) is None:
-        raise Refusal(f"{command}: not found: {cure}")
+        raise Failure(f"{command}: not found: {cure}")
 
 
 def ask(command: Sequence[str], cure: str, both: bool = False) -> str:
-    """Run a short command and return its output, with stderr if `both`. Raises Refusal."""
+    """Run a short command and return its output, with stderr if `both`. Raises Failure."""
     # A user's defaults for Slurm's queries, such as SQUEUE_STATES, would hide jobs and partitions.
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("SQUEUE_", "SACCT_", "SINFO_"))}
     try:
         done = subprocess.run(command, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True,
                               errors="replace", timeout=ANSWER_S, check=False)  # fmt: skip
     except OSError as error:
-        raise Refusal(f"{command[0]}: {error.strerror}: {cure}") from None
+        raise Failure(f"{command[0]}: {error.strerror}: {cure}") from None
     except subprocess.TimeoutExpired:
-        raise Refusal(f"{command[0]}: no answer within {ANSWER_S} s: {cure}") from None
+        raise Failure(f"{command[0]}: no answer within {ANSWER_S} s: {cure}") from None
     if done.returncode != 0:
-        raise Refusal(f"{command[0]} failed ({gist(done.stderr)}): {cure}")
+        raise Failure(f"{command[0]} failed ({gist(done.stderr)}): {cure}")
     return done.stdout + done.stderr if both else done.stdout
 
 
@@ -81,15 +75,15 @@ class Launcher:
         return [min(self.per_node, workers - first) for first in range(0, workers, self.per_node)]
 
     def find(self) -> None:
-        """Look for the launcher's program and adapt to its version. Raises Refusal."""
+        """Look for the launcher's program and adapt to its version. Raises Failure."""
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
         """Return the words before the worker's command. `mpi` is True if the workers call MPI_Init."""
         raise NotImplementedError
 
-    def too_few(self, workers: int, fact: str) -> Refusal:
+    def too_few(self, workers: int, fact: str) -> Failure:
         need = f"{plural(workers, 'worker')} at {self.per_node} per node need {plural(len(self.nodes(workers)), 'node')}"
-        return Refusal(f"{need}, but {fact}: {self.cure}, lower --gpus, or raise --gpus-per-node")
+        return Failure(f"{need}, but {fact}: {self.cure}, lower --gpus, or raise --gpus-per-node")
 
     def check_size(self, workers: int) -> None:
         if self.available is not None and len(self.nodes(workers)) > self.available:
@@ -112,7 +106,7 @@ def gpus_in(text: str) -> int:
 
 def allocated_gpus() -> int:
     """Return the GPUs of the allocation's smallest node, or 0. After `salloc --gres`, no variable has that number."""
-    with contextlib.suppress(Refusal):
+    with contextlib.suppress(Failure):
         job = ask(["scontrol", "--details", "show", "job", os.environ["SLURM_JOB_ID"]], "")
         nodes = re.findall(r"(?m)^\s+Nodes=.* GRES=(\S*)", job)  # such as gpu:a100:4(IDX:0-3),nic:1(IDX:0)
         counts = [sum(map(int, re.findall(r"(?:^|,)gpu:(?:[^:(,]+:)?([0-9]+)\(", node))) for node in nodes]

@@ -7,13 +7,14 @@ import os
 import time
 from typing import Any, Sequence
 
+from chorale._common.errors import Failure, Interrupted
+from chorale._common.lock import job_runs
+from chorale._common.text import plural
 from . import preflight
 from .batch import Batch, Job
 from chorale.results import released
 from .cluster import reach_nodes
-from .launchers import Refusal, plural
-from .lock import job_runs
-from .running import Interrupted, log
+from .running import log
 
 POLL_S = (1.0, 30.0)  # shortest and longest pause between two questions to Slurm
 
@@ -39,7 +40,7 @@ class Login:
         self.held_back = False  # Slurm has cancelled a job, because the job on one node did not pass.
 
     def collect(self) -> None:
-        """Copy new rows into the table. Raises Refusal if a job could not start its cells."""
+        """Copy new rows into the table. Raises Failure if a job could not start its cells."""
         ended = self.batch.collect(self.work.table)
         self.work.kinds = self.batch.kinds()
         awaited = {job.after for job in ended} - self.batch.active.keys()
@@ -50,7 +51,7 @@ class Login:
             log(f"{', '.join(job.title() for job in held)} did not start, because the job on one node did not pass")
         for job in (job for job in ended if job not in held):
             if error := job.error():
-                raise Refusal(f"{job.title()}: {error}")
+                raise Failure(f"{job.title()}: {error}")
             if job.outcome().get("state") == "done":
                 self.tried.append(job)
             else:
@@ -68,7 +69,7 @@ class Login:
 
     def submit(self, planned: Sequence[Any]) -> None:
         """Submit the cells that no job has. A cell that has just failed waits for the next call of the sweep, so that
-        collecting results never spends node-hours on the same error. Raises Refusal."""
+        collecting results never spends node-hours on the same error. Raises Failure."""
         settings, missing = self.work.settings, self.work.missing(planned)
         active = [job for job in self.batch.jobs if job.name in self.batch.active]
         queued = {cell: job for cell in missing if (job := self.holder(cell, active))}
@@ -81,7 +82,7 @@ class Login:
         preflight.check_build(settings, new)
         self.batch.check(jobs[-1].nodes)
         if jobs[-1].nodes > 1 and (flaw := preflight.flaw(self.work, planned, [*new, *queued])):
-            raise Refusal(f"{flaw}: larger jobs need that to work: correct it or leave it out, and run the command again")
+            raise Failure(f"{flaw}: larger jobs need that to work: correct it or leave it out, and run the command again")
         first = next((job for job in (*jobs, *queued.values()) if job.nodes == 1), None)
         # The largest job follows the first: if Slurm refuses any, it is that one.
         for job in sorted(jobs, key=lambda job: (job.nodes > 1, -job.nodes)):
@@ -131,7 +132,7 @@ def run_job(work: Any, planned: Sequence[Any], job: Job) -> int:
     try:
         reach_nodes(work.settings, planned)
         preflight.check_gpus(work.settings, work.missing(planned))
-    except Refusal as error:
+    except Failure as error:
         if job_runs(os.environ["SLURM_JOB_ID"]):  # Cancelling a job also makes the check fail.
             job.report(state="error", error=str(error))
         raise

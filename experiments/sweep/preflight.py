@@ -10,8 +10,9 @@ import glob
 import os
 from typing import Any, Sequence
 
-from .launchers import Refusal, plural
-from .running import Failure, output_of
+from chorale._common.errors import Failure
+from chorale._common.text import plural
+from .running import output_of
 
 MODULES = {
     "cuda": ("device-cuda", "load CUDA and cuDNN, and run experiments/setup.sh --cuda (see docs/gpu.md)"),
@@ -22,27 +23,27 @@ SMALL_TRAINING = "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=
 
 
 def check_build(settings: Any, cells: Sequence[Any]) -> None:
-    """Raise Refusal if the options or the build's modules rule out some of these cells on any cluster."""
+    """Raise Failure if the options or the build's modules rule out some of these cells on any cluster."""
     measured = [cell for cell in cells if cell.mode == "measured"]
     needed = ["cuda"] if measured and settings.cluster.cuda else []
     needed += sorted({cell.spec for cell in measured if cell.workers > 1} & {"nccl", "mpi"})
     if "mpi" in needed and "cuda" in needed:
-        raise Refusal("--allreduce=mpi works only with host memory: leave it out, compare with nccl, or use --device=cpu")
+        raise Failure("--allreduce=mpi works only with host memory: leave it out, compare with nccl, or use --device=cpu")
     if "nccl" in needed and "cuda" not in needed:
-        raise Refusal("--allreduce=nccl needs GPU memory: leave it out, or use --device=cuda")
+        raise Failure("--allreduce=nccl needs GPU memory: leave it out, or use --device=cuda")
     for name in needed:
         module, cure = MODULES[name]
         if not glob.glob(os.path.join(glob.escape(os.path.dirname(settings.program.path)), f"chorale-{module}.so")):
-            raise Refusal(f"--{'device' if name == 'cuda' else 'allreduce'}={name}: this build has no module for it: {cure}")
+            raise Failure(f"--{'device' if name == 'cuda' else 'allreduce'}={name}: this build has no module for it: {cure}")
     # A path that is missing here may lie on the nodes' own disks, but only if it is absolute.
     if measured and not any(map(os.path.isabs, settings.options["data"].split(":", 1))):
         code, _, error = output_of([settings.program.path, "data", "inspect", settings.options["data"], "--images=1"])
         if code != 0:
-            raise Refusal(error.replace("chorale: ", "", 1))
+            raise Failure(error.replace("chorale: ", "", 1))
 
 
 def check_gpus(settings: Any, cells: Sequence[Any]) -> None:
-    """Train one small step on the GPUs that these cells need, and on at least one full node. Raises Refusal."""
+    """Train one small step on the GPUs that these cells need, and on at least one full node. Raises Failure."""
     cluster, options = settings.cluster, settings.options
     counts = [cell.workers for cell in cells if cell.mode == "measured"]
     if not cluster.cuda or not counts:
@@ -56,14 +57,14 @@ def check_gpus(settings: Any, cells: Sequence[Any]) -> None:
     try:
         sharing = cluster.run(cluster.command(settings.program.path, words, workers), out, workers)["workers_per_card"]
     except Failure as failure:
-        raise Refusal(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
+        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
     if sharing > 1 and options["device"] == "cuda" and not options["share-gpus"]:
         cure = "allocate more GPUs, lower --gpus-per-node, or add --share-gpus"
-        raise Refusal(f"a node has fewer GPUs than its {cluster.nodes(workers)[0]} workers: {cure}")
+        raise Failure(f"a node has fewer GPUs than its {cluster.nodes(workers)[0]} workers: {cure}")
 
 
 def check_allocation(work: Any, planned: Sequence[Any]) -> None:
-    """Check a sweep that has its nodes already. Raises Refusal."""
+    """Check a sweep that has its nodes already. Raises Failure."""
     if missing := [cell for cell in work.missing(planned) if work.settings.on_cluster(cell)]:
         check_build(work.settings, missing)
         check_gpus(work.settings, missing)

@@ -4,8 +4,9 @@ import itertools
 import os
 import sys
 
+from chorale._common.errors import Failure
+from chorale._common.lock import Lock
 from chorale.results import runs, spreadsheet
-from .lock import Held, Lock
 
 COLUMNS = runs.COLUMNS
 
@@ -30,12 +31,12 @@ def replace(path, data):
 
 
 def read(path):
-    """Return (bytes, runs.Table) of a table that may be missing or empty. Raises Held if it is unusable."""
+    """Return (bytes, runs.Table) of a table that may be missing or empty. Raises Failure if it is unusable."""
     try:
         data = spreadsheet.read(path) if os.path.exists(path) else b""
         return data, runs.parse(data) if data.strip() else runs.Table([], [], [])
-    except runs.Unreadable as error:
-        raise Held(f"{path}: {error} (the file is unchanged; another --name starts a new table)") from None
+    except Failure as error:
+        raise Failure(f"{path}: {error} (the file is unchanged; another --name starts a new table)") from None
 
 
 class Rows:
@@ -47,7 +48,7 @@ class Rows:
         self.by_key = {}
         self.extra = []  # the user's own columns
         os.makedirs(folder, exist_ok=True)
-        self.lock = Lock(folder)
+        self.lock = Lock(folder, "sweep", "--name")
         try:
             self._load()
         except BaseException:

@@ -9,27 +9,12 @@ import subprocess
 import sys
 from typing import Any
 
+from chorale._common.errors import WRONG_USAGE, Failure, Interrupted, Refused
+
 PR_SET_PDEATHSIG = 1
 PATIENCE_S = 10  # seconds that a job gets to exit after a signal
-WRONG_USAGE = 2  # chorale also exits with this code when an algorithm does not support the settings
 
 LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-class Interrupted(Exception):
-    """A signal asks the sweep to stop."""
-
-    def __init__(self, number: int) -> None:
-        super().__init__(f"signal {number}")
-        self.number = number
-
-
-class Failure(Exception):
-    """Raised when a cell yields no result. It carries the status and reason for the cell's row."""
-
-    def __init__(self, status: str, reason: str) -> None:
-        super().__init__(reason)
-        self.status = status
 
 
 class Local:
@@ -93,13 +78,13 @@ def result_of(command: list[str], log: str) -> dict[str, Any]:
     """Run chorale and return its parsed JSON output, or raise Failure."""
     code, output, message = run_program(command, log)
     if code < 0:
-        raise Failure("failed", f"chorale was ended by {signal.Signals(-code).name} ({log})")
+        raise Failure(f"chorale was ended by {signal.Signals(-code).name} ({log})")
     if code != 0:
-        raise Failure("refused" if code == WRONG_USAGE else "failed", message or f"exit code {code} and no message")
+        raise (Refused if code == WRONG_USAGE else Failure)(message or f"exit code {code} and no message")
     try:
         result: dict[str, Any] = json.loads(output)
     except ValueError as error:
-        raise Failure("failed", f"chorale's output is not JSON: {error} ({log})") from None
+        raise Failure(f"chorale's output is not JSON: {error} ({log})") from None
     return result
 
 

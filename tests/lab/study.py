@@ -254,7 +254,7 @@ class Studies(unittest.TestCase):
             first.send_signal(signal.SIGSTOP)
             second = self.study(*self.WHOLE, "--out=killed")
             first.kill()
-        self.assertRegex(second.stderr, "another study is running")
+        self.assertRegex(second.stderr, "a study of this name runs")
         before = self.finished("killed")
         self.assertTrue(7 <= len(before) < len(self.finished("whole")))
         again = self.study(*self.WHOLE, "--out=killed")

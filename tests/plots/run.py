@@ -3,7 +3,7 @@
 
 usage: run.py [PROGRAM [PATTERN]]     (default: build/release/chorale, test_*.py)
 
-PYTHONPATH must name python/, as it does under ctest.
+PYTHONPATH must name python/ and the checkout, as it does under ctest.
 """
 
 import importlib.util

@@ -12,8 +12,9 @@ from unittest import mock
 
 from support import AWKWARD, PROGRAM, ROOT, Folder, failed, labelled, needs_program, row, texts
 
+from chorale._common.errors import Failure
 from chorale.plots import accuracy, canvas, efficiency, published
-from chorale.results import networks, runs
+from chorale.results import networks
 
 
 def spans(collection):
@@ -43,7 +44,7 @@ class Figure(Folder):
             picture = os.path.join(self.folder, f"x{ending}")
             efficiency.main(self.path, picture)
             self.assertTrue(pathlib.Path(picture).read_bytes().startswith(magic))
-        with self.assertRaisesRegex(runs.Unreadable, ".pdf, .svg, .png"):
+        with self.assertRaisesRegex(Failure, ".pdf, .svg, .png"):
             efficiency.main(self.path, "x.docx")
 
     def test_splits_each_step_and_shows_its_prediction(self):

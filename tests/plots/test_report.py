@@ -11,8 +11,8 @@ import unittest
 
 from support import AWKWARD, Folder, failed, row
 
+from chorale._common.errors import Failure
 from chorale.plots import efficiency, report
-from chorale.results import runs
 
 BROWSER = shutil.which("chromium")
 
@@ -87,7 +87,7 @@ class Report(Folder):
         before = pathlib.Path(self.path).read_bytes()
         os.symlink(self.path, os.path.join(self.folder, "link.html"))
         for name in ("runs.csv", "other.CSV", "link.html"):
-            with self.assertRaisesRegex(runs.Unreadable, "would replace a table"):
+            with self.assertRaisesRegex(Failure, "would replace a table"):
                 report.main(self.path, os.path.join(self.folder, name))
         self.assertEqual(pathlib.Path(self.path).read_bytes(), before)
 

@@ -14,9 +14,10 @@ import tempfile
 import unittest
 from unittest import mock
 
-import lock
-import rows
+from chorale._common import lock
+from chorale._common.errors import Failure
 from chorale.results import runs, spreadsheet
+from experiments.sweep import rows
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
@@ -129,16 +130,16 @@ class Reader(Folder):
         }
         for cause, data in cases.items():
             self.write(data)
-            with self.subTest(cause), self.assertRaisesRegex(runs.Unreadable, f"^[^\n]*{re.escape(cause)}[^\n]*$"):
+            with self.subTest(cause), self.assertRaisesRegex(Failure, f"^[^\n]*{re.escape(cause)}[^\n]*$"):
                 runs.load(self.path)
 
     def test_a_huge_file_gets_one_line(self):
         with open(self.path, "wb") as file:
             file.truncate(20 << 30)
         for path in (self.path, "/dev/zero"):
-            with self.assertRaisesRegex(runs.Unreadable, "larger than 64 MiB"):
+            with self.assertRaisesRegex(Failure, "larger than 64 MiB"):
                 runs.load(path)
-        self.assertRaisesRegex(rows.Held, "larger than 64 MiB", self.open)
+        self.assertRaisesRegex(Failure, "larger than 64 MiB", self.open)
         self.assertEqual(os.path.getsize(self.path), 20 << 30)
 
     def test_the_plots_report_a_bad_table_in_one_line(self):
@@ -162,7 +163,7 @@ class Reader(Folder):
                 data[place : place + chance.choice((0, 1, 1, 9, 300))] = chance.choice((b"", chance.choice(pieces)))
             try:
                 table = runs.parse(bytes(data))
-            except runs.Unreadable as error:
+            except Failure as error:
                 self.assertNotIn("\n", str(error))
                 outcomes.add("refused")
                 continue
@@ -218,8 +219,8 @@ class Table(Folder):
     def test_a_newer_table_is_refused_and_left_alone(self):
         data = text_of([{**row(mode="quantum", table_version="5"), "qubits": "3"}], [*runs.COLUMNS, "qubits"])
         self.write(data)
-        self.assertRaisesRegex(runs.Unreadable, r"newer chorale \(table version 5", runs.load, self.path)
-        self.assertRaisesRegex(rows.Held, r"newer chorale \(table version 5", self.open)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 5", runs.load, self.path)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 5", self.open)
         self.assertEqual((self.read().decode(), sorted(os.listdir(self.folder))), (data, [".lock", "runs.csv"]))
 
     def test_the_lock_works_without_flock(self):
@@ -234,11 +235,11 @@ class Table(Folder):
             with open(path, "w", encoding="utf-8") as file:
                 file.write(owner)
             with mock.patch("fcntl.flock", side_effect=OSError(errno.ENOLCK, "no")), mock.patch(
-                "lock.job_runs", return_value=runs_on
+                "chorale._common.lock.job_runs", return_value=runs_on
             ):
                 try:
-                    return lock.Lock(self.folder).close()
-                except lock.Held as error:
+                    return lock.Lock(self.folder, "sweep", "--name").close()
+                except Failure as error:
                     return str(error)
 
         self.assertIn(f"process {sleeper.pid}", held(f"{sleeper.pid} {here}"))

@@ -18,7 +18,8 @@ from unittest import mock
 
 from experiments.sweep import hostfile
 from experiments.sweep import launchers
-from experiments.sweep import lock
+from chorale._common import lock
+from chorale._common.errors import Failure
 from chorale._places import PROGRAM
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -112,7 +113,7 @@ class Commands(Folder):
             ("a[3-1]", "wrong range"),
             ("a[1-999]b[1-999]", "more than 65536 hosts"),
         ):
-            self.assertRaisesRegex(launchers.Refusal, cause, hostfile.read, self.write("hosts", text))
+            self.assertRaisesRegex(Failure, cause, hostfile.read, self.write("hosts", text))
 
     def test_mutated_hostfiles_are_read_or_refused(self):
         chance, outcomes = random.Random(4), set()
@@ -124,7 +125,7 @@ class Commands(Folder):
                 slots = hostfile.read(self.write("hosts", bytes(data)))
                 self.assertTrue(all(count > 0 and not re.search(r"^-|[\s,:]", host) for host, count in slots.items()), slots)
                 outcomes.add("read")
-            except launchers.Refusal as error:
+            except Failure as error:
                 self.assertNotIn("\n", str(error))
                 outcomes.add("refused")
         self.assertEqual(outcomes, {"read", "refused"})
@@ -135,7 +136,7 @@ class Commands(Folder):
         mpirun.open_mpi = False
         self.assertEqual(mpirun.prefix(5), "mpirun -n 5 -hosts a:3,b:2".split())
         self.assertRaisesRegex(
-            launchers.Refusal, "10 workers at 3 per node need 4 nodes, but .* has 3: add", mpirun.check_size, 10
+            Failure, "10 workers at 3 per node need 4 nodes, but .* has 3: add", mpirun.check_size, 10
         )
 
     def test_open_mpi_forwards_what_the_manual_advises(self):
@@ -166,9 +167,9 @@ class Commands(Folder):
     def test_only_a_held_lock_means_another_sweep(self):
         for number in 524, errno.EINVAL, errno.ENOSYS:
             with mock.patch("fcntl.flock", side_effect=OSError(number, "no locks")):
-                lock.Lock(self.folder).close()
-        self.addCleanup(lock.Lock(self.folder).close)
-        self.assertRaisesRegex(lock.Held, f"process {os.getpid()}", lock.Lock, self.folder)
+                lock.Lock(self.folder, "sweep", "--name").close()
+        self.addCleanup(lock.Lock(self.folder, "sweep", "--name").close)
+        self.assertRaisesRegex(Failure, f"process {os.getpid()}", lock.Lock, self.folder, "sweep", "--name")
 
     def test_srun_follows_the_allocation_and_the_site(self):
         os.environ.update(SLURM_JOB_ID="7", SLURM_JOB_NUM_NODES="3", SLURM_GPUS_ON_NODE="4", SLURM_JOB_CPUS_PER_NODE="72(x2),36")

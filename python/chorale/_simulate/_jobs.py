@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 from typing import Any, Callable, Iterator, List, Optional, Tuple
 
+from .._common.text import duration
 from ..results._record import IN_METHOD, IN_SCRIPT, WARM_STEPS
 from ._run import Run
 
@@ -33,10 +34,6 @@ def free_bytes() -> int:
         cached = re.search(r"^inactive_file (\d+)", Path("/sys/fs/cgroup/memory.stat").read_text(), re.M)
         free = min(free, limit - used + (int(cached[1]) if cached else 0))
     return free
-
-
-def duration(seconds: float) -> str:
-    return f"{seconds:.0f} s" if seconds < 600 else f"{seconds / 60:.0f} min"
 
 
 class Job:

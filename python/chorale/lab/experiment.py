@@ -23,21 +23,16 @@ import threading
 import time
 from typing import Any, Callable, Iterable, Iterator, Sequence, TypeVar
 
+from chorale._common.errors import SKIPPED, Failure
 from chorale._places import EXPERIMENTS, INSTALLED, PACKAGE, PROGRAM, ROOT
-from chorale.results.runs import Unreadable
 
 from . import machine, options, pages, recorded, tables
 from .options import FLAG, Option
 from .tables import Row, Rows
 
 Turn = TypeVar("Turn")
-SKIPPED = 77  # the exit code of a command that this machine cannot run
 PR_SET_PDEATHSIG = 1
 END_WITH_PARENT = functools.partial(ctypes.CDLL(None).prctl, PR_SET_PDEATHSIG, int(signal.SIGTERM))
-
-
-class Failure(Exception):
-    """Its arguments are one line with the cause and the cure, and the exit code if that is not 1."""
 
 
 def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]]:
@@ -251,8 +246,8 @@ class Experiment:
         name = cls.name or cls.source().name
         try:
             cls(sys.argv[1:]).run()
-        except (Failure, Unreadable, pages.NoSection, OSError) as error:
-            message, code = (*error.args, 1)[:2] if isinstance(error, Failure) else (error, 1)
+        except (Failure, pages.NoSection, OSError) as error:
+            message, code = error, error.code if isinstance(error, Failure) else 1
         except KeyboardInterrupt:
             message, code = "interrupted: the same command resumes", 130
         else:

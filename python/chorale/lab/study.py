@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import json
 import math
 import os
@@ -18,6 +16,8 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from statistics import median
 from typing import Any, Callable, Iterable, Sequence, TypeVar
 
+from chorale._common.lock import Lock
+from chorale._common.text import duration
 from chorale.plots import canvas, curves
 
 from . import budget, grid, tables, verdicts
@@ -34,10 +34,6 @@ USUAL_WIDENING = 1.5  # Tuning takes about this multiple of its first grid.
 MOST_WARMUP = 0.2  # the largest share of a run that a warm-up of fixed length may take
 VERSION = 1  # of runs.csv and study.json
 FASHION_MNIST = "/usr/share/datasets/fashion-mnist"
-
-
-def duration(seconds: float) -> str:
-    return f"{seconds:.0f} s" if seconds < 100 else f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"
 
 
 def metric(text: str) -> tuple[str, int]:
@@ -82,12 +78,8 @@ class Study(Experiment):
 
     def claim_folder(self) -> None:
         """A folder serves one study at a time. The list of its commands lets a user repeat an earlier table."""
+        self.lock = Lock(self.out, "study", "--out")
         self.history = open(self.out / "commands.txt", "a+", encoding="utf-8")
-        try:
-            fcntl.flock(self.history, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            if error.errno == errno.EWOULDBLOCK:  # Other errors mean a file system without locks.
-                raise Failure(f"another study is running in {self.out}: wait for it, or use another --out") from None
         self.history.seek(0)
         if (line := f"{self.command.name} {shlex.join(self.typed)}\n") not in self.history.read():
             print(line, end="", file=self.history, flush=True)

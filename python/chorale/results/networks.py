@@ -12,6 +12,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Dict, Iterable, NamedTuple
 
+from chorale._common.text import plural
+from chorale._common.errors import Failure
 from chorale.results import released, runs
 
 Row = Dict[str, str]
@@ -36,10 +38,6 @@ MEANINGS = {
     "replayed": "real messages on one host, compute times from a profile",
     "simulated": "no real messages",
 }
-
-
-def plural(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 class Cell:
@@ -254,7 +252,7 @@ def rows_of(table: str) -> list[Row]:
     """Return the current rows of a runs.csv."""
     rows: list[Row] = runs.chosen(runs.load(table), runs.provenance(table))
     if not rows:
-        raise runs.Unreadable(f"{table}: no rows yet, nothing to show: run the sweep")
+        raise Failure(f"{table}: no rows yet, nothing to show: run the sweep")
     return rows
 
 

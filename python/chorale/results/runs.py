@@ -9,8 +9,8 @@ import sys
 import tempfile
 from dataclasses import dataclass
 
+from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
-from chorale.results.spreadsheet import Unreadable
 
 VERSION = 4  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (
@@ -73,7 +73,7 @@ def names_of(header: list[str]) -> list[str]:
     for place, text in enumerate(header, 1):
         name = spreadsheet.column_name(text)
         if name in COLUMNS and name in names:
-            raise Unreadable(f"two columns are named {name}: rename or remove one")
+            raise Failure(f"two columns are named {name}: rename or remove one")
         if name not in COLUMNS:
             name = text or f"column {place}"
             while name in names:
@@ -81,7 +81,7 @@ def names_of(header: list[str]) -> list[str]:
         names[name] = None
     for name in REQUIRED:
         if name not in names:
-            raise Unreadable(f"the column {name} is missing: pass the runs.csv of a sweep")
+            raise Failure(f"the column {name} is missing: pass the runs.csv of a sweep")
     return list(names)
 
 
@@ -109,11 +109,11 @@ def row_of(fields: dict[str, str], mark: str) -> dict[str, str]:
 def check_version(rows: list[dict[str, str]]) -> None:
     for row in rows:
         if (version := number(row.get("table_version"))) > VERSION:
-            raise Unreadable(f"written by a newer chorale (table version {version:g}, this one reads 1 to {VERSION}): upgrade chorale")
+            raise Failure(f"written by a newer chorale (table version {version:g}, this one reads 1 to {VERSION}): upgrade chorale")
 
 
 def parse(data: bytes) -> Table:
-    """Read the bytes of a table of any release. Raises Unreadable if the table as a whole is unusable."""
+    """Read the bytes of a table of any release. Raises Failure if the table as a whole is unusable."""
     sheet = spreadsheet.parse(data, COLUMNS)
     check_version([dict(zip(map(spreadsheet.column_name, sheet.header), record.fields or ())) for record in sheet.records])
     names, found, flaws = names_of(sheet.header), {}, {}
@@ -145,15 +145,15 @@ def parse(data: bytes) -> Table:
 
 
 def load(path):
-    """Return the rows of a runs.csv of any release, as dicts with every column. Raises Unreadable."""
+    """Return the rows of a runs.csv of any release, as dicts with every column. Raises Failure."""
     try:
         table = parse(spreadsheet.read(path))
     except OSError as error:
-        raise Unreadable(f"{path}: {error.strerror}: pass the runs.csv of a sweep") from None
-    except Unreadable as error:
-        raise Unreadable(f"{path}: {error}") from None
+        raise Failure(f"{path}: {error.strerror}: pass the runs.csv of a sweep") from None
+    except Failure as error:
+        raise Failure(f"{path}: {error}") from None
     if table.flaws:
-        raise Unreadable(f"{path}: {table.flaws[0]}: correct or remove that line")
+        raise Failure(f"{path}: {table.flaws[0]}: correct or remove that line")
     return table.rows
 
 
@@ -223,7 +223,7 @@ def run(name, work):
         return 2
     try:
         work(*sys.argv[1:])
-    except Unreadable as error:
+    except Failure as error:
         print(f"{name}: {error}", file=sys.stderr)
         return 1
     except OSError as error:

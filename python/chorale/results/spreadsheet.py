@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Collection, Iterable
 
+from chorale._common.errors import Failure
+
 MOST_BYTES = 64 << 20  # about 70,000 rows of a sweep
 MOST_TITLE_LINES = 50
 MOST_LINES_PER_ROW = 50  # A quoted field may hold line breaks.
@@ -26,10 +28,6 @@ MARKS = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 FORMULA = re.compile(r"'*[=+\-@]")
-
-
-class Unreadable(Exception):
-    """The input is missing or invalid. The message is meant for the user."""
 
 
 @dataclass
@@ -48,11 +46,11 @@ class Sheet:
 
 
 def read(path: str) -> bytes:
-    """Return the file's bytes. Raises Unreadable above MOST_BYTES, and OSError."""
+    """Return the file's bytes. Raises Failure above MOST_BYTES, and OSError."""
     with open(path, "rb") as file:
         data = file.read(MOST_BYTES + 1)
     if len(data) > MOST_BYTES:
-        raise Unreadable(f"larger than {MOST_BYTES >> 20} MiB, the limit for a table: check the name, or split the table")
+        raise Failure(f"larger than {MOST_BYTES >> 20} MiB, the limit for a table: check the name, or split the table")
     return data
 
 
@@ -92,7 +90,7 @@ def column_name(text: str) -> str:
 def parse(data: bytes, known: Collection[str]) -> Sheet:
     """Split a file into rows. The header is the line with the most `known` column names, and needs two of them."""
     if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
-        raise Unreadable("a workbook or an archive, not text: save the table as CSV")
+        raise Failure("a workbook or an archive, not text: save the table as CSV")
     lines = lines_of(data)
     best, start, separator = 1, -1, ""
     for index, mark in itertools.product(range(min(len(lines), MOST_TITLE_LINES)), SEPARATORS):
@@ -100,7 +98,7 @@ def parse(data: bytes, known: Collection[str]) -> Sheet:
         if (count := len(names.intersection(known))) > best:
             best, start, separator = count, index, mark
     if start < 0:
-        raise Unreadable("no header with the columns of a sweep, separated by commas, semicolons or tabs: pass a runs.csv")
+        raise Failure("no header with the columns of a sweep, separated by commas, semicolons or tabs: pass a runs.csv")
     header = split([lines[start]], separator)[0] or []
     records, index = [], start + 1
     while index < len(lines):

@@ -1,0 +1,17 @@
+"""Counts and durations as they appear in messages."""
+
+
+def plural(count: int, noun: str) -> str:
+    """Format a count with its noun, as in "1 node" and "1,024 nodes"."""
+    ending = "" if count == 1 else "s"
+    return f"{count:,} {noun}{ending}"
+
+
+def duration(seconds: float) -> str:
+    """Format a time that somebody waits for, as in "40 s", "12 min" and "2.5 h"."""
+    minutes = seconds / 60
+    if seconds < 100:
+        return f"{seconds:.0f} s"
+    if minutes < 100:
+        return f"{minutes:.0f} min"
+    return f"{minutes / 60:.1f} h"
