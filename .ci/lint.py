@@ -8,6 +8,7 @@ Their hashes are looked up in .ci/passed and in $XDG_CACHE_HOME/chorale/lint. A 
 BUILD/lint.keys. Each file gets its own call, because Debian 12's analyser reports false va_list errors from the second
 file on. To save time it follows 50,000 states instead of 225,000.
 """
+
 from __future__ import annotations
 
 import functools
@@ -23,7 +24,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 PASSED = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "chorale" / "lint"
 FULL_RUN = ROOT / ".ci" / "passed"
-ANALYSER = [f"--extra-arg={word}" for word in ("-Xclang", "-analyzer-config", "-Xclang", "max-nodes=50000")]
+ANALYSER = [
+    f"--extra-arg={word}" for word in ("-Xclang", "-analyzer-config", "-Xclang", "max-nodes=50000")
+]
 
 
 @functools.lru_cache(maxsize=None)
@@ -35,17 +38,36 @@ def key_of(entries: list[dict[str, str]], version: str) -> str:
     """Hash the inputs of one source, which several targets may compile."""
     source = Path(entries[0]["file"])
     parts = [version, *ANALYSER]
-    parts += [hash_of(folder / ".clang-tidy") for folder in source.parents if (folder / ".clang-tidy").is_file()]
+    parts += [
+        hash_of(folder / ".clang-tidy")
+        for folder in source.parents
+        if (folder / ".clang-tidy").is_file()
+    ]
     for entry in entries:
         words = shlex.split(entry["command"])
         words = words[: words.index("-o")]
-        rule = subprocess.run([*words, "-MM", str(source)], cwd=entry["directory"], capture_output=True, text=True, check=False)
-        parts += [*words, str(rule.returncode), *(hash_of(Path(entry["directory"], name)) for name in included(rule.stdout))]
-    return hashlib.sha256("\0".join([hash_of(source), *parts]).replace(str(ROOT), "").encode()).hexdigest()[:16]
+        rule = subprocess.run(
+            [*words, "-MM", str(source)],
+            cwd=entry["directory"],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        parts += [
+            *words,
+            str(rule.returncode),
+            *(hash_of(Path(entry["directory"], name)) for name in included(rule.stdout)),
+        ]
+    return hashlib.sha256(
+        "\0".join([hash_of(source), *parts]).replace(str(ROOT), "").encode()
+    ).hexdigest()[:16]
 
 
 def included(rule: str) -> list[str]:
-    return [word.replace("\0", " ") for word in rule.replace("\\\n", " ").replace("\\ ", "\0").split()[1:]]
+    return [
+        word.replace("\0", " ")
+        for word in rule.replace("\\\n", " ").replace("\\ ", "\0").split()[1:]
+    ]
 
 
 def lint(build: str, source: str, key: str) -> bool:
@@ -60,17 +82,30 @@ def lint(build: str, source: str, key: str) -> bool:
 def main(build: str, *only: str) -> int:
     sources: dict[str, list[dict[str, str]]] = {}
     for entry in json.loads(Path(build, "compile_commands.json").read_text(encoding="utf-8")):
-        if entry["file"].endswith(".c") and (not only or entry["file"] in map(os.path.abspath, only)):
+        if entry["file"].endswith(".c") and (
+            not only or entry["file"] in map(os.path.abspath, only)
+        ):
             sources.setdefault(entry["file"], []).append(entry)
     about = subprocess.check_output(["clang-tidy", "--version"], text=True)
-    version = "".join(line for line in about.splitlines() if "version" in line)  # Another line names the processor.
+    version = "".join(
+        line for line in about.splitlines() if "version" in line
+    )  # Another line names the processor.
     PASSED.mkdir(parents=True, exist_ok=True)
-    known = {*os.listdir(PASSED), *(FULL_RUN.read_text(encoding="utf-8").split() if FULL_RUN.exists() else ())}
+    known = {
+        *os.listdir(PASSED),
+        *(FULL_RUN.read_text(encoding="utf-8").split() if FULL_RUN.exists() else ()),
+    }
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
-        keys = dict(zip(sources, pool.map(lambda entries: key_of(entries, version), sources.values())))
-        largest_first = sorted((name for name in sources if keys[name] not in known), key=os.path.getsize, reverse=True)
+        keys = dict(
+            zip(sources, pool.map(lambda entries: key_of(entries, version), sources.values()))
+        )
+        largest_first = sorted(
+            (name for name in sources if keys[name] not in known), key=os.path.getsize, reverse=True
+        )
         results = list(pool.map(lambda name: lint(build, name, keys[name]), largest_first))
-    print(f"lint: {len(results)} of {len(sources)} files had new inputs, {results.count(False)} failed")
+    print(
+        f"lint: {len(results)} of {len(sources)} files had new inputs, {results.count(False)} failed"
+    )
     if not only:
         lines = (f"{key} {os.path.relpath(name, ROOT)}\n" for name, key in keys.items())
         Path(build, "lint.keys").write_text("".join(lines), encoding="utf-8")

@@ -20,21 +20,43 @@ class Chainermn(Experiment):
 
     def measure(self) -> Rows:
         profile = published.INPUTS["profile"].read_text(encoding="utf-8")
-        rows = [{"workers": count, "published": round(share, 4)} for count, share in published.points().items()]
+        rows = [
+            {"workers": count, "published": round(share, 4)}
+            for count, share in published.points().items()
+        ]
         for key, text in zip(COLUMNS, (profile, re.sub(r"(?m)^scaling.*", "", profile))):
             write(self.out / f"{key}.txt", text)
-            one, *many = self.chorale("sim", "train", *published.SETTINGS, f"--platform={published.PLATFORM}",
-                                      f"--profile={self.out}/{key}.txt", "-n1," + ",".join(map(str, published.points())))["rows"]
-            rows = [{**row, key: round(one["step_ms"] / step["step_ms"], 4)} for row, step in zip(rows, many)]
+            one, *many = self.chorale(
+                "sim",
+                "train",
+                *published.SETTINGS,
+                f"--platform={published.PLATFORM}",
+                f"--profile={self.out}/{key}.txt",
+                "-n1," + ",".join(map(str, published.points())),
+            )["rows"]
+            rows = [
+                {**row, key: round(one["step_ms"] / step["step_ms"], 4)}
+                for row, step in zip(rows, many)
+            ]
         return rows
 
     @staticmethod
     def table(rows: Rows) -> str:
         return "Parallel efficiency, and the error of the simulated step time.\n\n" + markdown(
             ["GPUs", "published", *COLUMNS.values()],
-            ([row["workers"], f"{100 * row['published']:.0f} %",
-              *(f"{100 * row[key]:.0f} % ({100 * (row['published'] / row[key] - 1):+.1f} %)" for key in COLUMNS)]
-             for row in rows), texts=0)  # fmt: skip
+            (
+                [
+                    row["workers"],
+                    f"{100 * row['published']:.0f} %",
+                    *(
+                        f"{100 * row[key]:.0f} % ({100 * (row['published'] / row[key] - 1):+.1f} %)"
+                        for key in COLUMNS
+                    ),
+                ]
+                for row in rows
+            ),
+            texts=0,
+        )
 
 
 if __name__ == "__main__":

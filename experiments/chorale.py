@@ -3,12 +3,17 @@
 Python looks in a script's folder first, so `import chorale` finds this file. The file then replaces itself with the package
 of the same checkout or installation. Every folder with scripts has a link to it, or a copy when installed.
 """
+
 import importlib.util
 import runpy
 import sys
 from pathlib import Path
 
-PLACES = ("python/chorale", "lib/python3/dist-packages/chorale", ".")  # in a checkout, a prefix and a wheel
+PLACES = (
+    "python/chorale",
+    "lib/python3/dist-packages/chorale",
+    ".",
+)  # in a checkout, a prefix and a wheel
 
 
 def load() -> None:
@@ -19,7 +24,9 @@ def load() -> None:
             assert spec and spec.loader
             sys.modules["chorale"] = importlib.util.module_from_spec(spec)
             return spec.loader.exec_module(sys.modules["chorale"])
-    sys.exit(f"chorale: {here.parent} lacks its Python package: install chorale again, with python3-chorale on Debian")
+    sys.exit(
+        f"chorale: {here.parent} lacks its Python package: install chorale again, with python3-chorale on Debian"
+    )
 
 
 load()

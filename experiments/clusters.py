@@ -22,7 +22,10 @@ from chorale.lab.tables import Rows, groups, markdown, where
 from chorale.plots import canvas
 from chorale.plots.bench_figure import time_text
 
-BUNDLED = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}  # The platforms hold the times of these clusters.
+BUNDLED = {
+    "azure-a100": "dgx-a100",
+    "hgx-h100": "dgx-h100",
+}  # The platforms hold the times of these clusters.
 GPUS = {"a100": "dgx-a100", "h100": "dgx-h100"}
 OPEN_MPI = {"ring": "ring", "recursive_doubling": "rd", "rabenseifner": "rabenseifner"}
 SIZES = [4**k for k in range(2, 16)]  # 16 B to 1 GiB
@@ -56,8 +59,11 @@ def log_of(study: Clusters, sources: pathlib.Path, log: dict[str, str]) -> pathl
         return sources.parent / log["file"]
     rows = table_of(sources.with_name("allreduce.csv").read_text(encoding="utf-8"))
     path = pathlib.Path(tempfile.mkdtemp(dir=study.scratch)) / "rows.csv"
-    lines = [f"{row['bytes']},{row['time_us']},{row.get('in_place_us', '')}\n" for row in rows
-             if (row["cluster"], row["nodes"]) == (log["cluster"], log["nodes"])]  # fmt: skip
+    lines = [
+        f"{row['bytes']},{row['time_us']},{row.get('in_place_us', '')}\n"
+        for row in rows
+        if (row["cluster"], row["nodes"]) == (log["cluster"], log["nodes"])
+    ]
     path.write_text("bytes,time_us,in_place_us\n" + "".join(lines), encoding="utf-8")
     return path
 
@@ -65,7 +71,10 @@ def log_of(study: Clusters, sources: pathlib.Path, log: dict[str, str]) -> pathl
 def ring_or_tree(study: Clusters, platform: str, rows: list[Row]) -> list[Row]:
     """Predict the rows of SIZES by chorale's own schedules."""
     rows = [row for row in rows if row.size in SIZES]
-    ring, tree = (study.predict(platform, [row._replace(allreduce=name) for row in rows]) for name in ("ring", "dbt"))
+    ring, tree = (
+        study.predict(platform, [row._replace(allreduce=name) for row in rows])
+        for name in ("ring", "dbt")
+    )
     return [min(pair, key=lambda row: row.predicted_us) for pair in zip(ring, tree)]
 
 
@@ -84,13 +93,17 @@ def library_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]
         rows = [row._replace(cluster=name) for _, words in logs for row in study.read(*words)]
         first, words = min((log for log in logs if log[0] > 1), default=(0, []))
         if first and any(row.nodes > first for row in rows):
-            larger += study.predict(study.calibrate(*words), [row for row in rows if row.nodes > first])
+            larger += study.predict(
+                study.calibrate(*words), [row for row in rows if row.nodes > first]
+            )
         if name in BUNDLED:
             derived += ring_or_tree(study, BUNDLED[name], rows)
         for gpu, platform in GPUS.items():
             if gpu in name and name not in BUNDLED:
                 unfitted += study.predict(platform, rows)
-    nccl, mpi = ([row for row in larger if (row.allreduce == "mpi") == wanted] for wanted in (False, True))
+    nccl, mpi = (
+        [row for row in larger if (row.allreduce == "mpi") == wanted] for wanted in (False, True)
+    )
     return {"larger": nccl, "mpi": mpi, "derived": derived, "unfitted": unfitted}
 
 
@@ -112,7 +125,9 @@ def leonardo_parts(study: Clusters, path: pathlib.Path) -> dict[str, list[Row]]:
     for (run, nodes), platform in zip(runs.items(), platforms):
         own += study.predict(platform, rows[run])
         if nodes == 512:
-            doubled += study.predict(platform, [row for each in rows.values() for row in each if row.nodes == 1024])
+            doubled += study.predict(
+                platform, [row for each in rows.values() for row in each if row.nodes == 1024]
+            )
     return {"own": own, "doubled": doubled}
 
 
@@ -139,7 +154,12 @@ def draw(parts: dict[str, Rows], picture: str) -> None:
 class Clusters(Experiment):
     options = (
         Option("plot", None, "draw predicted against published times into this file"),
-        Option("record", None, "write the table into this page; for docs/results.md, also keep the rows", pathlib.Path),
+        Option(
+            "record",
+            None,
+            "write the table into this page; for docs/results.md, also keep the rows",
+            pathlib.Path,
+        ),
     )
     kind, timed, arguments = "Simulated", False, "FOLDER"
     scratch: str  # a folder that exists during measure()
@@ -157,10 +177,15 @@ class Clusters(Experiment):
 
     def read(self, *words: str) -> list[Row]:
         return [
-            Row(row["allreduce"], int(row["nodes"]), int(row["workers"]), int(row["bytes"]),
-                min(float(time) for time in (row["time_us"], row["in_place_us"]) if time))
+            Row(
+                row["allreduce"],
+                int(row["nodes"]),
+                int(row["workers"]),
+                int(row["bytes"]),
+                min(float(time) for time in (row["time_us"], row["in_place_us"]) if time),
+            )
             for row in table_of(self.output(self.program, "calibrate", *words, "--rows"))
-        ]  # fmt: skip
+        ]
 
     def predict(self, platform: str, rows: list[Row]) -> list[Row]:
         predicted = []
@@ -169,8 +194,14 @@ class Clusters(Experiment):
             sizes = sorted({max(4, row.size) for row in own})
             allreduce, nodes, workers = run
             answer = self.chorale(
-                "sim", "allreduce", f"--allreduce={allreduce}", f"-n{workers}", f"--nodes={nodes}x{workers // nodes}",
-                f"--bytes={','.join(map(str, sizes))}", f"--platform={platform}")  # fmt: skip
+                "sim",
+                "allreduce",
+                f"--allreduce={allreduce}",
+                f"-n{workers}",
+                f"--nodes={nodes}x{workers // nodes}",
+                f"--bytes={','.join(map(str, sizes))}",
+                f"--platform={platform}",
+            )
             times = dict(zip(sizes, (row["time_us"] for row in answer.get("rows", [answer]))))
             predicted += [row._replace(predicted_us=times[max(4, row.size)]) for row in own]
         return predicted
@@ -179,7 +210,10 @@ class Clusters(Experiment):
         folder, parts = pathlib.Path(self.args.words[0]), {}
         try:
             with tempfile.TemporaryDirectory() as self.scratch:
-                for name, compare in (("sources.csv", library_parts), ("leonardo_allreduce.csv", leonardo_parts)):
+                for name, compare in (
+                    ("sources.csv", library_parts),
+                    ("leonardo_allreduce.csv", leonardo_parts),
+                ):
                     for path in sorted([*folder.glob(name), *folder.glob(f"*/{name}")])[:1]:
                         parts.update(compare(self, path))
         except KeyError as error:
@@ -195,16 +229,33 @@ class Clusters(Experiment):
                 large = [row for row in own if row["size"] >= 16 << 20 and row["nodes"] <= 32]
                 parts.append(("of these, from 16 MiB and up to 32 nodes", large))
             if name == "own":
-                parts += [(f"of these, on {nodes:,} nodes", run) for nodes, run in sorted(groups(own, "nodes").items())]
-        return markdown(["prediction", "rows", "median error", "95th percentile"],
-                        ([title, len(own), *errors(own)] for title, own in parts if own))  # fmt: skip
+                parts += [
+                    (f"of these, on {nodes:,} nodes", run)
+                    for nodes, run in sorted(groups(own, "nodes").items())
+                ]
+        return markdown(
+            ["prediction", "rows", "median error", "95th percentile"],
+            ([title, len(own), *errors(own)] for title, own in parts if own),
+        )
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        titles = {"larger": ("simulator against real clusters, from their own log", "; the model was chosen on these"),
-                  "unfitted": ("bundled DGX platforms on other clusters, without a log", "")}  # fmt: skip
-        return [(title, f"**{middle}** median error of an allreduce", f"95th percentile: **{tail}**{more}")
-                for part, (title, more) in titles.items() for middle, tail in [errors(where(rows, part=part))]]  # fmt: skip
+        titles = {
+            "larger": (
+                "simulator against real clusters, from their own log",
+                "; the model was chosen on these",
+            ),
+            "unfitted": ("bundled DGX platforms on other clusters, without a log", ""),
+        }
+        return [
+            (
+                title,
+                f"**{middle}** median error of an allreduce",
+                f"95th percentile: **{tail}**{more}",
+            )
+            for part, (title, more) in titles.items()
+            for middle, tail in [errors(where(rows, part=part))]
+        ]
 
     def finish(self, rows: Rows) -> None:
         if self.args.plot:

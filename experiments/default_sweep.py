@@ -15,12 +15,24 @@ def steps(rows: Rows, heading: str, columns: dict[str, str]) -> str:
     linked = [row for row in rows if row["link"]]
     if not linked:
         return ""
-    largest = sorted(where(linked, workers=max(row["workers"] for row in linked)), key=lambda row: float(row["step_ms"]))
+    largest = sorted(
+        where(linked, workers=max(row["workers"] for row in linked)),
+        key=lambda row: float(row["step_ms"]),
+    )
     lines = []
     for row in largest:
         form = row.get("schedule") or (row.get("gossip_over") and f"between {row['gossip_over']}")
-        lines.append([row["allreduce"] + (f" ({form})" if form else ""), *(f"{float(row[key]):.0f}" for key in columns)])
-    title = "{} of {workers} workers on hosts of {nodes}, linked at {link} by {launcher}.\n\n".format(heading, **largest[0])
+        lines.append(
+            [
+                row["allreduce"] + (f" ({form})" if form else ""),
+                *(f"{float(row[key]):.0f}" for key in columns),
+            ]
+        )
+    title = (
+        "{} of {workers} workers on hosts of {nodes}, linked at {link} by {launcher}.\n\n".format(
+            heading, **largest[0]
+        )
+    )
     return title + markdown(["algorithm", *columns.values()], lines)
 
 
@@ -30,12 +42,23 @@ class DefaultSweep(Experiment):
     def measure(self) -> Rows:
         self.output(self.program, "sweep", f"--results={self.out}")
         rows = from_csv((self.out / "default/runs.csv").read_text(encoding="utf-8"))
-        return [{key: row[key] for key in KEPT} for row in where(rows, status="ok", program=rows[-1]["program"])]
+        return [
+            {key: row[key] for key in KEPT}
+            for row in where(rows, status="ok", program=rows[-1]["program"])
+        ]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        emulated = steps(where(rows, mode="emulated"), "Steps", {"step_ms": "emulated, ms", "predicted_step_ms": "simulated, ms"})
-        real = steps(where(rows, mode="measured"), "Real training", {"step_ms": "step, ms", "step_ms_ci95": "±, ms"})
+        emulated = steps(
+            where(rows, mode="emulated"),
+            "Steps",
+            {"step_ms": "emulated, ms", "predicted_step_ms": "simulated, ms"},
+        )
+        real = steps(
+            where(rows, mode="measured"),
+            "Real training",
+            {"step_ms": "step, ms", "step_ms_ci95": "±, ms"},
+        )
         return "\n".join(filter(None, (emulated, real)))
 
 

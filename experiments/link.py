@@ -21,7 +21,11 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 def bits_per_s(text: str) -> float:
     found = re.fullmatch(r"([1-9][0-9]*)([kmg]?)bit", text)  # as tc spells rates
-    return int(found[1]) * 1000.0 ** ("", "k", "m", "g").index(found[2]) if found else float(plain("rate", text)[0])
+    return (
+        int(found[1]) * 1000.0 ** ("", "k", "m", "g").index(found[2])
+        if found
+        else float(plain("rate", text)[0])
+    )
 
 
 class Link(Experiment):
@@ -34,28 +38,57 @@ class Link(Experiment):
     folder, rows_file, table_file = "peers", "link.csv", "link.md"
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        own = [word for word in arguments if re.match(r"--(rate|mtu|rounds|out|program)=|--record$|--help|-h$", word)]
+        own = [
+            word
+            for word in arguments
+            if re.match(r"--(rate|mtu|rounds|out|program)=|--record$|--help|-h$", word)
+        ]
         others = [word for word in arguments if word not in own]
         super().__init__([*own, "--", *others] if others else own)
 
     def cases(self) -> Iterator[Row]:
-        return ({"round": number, "sender": sender} for number, sender in alternate(self.args.rounds, ["stream", "ring"]))
+        return (
+            {"round": number, "sender": sender}
+            for number, sender in alternate(self.args.rounds, ["stream", "ring"])
+        )
 
     def measure(self, round: int, sender: str) -> Row:
-        hosts = EXPERIMENTS / "hosts.sh", "once", 2, f"--rate={self.args.rate:.0f}bit", f"--mtu={self.args.mtu}", "--"
+        hosts = (
+            EXPERIMENTS / "hosts.sh",
+            "once",
+            2,
+            f"--rate={self.args.rate:.0f}bit",
+            f"--mtu={self.args.mtu}",
+            "--",
+        )
         if sender == "stream":
             speed = float(self.output(*hosts, sys.executable, EXPERIMENTS / "bench/stream.py"))
         else:
-            bench = "bench --allreduce=ring --sizes=16M --iters=8 -w2 --in-place=only --json".split()
-            speed = json.loads(self.output(*hosts, self.program, *bench, *self.args.words))["rows"][0]["busbw"] * 1e3
+            bench = (
+                "bench --allreduce=ring --sizes=16M --iters=8 -w2 --in-place=only --json".split()
+            )
+            speed = (
+                json.loads(self.output(*hosts, self.program, *bench, *self.args.words))["rows"][0][
+                    "busbw"
+                ]
+                * 1e3
+            )
         return {"mb_per_s": f"{speed:.2f}", "link_mb_per_s": self.args.rate / 8e6}
 
     @staticmethod
     def table(rows: Rows) -> str:
         link = rows[0]["link_mb_per_s"]
-        speeds = {sender: list(map(float, column(own, "mb_per_s"))) for sender, own in groups(rows, "sender").items()}
-        return markdown(["sender", "MB/s per direction", f"share of {link:g} MB/s"],
-                        ([sender, spread(own, ".1f"), f"{100 * median(own) / link:.1f} %"] for sender, own in speeds.items()))
+        speeds = {
+            sender: list(map(float, column(own, "mb_per_s")))
+            for sender, own in groups(rows, "sender").items()
+        }
+        return markdown(
+            ["sender", "MB/s per direction", f"share of {link:g} MB/s"],
+            (
+                [sender, spread(own, ".1f"), f"{100 * median(own) / link:.1f} %"]
+                for sender, own in speeds.items()
+            ),
+        )
 
 
 if __name__ == "__main__":

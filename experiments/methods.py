@@ -55,20 +55,36 @@ class Methods(Described):
     def described(self) -> Iterator[tuple[str, str]]:
         for name in self.args.only or METHODS:
             (spec, momentum), steps = METHODS[name], self.args.steps
-            workers, rate = 1 if name == ALONE else self.args.workers, 0.06 if "loco" in spec else 1.2 * (1 - momentum)
-            yield name, (f"--allreduce={spec} -n {workers} --platform=ideal --steps={steps} --vary=shard={','.join(DATA)} "
-                         f"--tune=lr={rate:.3g},momentum={momentum} -- --batch={BATCH * self.args.workers // workers} "
-                         f"--bucket={'tensor' if 'choco' in spec else '4M'} --warmup-steps={steps // 20} --eval=end "
-                         "--eval-workers=8")  # fmt: skip
+            workers, rate = (
+                1 if name == ALONE else self.args.workers,
+                0.06 if "loco" in spec else 1.2 * (1 - momentum),
+            )
+            yield (
+                name,
+                (
+                    f"--allreduce={spec} -n {workers} --platform=ideal --steps={steps} --vary=shard={','.join(DATA)} "
+                    f"--tune=lr={rate:.3g},momentum={momentum} -- --batch={BATCH * self.args.workers // workers} "
+                    f"--bucket={'tensor' if 'choco' in spec else '4M'} --warmup-steps={steps // 20} --eval=end "
+                    "--eval-workers=8"
+                ),
+            )
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
-        return {"data": DATA[cell.varied["shard"]], "allreduce": outcome.summary.get("allreduce", cell.spec), **dict(setting),
-                **accuracies(outcome), "megabytes": outcome.summary.get("bytes_sent", 0) / 1e6}  # fmt: skip
+        return {
+            "data": DATA[cell.varied["shard"]],
+            "allreduce": outcome.summary.get("allreduce", cell.spec),
+            **dict(setting),
+            **accuracies(outcome),
+            "megabytes": outcome.summary.get("bytes_sent", 0) / 1e6,
+        }
 
     @staticmethod
     def table(rows: Rows) -> str:
         rows = where(rows, purpose="result")
-        head, lines = ["method", "MB sent"], {name: [name, f"{megabytes(rows, name):.1f}"] for name in groups(rows, "method")}
+        head, lines = (
+            ["method", "MB sent"],
+            {name: [name, f"{megabytes(rows, name):.1f}"] for name in groups(rows, "method")},
+        )
         for title, panel in verdicts.panels(rows).items():
             data = where(rows, panel=title)[0]["data"]
             head += [f"{data}: averaged model", "mean / worst worker", "rate, momentum"]
@@ -78,26 +94,38 @@ class Methods(Described):
                 tuned = "{lr:g}, {momentum:g}".format(**runs[0])
                 lines[row["allreduce"]] += [verdicts.spread(row), workers, tuned]
         trials = " or ".join(map(str, sorted(set(column(rows, "trials")))))
-        return (f"{setting(rows)}. All methods take **equal steps**, and get {trials} tuning runs.\n"
-                f"Test accuracy in %, mean (range) of {rows[-1]['seed']} seeds. Bytes are the mean over the workers.\n\n"
-                + markdown(head, lines.values()))  # fmt: skip
+        return (
+            f"{setting(rows)}. All methods take **equal steps**, and get {trials} tuning runs.\n"
+            f"Test accuracy in %, mean (range) of {rows[-1]['seed']} seeds. Bytes are the mean over the workers.\n\n"
+            + markdown(head, lines.values())
+        )
 
     def finish(self, rows: Rows) -> None:
         rows = where(rows, purpose="result")
         pyplot = canvas.import_pyplot()
-        figure, panels = pyplot.subplots(1, len(DATA), figsize=(7, 3), sharex=True, sharey=True, layout="constrained")
+        figure, panels = pyplot.subplots(
+            1, len(DATA), figsize=(7, 3), sharex=True, sharey=True, layout="constrained"
+        )
         for axes, data in zip(panels, DATA.values()):
             for index, method in enumerate(groups(rows, "method")):
                 if not (scores := column(rows, "averaged", method=method, data=data, status="ok")):
                     continue
                 middle = mean(scores)
                 if method == ALONE:
-                    axes.axhline(middle, color=canvas.QUIET, linestyle=":", linewidth=1, label=method)
+                    axes.axhline(
+                        middle, color=canvas.QUIET, linestyle=":", linewidth=1, label=method
+                    )
                     continue
                 aside = 1.05 ** (index % 4 - 1.5)  # keeps methods with equal bytes apart
                 errors = [[max(0, middle - min(scores))], [max(0, max(scores) - middle)]]
-                axes.errorbar(megabytes(rows, method) * aside, middle, errors,
-                              **{**canvas.curve_style(index), "linestyle": "none"}, elinewidth=0.7, label=method)  # fmt: skip
+                axes.errorbar(
+                    megabytes(rows, method) * aside,
+                    middle,
+                    errors,
+                    **{**canvas.curve_style(index), "linestyle": "none"},
+                    elinewidth=0.7,
+                    label=method,
+                )
             axes.set(title=data, xscale="log", xlabel="MB sent per worker")
             axes.grid(color=canvas.GRID)
         panels[0].set_ylabel("test accuracy of the averaged model, %")

@@ -27,16 +27,28 @@ PRESENTATION = ("dry-run", "json", "jobs", "program")  # These options change no
 
 class Command(Study):
     name, arguments, recordable = "chorale study", "[-- OPTIONS OF TRAIN | -- SCRIPT ...]", False
-    options = [*grid.OPTIONS, Option("out", None, "folder for the runs, the table and the figure (default: under results/)")]
+    options = [
+        *grid.OPTIONS,
+        Option(
+            "out", None, "folder for the runs, the table and the figure (default: under results/)"
+        ),
+    ]
 
     def commands(self) -> Iterable[tuple[str, Values]]:
         return [("", self.args)]
 
     def place(self) -> pathlib.Path:
-        given = sorted((key, text) for key, text in self.args.given.items() if key not in PRESENTATION)
-        folder = pathlib.Path(self.args.out or f"results/study-{digest(given, self.args.words)[:8]}").expanduser()
+        given = sorted(
+            (key, text) for key, text in self.args.given.items() if key not in PRESENTATION
+        )
+        folder = pathlib.Path(
+            self.args.out or f"results/study-{digest(given, self.args.words)[:8]}"
+        ).expanduser()
         if not (folder / "commands.txt").exists():
-            if any((folder / name).exists() for name in (self.rows_file, self.table_file, "curves.csv", "study.json", "runs")):
+            if any(
+                (folder / name).exists()
+                for name in (self.rows_file, self.table_file, "curves.csv", "study.json", "runs")
+            ):
                 raise Failure(f"{folder} holds other results than a study's: use another --out", 2)
             if self.args.dry_run:
                 folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-study-"))
@@ -45,16 +57,44 @@ class Command(Study):
 
     def dry_run(self) -> None:
         self.prepare()
-        rows: Rows = [{"allreduce": cell.name, "platform": cell.platform, "budget_s": cell.budget_s, "vary": cell.varied,
-                       "panel": cell.panel, "steps": self.steps.get(cell), "spec": budget.run_of(cell, cell.search.best).spec,
-                       "bucket": cell.bucket, "tuned": [axis.key for axis in cell.search.axes], "refused": cell.refused or None}
-                      for cell in self.cells]  # fmt: skip
-        lines = [[row["panel"], row["allreduce"], "refused" if row["refused"] else f"{row['spec']} {row['bucket']}",
-                  ", ".join(row["tuned"]), row["steps"] or "-"] for row in rows]  # fmt: skip
+        rows: Rows = [
+            {
+                "allreduce": cell.name,
+                "platform": cell.platform,
+                "budget_s": cell.budget_s,
+                "vary": cell.varied,
+                "panel": cell.panel,
+                "steps": self.steps.get(cell),
+                "spec": budget.run_of(cell, cell.search.best).spec,
+                "bucket": cell.bucket,
+                "tuned": [axis.key for axis in cell.search.axes],
+                "refused": cell.refused or None,
+            }
+            for cell in self.cells
+        ]
+        lines = [
+            [
+                row["panel"],
+                row["allreduce"],
+                "refused" if row["refused"] else f"{row['spec']} {row['bucket']}",
+                ", ".join(row["tuned"]),
+                row["steps"] or "-",
+            ]
+            for row in rows
+        ]
         if self.args.json:
-            print(json.dumps({"trainings": self.planned_runs, "processor_s": self.planned_s, "rows": rows}, indent=2))
+            print(
+                json.dumps(
+                    {"trainings": self.planned_runs, "processor_s": self.planned_s, "rows": rows},
+                    indent=2,
+                )
+            )
             return
-        print(markdown(["conditions", "method", "runs as", "tuned", "steps"], lines, texts=4, padded=True))
+        print(
+            markdown(
+                ["conditions", "method", "runs as", "tuned", "steps"], lines, texts=4, padded=True
+            )
+        )
         for reason in dict.fromkeys(cell.refused for cell in self.cells if cell.refused):
             print(f"Refused: {reason}.")
         print(f"The study needs {self.cost()}.")

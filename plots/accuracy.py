@@ -13,7 +13,6 @@ import sys
 from typing import NamedTuple
 
 from chorale._common.errors import Failure
-from chorale.results import runs
 from chorale.plots.canvas import MARGIN, PAGE_INCHES, Page, curve_style, import_pyplot, keep_literal, save
 from chorale.plots.training_figure import Curve, draw_tile
 

@@ -32,7 +32,17 @@ SMALL = 7  # smallest font size that is legible in print, in points
 LEADING = 1.38 / 72  # inches per line and point of font size
 
 # Each curve has its own marker, and neighbours differ in their dashes, so that curves are distinct in grey.
-COLORS = ("#0b62a4", "#d1660f", "#4d7a1c", "#8b3fa0", "#b3262e", "#12848c", "#8a6d1d", "#3f4752", "#c2408f")
+COLORS = (
+    "#0b62a4",
+    "#d1660f",
+    "#4d7a1c",
+    "#8b3fa0",
+    "#b3262e",
+    "#12848c",
+    "#8a6d1d",
+    "#3f4752",
+    "#c2408f",
+)
 MARKERS = "os^DvPX<>ph"
 DASHES = ("-", (0, (4, 1.6)), (0, (1, 1.2)), (0, (5, 1.4, 1, 1.4)))
 
@@ -43,7 +53,9 @@ Tile = Callable[[float, float, float], float]
 def restart_with_matplotlib() -> None:
     """Run this script again if another Python on PATH has matplotlib: pyenv or conda can hide the system's."""
     if (EXPERIMENTS / "python.sh").is_file():
-        found = subprocess.run([EXPERIMENTS / "python.sh", "matplotlib"], capture_output=True, text=True, check=False)
+        found = subprocess.run(
+            [EXPERIMENTS / "python.sh", "matplotlib"], capture_output=True, text=True, check=False
+        )
         python = found.stdout.rstrip("\n")
         if found.returncode == 0 and python != sys.executable and os.path.isfile(sys.argv[0]):
             os.execv(python, [python, *sys.argv])
@@ -61,7 +73,9 @@ def import_pyplot() -> Any:
     except ImportError as error:
         raise Failure(f"{error}: install python3-matplotlib (experiments/setup.sh does)") from None
     matplotlib.use("Agg")
-    logging.getLogger("matplotlib.font_manager").setLevel(logging.ERROR)  # It warns if its cache takes long to build.
+    logging.getLogger("matplotlib.font_manager").setLevel(
+        logging.ERROR
+    )  # It warns if its cache takes long to build.
     from matplotlib import pyplot
 
     pyplot.rcParams.update(
@@ -84,8 +98,14 @@ def import_pyplot() -> Any:
 
 def curve_style(number: int) -> dict[str, Any]:
     """Return the arguments of plot() for the curve with this number."""
-    return {"color": COLORS[number % len(COLORS)], "marker": MARKERS[number % len(MARKERS)], "markersize": 3.6,
-            "linestyle": DASHES[number % len(DASHES)], "linewidth": 1.1, "markeredgewidth": 0.8}  # fmt: skip
+    return {
+        "color": COLORS[number % len(COLORS)],
+        "marker": MARKERS[number % len(MARKERS)],
+        "markersize": 3.6,
+        "linestyle": DASHES[number % len(DASHES)],
+        "linewidth": 1.1,
+        "markeredgewidth": 0.8,
+    }
 
 
 # ---- text ----
@@ -95,7 +115,9 @@ def curve_style(number: int) -> dict[str, Any]:
 def face(weight: str) -> Any:
     from matplotlib import font_manager, ft2font
 
-    font = ft2font.FT2Font(font_manager.findfont(font_manager.FontProperties(family=FONT, weight=weight)))
+    font = ft2font.FT2Font(
+        font_manager.findfont(font_manager.FontProperties(family=FONT, weight=weight))
+    )
     font.set_size(100, 72)
     return font
 
@@ -114,16 +136,30 @@ def advance(character: str, weight: str) -> float:
 
 def width_of(text: str, size: float = SMALL, weight: str = "normal") -> float:
     """Return the width of the longest line in inches, with 2 % to spare for hinting."""
-    return max(sum(advance(character, weight) for character in line) for line in text.split("\n")) * size * 1.02 / 72
+    return (
+        max(sum(advance(character, weight) for character in line) for line in text.split("\n"))
+        * size
+        * 1.02
+        / 72
+    )
 
 
 def wrapped(text: str, inches: float, size: float = SMALL, weight: str = "normal") -> str:
     """Wrap the text at spaces. A word that is too long is split at punctuation, or else anywhere."""
-    text = "".join(character if character.isprintable() or character == "\xa0" else " " for character in text)
+    text = "".join(
+        character if character.isprintable() or character == "\xa0" else " " for character in text
+    )
     pieces = [text]
     for pattern in (r"[^ ]+ *| +", r"[^:,/]+[:,/]* *|.", r"[^-=_]+[-=_]* *|.", r"."):
-        pieces = [part for piece in pieces for part in
-                  (re.findall(pattern, piece) if width_of(piece.rstrip(), size, weight) > inches else [piece])]  # fmt: skip
+        pieces = [
+            part
+            for piece in pieces
+            for part in (
+                re.findall(pattern, piece)
+                if width_of(piece.rstrip(), size, weight) > inches
+                else [piece]
+            )
+        ]
     lines = [""]
     for piece in pieces:
         if lines[-1] and width_of((lines[-1] + piece).rstrip(), size, weight) > inches:
@@ -137,7 +173,10 @@ def fallback(character: str) -> str:
     """Return the family of an installed font that has the character, or an empty string."""
     from matplotlib import font_manager, ft2font
 
-    fonts = sorted(font_manager.fontManager.ttflist, key=lambda font: ("CJK" not in font.name, font.name, font.fname))
+    fonts = sorted(
+        font_manager.fontManager.ttflist,
+        key=lambda font: ("CJK" not in font.name, font.name, font.fname),
+    )
     for font in fonts:
         if font.style == "normal" and not re.search("Last ?Resort|Emoji", font.name):
             try:
@@ -157,7 +196,11 @@ def keep_literal(drawing: Any) -> list[str]:
     lost: set[str] = set()
     for text in drawing.findobj(Text):
         text.set_parse_math(False)
-        others = {character: fallback(character) for character in sorted(set(text.get_text())) if missing(character)}
+        others = {
+            character: fallback(character)
+            for character in sorted(set(text.get_text()))
+            if missing(character)
+        }
         lost.update(character for character, family in others.items() if not family)
         families = list(dict.fromkeys(filter(None, others.values())))
         if families:
@@ -169,13 +212,18 @@ def check_format(picture: str, formats: Sequence[str] = FORMATS) -> str:
     """Return the ending of the file name, which selects the format."""
     ending = os.path.splitext(picture)[1].lower()
     if ending not in formats:
-        raise Failure(f"{picture}: unknown format: the name must end in one of {', '.join(formats)}")
+        raise Failure(
+            f"{picture}: unknown format: the name must end in one of {', '.join(formats)}"
+        )
     return ending
 
 
 def rendered(drawing: Any, ending: str) -> bytes:
     if lost := keep_literal(drawing):
-        print(f"plot: no installed font has {''.join(lost)!r}: install one, such as fonts-noto-cjk", file=sys.stderr)
+        print(
+            f"plot: no installed font has {''.join(lost)!r}: install one, such as fonts-noto-cjk",
+            file=sys.stderr,
+        )
     buffer = io.BytesIO()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Glyph .* missing|Matplotlib currently does not support")
@@ -206,11 +254,27 @@ class Page:
     def text(self, x: float, y: float, text: str, **style: Any) -> None:
         self.figure.text(x, y, text, transform=self.inches, **{"va": "center", **style})
 
-    def paragraph(self, left: float, top: float, width: float, text: str, size: float = SMALL, weight: str = "normal",
-                  color: str = INK) -> float:  # fmt: skip
+    def paragraph(
+        self,
+        left: float,
+        top: float,
+        width: float,
+        text: str,
+        size: float = SMALL,
+        weight: str = "normal",
+        color: str = INK,
+    ) -> float:
         """Write wrapped text, and return its lower edge."""
         for line in wrapped(text, width, size, weight).split("\n") if text else ():
-            self.text(left, top + size / 72, line, va="baseline", fontsize=size, fontweight=weight, color=color)
+            self.text(
+                left,
+                top + size / 72,
+                line,
+                va="baseline",
+                fontsize=size,
+                fontweight=weight,
+                color=color,
+            )
             top += size * LEADING
         return top
 
@@ -219,7 +283,9 @@ class Page:
         return self.paragraph(MARGIN, top, self.inner, subtitle, color=QUIET) + 0.04
 
     def rule(self, top: float) -> float:
-        line = self.pyplot.Line2D([MARGIN, self.width - MARGIN], [top + 0.06] * 2, color="#c9ced6", linewidth=0.6)
+        line = self.pyplot.Line2D(
+            [MARGIN, self.width - MARGIN], [top + 0.06] * 2, color="#c9ced6", linewidth=0.6
+        )
         line.set_transform(self.inches)
         self.figure.add_artist(line)
         return top + 0.12
@@ -229,11 +295,15 @@ class Page:
         if "facecolor" in style:
             artist = self.pyplot.Rectangle((left + 0.06, y - 0.045), 0.18, 0.09, **style)
         else:
-            artist = self.pyplot.Line2D([left, left + 0.12, left + 0.24], [y] * 3, **{**style, "markevery": [1]})
+            artist = self.pyplot.Line2D(
+                [left, left + 0.12, left + 0.24], [y] * 3, **{**style, "markevery": [1]}
+            )
         artist.set_transform(self.inches)
         self.figure.add_artist(artist)
 
-    def keys(self, left: float, top: float, width: float, keys: Sequence[tuple[dict[str, Any], str]]) -> float:
+    def keys(
+        self, left: float, top: float, width: float, keys: Sequence[tuple[dict[str, Any], str]]
+    ) -> float:
         """Draw a legend of (style, label) that flows into lines, and return its lower edge."""
         x, bottom = left, top
         for style, label in keys:
@@ -253,12 +323,16 @@ class Page:
         self.boxes.append((axes, left, top, width, height))
         return axes
 
-    def chart(self, left: float, top: float, width: float, title: str, x_label: str, height: float = 1.6) -> tuple[Any, float]:
+    def chart(
+        self, left: float, top: float, width: float, title: str, x_label: str, height: float = 1.6
+    ) -> tuple[Any, float]:
         """Add axes for curves, with the y label as their title. Return them and the lower edge."""
         top = self.paragraph(left, top, width, title) + 0.06
         axes = self.axes(left + 0.44, top, width - 0.54, height)
         axes.grid(color=GRID, linewidth=0.6)
-        self.text(left + 0.39 + width / 2 - 0.22, top + height + 0.24, x_label, ha="center", color=QUIET)
+        self.text(
+            left + 0.39 + width / 2 - 0.22, top + height + 0.24, x_label, ha="center", color=QUIET
+        )
         return axes, top + height + 0.33
 
     def tiles(self, top: float, tiles: Sequence[Tile], columns: int = 2) -> float:
@@ -267,7 +341,13 @@ class Page:
         for start in range(0, len(tiles), columns):
             row = tiles[start : start + columns]
             width = (self.inner - GAP * (len(row) - 1)) / len(row)
-            top = max(tile(MARGIN + index * (width + GAP), top, width) for index, tile in enumerate(row)) + 0.04
+            top = (
+                max(
+                    tile(MARGIN + index * (width + GAP), top, width)
+                    for index, tile in enumerate(row)
+                )
+                + 0.04
+            )
         return top
 
     def finish(self, top: float, notes: Sequence[str]) -> Any:
@@ -278,7 +358,14 @@ class Page:
         total = top + MARGIN
         self.figure.set_size_inches(self.width, total)
         for axes, left, upper, width, height in self.boxes:
-            axes.set_position((left / self.width, 1 - (upper + height) / total, width / self.width, height / total))
+            axes.set_position(
+                (
+                    left / self.width,
+                    1 - (upper + height) / total,
+                    width / self.width,
+                    height / total,
+                )
+            )
         return self.figure
 
 

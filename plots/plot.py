@@ -35,14 +35,37 @@ def inches(text: str) -> float:
     return float(match[1]) * UNITS[match[2]]
 
 
-COMMAND = Command("chorale plot", USAGE, [
-    Option("out", "figure.pdf", "output: .pdf, .svg or .png, or .html for a sweep's report", FILE, letter="o"),
-    Option("output", None, "the same as --out", FILE, same_as="out"),
-    Option("width", "page", "page (7in), column (3.4in), or a length such as 8.5cm or 241pt", inches),
-    Option("x", None, "horizontal axis of a study's curves (default time)", choice(*curves.AXES)),
-    Option("y", None, "value to draw from chorale.simulate's files, such as training_loss or a name of chorale.log()"),
-    Option("log", None, "logarithmic axes of a study's curves", choice("x", "y", "xy")),
-], words=True, prefixes=True)  # fmt: skip
+COMMAND = Command(
+    "chorale plot",
+    USAGE,
+    [
+        Option(
+            "out",
+            "figure.pdf",
+            "output: .pdf, .svg or .png, or .html for a sweep's report",
+            FILE,
+            letter="o",
+        ),
+        Option("output", None, "the same as --out", FILE, same_as="out"),
+        Option(
+            "width",
+            "page",
+            "page (7in), column (3.4in), or a length such as 8.5cm or 241pt",
+            inches,
+        ),
+        Option(
+            "x", None, "horizontal axis of a study's curves (default time)", choice(*curves.AXES)
+        ),
+        Option(
+            "y",
+            None,
+            "value to draw from chorale.simulate's files, such as training_loss or a name of chorale.log()",
+        ),
+        Option("log", None, "logarithmic axes of a study's curves", choice("x", "y", "xy")),
+    ],
+    words=True,
+    prefixes=True,
+)
 
 
 def parse(arguments: list[str]) -> Values:
@@ -61,7 +84,11 @@ def recognise_folder(path: str) -> list[tuple[str, str]]:
         if os.path.isfile(os.path.join(path, name)):
             return [(kind, os.path.join(path, name))]
     for folders in ([path], sorted(os.path.join(path, name) for name in os.listdir(path))):
-        if found := [("training", one) for one in folders if os.path.isfile(os.path.join(one, "metrics.jsonl"))]:
+        if found := [
+            ("training", one)
+            for one in folders
+            if os.path.isfile(os.path.join(one, "metrics.jsonl"))
+        ]:
             return found
     raise Failure(f"{path}: the folder has neither runs.csv nor metrics.jsonl: {CURE}")
 
@@ -76,7 +103,9 @@ def recognise(path: str) -> list[tuple[str, str]]:
         head = file.read(HEAD_BYTES)
     if os.path.basename(path) in ("metrics.jsonl", "summary.json"):
         return [("training", os.path.dirname(path) or ".")]
-    text = spreadsheet.column_name(head.replace(b"\0", b"").decode("latin-1"))  # UTF-16 is ASCII with zero bytes.
+    text = spreadsheet.column_name(
+        head.replace(b"\0", b"").decode("latin-1")
+    )  # UTF-16 is ASCII with zero bytes.
     if "budget_s" in text and "panel" in text:  # A study's table has no curves.
         return [("study", os.path.join(os.path.dirname(path), "curves.csv"))]
     if "simulated_s" in text and "bytes_per_worker" in text:
@@ -86,7 +115,9 @@ def recognise(path: str) -> list[tuple[str, str]]:
     if "images_per_s" in text and "status" in text:
         return [("sweep", path)]
     if "algbw" in text:
-        raise Failure(f"{path}: bench's text table lacks the settings: run chorale bench with --json")
+        raise Failure(
+            f"{path}: bench's text table lacks the settings: run chorale bench with --json"
+        )
     raise Failure(f"{path}: unknown kind of file: {CURE}")
 
 
@@ -95,20 +126,32 @@ def sweep_figure(tables: list[str], width: float) -> Any:
     folders = [os.path.dirname(os.path.abspath(table)) for table in tables]
     names = [os.path.basename(folder) for folder in folders]
     names = [""] if len(tables) == 1 else names if len(set(names)) == len(names) else tables
-    found = [one for table, *place in zip(tables, folders, names) for one in networks.group(networks.rows_of(table), *place)]
-    return efficiency.draw(canvas.import_pyplot(), found, [runs.provenance(table) for table in tables], width)
+    found = [
+        one
+        for table, *place in zip(tables, folders, names)
+        for one in networks.group(networks.rows_of(table), *place)
+    ]
+    return efficiency.draw(
+        canvas.import_pyplot(), found, [runs.provenance(table) for table in tables], width
+    )
 
 
 def plot(options: Values) -> None:
-    found = list(dict.fromkeys(pair for path in options.words for pair in recognise(os.path.normpath(path))))
+    found = list(
+        dict.fromkeys(pair for path in options.words for pair in recognise(os.path.normpath(path)))
+    )
     kind, paths = found[0][0], [path for _, path in found]
     for other, path in found:
         if other != kind:
-            raise Failure(f"{paths[0]} is a {kind} result, and {path} a {other} result: draw them separately")
+            raise Failure(
+                f"{paths[0]} is a {kind} result, and {path} a {other} result: draw them separately"
+            )
     if options.ending == ".html" and (kind != "sweep" or len(paths) > 1):
         raise Failure(f"{options.out}: a report needs exactly one sweep: use .pdf, .svg or .png")
     if kind != "study" and (options.x or options.y or options.log):
-        raise Failure(f"--x, --y and --log apply to the curves of studies, not to a {kind} result: remove them")
+        raise Failure(
+            f"--x, --y and --log apply to the curves of studies, not to a {kind} result: remove them"
+        )
     if kind == "study":
         traces = [trace for path in paths for trace in curves.load(path, options.y or "")]
         drawing = curves.figure(traces, options.x or "time", options.log or "", options.width)
@@ -122,11 +165,15 @@ def plot(options: Values) -> None:
         drawing = training_figure.figure(canvas.import_pyplot(), trainings, options.width)
     try:
         if options.ending == ".html":
-            report.write(networks.rows_of(paths[0]), paths[0], canvas.rendered(drawing, ".png"), options.out)
+            report.write(
+                networks.rows_of(paths[0]), paths[0], canvas.rendered(drawing, ".png"), options.out
+            )
         else:
             canvas.save(drawing, options.out)
     except OSError as error:
-        raise Failure(f"{options.out}: {error.strerror}: pass -o with a file in a writable folder") from None
+        raise Failure(
+            f"{options.out}: {error.strerror}: pass -o with a file in a writable folder"
+        ) from None
 
 
 def main(arguments: list[str]) -> int:

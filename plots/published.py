@@ -20,7 +20,10 @@ from chorale.results.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
 PLATFORM, PROFILE, MODEL = "fdr-4gpu", "titanx-fp32", "resnet50"
-INPUTS = {"platform": EXPERIMENTS / f"platforms/{PLATFORM}.txt", "profile": EXPERIMENTS / f"profiles/{PROFILE}.txt"}
+INPUTS = {
+    "platform": EXPERIMENTS / f"platforms/{PLATFORM}.txt",
+    "profile": EXPERIMENTS / f"profiles/{PROFILE}.txt",
+}
 SETTINGS = ("--allreduce=chainermn-hierarchical", "--overlap=none", "--batch=32")
 STORED = "chainermn-prediction.json"
 PATIENCE_S = 120
@@ -54,15 +57,25 @@ def simulate() -> dict[int, float]:
     words = [program, "sim", "train", *SETTINGS, "-n", ",".join(map(str, [1, *points()])), "--json"]
     words += [f"--{option}={path}" for option, path in INPUTS.items()]
     try:
-        done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PATIENCE_S, check=True)
-        steps = {int(row["workers"]): float(row["step_ms"]) for row in json.loads(done.stdout)["rows"]}
+        done = subprocess.run(
+            words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PATIENCE_S, check=True
+        )
+        steps = {
+            int(row["workers"]): float(row["step_ms"]) for row in json.loads(done.stdout)["rows"]
+        }
         return {count: steps[1] / steps[count] for count in points()}
     except OSError as error:
-        raise Unavailable(f"{program}: {error.strerror}: build chorale, or set CHORALE_PROGRAM") from None
+        raise Unavailable(
+            f"{program}: {error.strerror}: build chorale, or set CHORALE_PROGRAM"
+        ) from None
     except subprocess.CalledProcessError as error:
-        raise Unavailable(" ".join(error.stderr.decode(errors="replace").split()) or str(error)) from None
+        raise Unavailable(
+            " ".join(error.stderr.decode(errors="replace").split()) or str(error)
+        ) from None
     except (subprocess.TimeoutExpired, ValueError, KeyError, TypeError):
-        raise Unavailable(f"{program} printed no simulation: set CHORALE_PROGRAM to chorale") from None
+        raise Unavailable(
+            f"{program} printed no simulation: set CHORALE_PROGRAM to chorale"
+        ) from None
 
 
 def stamp(network: Network) -> str:
@@ -80,7 +93,9 @@ def stored(path: str) -> tuple[str, dict[int, float]]:
     try:
         document = runs.json_object(path)
         values = {int(count): float(value) for count, value in document["efficiency"].items()}
-        if document["format"] == 1 and all(count > 0 and math.isfinite(value) for count, value in values.items()):
+        if document["format"] == 1 and all(
+            count > 0 and math.isfinite(value) for count, value in values.items()
+        ):
             return document["stamp"], values
     except (ValueError, KeyError, TypeError, AttributeError):
         pass
@@ -100,7 +115,13 @@ def prediction(network: Network) -> dict[int, float]:
             return values
         raise
     settings = [*SETTINGS, f"--platform={PLATFORM}", f"--profile={PROFILE}"]
-    document = {"format": 1, "mode": "simulated", "settings": settings, "stamp": wanted, "efficiency": values}
+    document = {
+        "format": 1,
+        "mode": "simulated",
+        "settings": settings,
+        "stamp": wanted,
+        "efficiency": values,
+    }
     with contextlib.suppress(OSError):  # A read-only sweep can still be drawn.
         runs.write(path, (json.dumps(document, indent=2) + "\n").encode())
     return values

@@ -52,10 +52,15 @@ def verdict(network: Network) -> str:
         places = [place for place in ranking if place.best]
         if len(places) < 2:
             continue
-        exact, marked = [place for place in places if not place.cell.inexact], sum(bool(p.cell.mark) for p in places)
+        exact, marked = (
+            [place for place in places if not place.cell.inexact],
+            sum(bool(p.cell.mark) for p in places),
+        )
         text = f"Fastest on {plural(count, 'worker')}: {winner(places)}."
         if all(len(place.ties) == len(places) - 1 for place in places):
-            text = f"On {plural(count, 'worker')}: no difference between the {len(places)} algorithms."
+            text = (
+                f"On {plural(count, 'worker')}: no difference between the {len(places)} algorithms."
+            )
         elif exact and exact[0] is not places[0]:
             text += f" Fastest exact: {winner(exact)}."
         return text + (f" Uncertain: {marked} of {len(places)} cells are marked." if marked else "")
@@ -90,7 +95,11 @@ def listing(network: Network, count: int) -> Table:
     lines = []
     for index, place in enumerate(places):
         cell = place.cell
-        figures = [cell.percent(), milliseconds(cell.step, cell.step_error), *[milliseconds(cell.predicted)] * predicts]
+        figures = [
+            cell.percent(),
+            milliseconds(cell.step, cell.step_error),
+            *[milliseconds(cell.predicted)] * predicts,
+        ]
         note = remark(place, [other.cell for other in places[:index]])
         lines.append([place.text, cell.label, *figures, f"{cell.mark} {note}".strip()])
     head = ["place", "algorithm", "efficiency %", "step ms", *["predicted"] * predicts, ""]
@@ -102,7 +111,12 @@ def column_of(count: int, places: list[Place | None]) -> list[str]:
     pairs = [(str(count), "")]
     for place in places:
         if place and place.cell.ok:
-            pairs.append((place.cell.percent().replace(" ", ""), place.cell.mark + f"({place.text})" * bool(place.best)))
+            pairs.append(
+                (
+                    place.cell.percent().replace(" ", ""),
+                    place.cell.mark + f"({place.text})" * bool(place.best),
+                )
+            )
         else:
             pairs.append((place.cell.row["status"] if place else "-", ""))
     room = max(len(rest) for _, rest in pairs)
@@ -119,7 +133,10 @@ def matrices(network: Network) -> list[Table]:
     first = ["workers", *labels.values()]
     parts, room = [[first]], WIDTH - 2 - max(map(len, first))
     for column in columns:
-        if len(parts[-1]) > 1 and sum(2 + max(map(len, one)) for one in [*parts[-1][1:], column]) > room:
+        if (
+            len(parts[-1]) > 1
+            and sum(2 + max(map(len, one)) for one in [*parts[-1][1:], column]) > room
+        ):
             parts.append([first])
         parts[-1].append(column)
     tables: list[Table] = []
@@ -153,15 +170,24 @@ def aligned(table: Table) -> list[str]:
     lines = [table.head, *table.lines]
     widths = [max(map(len, column)) for column in zip(*lines)]
     pads = [str.ljust if index in table.text_columns else str.rjust for index in range(len(widths))]
-    body = ["".join("  " + pad(*pair) for pad, pair in zip(pads, zip(line, widths))).rstrip() for line in lines]
-    body = [re.sub(r"(no difference)( from|: same run as) \S+$", r"\1\2 above", line) if len(line) > WIDTH else line
-            for line in body]  # fmt: skip
+    body = [
+        "".join("  " + pad(*pair) for pad, pair in zip(pads, zip(line, widths))).rstrip()
+        for line in lines
+    ]
+    body = [
+        re.sub(r"(no difference)( from|: same run as) \S+$", r"\1\2 above", line)
+        if len(line) > WIDTH
+        else line
+        for line in body
+    ]
     return [f"  {table.caption}:"] * bool(table.caption) + body
 
 
 def text(found: list[Network]) -> str:
     def wrap(words: str, indent: str = "") -> list[str]:
-        return textwrap.wrap(words, WIDTH, initial_indent=indent, subsequent_indent="  ", break_on_hyphens=False)
+        return textwrap.wrap(
+            words, WIDTH, initial_indent=indent, subsequent_indent="  ", break_on_hyphens=False
+        )
 
     lines = []
     for network in found:

@@ -9,9 +9,9 @@ import os
 from typing import Any, NamedTuple
 
 from chorale._common.errors import Failure
+from chorale._common.text import plural
 from chorale.plots import canvas, step_bars
 from chorale.plots.canvas import MARGIN, Page, Tile
-from chorale._common.text import plural
 from chorale.plots.step_bars import Bar
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.
@@ -28,7 +28,9 @@ class Training(NamedTuple):
     folder: str
     summary: dict[str, Any]  # empty while the run is unfinished
     loss: Curve  # against steps
-    accuracy: dict[str, Curve]  # top-1 in percent against steps (key ""), and against each platform's simulated time
+    accuracy: dict[
+        str, Curve
+    ]  # top-1 in percent against steps (key ""), and against each platform's simulated time
 
 
 def real(value: object) -> float:
@@ -51,7 +53,10 @@ def summary_of(folder: str) -> dict[str, Any]:
 
 def load(folder: str) -> Training:
     """Read a run, which may be unfinished. Its last line may be incomplete."""
-    run, path = Training(folder, summary_of(folder), Curve([], []), {}), os.path.join(folder, "metrics.jsonl")
+    run, path = (
+        Training(folder, summary_of(folder), Curve([], []), {}),
+        os.path.join(folder, "metrics.jsonl"),
+    )
     with open(path, "rb") as file:
         for number, text in enumerate(iter(lambda: file.readline(MOST_LINE_BYTES), b""), 1):
             try:
@@ -60,7 +65,9 @@ def load(folder: str) -> Training:
             except (ValueError, KeyError, TypeError, RecursionError):
                 if not text.strip() or (not text.endswith(b"\n") and len(text) < MOST_LINE_BYTES):
                     continue
-                raise Failure(f"{path}: line {number} is not a step's record: correct or remove it") from None
+                raise Failure(
+                    f"{path}: line {number} is not a step's record: correct or remove it"
+                ) from None
             run.loss.xs.append(steps)
             run.loss.ys.append(real(line.get("loss")))
             top1 = real(line.get("top1_average", line.get("top1")))
@@ -72,7 +79,9 @@ def load(folder: str) -> Training:
         raise Failure(f"{path}: no steps yet: wait for the run, or train again")
     if not run.accuracy and real(run.summary.get("top1")) >= 0:
         top1 = real(run.summary.get("top1_average"))
-        run.accuracy[""] = Curve([run.loss.xs[-1]], [100 * (top1 if top1 >= 0 else run.summary["top1"])])
+        run.accuracy[""] = Curve(
+            [run.loss.xs[-1]], [100 * (top1 if top1 >= 0 else run.summary["top1"])]
+        )
     return run
 
 
@@ -86,7 +95,13 @@ def averaged(curve: Curve, window: int) -> Curve:
 
 def setting(run: Training, name: str) -> str:
     value = run.summary.get(name)
-    return "" if value is None else str(value) if name in ("model", "device", "optimizer") else f"{name} {value}"
+    return (
+        ""
+        if value is None
+        else str(value)
+        if name in ("model", "device", "optimizer")
+        else f"{name} {value}"
+    )
 
 
 def labels_of(trainings: list[Training], varying: list[str]) -> list[str]:
@@ -95,12 +110,26 @@ def labels_of(trainings: list[Training], varying: list[str]) -> list[str]:
     for run in trainings:
         workers = real(run.summary.get("workers"))
         parts = [str(run.summary.get("allreduce", f"{run.folder} (unfinished)"))]
-        parts += [plural(int(workers), "worker") if workers >= 1 else "", *(setting(run, name) for name in varying)]
+        parts += [
+            plural(int(workers), "worker") if workers >= 1 else "",
+            *(setting(run, name) for name in varying),
+        ]
         labels.append(", ".join(filter(None, parts)))
-    return [f"{label} ({run.folder})" if labels.count(label) > 1 else label for run, label in zip(trainings, labels)]
+    return [
+        f"{label} ({run.folder})" if labels.count(label) > 1 else label
+        for run, label in zip(trainings, labels)
+    ]
 
 
-def draw_tile(page: Page, curves: dict[int, Curve], title: str, x_label: str, left: float, top: float, width: float) -> float:
+def draw_tile(
+    page: Page,
+    curves: dict[int, Curve],
+    title: str,
+    x_label: str,
+    left: float,
+    top: float,
+    width: float,
+) -> float:
     axes, bottom = page.chart(left, top, width, title, x_label)
     for index, curve in curves.items():
         axes.plot(*curve, markevery=max(1, len(curve.xs) // 8), **canvas.curve_style(index))
@@ -120,10 +149,17 @@ def figure(pyplot: Any, trainings: list[Training], width: float) -> Any:
     values = {name: {setting(run, name) for run in trainings} - {""} for name in SETTINGS}
     labels = labels_of(trainings, [name for name in SETTINGS if len(values[name]) > 1])
     page = Page(pyplot, width)
-    top = page.heading("Training by algorithm", ", ".join(min(found) for found in values.values() if len(found) == 1))
+    top = page.heading(
+        "Training by algorithm",
+        ", ".join(min(found) for found in values.values() if len(found) == 1),
+    )
     # A replayed run computes nothing, so it has only times.
-    learning = {index: run for index, run in enumerate(trainings) if run.summary.get("mode") != "replayed"}
-    top = page.keys(MARGIN, top, page.inner, [(canvas.curve_style(index), labels[index]) for index in learning])
+    learning = {
+        index: run for index, run in enumerate(trainings) if run.summary.get("mode") != "replayed"
+    }
+    top = page.keys(
+        MARGIN, top, page.inner, [(canvas.curve_style(index), labels[index]) for index in learning]
+    )
     tiles: list[Tile] = []
     notes = []
     if learning:
@@ -132,19 +168,33 @@ def figure(pyplot: Any, trainings: list[Training], width: float) -> Any:
         title = "training loss" + f", mean of {window} steps" * (window > 1)
         tiles.append(functools.partial(draw_tile, page, losses, title, "steps"))
     for key in dict.fromkeys(key for run in learning.values() for key in run.accuracy):
-        curves = {index: run.accuracy[key] for index, run in learning.items() if key in run.accuracy}
+        curves = {
+            index: run.accuracy[key] for index, run in learning.items() if key in run.accuracy
+        }
         title = "test accuracy, top-1 in %" + f", on {key}" * bool(key)
-        tiles.append(functools.partial(draw_tile, page, curves, title, "simulated seconds" if key else "steps"))
+        tiles.append(
+            functools.partial(
+                draw_tile, page, curves, title, "simulated seconds" if key else "steps"
+            )
+        )
     for run in (run for run in learning.values() if len(run.accuracy) > 1):
         if isinstance(timed := run.summary.get("timed"), dict):
-            notes.append(f"Simulated seconds are those of {timed.get('model')} on {timed.get('device')}.")
+            notes.append(
+                f"Simulated seconds are those of {timed.get('model')} on {timed.get('device')}."
+            )
         if isinstance(limits := run.summary.get("limits"), list):
             notes += map(str, limits)
     if any(real(run.summary.get("top1_average")) >= 0 for run in learning.values()):
         notes.append("Where the workers' models differ, the accuracy is that of their average.")
     top = page.tiles(page.rule(top), tiles)
-    bars = [bar_of(run, label) for run, label in zip(trainings, labels) if "simulated_s" not in run.summary]
+    bars = [
+        bar_of(run, label)
+        for run, label in zip(trainings, labels)
+        if "simulated_s" not in run.summary
+    ]
     if bars := [bar for bar in bars if bar.step > 0]:
-        top = step_bars.draw(page, bars, "mean step", "", step_bars.limit_of(bars), MARGIN, top, page.inner)
+        top = step_bars.draw(
+            page, bars, "mean step", "", step_bars.limit_of(bars), MARGIN, top, page.inner
+        )
         top = page.keys(MARGIN, top + 0.02, page.inner, step_bars.keys(bars))
     return page.finish(top, list(dict.fromkeys(notes)))

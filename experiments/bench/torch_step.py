@@ -30,7 +30,9 @@ def timed(step: Callable[[], Any]) -> float:
 dist.init_process_group("gloo")
 rule, options = RULES[sys.argv[1]]
 plain_step = rule.step  # chorale wraps this function when the first optimizer is created.
-models = [torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS))) for _ in range(2)]
+models = [
+    torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS))) for _ in range(2)
+]
 wrapped = torch.nn.parallel.DistributedDataParallel(models[0])
 optimizer, plain = (rule(model.parameters(), 1e-3, **options) for model in models)
 for model, each in zip(models, (optimizer, plain)):
@@ -39,7 +41,21 @@ for model, each in zip(models, (optimizer, plain)):
     plain_step(each)
 Path("/proc/self/clear_refs").write_text("5")  # This resets the peak.
 own, resident = vectors("smaps_rollup", "Pss"), vectors("status", "VmRSS")
-steps = [{"plain_ms": timed(lambda: plain_step(plain)), "ms": timed(optimizer.step), "held": vectors("smaps_rollup", "Pss") - own}
-         for _ in range(int(sys.argv[2]))]  # fmt: skip
+steps = [
+    {
+        "plain_ms": timed(lambda: plain_step(plain)),
+        "ms": timed(optimizer.step),
+        "held": vectors("smaps_rollup", "Pss") - own,
+    }
+    for _ in range(int(sys.argv[2]))
+]
 if dist.get_rank() == 0:
-    print(json.dumps({"steps": steps, "peak": vectors("status", "VmHWM") - resident, "torch": torch.__version__}))
+    print(
+        json.dumps(
+            {
+                "steps": steps,
+                "peak": vectors("status", "VmHWM") - resident,
+                "torch": torch.__version__,
+            }
+        )
+    )

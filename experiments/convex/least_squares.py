@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Compares methods on a least-squares problem whose workers have different data. Copy it, and change gradient().
 
-    python3 experiments/convex/least_squares.py [METHOD...]
+python3 experiments/convex/least_squares.py [METHOD...]
 """
+
 import itertools
 import sys
 from typing import Any
@@ -28,5 +29,8 @@ def gradient(rank: int, x: Any) -> Any:
 print(f"{'mean squared distance after step':34}", *(f"{step:8}" for step in SHOWN_STEPS))
 for method in sys.argv[1:] or METHODS:
     run = chorale.convex.iterates(method, WORKERS, numpy.zeros(DIMENSIONS), gradient, RATE)
-    distances = [((models - optimum) ** 2).sum(1).mean() for models in itertools.islice(run, max(SHOWN_STEPS))]
+    distances = [
+        ((models - optimum) ** 2).sum(1).mean()
+        for models in itertools.islice(run, max(SHOWN_STEPS))
+    ]
     print(f"{method:34}", *(f"{distances[step - 1]:8.1e}" for step in SHOWN_STEPS))

@@ -5,6 +5,7 @@ The backends alternate within the same processes, so a change in the machine's l
 Rank 0 prints one row of a table, and with --json the milliseconds of each round.
 Exits with 1 if the backends trained different models.
 """
+
 import argparse
 import json
 import sys
@@ -24,7 +25,9 @@ WARMUP = 3  # DDP rebuilds its buckets in the second step.
 
 def trainer(model: torch.nn.Module, backend: str) -> Callable[[int], float]:
     """Return a function that makes some steps, and returns the milliseconds of one."""
-    parallel = torch.nn.parallel.DistributedDataParallel(model, process_group=dist.new_group(backend=backend))
+    parallel = torch.nn.parallel.DistributedDataParallel(
+        model, process_group=dist.new_group(backend=backend)
+    )
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
     batch = torch.randn(BATCH, WIDTH, generator=torch.Generator().manual_seed(dist.get_rank()))
 
@@ -38,11 +41,14 @@ def trainer(model: torch.nn.Module, backend: str) -> Callable[[int], float]:
         seconds = torch.tensor(time.perf_counter() - begin)
         dist.all_reduce(seconds, dist.ReduceOp.MAX)
         return 1e3 * seconds.item() / steps
+
     return train
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--steps", type=int, default=4, help="steps of each backend per round")
     parser.add_argument("--title", default="", help="the row's first cell")
@@ -56,20 +62,35 @@ def main() -> int:
     times: Dict[str, List[float]] = {"gloo": [], "chorale": []}
     for backend in times:
         torch.manual_seed(1)
-        models[backend] = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS)))
+        models[backend] = torch.nn.Sequential(
+            *(torch.nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS))
+        )
         trainers[backend] = trainer(models[backend], backend)
         trainers[backend](WARMUP)
     for _, backend in alternate(options.rounds, sorted(times)):
         times[backend].append(trainers[backend](options.steps))
-    gradients = [torch.cat([part.grad.flatten() for part in model.parameters()]) for model in models.values()]
+    gradients = [
+        torch.cat([part.grad.flatten() for part in model.parameters()]) for model in models.values()
+    ]
     equal = bool((gradients[0] - gradients[1]).abs().max() <= 1e-4 * gradients[0].abs().max())
     if equal and dist.get_rank() == 0:
         ratios = [ours / times["gloo"][turn] for turn, ours in enumerate(times["chorale"])]
-        cells = options.title, spread(times["gloo"], ".1f"), spread(times["chorale"], ".1f"), spread(ratios, ".2f")
-        print(json.dumps({**times, "torch": torch.__version__}) if options.json else f"| {' | '.join(cells)} |")
+        cells = (
+            options.title,
+            spread(times["gloo"], ".1f"),
+            spread(times["chorale"], ".1f"),
+            spread(ratios, ".2f"),
+        )
+        print(
+            json.dumps({**times, "torch": torch.__version__})
+            if options.json
+            else f"| {' | '.join(cells)} |"
+        )
     dist.destroy_process_group()
     if not equal:
-        print("torch_ddp.py: the backends' gradients differ: don't use these times", file=sys.stderr)
+        print(
+            "torch_ddp.py: the backends' gradients differ: don't use these times", file=sys.stderr
+        )
     return 0 if equal else 1
 
 

@@ -14,8 +14,12 @@ parser.add_argument("--max_iters", type=int, default=300, help="steps per worker
 args = parser.parse_args()
 
 dist.init_process_group("gloo")
-torch.manual_seed(1000 * args.seed + dist.get_rank())  # Workers draw different images. DDP broadcasts rank 0's parameters.
-model = nn.parallel.DistributedDataParallel(nn.Sequential(nn.Flatten(), nn.Linear(784, 64), nn.ReLU(), nn.Linear(64, 10)))
+torch.manual_seed(
+    1000 * args.seed + dist.get_rank()
+)  # Workers draw different images. DDP broadcasts rank 0's parameters.
+model = nn.parallel.DistributedDataParallel(
+    nn.Sequential(nn.Flatten(), nn.Linear(784, 64), nn.ReLU(), nn.Linear(64, 10))
+)
 optimizer = torch.optim.SGD(model.parameters(), lr=args.lr, momentum=0.9)
 schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.max_iters)
 

@@ -5,6 +5,7 @@
 
 Needs: pip install torchvision safetensors. It works for the networks that torchvision has.
 """
+
 import json
 import sys
 
@@ -29,7 +30,9 @@ normalise = transforms.Normalize(json.loads(about["mean"]), json.loads(about["st
 for path in sys.argv[2:]:
     image = Image.open(path).convert("RGB")
     shorter = size if min(image.size) <= size else size * 256 // 224  # as in chorale's evaluation
-    prepare = transforms.Compose([transforms.Resize(shorter), transforms.CenterCrop(size), transforms.ToTensor(), normalise])
+    prepare = transforms.Compose(
+        [transforms.Resize(shorter), transforms.CenterCrop(size), transforms.ToTensor(), normalise]
+    )
     with torch.no_grad():
         probability, label = model(prepare(image)[None])[0].softmax(0).max(0)
     print(f"{path}: {names[int(label)]} ({float(probability):.4f})")

@@ -1,4 +1,5 @@
 """DiLoCo as a method in Python: --method=my_diloco.py:period=50"""
+
 from typing import Any
 
 

@@ -2,6 +2,7 @@
 
 Rank 0 prints its mean seconds per step, between the ends of steps 5 and 25.
 """
+
 import time
 
 import torch
@@ -21,7 +22,9 @@ class Layer(nn.Linear):
 
 dist.init_process_group("gloo")
 torch.manual_seed(dist.get_rank())
-model = nn.parallel.DistributedDataParallel(nn.Sequential(*(Layer(WIDTH, WIDTH) for _ in range(LAYERS))), bucket_cap_mb=1)
+model = nn.parallel.DistributedDataParallel(
+    nn.Sequential(*(Layer(WIDTH, WIDTH) for _ in range(LAYERS))), bucket_cap_mb=1
+)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 ends = {}
 for step in range(1, 27):

@@ -6,6 +6,7 @@
 
 Needs: pip install tensorboard. The events go to RUN/tensorboard.
 """
+
 import json
 import sys
 import time
@@ -34,10 +35,21 @@ while True:
                 row = json.loads(line)
                 step = row.pop("step")
                 if done == 0:  # TensorBoard then drops the values that it already has.
-                    writer.add_event(Event(wall_time=time.time(), step=step, session_log=SessionLog(status=SessionLog.START)))
-                values = [Summary.Value(tag=key, simple_value=value) for key, value in row.items()
-                          if isinstance(value, (int, float))]
-                writer.add_event(Event(wall_time=time.time(), step=step, summary=Summary(value=values)))
+                    writer.add_event(
+                        Event(
+                            wall_time=time.time(),
+                            step=step,
+                            session_log=SessionLog(status=SessionLog.START),
+                        )
+                    )
+                values = [
+                    Summary.Value(tag=key, simple_value=value)
+                    for key, value in row.items()
+                    if isinstance(value, (int, float))
+                ]
+                writer.add_event(
+                    Event(wall_time=time.time(), step=step, summary=Summary(value=values))
+                )
                 done, last = done + len(line), line
     writer.flush()
     if finished:

@@ -25,9 +25,10 @@ from typing import Any, Mapping, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from . import rows
 from chorale.results import released
 from chorale.results.runs import json_object
+
+from . import rows
 from .launchers import GPU_OPTIONS, ask, gist, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))
@@ -38,7 +39,9 @@ TASKS = re.compile(r"--ntasks(?!-per-(core|socket))|--tasks-per-node|-n")
 
 def clusters_in(words: Sequence[str]) -> str:
     """Return the value of --clusters or -M among sbatch's options, or an empty string."""
-    return str(["", *re.findall(r"\0(?:--clusters?[=\0]|-M\0?)([^\0]+)", "\0".join(["", *words]))][-1])
+    return str(
+        ["", *re.findall(r"\0(?:--clusters?[=\0]|-M\0?)([^\0]+)", "\0".join(["", *words]))][-1]
+    )
 
 
 def on(cluster: str) -> list[str]:
@@ -73,15 +76,26 @@ class Job:
         try:
             stored = json_object(os.path.join(folder, "job.json"))
             job = cls(**{**stored, "folder": folder})
-            if "defaults" not in stored:  # The specs must be those of its table after the migration.
-                job.cells = [[mode, released.upgrade(spec, 3), workers] for mode, spec, workers in job.cells]
-            job.cluster = job.cluster or clusters_in(job.placement)  # 0.3.0 stored only the options.
+            if (
+                "defaults" not in stored
+            ):  # The specs must be those of its table after the migration.
+                job.cells = [
+                    [mode, released.upgrade(spec, 3), workers] for mode, spec, workers in job.cells
+                ]
+            job.cluster = job.cluster or clusters_in(
+                job.placement
+            )  # 0.3.0 stored only the options.
             return job
         except TypeError:
-            raise Failure(f"{folder}/job.json: damaged, or from a newer chorale: upgrade, or move that folder away") from None
+            raise Failure(
+                f"{folder}/job.json: damaged, or from a newer chorale: upgrade, or move that folder away"
+            ) from None
 
     def save(self) -> None:
-        store(self.path("job.json"), {name: value for name, value in asdict(self).items() if name != "folder"})
+        store(
+            self.path("job.json"),
+            {name: value for name, value in asdict(self).items() if name != "folder"},
+        )
 
     def path(self, name: str) -> str:
         return os.path.join(self.folder, name)
@@ -94,7 +108,10 @@ class Job:
         store(self.path("outcome.json"), {**self.outcome(), **facts})
 
     def owns(self, row: Mapping[str, str]) -> bool:
-        return row["launcher"] == "slurm" and [row["mode"], row["allreduce"], int(row["workers"])] in self.cells
+        return (
+            row["launcher"] == "slurm"
+            and [row["mode"], row["allreduce"], int(row["workers"])] in self.cells
+        )
 
     def title(self) -> str:
         return f"job {self.number or self.name} ({plural(self.nodes, 'node')})"
@@ -126,7 +143,10 @@ class Job:
 
 def state_of(number: str, cluster: str) -> str:
     """Return the state of an ended job, or an empty string if Slurm has forgotten it."""
-    for command in (["squeue", "--states=all", "--format=%T"], ["sacct", "--allocations", "--parsable2", "--format=State"]):
+    for command in (
+        ["squeue", "--states=all", "--format=%T"],
+        ["sacct", "--allocations", "--parsable2", "--format=State"],
+    ):
         with contextlib.suppress(Failure):
             answer = ask([*command, *on(cluster), "--noheader", f"--jobs={number}"], "")
             if words := re.sub("(?m)^CLUSTER: .*", "", answer).split():
@@ -136,20 +156,39 @@ def state_of(number: str, cluster: str) -> str:
 
 def queue(cluster: str) -> dict[str, str]:
     """Return {name: state} for this user's jobs that have not ended."""
-    text = ask(["squeue", *on(cluster), "--noheader", "--all", f"--user={os.getuid()}", "--format=%j|%T|%r"], CHECK_SLURM)
+    text = ask(
+        [
+            "squeue",
+            *on(cluster),
+            "--noheader",
+            "--all",
+            f"--user={os.getuid()}",
+            "--format=%j|%T|%r",
+        ],
+        CHECK_SLURM,
+    )
     fields = (line.rsplit("|", 2) for line in text.splitlines() if line.count("|") >= 2)
-    return {name: state.lower() + (f" ({reason})" if reason != "None" else "") for name, state, reason in fields}
+    return {
+        name: state.lower() + (f" ({reason})" if reason != "None" else "")
+        for name, state, reason in fields
+    }
 
 
 class Batch:
     """The jobs of one results folder. `argv` is the command line that each job repeats."""
 
-    def __init__(self, options: Mapping[str, Any], argv: Sequence[str], folder: str, per_node: int) -> None:
+    def __init__(
+        self, options: Mapping[str, Any], argv: Sequence[str], folder: str, per_node: int
+    ) -> None:
         self.options, self.argv, self.folder, self.per_node = options, list(argv), folder, per_node
         self.extra: list[str] = options["sbatch-options"] or []
         self.placement = [f"--partition={options['partition']}"] if options["partition"] else []
         self.placement += self.extra
-        self.cluster = clusters_in(self.extra) or os.environ.get("SBATCH_CLUSTERS") or os.environ.get("SLURM_CLUSTERS", "")
+        self.cluster = (
+            clusters_in(self.extra)
+            or os.environ.get("SBATCH_CLUSTERS")
+            or os.environ.get("SLURM_CLUSTERS", "")
+        )
         paths = glob.glob(os.path.join(glob.escape(folder), "jobs", "*", "job.json"))
         self.jobs = [Job.load(os.path.dirname(path)) for path in sorted(paths)]
         self.active: dict[str, str] = {}  # the states of the jobs in the queue, by name
@@ -158,12 +197,17 @@ class Batch:
         """Return the kinds of node that jobs with these options have run on, or None if any kind will do."""
         if not self.placement:
             return None
-        return {job.outcome().get("kind", "") for job in self.jobs if job.placement == self.placement}
+        return {
+            job.outcome().get("kind", "") for job in self.jobs if job.placement == self.placement
+        }
 
     def check(self, nodes: int) -> None:
         """Raise Failure if Slurm is missing, or the partition has fewer nodes."""
         for command in ("sbatch", "squeue", "sinfo"):
-            require(command, "run the sweep on a login node of a Slurm cluster, or use another --launcher")
+            require(
+                command,
+                "run the sweep on a login node of a Slurm cluster, or use another --launcher",
+            )
         wanted = self.options["partition"] or os.environ.get("SBATCH_PARTITION") or ""
         if self.cluster or any(word.startswith(("-p", "--partition")) for word in self.extra):
             return
@@ -171,9 +215,15 @@ class Batch:
         listed = ask(["sinfo", "--noheader", "--all", "--format=%P %D"], CHECK_SLURM)
         for name, count in re.findall(r"(?m)^(\S+) ([0-9]+)$", listed):
             sizes[name] = sizes.get(name, 0) + int(count)
-        chosen = [name for name in sizes if (name.rstrip("*") in wanted.split(",") if wanted else name.endswith("*"))]
+        chosen = [
+            name
+            for name in sizes
+            if (name.rstrip("*") in wanted.split(",") if wanted else name.endswith("*"))
+        ]
         if wanted and not chosen:
-            raise Failure(f"--partition={wanted}: no such partition: use one of {', '.join(sizes).replace('*', '')}")
+            raise Failure(
+                f"--partition={wanted}: no such partition: use one of {', '.join(sizes).replace('*', '')}"
+            )
         largest = max(chosen, key=sizes.__getitem__, default="")
         if largest and sizes[largest] < nodes:
             raise Failure(
@@ -185,7 +235,11 @@ class Batch:
         """Copy the jobs' new rows into the table. Return the jobs that have ended since the last call."""
         open_jobs = [job for job in self.jobs if not job.closed]
         # Ask first: a job that has left the queue has written all its rows.
-        states = {name: state for cluster in {job.cluster for job in open_jobs} for name, state in queue(cluster).items()}
+        states = {
+            name: state
+            for cluster in {job.cluster for job in open_jobs}
+            for name, state in queue(cluster).items()
+        }
         self.active = {job.name: states[job.name] for job in open_jobs if job.name in states}
         for job in self.jobs:
             os.listdir(job.folder)  # makes NFS refresh the folder's entries
@@ -194,7 +248,10 @@ class Batch:
                 continue
             for row in filter(job.owns, found.rows):
                 old = table.by_key.get(row["key"])
-                if old is None or (row["started"], row["status"] == "ok") > (old["started"], old["status"] == "ok"):
+                if old is None or (row["started"], row["status"] == "ok") > (
+                    old["started"],
+                    old["status"] == "ok",
+                ):
                     table.put(row)
             job.collected, job.closed = len(data), job.name not in self.active
             job.save()
@@ -206,8 +263,17 @@ class Batch:
     def plan(self, nodes: int, cells: list[list[Any]], keys: list[str], data: str) -> Job:
         name = f"{nodes}-nodes-{secrets.token_hex(4)}"
         folder = os.path.join(self.folder, "jobs", name)
-        return Job(f"chorale-{name}", nodes, cells, keys, self.placement, cluster=self.cluster, data=data,
-                   defaults=self.options["defaults"], folder=folder)  # fmt: skip
+        return Job(
+            f"chorale-{name}",
+            nodes,
+            cells,
+            keys,
+            self.placement,
+            cluster=self.cluster,
+            data=data,
+            defaults=self.options["defaults"],
+            folder=folder,
+        )
 
     def command(self, job: Job, first: Job | None) -> list[str]:
         """Return the job's sbatch command. A timing needs whole nodes, unless the user's options say otherwise.
@@ -217,16 +283,27 @@ class Batch:
         shares = any(map(SHARING.match, self.extra))
         words += [] if shares else ["--exclusive"]
         # Slurm assumes one task per node, so a request per task would have to serve all workers of a node.
-        if (shares or any(word.startswith("--gpus-per-task") for word in self.extra)) and not any(map(TASKS.match, self.extra)):
+        if (shares or any(word.startswith("--gpus-per-task") for word in self.extra)) and not any(
+            map(TASKS.match, self.extra)
+        ):
             words += [f"--ntasks-per-node={self.per_node}"]
         if self.options["device"] != "cpu" and not any(map(GPU_OPTIONS.match, self.extra)):
             words += [f"--gres=gpu:{self.per_node}"]
-        words += [f"--{name}={self.options[name]}" for name in ("account", "time") if self.options[name]]
+        words += [
+            f"--{name}={self.options[name]}" for name in ("account", "time") if self.options[name]
+        ]
         log = job.path("log")  # In this name `%` starts a pattern, unless the name has a backslash.
-        words += ["--output=" + (log.replace("\\", "\\\\") if "\\" in log else log.replace("%", "%%")), "--open-mode=append"]
+        words += [
+            "--output=" + (log.replace("\\", "\\\\") if "\\" in log else log.replace("%", "%%")),
+            "--open-mode=append",
+        ]
         words += self.placement
         if first:  # These replace the user's own dependency and choice of clusters, which `first` has followed.
-            words += [f"--dependency=afterok:{first.number or 'FIRST_JOB'}", "--kill-on-invalid-dep=yes", *on(first.cluster)]
+            words += [
+                f"--dependency=afterok:{first.number or 'FIRST_JOB'}",
+                "--kill-on-invalid-dep=yes",
+                *on(first.cluster),
+            ]
         return [*words, job.path("job.sh")]
 
     def submit(self, job: Job, first: Job | None, program: str, table: rows.Rows) -> None:
@@ -238,14 +315,23 @@ class Batch:
         with contextlib.closing(rows.Rows(job.folder)) as seeded:
             for row in filter(job.owns, table.by_key.values()):
                 seeded.put(row)
-        variables = {"CHORALE_PROGRAM": os.path.join(copy, os.path.basename(program)), "CHORALE_MODULES": copy}
+        variables = {
+            "CHORALE_PROGRAM": os.path.join(copy, os.path.basename(program)),
+            "CHORALE_MODULES": copy,
+        }
         lines = ["#!/bin/sh", f"cd {shlex.quote(os.getcwd())}"]
         lines += [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
-        lines += ["exec " + shlex.join([sys.executable, "-B", SCRIPT, *self.argv, f"--job={job.folder}"]), ""]
+        lines += [
+            "exec " + shlex.join([sys.executable, "-B", SCRIPT, *self.argv, f"--job={job.folder}"]),
+            "",
+        ]
         rows.store(job.path("job.sh"), os.fsencode("\n".join(lines)), "wb")
         job.save()  # If this process dies during sbatch, the next sweep finds the job by its name.
         try:
-            answer = ask(self.command(job, first), "check --partition, --account, --time and --sbatch-options")
+            answer = ask(
+                self.command(job, first),
+                "check --partition, --account, --time and --sbatch-options",
+            )
         except Failure:
             if job.name not in queue(job.cluster):
                 shutil.rmtree(job.folder)

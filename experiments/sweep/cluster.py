@@ -18,14 +18,16 @@ from typing import Any, Iterable, Mapping
 
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale._common.text import plural
-from . import hostfile
-from . import launchers
+
+from . import hostfile, launchers
 from .launchers import Launcher
 from .running import PATIENCE_S, follow_parent, log, run_program
 
 PROBE_S = 180  # time limit for starting one short process per worker
 VISIBLE_S = 70  # NFS caches a folder's entries for up to 60 s.
-LOADER_CORES = 6  # A core decodes about 430 of ImageNet's images per second, and an A100 trains on about 2500.
+LOADER_CORES = (
+    6  # A core decodes about 430 of ImageNet's images per second, and an A100 trains on about 2500.
+)
 UNKNOWN = "unknown"  # stands in a key for a fact that only the nodes know
 
 # Runs once per worker, without any file of ours. Arguments: a new file in the results folder, the program, the data.
@@ -80,7 +82,9 @@ def nodes_of(output: str) -> list[Node]:
         fields = line.partition("chorale-node|")[2].split("|", 7)
         if len(fields) == 8:
             name, shared, data, cores, processor, gpu, adapter, error = fields
-            node = nodes.setdefault(name, Node(name, shared == "yes", data == "yes", processor, gpu, adapter, error))
+            node = nodes.setdefault(
+                name, Node(name, shared == "yes", data == "yes", processor, gpu, adapter, error)
+            )
             node.workers += 1
             node.cores |= cores_of(cores)
     return [nodes[name] for name in in_order(nodes)]
@@ -88,22 +92,32 @@ def nodes_of(output: str) -> list[Node]:
 
 def in_order(names: Iterable[str]) -> list[str]:
     """Sort host names so that node9 comes before node10."""
-    return sorted(set(names), key=lambda name: re.sub("[0-9]+", lambda digits: digits[0].zfill(12), name))
+    return sorted(
+        set(names), key=lambda name: re.sub("[0-9]+", lambda digits: digits[0].zfill(12), name)
+    )
 
 
 def some(nodes: list[Node]) -> str:
-    return nodes[0].name + (f" and {plural(len(nodes) - 1, 'other node')}" if len(nodes) > 1 else "")
+    return nodes[0].name + (
+        f" and {plural(len(nodes) - 1, 'other node')}" if len(nodes) > 1 else ""
+    )
 
 
 def launcher_of(options: Mapping[str, Any]) -> Launcher:
-    text, per_node, extra = options["launcher"], options["gpus-per-node"], options["launcher-options"] or ()
+    text, per_node, extra = (
+        options["launcher"],
+        options["gpus-per-node"],
+        options["launcher-options"] or (),
+    )
     if text == "slurm":
         return launchers.Srun(per_node, extra, options["device"] != "cpu")
     if not launchers.is_mpirun(text):
         return launchers.Template(per_node, extra, text)
     path = next(filter(None, (options["hostfile"], *map(os.environ.get, hostfile.VARIABLES))), None)
     if not path:
-        raise Failure(f"--launcher={text} has no hosts: add --hostfile=FILE, with one host per line")
+        raise Failure(
+            f"--launcher={text} has no hosts: add --hostfile=FILE, with one host per line"
+        )
     return launchers.Mpirun(per_node, extra, hostfile.read(path), path, text)
 
 
@@ -112,7 +126,10 @@ class Cluster:
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         self.launcher = launcher_of(options)
-        self.name, self.cuda = self.launcher.name, options["device"] != "cpu" and "measured" in options["modes"]
+        self.name, self.cuda = (
+            self.launcher.name,
+            options["device"] != "cpu" and "measured" in options["modes"],
+        )
         self.submits = self.name == "slurm" and not launchers.in_allocation()
         self.places_freely = self.name == "template" and not options["gpus-per-node"]
         self.kind = UNKNOWN  # processor and GPU
@@ -143,13 +160,17 @@ class Cluster:
         with open(os.path.join(out, "summary.json"), encoding="utf-8") as file:
             summary = json.load(file)
         if summary["workers"] != workers:
-            raise Failure(f"{command[0]} gave its processes no ranks, so each trained alone: see docs/running.md")
+            raise Failure(
+                f"{command[0]} gave its processes no ranks, so each trained alone: see docs/running.md"
+            )
         return {**summary, "hosts": in_order(re.findall(r"chorale-worker on (\S+)", errors))}
 
     def counts(self) -> list[int]:
         """Return the default worker counts: powers of two, and all workers of all nodes."""
         if self.launcher.available is None:
-            raise Failure("the number of nodes is unknown: name the worker counts, as in --gpus=1..16:x2")
+            raise Failure(
+                "the number of nodes is unknown: name the worker counts, as in --gpus=1..16:x2"
+            )
         most = self.launcher.available * self.launcher.per_node
         return sorted({most, *(1 << power for power in range(most.bit_length()))})
 
@@ -158,9 +179,15 @@ class Cluster:
         the nodes must see, or empty. Raises Failure."""
         self.program, self.data, self.most = program, data, workers
         folder = os.path.dirname(program)
-        with open(os.path.join(folder, "worker.sh"), "w", encoding="utf-8", errors="surrogateescape") as file:
+        with open(
+            os.path.join(folder, "worker.sh"), "w", encoding="utf-8", errors="surrogateescape"
+        ) as file:
             file.write(WORKER.format(folder=shlex.quote(os.getcwd())))
-        with open(os.open(os.path.join(folder, "token"), os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="ascii") as file:
+        with open(
+            os.open(os.path.join(folder, "token"), os.O_WRONLY | os.O_CREAT, 0o600),
+            "w",
+            encoding="ascii",
+        ) as file:
             file.write(secrets.token_hex(16))
         self.found = self.probe()
         fullest = max(node.workers for node in self.found)
@@ -168,10 +195,17 @@ class Cluster:
             self.launcher.per_node = fullest
         if len(self.found) < len(self.nodes(workers)):
             raise self.launcher.too_few(workers, f"started on {len(self.found)}")
-        kinds = {node.processor + (f", {node.gpu}" if self.cuda and node.gpu else "") for node in self.found}
+        kinds = {
+            node.processor + (f", {node.gpu}" if self.cuda and node.gpu else "")
+            for node in self.found
+        }
         self.kind = " + ".join(sorted(kinds))
         # Slurm confines a task to its share of the allocation, if at all. Other launchers show the whole node.
-        self.cores = self.launcher.cpus or min(len(node.cores) for node in self.found if node.workers == fullest) or 1
+        self.cores = (
+            self.launcher.cpus
+            or min(len(node.cores) for node in self.found if node.workers == fullest)
+            or 1
+        )
 
     def probe(self) -> list[Node]:
         """Start a short process in place of each worker of the largest run. Raises Failure if a node is unfit."""
@@ -180,20 +214,32 @@ class Cluster:
         with open(marker, "w", encoding="ascii"):
             pass
         prefix = self.launcher.prefix(self.most)
-        code, output, errors = run_probe([*prefix, "sh", "-c", PROBE, "sh", marker, self.program, self.data])
+        code, output, errors = run_probe(
+            [*prefix, "sh", "-c", PROBE, "sh", marker, self.program, self.data]
+        )
         os.remove(marker)
         nodes = nodes_of(output)
         if code != 0 or sum(node.workers for node in nodes) != self.most:
-            cause = launchers.gist(errors) if code != 0 else f"it started {sum(node.workers for node in nodes)}"
+            cause = (
+                launchers.gist(errors)
+                if code != 0
+                else f"it started {sum(node.workers for node in nodes)}"
+            )
             cure = f"check `{shlex.join(prefix)} hostname`"
-            raise Failure(f"{prefix[0]} cannot start {plural(self.most, 'worker')} ({cause}): {cure}")
+            raise Failure(
+                f"{prefix[0]} cannot start {plural(self.most, 'worker')} ({cause}): {cure}"
+            )
         if blind := [node for node in nodes if not node.shared]:
-            raise Failure(f"{results}: not visible on {some(blind)}: use --results=FOLDER on a file system that all nodes share")
+            raise Failure(
+                f"{results}: not visible on {some(blind)}: use --results=FOLDER on a file system that all nodes share"
+            )
         if broken := [node for node in nodes if node.error]:
             cure = "build it for the nodes, or load its libraries"
             raise Failure(f"chorale does not start on {some(broken)} ({broken[0].error}): {cure}")
         if empty := [node for node in nodes if not node.has_data]:
-            raise Failure(f"{self.data}: not visible on {some(empty)}: use --data=PATH on a shared disk, or --data=synthetic")
+            raise Failure(
+                f"{self.data}: not visible on {some(empty)}: use --data=PATH on a shared disk, or --data=synthetic"
+            )
         return nodes
 
     def check_again(self) -> None:
@@ -201,7 +247,9 @@ class Cluster:
         try:
             self.probe()
         except Failure as error:
-            raise Failure(f"stopped, with all rows kept: run the same command on working nodes ({error})") from None
+            raise Failure(
+                f"stopped, with all rows kept: run the same command on working nodes ({error})"
+            ) from None
 
     def threads(self) -> int | str:
         """Return the default number of compute threads per worker."""
@@ -209,14 +257,24 @@ class Cluster:
 
     def advice(self, transport: str | None) -> list[str]:
         """Return what the user should know about these nodes before a long sweep."""
-        notes = [f"{self.name}: {plural(len(self.found), 'node')} of {self.kind}, --gpus-per-node={self.launcher.per_node}"]
+        notes = [
+            f"{self.name}: {plural(len(self.found), 'node')} of {self.kind}, --gpus-per-node={self.launcher.per_node}"
+        ]
         if " + " in self.kind:
             notes.append("the nodes differ, so the slowest sets the pace: choose nodes of one kind")
         if self.cuda and self.data and self.cores < LOADER_CORES * self.launcher.per_node:
             need = f"a fast GPU needs about {LOADER_CORES} to decode JPEG: allocate whole nodes, or use --data=synthetic"
-            notes.append(f"{plural(self.launcher.per_node, 'worker')} on a node have {plural(self.cores, 'core')}, but {need}")
-        if transport in ("tcp", "net", "shm+tcp") and len(self.found) > 1 and all(node.adapter for node in self.found):
-            notes.append(f"the nodes have RDMA ({self.found[0].adapter}), but {transport} leaves it idle: use --transport=auto")
+            notes.append(
+                f"{plural(self.launcher.per_node, 'worker')} on a node have {plural(self.cores, 'core')}, but {need}"
+            )
+        if (
+            transport in ("tcp", "net", "shm+tcp")
+            and len(self.found) > 1
+            and all(node.adapter for node in self.found)
+        ):
+            notes.append(
+                f"the nodes have RDMA ({self.found[0].adapter}), but {transport} leaves it idle: use --transport=auto"
+            )
         return notes
 
     def key_parts(self) -> list[str]:
@@ -247,7 +305,13 @@ def run_probe(command: list[str]) -> tuple[int, str, str]:
     """Return (exit code, stdout, stderr). The launcher gets SIGTERM first, so that it can end its remote processes."""
     pipe = subprocess.PIPE
     with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, text=True, errors="replace", preexec_fn=follow_parent
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=pipe,
+        stderr=pipe,
+        text=True,
+        errors="replace",
+        preexec_fn=follow_parent,
     ) as process:
         try:
             output, errors = process.communicate(timeout=PROBE_S)
@@ -267,7 +331,9 @@ def await_file(path: str) -> None:
     deadline = time.monotonic() + VISIBLE_S
     while not os.path.exists(path):
         if time.monotonic() > deadline:
-            raise Failure(f"{path}: not visible here after {VISIBLE_S} s: use --results=FOLDER on a shared disk")
+            raise Failure(
+                f"{path}: not visible here after {VISIBLE_S} s: use --results=FOLDER on a shared disk"
+            )
         time.sleep(0.5)
         for folder in (os.path.dirname(os.path.dirname(path)), os.path.dirname(path)):
             if os.path.isdir(folder):

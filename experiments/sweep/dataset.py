@@ -17,16 +17,23 @@ import re
 import zlib
 from typing import Any, Mapping, Sequence
 
-from .batch import store
 from chorale.results.runs import json_object
+
+from .batch import store
 from .cluster import UNKNOWN
 from .origin import GENERATED, read, stem
 from .running import log
 
-CACHE = re.compile(r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE)  # nn/data/formats/tar_cache.h
-IMAGE = re.compile(r"\.(jpe?g|png|webp|xml)$", re.IGNORECASE)  # An XML file holds the label of one image.
+CACHE = re.compile(
+    r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE
+)  # nn/data/formats/tar_cache.h
+IMAGE = re.compile(
+    r"\.(jpe?g|png|webp|xml)$", re.IGNORECASE
+)  # An XML file holds the label of one image.
 MOST_IMAGES, MOST_OTHERS = 64, 2048  # files in the sample
-MOST_READ = 1 << 28  # A sample up to this many bytes is hashed; a larger one is compared by size and mtime.
+MOST_READ = (
+    1 << 28
+)  # A sample up to this many bytes is hashed; a larger one is compared by size and mtime.
 
 
 def walk(path: str) -> tuple[list[str], list[str]]:
@@ -38,7 +45,9 @@ def walk(path: str) -> tuple[list[str], list[str]]:
     for folder in folders:
         with contextlib.suppress(PermissionError), os.scandir(folder) as entries:
             for entry in entries:
-                (folders if not IMAGE.search(entry.name) and entry.is_dir() else files).append(entry.path)
+                (folders if not IMAGE.search(entry.name) and entry.is_dir() else files).append(
+                    entry.path
+                )
     return folders, sorted(files)
 
 
@@ -53,7 +62,11 @@ def checksum(path: str, examined: Sequence[str], named: Sequence[str] = ()) -> s
     total = hashlib.sha256()
     for file, about in facts:
         content = zlib.crc32(read(file)) if whole else about.st_mtime_ns
-        total.update(f"{os.path.relpath(file, path)}\0{about.st_size}\0{content}\0".encode("utf-8", "surrogateescape"))
+        total.update(
+            f"{os.path.relpath(file, path)}\0{about.st_size}\0{content}\0".encode(
+                "utf-8", "surrogateescape"
+            )
+        )
     total.update("\0".join(file[len(path) :] for file in named).encode("utf-8", "surrogateescape"))
     return f"{stem(path)}@{total.hexdigest()[:12]}"
 
@@ -61,8 +74,13 @@ def checksum(path: str, examined: Sequence[str], named: Sequence[str] = ()) -> s
 def stamps(timed: Sequence[str], listed: Sequence[str]) -> list[Any]:
     """Return what shows a change of these files and folders. The `listed` folders hold tar files, so our caches change
     their times."""
-    names = [sorted(name for name in os.listdir(folder) if not CACHE.search(name)) for folder in listed]
-    return [[[about.st_size, about.st_mtime_ns] for about in map(os.stat, timed)], zlib.crc32(ascii(names).encode())]
+    names = [
+        sorted(name for name in os.listdir(folder) if not CACHE.search(name)) for folder in listed
+    ]
+    return [
+        [[about.st_size, about.st_mtime_ns] for about in map(os.stat, timed)],
+        zlib.crc32(ascii(names).encode()),
+    ]
 
 
 def survey(path: str, known: Mapping[str, Any]) -> dict[str, Any]:
@@ -73,11 +91,21 @@ def survey(path: str, known: Mapping[str, Any]) -> dict[str, Any]:
     folders, files = walk(path)
     files = [file for file in files if file == path or not CACHE.search(file)]
     others = [file for file in files if not IMAGE.search(file)]
-    listed = {os.path.dirname(file) for file in others if file.lower().endswith(".tar")} & set(folders)
+    listed = {os.path.dirname(file) for file in others if file.lower().endswith(".tar")} & set(
+        folders
+    )
     timed = [*(folder for folder in folders if folder not in listed), *sample(others, MOST_OTHERS)]
     entry = {"timed": timed, "listed": sorted(listed), "stamps": stamps(timed, sorted(listed))}
-    examined = {*sample(others, MOST_OTHERS), *sample(list(filter(IMAGE.search, files)), MOST_IMAGES)}
-    return {"identity": checksum(path, sorted(examined), [file for file in files if file not in examined]), **entry}
+    examined = {
+        *sample(others, MOST_OTHERS),
+        *sample(list(filter(IMAGE.search, files)), MOST_IMAGES),
+    }
+    return {
+        "identity": checksum(
+            path, sorted(examined), [file for file in files if file not in examined]
+        ),
+        **entry,
+    }
 
 
 def former_identities(path: str, text: str) -> list[str]:
@@ -86,15 +114,23 @@ def former_identities(path: str, text: str) -> list[str]:
     after = [file for file in walk(path)[1] if not file.endswith(".index")]
     before = [file for file in after if not CACHE.search(file)]
     try:
-        return [checksum(path, files) for files in ([after] if before == after else [before, after])]
+        return [
+            checksum(path, files) for files in ([after] if before == after else [before, after])
+        ]
     except OSError:  # such as a dangling link
         return [text]
 
 
 def has_other_data(folder: str, identity: str) -> bool:
     """True if a row or a batch job of this results folder names another data set."""
-    other = re.compile(b" data=(?!%s |%s |%s )" % tuple(re.escape(os.fsencode(name)) for name in (identity, GENERATED, UNKNOWN)))
-    patterns = (os.path.join(glob.escape(folder), name) for name in ("runs.csv", "jobs/*/job.json", "jobs/*/runs.csv"))
+    other = re.compile(
+        b" data=(?!%s |%s |%s )"
+        % tuple(re.escape(os.fsencode(name)) for name in (identity, GENERATED, UNKNOWN))
+    )
+    patterns = (
+        os.path.join(glob.escape(folder), name)
+        for name in ("runs.csv", "jobs/*/job.json", "jobs/*/runs.csv")
+    )
     return any(other.search(read(path)) for pattern in patterns for path in glob.glob(pattern))
 
 
@@ -102,7 +138,10 @@ def identify(options: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
     """Return the identity of --data, and {former identity: identity} for --keep. If the value names no readable files,
     it is its own identity: the data is synthetic, or training will report the error."""
     text, job = options["data"], options["job"]
-    if job and (given := json_object(os.path.join(job, "job.json")).get("data", UNKNOWN)) != UNKNOWN:
+    if (
+        job
+        and (given := json_object(os.path.join(job, "job.json")).get("data", UNKNOWN)) != UNKNOWN
+    ):
         return given, {}
     path = next(filter(os.path.exists, (text, text.partition(":")[2])), None)  # PATH or FORMAT:PATH
     if path is None:
@@ -113,7 +152,12 @@ def identify(options: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
         entry = survey(path, stored.get(path, {}))
     except OSError:
         return text, {}
-    if options["keep"] and not job and "former" not in entry and has_other_data(folder, entry["identity"]):
+    if (
+        options["keep"]
+        and not job
+        and "former" not in entry
+        and has_other_data(folder, entry["identity"])
+    ):
         entry["former"] = former_identities(path, text)
     if entry != stored.get(path) and not options["dry-run"]:
         store(os.path.join(folder, "data.json"), {**stored, path: entry})

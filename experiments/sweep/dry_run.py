@@ -9,9 +9,8 @@ from typing import Any, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from . import cells
-from . import login
-from . import preflight
+
+from . import cells, login, preflight
 from .batch import Batch
 from .cluster import UNKNOWN
 from .running import log
@@ -21,7 +20,14 @@ START_S = 15.0  # launching a run, loading the data, tuning the kernels
 LOCAL_START_S = 1.0
 IMAGES_PER_S = {"cpu": 10.0, "cuda": 200.0}  # of one worker with ResNet-50 at 224 pixels
 EFFICIENCY = 0.5
-CHAINERMN = {"model": "resnet50", "image-size": 224, "batch": 32, "precision": "f32", "overlap": "none", "scaling": "weak"}
+CHAINERMN = {
+    "model": "resnet50",
+    "image-size": 224,
+    "batch": 32,
+    "precision": "f32",
+    "overlap": "none",
+    "scaling": "weak",
+}
 
 
 def has_own_data(settings: Any) -> bool:
@@ -37,7 +43,11 @@ def differences(settings: Any) -> str:
     if not has_own_data(settings):
         lacking.append("--data=IMAGENET")
     precision = options["precision"] or "bf16, or f16 on a T4"
-    verdict = f"ChainerMN's experiment needs {' '.join(lacking)}" if lacking else "These are ChainerMN's settings"
+    verdict = (
+        f"ChainerMN's experiment needs {' '.join(lacking)}"
+        if lacking
+        else "These are ChainerMN's settings"
+    )
     return f"# The precision is {precision}. {verdict}."
 
 
@@ -51,16 +61,28 @@ def describe(work: Any, cell: Any) -> tuple[list[str], float]:
         skip, timed = cells.steps_of(settings, cell)
     except Failure:  # The cell will be refused.
         skip, timed = settings.steps(cell.mode)
-    words = cells.train_words(settings, cell, os.path.join(settings.cell_folder(cell), "run-1"), skip, timed)
+    words = cells.train_words(
+        settings, cell, os.path.join(settings.cell_folder(cell), "run-1"), skip, timed
+    )
     base = settings.baseline(cell)
     known = work.row(base)
-    rate = IMAGES_PER_S["cpu" if cell.mode == "measured" and settings.options["device"] == "cpu" else "cuda"]
+    rate = IMAGES_PER_S[
+        "cpu" if cell.mode == "measured" and settings.options["device"] == "cpu" else "cuda"
+    ]
     rate = float(known["images_per_s"]) if known and known["status"] == "ok" else rate
     start_s = START_S if settings.on_cluster(cell) else LOCAL_START_S
     seconds = start_s + sum(settings.steps(cell.mode)) * settings.batch_of(base) / rate
-    run_s = seconds if cell == base else start_s + (skip + timed) * settings.batch_of(cell) / rate / EFFICIENCY
+    run_s = (
+        seconds
+        if cell == base
+        else start_s + (skip + timed) * settings.batch_of(cell) / rate / EFFICIENCY
+    )
     seconds = (run_s + (0 if cell == base or cell.link else seconds)) * settings.options["repeats"]
-    if cell.mode == "measured" and has_own_data(settings) and cell.workers not in settings.cached_steps:
+    if (
+        cell.mode == "measured"
+        and has_own_data(settings)
+        and cell.workers not in settings.cached_steps
+    ):
         settings.cached_steps[cell.workers] = skip + timed
         seconds += run_s  # The first run on each worker count only fills the file cache.
     return settings.launcher(cell).command(settings.program.path, words, cell.workers), seconds
@@ -72,16 +94,28 @@ def show(work: Any, missing: Sequence[Any], batch: Batch | None, folder: str) ->
 
     def line(command: Sequence[str]) -> str:
         words = (word.replace(settings.folder, folder) for word in command)
-        return shlex.join("--threads=CORES_PER_WORKER" if word == f"--threads={UNKNOWN}" else word for word in words)
+        return shlex.join(
+            "--threads=CORES_PER_WORKER" if word == f"--threads={UNKNOWN}" else word
+            for word in words
+        )
 
     def group(members: Sequence[Any], nodes: int, head: Sequence[str]) -> tuple[float, float]:
         """Print cells that hold `nodes` nodes. Return their node-hours without and with repeats of noisy cells."""
         described = [describe(work, cell) for cell in members]
         least = sum(seconds for _, seconds in described)
-        most = sum(max(seconds, settings.options["cell-seconds"]) for _, seconds in described if seconds)
-        minutes = "about " + " to ".join(dict.fromkeys(str(math.ceil(seconds / 60)) for seconds in (least, most))) + " min"
+        most = sum(
+            max(seconds, settings.options["cell-seconds"]) for _, seconds in described if seconds
+        )
+        minutes = (
+            "about "
+            + " to ".join(dict.fromkeys(str(math.ceil(seconds / 60)) for seconds in (least, most)))
+            + " min"
+        )
         print(f"# {plural(len(members), 'cell')} on {plural(nodes, 'node')}: {minutes}")
-        for text in (*([line(head)] if head else []), *(("    " if head else "") + line(command) for command, _ in described)):
+        for text in (
+            *([line(head)] if head else []),
+            *(("    " if head else "") + line(command) for command, _ in described),
+        ):
             print(text)
         return nodes * least / 3600, nodes * most / 3600
 
@@ -94,12 +128,22 @@ def show(work: Any, missing: Sequence[Any], batch: Batch | None, folder: str) ->
         jobs = login.jobs_for(batch, settings, remote)
         for job in jobs:
             head = batch.command(job, jobs[0] if jobs[0].nodes == 1 < job.nodes else None)
-            hours.append(group([cell for cell in remote if settings.key(cell) in job.keys], job.nodes, head))
+            hours.append(
+                group([cell for cell in remote if settings.key(cell) in job.keys], job.nodes, head)
+            )
     elif remote:  # An allocation holds all its nodes during every run.
         needed = max(len(cluster.nodes(cell.workers)) for cell in remote)
-        hours.append(group(remote, max(needed, (cluster.name == "slurm" and cluster.launcher.available) or 0), ()))
+        hours.append(
+            group(
+                remote,
+                max(needed, (cluster.name == "slurm" and cluster.launcher.available) or 0),
+                (),
+            )
+        )
     least, most = (sum(pair[side] for pair in hours) for side in (0, 1))
-    print(f"# {plural(len(missing), 'cell')} to run: about {least:.2f} node-hours, or {most:.2f} if all are noisy and repeat")
+    print(
+        f"# {plural(len(missing), 'cell')} to run: about {least:.2f} node-hours, or {most:.2f} if all are noisy and repeat"
+    )
     try:
         preflight.check_build(settings, remote)
     except Failure as error:  # The plan is still of use, for example on a laptop.

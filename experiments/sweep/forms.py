@@ -9,6 +9,7 @@ from typing import Any, Sequence
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale.lab import schedules
 from chorale.results import released
+
 from .running import output_of
 
 NAMED_SCHEDULE = re.compile(r"\b(inner)\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
@@ -26,13 +27,17 @@ class Forms:
         self.program = program
         self.answers: dict[tuple[str, ...], Any] = {}
         self.catalogue = self.query(["list"])
-        self.open_specs = {spec for spec in open_specs if schedules.open_allreduce(self.catalogue, spec)}
+        self.open_specs = {
+            spec for spec in open_specs if schedules.open_allreduce(self.catalogue, spec)
+        }
 
     def query(self, words: list[str]) -> Any:
         if tuple(words) not in self.answers:
             code, output, error = output_of([self.program, *words, "--json"])
             if code != 0:
-                raise (Refused if code == WRONG_USAGE else Failure)(error or f"exit code {code} and no message")
+                raise (Refused if code == WRONG_USAGE else Failure)(
+                    error or f"exit code {code} and no message"
+                )
             self.answers[tuple(words)] = json.loads(output)
         return self.answers[tuple(words)]
 
@@ -45,7 +50,9 @@ class Forms:
         except Failure as failure:
             if not isinstance(failure, Refused):
                 raise
-            return spec  # The cell's own run reports the refusal, unless only the simulator refuses.
+            return (
+                spec  # The cell's own run reports the refusal, unless only the simulator refuses.
+            )
 
     def schedule(self, spec: str) -> str:
         """Return the schedule of a method's allreduce, or an empty string if it has none."""
@@ -55,7 +62,9 @@ class Forms:
         if not schedules.open_allreduce(self.catalogue, spec):
             return ""
         entry = next(entry for entry in self.catalogue["algorithms"] if entry["name"] == name)
-        return next(str(option["default"]) for option in entry["options"] if option["key"] == "inner")
+        return next(
+            str(option["default"]) for option in entry["options"] if option["key"] == "inner"
+        )
 
     def gossip(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
         """Return the columns `gossip_over` and `gossip_exact`. `layout` holds -n, and --nodes or --platform."""
@@ -65,4 +74,6 @@ class Forms:
         text = output_of([self.program, "explain", f"--allreduce={spec}", *layout])[1]
         over = re.search(r"^decided .* over \d+ (node|site|worker)", text, re.MULTILINE)
         exact = re.search(r"^exact after +1$", text, re.MULTILINE)
-        return {"gossip_over": f"{over[1]}s", "gossip_exact": "yes" if exact else "no"} if over else {}
+        return (
+            {"gossip_over": f"{over[1]}s", "gossip_exact": "yes" if exact else "no"} if over else {}
+        )

@@ -7,10 +7,13 @@ import re
 
 from chorale._common.errors import Failure
 
-
 MOST_BYTES = 1 << 22
 MOST_HOSTS = 1 << 16
-VARIABLES = ("PBS_NODEFILE", "LSB_DJOB_HOSTFILE", "PE_HOSTFILE")  # A scheduler names its job's hostfile in one of these.
+VARIABLES = (
+    "PBS_NODEFILE",
+    "LSB_DJOB_HOSTFILE",
+    "PE_HOSTFILE",
+)  # A scheduler names its job's hostfile in one of these.
 COUNT_KEYS = ("slots", "cpu", "count", "np")
 OTHER_KEYS = re.compile(
     r"max[-_](slots|cpu|count)|(slots|cpu|count)[-_]max|user([-_]?name)?|port|ifhn|iface|binding|boards|sockets|cores"
@@ -61,10 +64,16 @@ def read(path: str) -> dict[str, int]:
         with open(path, "rb") as file:
             data = file.read(MOST_BYTES + 1)
     except OSError as error:
-        raise Failure(f"{path}: {error.strerror}: --hostfile needs a file with one host per line") from None
+        raise Failure(
+            f"{path}: {error.strerror}: --hostfile needs a file with one host per line"
+        ) from None
     if len(data) > MOST_BYTES:
-        raise Failure(f"{path}: larger than {MOST_BYTES >> 20} MiB: --hostfile needs a file with one host per line")
-    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", errors="replace")
+        raise Failure(
+            f"{path}: larger than {MOST_BYTES >> 20} MiB: --hostfile needs a file with one host per line"
+        )
+    text = data.decode(
+        "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", errors="replace"
+    )
     slots: collections.Counter[str] = collections.Counter()
     for number, line in enumerate(text.splitlines(), 1):
         if line := re.sub(" ?= ?", "=", " ".join(line.partition("#")[0].split())):
@@ -74,7 +83,9 @@ def read(path: str) -> dict[str, int]:
                 raise Failure(f"{path}: line {number}: {line[:40]!r} {error}") from None
             slots.update(dict.fromkeys(hosts, count))
             if len(slots) > MOST_HOSTS:
-                raise Failure(f"{path}: more than {MOST_HOSTS} hosts: list only the hosts of this sweep")
+                raise Failure(
+                    f"{path}: more than {MOST_HOSTS} hosts: list only the hosts of this sweep"
+                )
     if not slots:
         raise Failure(f"{path}: no hosts: write one host per line")
     return dict(slots)

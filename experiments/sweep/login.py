@@ -10,9 +10,10 @@ from typing import Any, Sequence
 from chorale._common.errors import Failure, Interrupted
 from chorale._common.lock import job_runs
 from chorale._common.text import plural
+from chorale.results import released
+
 from . import preflight
 from .batch import Batch, Job
-from chorale.results import released
 from .cluster import reach_nodes
 from .running import log
 
@@ -25,7 +26,12 @@ def jobs_for(batch: Batch, settings: Any, cells: Sequence[Any]) -> list[Job]:
     for cell in cells:
         groups.setdefault(len(settings.cluster.nodes(cell.workers)), []).append(cell)
     return [
-        batch.plan(nodes, [[cell.mode, cell.spec, cell.workers] for cell in group], [*map(settings.key, group)], settings.data)
+        batch.plan(
+            nodes,
+            [[cell.mode, cell.spec, cell.workers] for cell in group],
+            [*map(settings.key, group)],
+            settings.data,
+        )
         for nodes, group in sorted(groups.items())
     ]
 
@@ -37,7 +43,9 @@ class Login:
         self.work, self.batch = work, batch
         self.tried: list[Job] = []  # the jobs that have just run to their end
         self.cut_short: list[Job] = []
-        self.held_back = False  # Slurm has cancelled a job, because the job on one node did not pass.
+        self.held_back = (
+            False  # Slurm has cancelled a job, because the job on one node did not pass.
+        )
 
     def collect(self) -> None:
         """Copy new rows into the table. Raises Failure if a job could not start its cells."""
@@ -48,7 +56,9 @@ class Login:
         held = [job for job in ended if job.after in unfit and not os.path.exists(job.path("log"))]
         if held:
             self.held_back = True
-            log(f"{', '.join(job.title() for job in held)} did not start, because the job on one node did not pass")
+            log(
+                f"{', '.join(job.title() for job in held)} did not start, because the job on one node did not pass"
+            )
         for job in (job for job in ended if job not in held):
             if error := job.error():
                 raise Failure(f"{job.title()}: {error}")
@@ -63,9 +73,23 @@ class Login:
         key, name = settings.key(cell), [cell.mode, cell.spec, cell.workers]
 
         def same(other: str) -> bool:
-            return bool(other == key or (settings.options["keep"] and released.same_cell({"key": other}, key, settings.aliases)))
+            return bool(
+                other == key
+                or (
+                    settings.options["keep"]
+                    and released.same_cell({"key": other}, key, settings.aliases)
+                )
+            )
 
-        return next((job for job in jobs for each, other in zip(job.cells, job.keys) if each == name and same(other)), None)
+        return next(
+            (
+                job
+                for job in jobs
+                for each, other in zip(job.cells, job.keys)
+                if each == name and same(other)
+            ),
+            None,
+        )
 
     def submit(self, planned: Sequence[Any]) -> None:
         """Submit the cells that no job has. A cell that has just failed waits for the next call of the sweep, so that
@@ -82,7 +106,9 @@ class Login:
         preflight.check_build(settings, new)
         self.batch.check(jobs[-1].nodes)
         if jobs[-1].nodes > 1 and (flaw := preflight.flaw(self.work, planned, [*new, *queued])):
-            raise Failure(f"{flaw}: larger jobs need that to work: correct it or leave it out, and run the command again")
+            raise Failure(
+                f"{flaw}: larger jobs need that to work: correct it or leave it out, and run the command again"
+            )
         first = next((job for job in (*jobs, *queued.values()) if job.nodes == 1), None)
         # The largest job follows the first: if Slurm refuses any, it is that one.
         for job in sorted(jobs, key=lambda job: (job.nodes > 1, -job.nodes)):
@@ -94,22 +120,33 @@ class Login:
     def report_cuts(self, cure: str) -> bool:
         jobs, self.cut_short = self.cut_short, []
         for job in jobs:
-            log(f"{job.title()} was cancelled, ran out of time or lost a node; its finished cells are kept{cure}")
+            log(
+                f"{job.title()} was cancelled, ran out of time or lost a node; its finished cells are kept{cure}"
+            )
         return bool(jobs)
 
     def wait(self) -> bool:
         """Collect until no job is left. The scheduler's time limits bound this wait. Return False if a job was lost."""
         pause = POLL_S[0]
         if self.batch.active:
-            log(f"waiting for {plural(len(self.batch.active), 'job')}; after Ctrl-C they keep running")
+            log(
+                f"waiting for {plural(len(self.batch.active), 'job')}; after Ctrl-C they keep running"
+            )
         while self.batch.active:
             time.sleep(pause)
             pause = min(1.1 * pause, POLL_S[1])
             self.collect()
-        return not self.report_cuts(": run the same command to submit the others") and not self.held_back
+        return (
+            not self.report_cuts(": run the same command to submit the others")
+            and not self.held_back
+        )
 
     def report_queue(self) -> None:
-        jobs = [f"{job.title()} is {self.batch.active[job.name]}" for job in self.batch.jobs if job.name in self.batch.active]
+        jobs = [
+            f"{job.title()} is {self.batch.active[job.name]}"
+            for job in self.batch.jobs
+            if job.name in self.batch.active
+        ]
         if jobs:
             log(f"{', '.join(jobs)}: run the same command later to collect the rows, or add --wait")
 

@@ -70,7 +70,11 @@ def run_program(command: list[str], log: str) -> tuple[int, bytes, str]:
             raise
     with open(log, encoding="utf-8", errors="replace") as file:
         lines = file.read().strip().splitlines()
-    ours = [line for line in lines if line.startswith("chorale: ") and not line.startswith("chorale: warning")]
+    ours = [
+        line
+        for line in lines
+        if line.startswith("chorale: ") and not line.startswith("chorale: warning")
+    ]
     return process.returncode, output, (ours or lines or [""])[-1]
 
 
@@ -80,7 +84,9 @@ def result_of(command: list[str], log: str) -> dict[str, Any]:
     if code < 0:
         raise Failure(f"chorale was ended by {signal.Signals(-code).name} ({log})")
     if code != 0:
-        raise (Refused if code == WRONG_USAGE else Failure)(message or f"exit code {code} and no message")
+        raise (Refused if code == WRONG_USAGE else Failure)(
+            message or f"exit code {code} and no message"
+        )
     try:
         result: dict[str, Any] = json.loads(output)
     except ValueError as error:
@@ -90,5 +96,7 @@ def result_of(command: list[str], log: str) -> dict[str, Any]:
 
 def output_of(words: list[str]) -> tuple[int, str, str]:
     """Run a short command and return (exit code, stdout, stderr)."""
-    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
     return done.returncode, done.stdout, done.stderr.strip()

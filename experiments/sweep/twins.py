@@ -12,7 +12,10 @@ import tempfile
 from .running import output_of
 
 MOST_WORKERS = 16  # Twins are rare beyond this, and schedules get long.
-SIZES = (4 * 720720, 4 * 720720 * 32)  # bytes that 1 to 16 workers divide evenly; some schedules depend on the size
+SIZES = (
+    4 * 720720,
+    4 * 720720 * 32,
+)  # bytes that 1 to 16 workers divide evenly; some schedules depend on the size
 
 Send = collections.namedtuple("Send", "rank peer bytes after_receives")
 
@@ -36,9 +39,26 @@ def messages(program: str, spec: str, nodes: list[int]) -> tuple[Send, ...] | No
     sends = []
     with tempfile.TemporaryDirectory() as folder:
         out = os.path.join(folder, "trace")
-        words = [f"--allreduce={spec}", "-n", str(sum(nodes)), "--nodes=" + "+".join(map(str, nodes))]
+        words = [
+            f"--allreduce={spec}",
+            "-n",
+            str(sum(nodes)),
+            "--nodes=" + "+".join(map(str, nodes)),
+        ]
         for size in SIZES:
-            if output_of([program, "export", *words, f"--bytes={size}", "--format=simgrid", f"--out={out}"])[0] != 0:
+            if (
+                output_of(
+                    [
+                        program,
+                        "export",
+                        *words,
+                        f"--bytes={size}",
+                        "--format=simgrid",
+                        f"--out={out}",
+                    ]
+                )[0]
+                != 0
+            ):
                 return None
             with open(out, encoding="utf-8") as file:
                 sends += sends_of(file.read())

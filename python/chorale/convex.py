@@ -2,6 +2,7 @@
 
 Convex problems need neither PyTorch nor a launcher. The library does the exchanges, as it does in real training.
 """
+
 import ctypes
 from typing import Any, Callable, Iterator, Optional
 
@@ -13,8 +14,17 @@ from ._bindings import _turns
 __all__ = ["iterates"]
 
 
-def iterates(method: str, workers: int, start: Any, gradient: Callable[[int, Any], Any], rate: float, *,
-             momentum: float = 0, wire: Optional[str] = None, seed: int = 1) -> Iterator[Any]:
+def iterates(
+    method: str,
+    workers: int,
+    start: Any,
+    gradient: Callable[[int, Any], Any],
+    rate: float,
+    *,
+    momentum: float = 0,
+    wire: Optional[str] = None,
+    seed: int = 1,
+) -> Iterator[Any]:
     """Yield the workers' models after each step of SGD, without end, as a new array with one row per worker.
 
     method    such as "gossip:graph=ring"; its partners must not depend on time
@@ -39,8 +49,12 @@ def iterates(method: str, workers: int, start: Any, gradient: Callable[[int, Any
 
     with _turns.Loop(None, [len(first)], method=method, workers=workers, wire=wire) as loop:
         if loop.facts.asynchronous:
-            raise Error(f"{loop.facts.method}: its partners meet by time: use chorale.simulate, or fixed partners")
-    with _turns.Loop(None, [len(first)], seed, method=method, workers=workers, wire=wire, start=first.ctypes.data) as loop:
+            raise Error(
+                f"{loop.facts.method}: its partners meet by time: use chorale.simulate, or fixed partners"
+            )
+    with _turns.Loop(
+        None, [len(first)], seed, method=method, workers=workers, wire=wire, start=first.ctypes.data
+    ) as loop:
         velocities = numpy.zeros((workers, len(first)), numpy.float32)
         while True:
             turn = loop.next(rate)
@@ -53,5 +67,8 @@ def iterates(method: str, workers: int, start: Any, gradient: Callable[[int, Any
             else:
                 models = numpy.array([vector(loop.parameters(rank)) for rank in range(workers)])
                 if not numpy.isfinite(models).all():
-                    raise Error(f"{loop.facts.method}: step {turn.step}: a model is not finite: lower the rate", "format")
+                    raise Error(
+                        f"{loop.facts.method}: step {turn.step}: a model is not finite: lower the rate",
+                        "format",
+                    )
                 yield models

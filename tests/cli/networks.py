@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Tests jobs on two emulated hosts that have container bridges or lose packets. Exits with 77 without namespaces.
 
-    [RUNS=20] tests/cli/networks.py BUILD [unittest's arguments]
+[RUNS=20] tests/cli/networks.py BUILD [unittest's arguments]
 """
+
 import json
 import os
 import re
@@ -67,27 +68,40 @@ class Bridges(Case):
         self.addCleanup(names.close)
         print("127.0.1.1 h1", file=names, flush=True)
         setup = f'{DOCKER}\nexport MASTER_ADDR=h1; [ "$RANK" != 0 ] || mount --bind {names.name} /etc/hosts'
-        self.assertIn("10.77.0.1 on eth0", self.job(setup, [*BENCH, "--sizes=8", "--iters=1", "--transport=tcp"]))
+        self.assertIn(
+            "10.77.0.1 on eth0",
+            self.job(setup, [*BENCH, "--sizes=8", "--iters=1", "--transport=tcp"]),
+        )
 
     def test_a_job_without_a_control_connection_avoids_them_too(self):
         self.job(DOCKER, [BUILD / "tests/comm_worker_fabric", "tcp", "matching", "adopted"])
 
     def test_a_wrong_interface_is_named_with_both_addresses(self):
         for deadline in (2, 8, 32):  # A loaded machine can miss a short deadline elsewhere.
-            output = self.job(DOCKER, [*BENCH, "--sizes=8", "--interface=docker0", f"--deadline={deadline}"], code=1)
+            output = self.job(
+                DOCKER,
+                [*BENCH, "--sizes=8", "--interface=docker0", f"--deadline={deadline}"],
+                code=1,
+            )
             if "cannot connect" in output:
                 break
         bridge = "172.17.0.1 on docker0"
-        self.assertRegex(output, f"tcp cannot connect {bridge} with worker . at {bridge}: .*--interface")
+        self.assertRegex(
+            output, f"tcp cannot connect {bridge} with worker . at {bridge}: .*--interface"
+        )
 
 
 class Loss(Case):
     def test_every_run_ends(self):
         for _ in range(int(os.environ.get("RUNS", "2"))):
             command = [*BENCH, "--provider=udp;ofi_rxd", "--sizes=8..512K:x16", "--iters=2"]
-            output = self.job(LOSS, command, workers="2,1", after="tc -s filter show dev eth0 ingress")
+            output = self.job(
+                LOSS, command, workers="2,1", after="tc -s filter show dev eth0 ingress"
+            )
             self.assertIn("Out of bounds values : 0 OK", output)
-            self.assertGreater(max(map(int, re.findall(r"bytes (\d+) pkt", output))), 0, "no packet was lost")
+            self.assertGreater(
+                max(map(int, re.findall(r"bytes (\d+) pkt", output))), 0, "no packet was lost"
+            )
 
 
 if __name__ == "__main__":

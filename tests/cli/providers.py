@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Tests the choice of provider and adapter, and the providers' limits, on the libfabric of comm/limited_fabric.c.
 
-    tests/cli/providers.py BUILD [unittest's arguments]
+tests/cli/providers.py BUILD [unittest's arguments]
 """
+
 import collections
 import csv
 import errno
@@ -61,11 +62,15 @@ group.close()
 
 def mask(*numbers):
     bits = sum(1 << number for number in numbers)
-    return ",".join(f"0x{bits >> shift & 0xFFFFFFFF:08x}" for shift in reversed(range(0, bits.bit_length(), 32)))
+    return ",".join(
+        f"0x{bits >> shift & 0xFFFFFFFF:08x}" for shift in reversed(range(0, bits.bit_length(), 32))
+    )
 
 
 def sets(cpus, nodes):
-    return " ".join(f'{kind}cpuset="{mask(*cpus)}" {kind}nodeset="{mask(*nodes)}"' for kind in ("", "complete_"))
+    return " ".join(
+        f'{kind}cpuset="{mask(*cpus)}" {kind}nodeset="{mask(*nodes)}"' for kind in ("", "complete_")
+    )
 
 
 class Case(unittest.TestCase):
@@ -78,13 +83,37 @@ class Case(unittest.TestCase):
         """Run one worker per letter of `nodes`, after the shell commands `before`. Returns all output."""
         log = self.folder / "log"
         log.write_text("")
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("FI_")}
-        environment.update({f"LIMITED_{name.upper()}": str(value) for name, value in limits.items()}, LIMITED_LOG=str(log))
+        environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("FI_")
+        }
+        environment.update(
+            {f"LIMITED_{name.upper()}": str(value) for name, value in limits.items()},
+            LIMITED_LOG=str(log),
+        )
         environment["SYSFS_PATH"] = str(self.folder / "sys")
-        environment["LD_LIBRARY_PATH"] = f"{BUILD}/tests/limited:{os.getenv('LD_LIBRARY_PATH', '')}".rstrip(":")
+        environment["LD_LIBRARY_PATH"] = (
+            f"{BUILD}/tests/limited:{os.getenv('LD_LIBRARY_PATH', '')}".rstrip(":")
+        )
         script = f'export CHORALE_NODE=$(echo {nodes} | cut -c $((RANK + 1)))\n{before}\nexec "$@"'
-        done = subprocess.run([PROGRAM, "run", "-n", str(len(nodes)), "--", "sh", "-c", script, "sh", *map(str, command)],
-                              env=environment, cwd=self.folder, capture_output=True, text=True, check=False)  # fmt: skip
+        done = subprocess.run(
+            [
+                PROGRAM,
+                "run",
+                "-n",
+                str(len(nodes)),
+                "--",
+                "sh",
+                "-c",
+                script,
+                "sh",
+                *map(str, command),
+            ],
+            env=environment,
+            cwd=self.folder,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         if code is not None:
             self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         self.endpoints = [Endpoint(*line.split(" ")) for line in log.read_text().splitlines()]
@@ -99,7 +128,9 @@ class Case(unittest.TestCase):
     def impatient(self, nodes, *options, **limits):
         """Run a job whose probe times out. A loaded machine can miss a short deadline elsewhere, so it may grow."""
         for deadline in (3, 12, 48):
-            output = self.job(nodes, [*SMALL, f"--deadline={deadline}", *options], code=None, **limits)
+            output = self.job(
+                nodes, [*SMALL, f"--deadline={deadline}", *options], code=None, **limits
+            )
             if not re.search("deadline|did not (join|reach)|no answer|tried for", output):
                 break
         return output
@@ -116,7 +147,9 @@ class Case(unittest.TestCase):
 
     def passed_over(self, nodes, *options, **limits):
         """Return the remark of the header that a user reads."""
-        found = re.search(r"\(passed over (.*)\), segment", self.job(nodes, [*SMALL, *options], **limits))
+        found = re.search(
+            r"\(passed over (.*)\), segment", self.job(nodes, [*SMALL, *options], **limits)
+        )
         return found[1] if found else ""
 
     def adapters(self):
@@ -130,24 +163,41 @@ class Auto(Case):
         size = 4 << 20
         sent = {}
         for spec in ("hierarchical", "pairwise"):
-            row = self.row("aabb", f"--allreduce={spec}", f"--sizes={size}", bench=BENCH, adapters="verbs0 verbs1")
+            row = self.row(
+                "aabb",
+                f"--allreduce={spec}",
+                f"--sizes={size}",
+                bench=BENCH,
+                adapters="verbs0 verbs1",
+            )
             sent[spec] = sum(int(endpoint.sent) for endpoint in self.endpoints) / size
-        self.assertEqual([row["transport"], row["provider"], row["adapter"]], ["shm+verbs", "verbs;ofi_rxm", "verbs0+verbs1"])
+        self.assertEqual(
+            [row["transport"], row["provider"], row["adapter"]],
+            ["shm+verbs", "verbs;ofi_rxm", "verbs0+verbs1"],
+        )
         self.assertEqual(self.adapters(), ["verbs0", "verbs1"] * 2)
         self.assertTrue(all(int(endpoint.sent) > size for endpoint in self.endpoints))
         self.assertNotIn("passed over", row["network"])
         # Per call, hierarchical sends two vectors between two nodes, and pairwise four. The probe adds a quarter.
-        self.assertAlmostEqual((sent["hierarchical"] - 0.25) / (sent["pairwise"] - 0.25), 2 / 4, delta=0.01)
+        self.assertAlmostEqual(
+            (sent["hierarchical"] - 0.25) / (sent["pairwise"] - 0.25), 2 / 4, delta=0.01
+        )
 
     def test_names_what_it_passed_over(self):
         before = '[ $RANK = 1 ] || export LIMITED_ADAPTERS="cxi0 $LIMITED_ADAPTERS"'
         row = self.row("abb", before=before, adapters="efa0 opx0 verbs0", garbles="efa0")
         self.assertEqual([row["transport"], row["adapter"]], ["shm+opx", "opx0"])
-        self.assertRegex(row["network"], r"passed over cxi: worker 1: libfabric offers no provider cxi .*; efa: .* was damaged\)")
+        self.assertRegex(
+            row["network"],
+            r"passed over cxi: worker 1: libfabric offers no provider cxi .*; efa: .* was damaged\)",
+        )
 
     def test_takes_tcp_if_the_adapter_is_mute(self):
         output = self.impatient("ab", adapters="efa0", mute="efa0")
-        self.assertRegex(output, "on lo .passed over efa: worker 0: efa cannot connect efa0 with worker 1 at efa0: .* not arrive")
+        self.assertRegex(
+            output,
+            "on lo .passed over efa: worker 0: efa cannot connect efa0 with worker 1 at efa0: .* not arrive",
+        )
         self.assertIn("Out of bounds values : 0 OK", output)
 
     def test_takes_the_first_adapter_if_another_fails(self):
@@ -158,31 +208,53 @@ class Auto(Case):
     def test_leaves_libfabric_alone_on_one_node(self):
         for transport in ("auto", "shm+verbs"):
             row = self.row("aaa", f"--transport={transport}", adapters="verbs0")
-            self.assertEqual([row["transport"], row["provider"], row["adapter"], self.endpoints], ["shm", None, None, []])
+            self.assertEqual(
+                [row["transport"], row["provider"], row["adapter"], self.endpoints],
+                ["shm", None, None, []],
+            )
             self.assertIn("no libfabric", row["network"])
 
     def test_keeps_the_meaning_of_explicit_names(self):
-        self.assertEqual(self.row("aab", "--transport=verbs", adapters="cxi0 verbs0")["transport"], "verbs")
+        self.assertEqual(
+            self.row("aab", "--transport=verbs", adapters="cxi0 verbs0")["transport"], "verbs"
+        )
         for transport in ("tcp", "shm+tcp"):
             row = self.row("aab", f"--transport={transport}", adapters="verbs0")
-            self.assertEqual([row["transport"], row["adapter"], self.endpoints], [transport, "lo", []])
+            self.assertEqual(
+                [row["transport"], row["adapter"], self.endpoints], [transport, "lo", []]
+            )
 
     def test_devices_of_a_node_stay_off_the_adapter(self):
         """The toy device shares pinned memory. The fake CUDA library, if it is built, has IPC."""
-        for module, described in (("toy", "pinned memory read by neighbours"), ("fake", "read in place by neighbours")):
+        for module, described in (
+            ("toy", "pinned memory read by neighbours"),
+            ("fake", "read in place by neighbours"),
+        ):
             if module == "toy" or (BUILD / module / "chorale-device-cuda.so").exists():
                 before = f'export CHORALE_MODULES="{BUILD / module}"'
-                row = self.row("aab", "--device=cuda", "--transport=shm+verbs", "--sizes=400K", before=before, adapters="verbs0")
+                row = self.row(
+                    "aab",
+                    "--device=cuda",
+                    "--transport=shm+verbs",
+                    "--sizes=400K",
+                    before=before,
+                    adapters="verbs0",
+                )
                 self.assertEqual([row["transport"], row["bytes"]], ["shm+verbs", 400 << 10])
                 self.assertIn(described, row["network"])
 
     def test_results_record_provider_and_adapter(self):
-        (row,) = csv.DictReader(io.StringIO(self.job("ab", [*SMALL, "--format=csv"], adapters="efa1")))
+        (row,) = csv.DictReader(
+            io.StringIO(self.job("ab", [*SMALL, "--format=csv"], adapters="efa1"))
+        )
         self.assertEqual(list(row.items())[-2:], [("provider", "efa"), ("adapter", "efa1")])
         train = "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2 --allreduce=gossip"
         self.job("aab", [PROGRAM, *train.split(), "--threads=1", "--out=run"], adapters="efa0 efa1")
         summary = json.loads((self.folder / "run/summary.json").read_text())
-        self.assertEqual([summary["transport"], summary["provider"], summary["adapter"]], ["shm+efa", "efa", "efa0+efa1"])
+        self.assertEqual(
+            [summary["transport"], summary["provider"], summary["adapter"]],
+            ["shm+efa", "efa", "efa0+efa1"],
+        )
 
     def test_a_sweep_on_a_cluster_uses_it(self):
         launcher = self.folder / "launcher"
@@ -194,32 +266,57 @@ class Auto(Case):
             """)
         launcher.chmod(0o755)
         tiny = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0 --batch=2"
-        sweep = [PROGRAM, "sweep", *tiny.split(), f"--launcher={launcher} {{workers}}", "--allreduce=ring", "--gpus=3"]
+        sweep = [
+            PROGRAM,
+            "sweep",
+            *tiny.split(),
+            f"--launcher={launcher} {{workers}}",
+            "--allreduce=ring",
+            "--gpus=3",
+        ]
         done = subprocess.run(sweep, cwd=self.folder, capture_output=True, text=True, check=False)
         if done.returncode != 0 and "matplotlib" in done.stderr:
             self.skipTest(done.stderr)
         self.assertEqual(done.returncode, 0, done.stderr)
-        rows = csv.DictReader(io.StringIO((self.folder / "results/default/runs.csv").read_text("utf-8")))
+        rows = csv.DictReader(
+            io.StringIO((self.folder / "results/default/runs.csv").read_text("utf-8"))
+        )
         (row,) = (row for row in rows if row["workers"] == "3" and row["mode"] == "measured")
-        self.assertEqual([row["transport"], row["provider"], row["adapter"]], ["shm+verbs", "verbs;ofi_rxm", "verbs0"])
+        self.assertEqual(
+            [row["transport"], row["provider"], row["adapter"]],
+            ["shm+verbs", "verbs;ofi_rxm", "verbs0"],
+        )
         self.assertRegex(row["reason"], "^passed over efa: .* damaged$")
 
 
 class Adapters(Case):
     def test_slow_and_inactive_ones_stay_unused(self):
-        remark = self.passed_over("aab", adapters="cxi0 cxi1 cxi2 cxi3 cxi4", slow="cxi0 cxi4", down="cxi2")
+        remark = self.passed_over(
+            "aab", adapters="cxi0 cxi1 cxi2 cxi3 cxi4", slow="cxi0 cxi4", down="cxi2"
+        )
         self.assertEqual(self.adapters(), ["cxi1", "cxi3", "cxi1"])
         self.assertEqual(remark, "cxi0+cxi4: 25 Gbit/s is slower than 200; cxi2: the link is down")
 
     def test_the_kernel_rates_them(self):
-        for name, rates in (("verbs0", [2.5]), ("verbs1", [None, 400]), ("verbs2", [200]), ("verbs3", [400])):
+        for name, rates in (
+            ("verbs0", [2.5]),
+            ("verbs1", [None, 400]),
+            ("verbs2", [200]),
+            ("verbs3", [400]),
+        ):
             self.kernel_has(name, *rates)
-        remark = self.passed_over("ab", adapters="verbs0 verbs1 verbs2 verbs3", unrated="verbs1 verbs2 verbs3")
+        remark = self.passed_over(
+            "ab", adapters="verbs0 verbs1 verbs2 verbs3", unrated="verbs1 verbs2 verbs3"
+        )
         self.assertEqual(self.adapters(), ["verbs1", "verbs3"])
-        self.assertEqual(remark, "verbs0: 2.5 Gbit/s is slower than 400; verbs2: 200 Gbit/s is slower than 400")
+        self.assertEqual(
+            remark, "verbs0: 2.5 Gbit/s is slower than 400; verbs2: 200 Gbit/s is slower than 400"
+        )
 
     def test_an_unknown_speed_is_never_slow(self):
-        remark = self.passed_over("aab", adapters="verbs0 verbs1 verbs2", slow="verbs2", unrated="verbs0 verbs1")
+        remark = self.passed_over(
+            "aab", adapters="verbs0 verbs1 verbs2", slow="verbs2", unrated="verbs0 verbs1"
+        )
         self.assertEqual(self.adapters(), ["verbs0", "verbs1", "verbs0"])
         self.assertRegex(remark, "^verbs2: 25 Gbit/s is slower than a link that is too new")
         self.row("ab", adapters="cxi0 cxi1 cxi2", slow="cxi0", unrated="cxi1")
@@ -231,18 +328,31 @@ class Adapters(Case):
         self.assertEqual(self.adapters(), ["verbs0", "verbs1"])
         remark = self.passed_over("ab", gid_fails=1, **host)
         self.assertEqual(self.adapters(), ["verbs2", "verbs2"])
-        self.assertRegex(remark, r"^verbs with native addresses: .* open domain: .*; verbs0\+verbs1: it has no IPv4 address$")
+        self.assertRegex(
+            remark,
+            r"^verbs with native addresses: .* open domain: .*; verbs0\+verbs1: it has no IPv4 address$",
+        )
 
     def test_an_adapter_on_another_network_does_not_end_the_spreading(self):
-        self.row("aaab", adapters="verbs0 verbs1 verbs2", gid="verbs0 verbs1", no_ip="verbs2", garbles="verbs2")
+        self.row(
+            "aaab",
+            adapters="verbs0 verbs1 verbs2",
+            gid="verbs0 verbs1",
+            no_ip="verbs2",
+            garbles="verbs2",
+        )
         self.assertEqual(set(self.adapters()), {"verbs0", "verbs1"})
 
     def test_hosts_agree_on_the_kind_of_address(self):
-        before = "if [ $RANK = 0 ]; then export LIMITED_GID=verbs0; else export LIMITED_NO_IP=verbs0; fi"
+        before = (
+            "if [ $RANK = 0 ]; then export LIMITED_GID=verbs0; else export LIMITED_NO_IP=verbs0; fi"
+        )
         self.row("ab", before=before, adapters="verbs0 verbs1", slow="verbs1")
         self.assertEqual(self.adapters(), ["verbs0", "verbs0"])
         self.assertEqual(self.passed_over("ab", adapters="verbs0", gid="verbs0", gid_fails=1), "")
-        remark = self.passed_over("ab", before="[ $RANK = 0 ] || export LIMITED_NO_IP=verbs0", adapters="verbs0")
+        remark = self.passed_over(
+            "ab", before="[ $RANK = 0 ] || export LIMITED_NO_IP=verbs0", adapters="verbs0"
+        )
         self.assertIn("verbs: the hosts' adapters share no kind of address", remark)
 
     def test_every_unused_one_is_named(self):
@@ -253,21 +363,30 @@ class Adapters(Case):
         remark = self.passed_over("ab", adapters="verbs0 verbs1 verbs2")
         self.assertEqual(remark, f"verbs2: each worker uses only one adapter; {hidden}")
         self.assertEqual(self.passed_over("ab", "--interface=verbs1", adapters="verbs0 verbs1"), "")
-        self.assertIn("(efa0+mlx5_8: the link is down; mlx5_9", self.passed_over("ab", adapters="efa0", down="efa0"))
+        self.assertIn(
+            "(efa0+mlx5_8: the link is down; mlx5_9",
+            self.passed_over("ab", adapters="efa0", down="efa0"),
+        )
 
     def test_those_of_other_hosts_are_named(self):
-        remark = self.passed_over("aab", before="[ $RANK != 2 ] || export LIMITED_DOWN=efa0", adapters="efa0 efa1")
+        remark = self.passed_over(
+            "aab", before="[ $RANK != 2 ] || export LIMITED_DOWN=efa0", adapters="efa0 efa1"
+        )
         self.assertEqual(remark, "on worker 2's host, efa0: the link is down")
 
     def test_workers_take_the_nearest(self):
         cpus = sorted(os.sched_getaffinity(0))[:2]
         if len(cpus) < 2 or b"hwloc_topology_load" not in Path(PROGRAM).read_bytes():
             self.skipTest("needs two processors and hwloc")
-        packages = "".join(PACKAGE.format(n=n, cpu=cpu, sets=sets([cpu], [n])) for n, cpu in enumerate(cpus))
+        packages = "".join(
+            PACKAGE.format(n=n, cpu=cpu, sets=sets([cpu], [n])) for n, cpu in enumerate(cpus)
+        )
         allowed = f'allowed_cpuset="{mask(*cpus)}" allowed_nodeset="{mask(0, 1)}"'
         machine = f'<object type="Machine" os_index="0" {sets(cpus, [0, 1])} {allowed}>{packages}</object>'
         head = '<?xml version="1.0" encoding="UTF-8"?>\n<!DOCTYPE topology SYSTEM "hwloc2.dtd">\n'
-        (self.folder / "machine.xml").write_text(f'{head}<topology version="2.0">{machine}</topology>\n')
+        (self.folder / "machine.xml").write_text(
+            f'{head}<topology version="2.0">{machine}</topology>\n'
+        )
         before = f'export HWLOC_XMLFILE=machine.xml; set -- taskset -c $((RANK < 2 ? {cpus[1]} : {cpus[0]})) "$@"'
         for n in range(2):
             self.kernel_has(f"verbs{n}", 200, pci=f"0000:1{n}:00.0")
@@ -278,19 +397,30 @@ class Adapters(Case):
     def test_interface_selects_them(self):
         self.row("aab", "--interface=efa2,efa1", adapters="efa0 efa1 efa2", slow="efa2")
         self.assertEqual(self.adapters(), ["efa1", "efa2", "efa1"])
-        output = self.job("a", [*SMALL, "--transport=verbs", "--interface=nosuch"], code=2, adapters="verbs0")
-        self.assertIn("interface nosuch: verbs;ofi_rxm has no such adapter; this host has: verbs0 (lo)", output)
+        output = self.job(
+            "a", [*SMALL, "--transport=verbs", "--interface=nosuch"], code=2, adapters="verbs0"
+        )
+        self.assertIn(
+            "interface nosuch: verbs;ofi_rxm has no such adapter; this host has: verbs0 (lo)",
+            output,
+        )
 
     def test_an_ordinary_interface_keeps_its_meaning(self):
         row = self.row("ab", "--interface=lo", adapters="efa0")
         self.assertEqual([row["transport"], row["adapter"]], ["tcp", "lo"])
         self.assertIn("passed over efa: worker 0: interface lo", row["network"])
-        self.assertEqual(self.row("ab", "--interface=lo", "--transport=efa", adapters="efa0")["adapter"], "efa0")
+        self.assertEqual(
+            self.row("ab", "--interface=lo", "--transport=efa", adapters="efa0")["adapter"], "efa0"
+        )
 
 
 class Limits(Case):
     def test_every_algorithm_fits_into_the_tags_of_cxi(self):
-        output = self.job("abc", [*BENCH, "--provider=cxi", "--allreduce=all", "--sizes=96K", "--segment=16K"], adapters="cxi0")
+        output = self.job(
+            "abc",
+            [*BENCH, "--provider=cxi", "--allreduce=all", "--sizes=96K", "--segment=16K"],
+            adapters="cxi0",
+        )
         self.assertIn("Out of bounds values : 0 OK", output)
 
     def test_narrow_tags_are_refused_at_open(self):
@@ -316,19 +446,38 @@ class Limits(Case):
             self.skipTest("needs 64 KiB of locked memory")
         limits = {"adapters": "verbs0", "pinned": 48 << 10}
         self.assertEqual(self.row("ab", before="ulimit -S -l 32", **limits)["transport"], "verbs")
-        named = "Cannot allocate memory; locked memory is limited to 32 KiB: set `ulimit -l unlimited`"
-        self.assertIn(named, self.job("ab", [*SMALL, "--transport=verbs"], "ulimit -l 32", code=1, **limits))
+        named = (
+            "Cannot allocate memory; locked memory is limited to 32 KiB: set `ulimit -l unlimited`"
+        )
+        self.assertIn(
+            named, self.job("ab", [*SMALL, "--transport=verbs"], "ulimit -l 32", code=1, **limits)
+        )
         self.assertIn(named, self.row("ab", before="ulimit -l 32", **limits)["network"])
 
     def test_local_faults_do_not_blame_the_network(self):
-        for error, blames in ((errno.ENOMEM, False), (errno.EFAULT, False), (errno.ECONNRESET, True)):
-            output = self.job("ab", [*SMALL, "--transport=efa"], code=1, adapters="efa0", error=error)
+        for error, blames in (
+            (errno.ENOMEM, False),
+            (errno.EFAULT, False),
+            (errno.ECONNRESET, True),
+        ):
+            output = self.job(
+                "ab", [*SMALL, "--transport=efa"], code=1, adapters="efa0", error=error
+            )
             self.assertIn(os.strerror(error), output)
             self.assertEqual("check the route" in output, blames, output)
 
     def test_errors_name_the_variable_that_helps(self):
-        self.assertIn("FI_PROVIDER=efa may hide it", self.job("a", [*SMALL, "--transport=tcp"], "export FI_PROVIDER=efa", code=1))
-        output = self.job("a", [*SMALL, "--transport=verbs"], "export FI_UNIVERSE_SIZE=1024", code=1, adapters="verbs0")
+        self.assertIn(
+            "FI_PROVIDER=efa may hide it",
+            self.job("a", [*SMALL, "--transport=tcp"], "export FI_PROVIDER=efa", code=1),
+        )
+        output = self.job(
+            "a",
+            [*SMALL, "--transport=verbs"],
+            "export FI_UNIVERSE_SIZE=1024",
+            code=1,
+            adapters="verbs0",
+        )
         self.assertIn("open endpoint: Invalid argument (FI_LOG_LEVEL=warn", output)
 
     def test_the_api_version_follows_the_library(self):
@@ -338,7 +487,9 @@ class Limits(Case):
 
     def test_tcp_is_the_plain_provider_after_its_renaming(self):
         for transport in ("tcp", "net"):
-            self.assertEqual(self.row("a", f"--transport={transport}", version="2.6")["provider"], "tcp")
+            self.assertEqual(
+                self.row("a", f"--transport={transport}", version="2.6")["provider"], "tcp"
+            )
 
 
 class Library(Case):
@@ -347,9 +498,21 @@ class Library(Case):
         if re.search(b"__[at]san_init", library.read_bytes()):
             self.skipTest("Python cannot load a sanitized library")
         before = f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/python" PYTHONDONTWRITEBYTECODE=1'
-        for transport, version, described in (("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"), ("efa", "2.6", "adapters efa0")):
-            command = [sys.executable, "-c", IN_THE_LIBRARY, transport, tempfile.mkdtemp(dir=self.folder)]
-            self.assertIn(described, self.job("aab", command, before, adapters="verbs0 efa0", late=1, version=version))
+        for transport, version, described in (
+            ("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"),
+            ("efa", "2.6", "adapters efa0"),
+        ):
+            command = [
+                sys.executable,
+                "-c",
+                IN_THE_LIBRARY,
+                transport,
+                tempfile.mkdtemp(dir=self.folder),
+            ]
+            self.assertIn(
+                described,
+                self.job("aab", command, before, adapters="verbs0 efa0", late=1, version=version),
+            )
 
 
 if __name__ == "__main__":

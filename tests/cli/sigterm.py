@@ -3,6 +3,7 @@
 
 No case depends on timing. The interrupted run is endless, and the other two end a few steps after its checkpoint.
 """
+
 import contextlib
 import json
 import os
@@ -21,11 +22,16 @@ import numpy as np
 from trainings import PATIENCE, PROGRAM, InFolder, images_of, write_idx
 
 TRAIN = "train --data=set --model=cnn --image-size=8 --batch=2 --threads=1 --eval=never --lr-schedule=constant "
-ADDRESS = socket.inet_ntoa(struct.pack(">I", 0x7F010000 + os.getpid()))  # other tests could pick the same port
+ADDRESS = socket.inet_ntoa(
+    struct.pack(">I", 0x7F010000 + os.getpid())
+)  # other tests could pick the same port
 
 
 def workers_of(launcher):
-    return [int(pid) for pid in Path(f"/proc/{launcher.pid}/task/{launcher.pid}/children").read_text().split()]
+    return [
+        int(pid)
+        for pid in Path(f"/proc/{launcher.pid}/task/{launcher.pid}/children").read_text().split()
+    ]
 
 
 def terminate(*pids):
@@ -48,8 +54,12 @@ class Sigterm(InFolder):
     def start(self, words, launcher=(), **variables):
         steps = 10**4 if "--platform" in words else 10**9  # simulated times are computed in advance
         with open("errors", "a") as errors:
-            process = subprocess.Popen([*launcher, PROGRAM, *f"{TRAIN}{words} --steps={steps}".split()],
-                                       stdout=subprocess.DEVNULL, stderr=errors, env={**os.environ, **variables})
+            process = subprocess.Popen(
+                [*launcher, PROGRAM, *f"{TRAIN}{words} --steps={steps}".split()],
+                stdout=subprocess.DEVNULL,
+                stderr=errors,
+                env={**os.environ, **variables},
+            )
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process
@@ -66,7 +76,9 @@ class Sigterm(InFolder):
         codes = [process.wait(PATIENCE) for process in processes]
         errors = Path("errors").read_text()
         self.assertEqual(codes, [143] * len(processes), errors)
-        line = re.fullmatch(r"chorale: SIGTERM stopped the run after step (\d+) .* (--resume=\S+)\n", errors)
+        line = re.fullmatch(
+            r"chorale: SIGTERM stopped the run after step (\d+) .* (--resume=\S+)\n", errors
+        )
         self.assertIsNotNone(line, errors)
         return int(line[1]), line[2]
 
@@ -76,8 +88,13 @@ class Sigterm(InFolder):
         self.assertEqual(resumed["resumed_at"], step)
         for key in ("parameter_hash", "state_hash", "loss_last", "bytes_sent", "wire_error"):
             self.assertEqual(resumed[key], unbroken[key], key)
-        logs = [[(row["step"], row["loss"]) for row in map(json.loads, Path(folder, "metrics.jsonl").read_text().split())]
-                for folder in (Path(resume.partition("=")[2]).parent, "unbroken")]
+        logs = [
+            [
+                (row["step"], row["loss"])
+                for row in map(json.loads, Path(folder, "metrics.jsonl").read_text().split())
+            ]
+            for folder in (Path(resume.partition("=")[2]).parent, "unbroken")
+        ]
         self.assertEqual(*logs)
         self.forget()
 
@@ -97,39 +114,61 @@ class Sigterm(InFolder):
 
     def test_gossip_with_a_signal_to_one_worker(self):
         words = "-n 3 --allreduce=gossip:order=overlapped"
-        self.expect_resumes(words, *self.interrupt(words, lambda launcher: workers_of(launcher)[1:2]))
+        self.expect_resumes(
+            words, *self.interrupt(words, lambda launcher: workers_of(launcher)[1:2])
+        )
 
     def test_diloco_in_mid_round_with_a_signal_to_every_process(self):
         """The slow worker is many steps behind the others, and has to catch up."""
         words, period = "-n 3 --allreduce=diloco:period=23 --inject=straggler=1:3", 23
         while True:
-            step, resume = self.interrupt(words, lambda launcher: [*workers_of(launcher), launcher.pid], period)
+            step, resume = self.interrupt(
+                words, lambda launcher: [*workers_of(launcher), launcher.pid], period
+            )
             if step % period != 0:
                 break
             self.forget()
         words = f"{TRAIN}{words} --steps={step + period} "
-        self.assertEqual(self.result(words + resume)["parameter_hash"], self.result(words)["parameter_hash"])
+        self.assertEqual(
+            self.result(words + resume)["parameter_hash"], self.result(words)["parameter_hash"]
+        )
 
     def test_one_process(self):
         self.expect_resumes("", *self.interrupt("", lambda process: [process.pid]))
 
     def test_replicas(self):
-        for method in ("ring --optimizer=adamw", "one-shot --wire=top-k:ratio=0.1", "gossip", "diloco:period=7",
-                       "double-buffered"):
+        for method in (
+            "ring --optimizer=adamw",
+            "one-shot --wire=top-k:ratio=0.1",
+            "gossip",
+            "diloco:period=7",
+            "double-buffered",
+        ):
             words = f"-n 3 --allreduce={method} --platform=ethernet-1g"
             self.expect_resumes(words, *self.interrupt(words, lambda process: [process.pid], 8))
 
     def test_workers_of_another_launcher(self):
-        shared = {"WORLD_SIZE": "3", "LOCAL_WORLD_SIZE": "3", "MASTER_ADDR": ADDRESS,
-                  "MASTER_PORT": str(random.SystemRandom().randrange(10000, 32000))}
-        workers = [self.start("--allreduce=double-buffered", RANK=str(rank), LOCAL_RANK=str(rank), **shared)
-                   for rank in range(3)]
+        shared = {
+            "WORLD_SIZE": "3",
+            "LOCAL_WORLD_SIZE": "3",
+            "MASTER_ADDR": ADDRESS,
+            "MASTER_PORT": str(random.SystemRandom().randrange(10000, 32000)),
+        }
+        workers = [
+            self.start(
+                "--allreduce=double-buffered", RANK=str(rank), LOCAL_RANK=str(rank), **shared
+            )
+            for rank in range(3)
+        ]
         self.await_steps(workers[0])
         terminate(workers[2].pid)
         self.expect_resumes("-n 3 --allreduce=double-buffered", *self.saved(*workers))
 
-    @unittest.skipUnless(shutil.which("mpirun.openmpi") and Path(PROGRAM).with_name("chorale-external-openmpi.so").exists(),
-                         "needs Open MPI")
+    @unittest.skipUnless(
+        shutil.which("mpirun.openmpi")
+        and Path(PROGRAM).with_name("chorale-external-openmpi.so").exists(),
+        "needs Open MPI",
+    )
     def test_workers_that_join_through_mpi(self):
         mpirun = ["mpirun.openmpi", "--allow-run-as-root", "--oversubscribe", "-n", "2"]
         launcher = self.start("--allreduce=mpi", mpirun)
@@ -150,7 +189,9 @@ class Sigterm(InFolder):
         os.truncate("errors", 0)
         terminate(launcher.pid)
         step, resume = self.saved(launcher)
-        resumed = self.result(f"{TRAIN}-n 3 --allreduce=gossip --steps={step + 2} {resume} --change-workers")
+        resumed = self.result(
+            f"{TRAIN}-n 3 --allreduce=gossip --steps={step + 2} {resume} --change-workers"
+        )
         self.assertEqual(resumed["resumed_at"], step)
 
     def test_a_run_without_checkpoints_removes_none(self):
@@ -159,7 +200,9 @@ class Sigterm(InFolder):
         for name in ("checkpoint-999999999", "checkpoint-999999999.worker-0", "final-model"):
             Path("results/run", name).write_text(name)
         before = {path: path.read_bytes() for path in Path("results/run").glob("[cf]*")}
-        step, resume = self.interrupt("--resume=results/run/checkpoint-000000002", lambda process: [process.pid], 3)
+        step, resume = self.interrupt(
+            "--resume=results/run/checkpoint-000000002", lambda process: [process.pid], 3
+        )
         self.assertEqual(before, {path: path.read_bytes() for path in before})
         self.assertEqual(resume, f"--resume=results/run/checkpoint-{step:09}")
         self.expect_resumes("", step, resume)

@@ -23,7 +23,9 @@ from chorale._bindings import _turns
 
 
 def run(*words):
-    return subprocess.run([BUILD / "chorale", *words], capture_output=True, text=True, check=True, timeout=600)
+    return subprocess.run(
+        [BUILD / "chorale", *words], capture_output=True, text=True, check=True, timeout=600
+    )
 
 
 def warning(method, workers, rate, momentum=0.9):
@@ -33,7 +35,9 @@ def warning(method, workers, rate, momentum=0.9):
 
 def converges(method, workers, rate, momentum):
     """Train with the library's real exchanges, on a problem with unequal data and the curvature 2."""
-    steps = chorale.convex.iterates(method, workers, [0], lambda rank, x: 2 * (x - rank**2 % 7), rate, momentum=momentum)
+    steps = chorale.convex.iterates(
+        method, workers, [0], lambda rank, x: 2 * (x - rank**2 % 7), rate, momentum=momentum
+    )
     return abs(next(itertools.islice(steps, 299, None))).max() < 7
 
 
@@ -45,17 +49,30 @@ class Stability(unittest.TestCase):
             self.assertIn("may diverge", warning("double-buffered", workers, 1.5 * limit, momentum))
 
     def test_each_cure_works(self):
-        for method, workers in ("gradient-tracking", 16), ("gradient-tracking", 13), ("double-buffered", 3):
+        for method, workers in (
+            ("gradient-tracking", 16),
+            ("gradient-tracking", 13),
+            ("double-buffered", 3),
+        ):
             text = warning(method, workers, 0.1)
             self.assertFalse(converges(method, workers, 0.1, 0.9))
-            self.assertTrue(converges(method, workers, 0.1, float(re.search(r"a momentum of ([\d.]+)", text)[1])), text)
-            self.assertTrue(converges(method, workers, 0.1 / int(re.search(r"1/(\d+)", text)[1]), 0.9), text)
+            self.assertTrue(
+                converges(
+                    method, workers, 0.1, float(re.search(r"a momentum of ([\d.]+)", text)[1])
+                ),
+                text,
+            )
+            self.assertTrue(
+                converges(method, workers, 0.1 / int(re.search(r"1/(\d+)", text)[1]), 0.9), text
+            )
             self.assertEqual("graph=ring" in text, method == "gradient-tracking")
         self.assertTrue(converges("gradient-tracking:graph=ring", 16, 0.1, 0.9))
 
     def test_the_other_defaults_stay_silent_at_any_rate(self):
         stable = set(_turns.names("method")) - {"gradient-tracking", "double-buffered"}
-        for method, workers, rate in itertools.product([*stable, "gradient-tracking:graph=ring", "ad-psgd"], (5, 16), (0.1, 30)):
+        for method, workers, rate in itertools.product(
+            [*stable, "gradient-tracking:graph=ring", "ad-psgd"], (5, 16), (0.1, 30)
+        ):
             self.assertEqual(warning(method, workers, rate), "", (method, workers, rate))
 
     def test_stale_outer_steps(self):
@@ -67,18 +84,38 @@ class Stability(unittest.TestCase):
 
     def trainer(self, method, *words):
         with tempfile.TemporaryDirectory() as out:
-            return run("train", f"--allreduce={method}", "--model=lenet", "--image-size=16", "--data=synthetic", "--steps=3",
-                       "--lr-batch=0", "--eval=never", "--checkpoint=never", "--threads=1", f"--out={out}/run", "--json",
-                       *words).stderr
+            return run(
+                "train",
+                f"--allreduce={method}",
+                "--model=lenet",
+                "--image-size=16",
+                "--data=synthetic",
+                "--steps=3",
+                "--lr-batch=0",
+                "--eval=never",
+                "--checkpoint=never",
+                "--threads=1",
+                f"--out={out}/run",
+                "--json",
+                *words,
+            ).stderr
 
     def test_the_trainer_warns_once_on_real_and_simulated_workers(self):
         simulated = "--platform=ideal", "--profile=p100-fp32"
         self.assertEqual(self.trainer("double-buffered", "-n3").count("may diverge"), 1)
-        self.assertEqual(self.trainer("gradient-tracking", "-n16", *simulated).count("use graph=ring"), 1)
+        self.assertEqual(
+            self.trainer("gradient-tracking", "-n16", *simulated).count("use graph=ring"), 1
+        )
         self.assertEqual(self.trainer("sparta", "-n3", *simulated).count("train alone"), 1)
-        for method, option in (("double-buffered", "--optimizer=adamw"), ("double-buffered", "--momentum=0.6"),
-                               ("noloco", "--batch=32"), ("diloco", "--model=cnn"), ("sparta", "--wire=f32"),
-                               ("gossip:period=100", "--seed=1"), ("choco", "--seed=1")):
+        for method, option in (
+            ("double-buffered", "--optimizer=adamw"),
+            ("double-buffered", "--momentum=0.6"),
+            ("noloco", "--batch=32"),
+            ("diloco", "--model=cnn"),
+            ("sparta", "--wire=f32"),
+            ("gossip:period=100", "--seed=1"),
+            ("choco", "--seed=1"),
+        ):
             self.assertNotIn("diverge", self.trainer(method, "-n3", *simulated, option))
 
 

@@ -1,4 +1,5 @@
 """Small data sets and runs of chorale train, for the Python tests in this folder."""
+
 import json
 import os
 import struct
@@ -22,8 +23,12 @@ def images_of(labels, side=12, seed=1):
 
 def write_idx(folder, prefix, images, labels):
     Path(folder).mkdir(exist_ok=True)
-    Path(folder, f"{prefix}-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, *images.shape) + images.tobytes())
-    Path(folder, f"{prefix}-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, len(labels)) + bytes(list(labels)))
+    Path(folder, f"{prefix}-images-idx3-ubyte").write_bytes(
+        struct.pack(">4I", 0x803, *images.shape) + images.tobytes()
+    )
+    Path(folder, f"{prefix}-labels-idx1-ubyte").write_bytes(
+        struct.pack(">2I", 0x801, len(labels)) + bytes(list(labels))
+    )
 
 
 class InFolder(unittest.TestCase):
@@ -36,8 +41,14 @@ class InFolder(unittest.TestCase):
         os.chdir(folder.name)
 
     def run_chorale(self, words, **more):
-        return subprocess.run([PROGRAM, *words.split()], capture_output=True, text=True, timeout=PATIENCE, check=False,
-                              **more)
+        return subprocess.run(
+            [PROGRAM, *words.split()],
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE,
+            check=False,
+            **more,
+        )
 
     def result(self, words):
         done = self.run_chorale(words + " --json")

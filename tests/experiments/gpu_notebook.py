@@ -53,14 +53,19 @@ class Notebook(unittest.TestCase):
         write_script(self.folder / "bin/nvidia-smi", NVIDIA_SMI)
         write_script(self.folder / "bin/cmake", 'echo "cmake $*"')
         (source / "tests/system").mkdir(parents=True)
-        shutil.copyfile(ROOT / "tests/system/card.sh", source / "tests/system/card.sh")  # without its permissions
+        shutil.copyfile(
+            ROOT / "tests/system/card.sh", source / "tests/system/card.sh"
+        )  # without its permissions
         settings, definition, *self.cells = code_cells()
         ipython = mock.Mock()
         exec(definition, {"get_ipython": lambda: ipython})
         self.magic, _ = ipython.register_magic_function.call_args.args
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.folder)
-        self.environment = {**os.environ, **dict(line[len("%env "):].split("=", 1) for line in settings.splitlines())}
+        self.environment = {
+            **os.environ,
+            **dict(line[len("%env ") :].split("=", 1) for line in settings.splitlines()),
+        }
         self.environment.update(
             BUILD=str(BUILD),
             PATH=f"{self.folder}/bin:{os.environ['PATH']}",
@@ -87,7 +92,10 @@ class Notebook(unittest.TestCase):
             def flush(self):
                 pathlib.Path("shown").write_text(self.getvalue())
 
-        self.run_cell("%%live\necho first; timeout 100 sh -c 'until grep -qs first shown; do sleep 0.05; done'", Screen())
+        self.run_cell(
+            "%%live\necho first; timeout 100 sh -c 'until grep -qs first shown; do sleep 0.05; done'",
+            Screen(),
+        )
 
     def test_a_wrong_source_can_be_corrected(self):
         (self.folder / "other/images").mkdir(parents=True)
@@ -103,13 +111,23 @@ class Notebook(unittest.TestCase):
     def test_all_cells_run_and_write_one_report(self):
         install, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
         self.assertIn("-DCMAKE_CUDA_ARCHITECTURES=75-real", install)
-        self.assertIn("10 passed, 0 failed, 2 skipped", card)  # The two test suites need a real GPU.
+        self.assertIn(
+            "10 passed, 0 failed, 2 skipped", card
+        )  # The two test suites need a real GPU.
         with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
-            files = {member.name: report.extractfile(member).read() for member in report if member.isfile()}
-        self.assertLessEqual({"report/install.txt", "report/card/nccl.log", "report/doctor.txt"}, set(files))
+            files = {
+                member.name: report.extractfile(member).read()
+                for member in report
+                if member.isfile()
+            }
+        self.assertLessEqual(
+            {"report/install.txt", "report/card/nccl.log", "report/doctor.txt"}, set(files)
+        )
         self.assertEqual([name for name in files if "checkpoint" in name], [])
         rows = list(csv.DictReader(files["report/sweep/runs.csv"].decode().splitlines()))
-        pair = {row["allreduce"]: row for row in rows if row["workers"] == "2" and row["images_per_s"]}
+        pair = {
+            row["allreduce"]: row for row in rows if row["workers"] == "2" and row["images_per_s"]
+        }
         self.assertLessEqual({"ring", "nccl"}, set(pair), sweep)
         for column in "overlap", "bucket_bytes", "wire", "batch":
             self.assertEqual(pair["ring"][column], pair["nccl"][column], column)
@@ -117,9 +135,16 @@ class Notebook(unittest.TestCase):
     def test_card_fails_if_capture_is_refused(self):
         with tarfile.open(self.folder / "source.tar.gz", "w:gz") as archive:
             archive.add(self.folder / "upload", "chorale-1.0")
-        self.environment.update(SOURCE=str(self.folder / "source.tar.gz"), CARD="--small graphs", CHORALE_FAKE="refuse-capture")
+        self.environment.update(
+            SOURCE=str(self.folder / "source.tar.gz"),
+            CARD="--small graphs",
+            CHORALE_FAKE="refuse-capture",
+        )
         self.run_cell(self.cells[0])
-        self.assertRegex(self.run_cell(self.cells[1]), "graphs: FAILED.*starting a capture.*CUDA graphs were refused")
+        self.assertRegex(
+            self.run_cell(self.cells[1]),
+            "graphs: FAILED.*starting a capture.*CUDA graphs were refused",
+        )
 
 
 if __name__ == "__main__":

@@ -24,27 +24,46 @@ class Runs(unittest.TestCase):
         for data in "equal data", "Dirichlet 0.1":
             *trials, run = [row for row in rows_of("runs.csv") if row["data"] == data]
             top = max(float(row["averaged"]) for row in trials)
-            best = min((row for row in trials if float(row["averaged"]) >= 0.995 * top),
-                       key=lambda row: (float(row["lr"]), -float(row["averaged"])))
+            best = min(
+                (row for row in trials if float(row["averaged"]) >= 0.995 * top),
+                key=lambda row: (float(row["lr"]), -float(row["averaged"])),
+            )
             self.assertGreaterEqual(len(trials), 5)
             self.assertEqual((run["lr"], run["momentum"]), (best["lr"], best["momentum"]))
-            self.assertEqual(({row["seed"] for row in trials}, run["seed"]), ({str(TUNING_SEED)}, "1"))
-            self.assertEqual(float(run["megabytes"]), 4 * 19866 * 4 / 1e6, "a worker sends one model in each of four rounds")
+            self.assertEqual(
+                ({row["seed"] for row in trials}, run["seed"]), ({str(TUNING_SEED)}, "1")
+            )
+            self.assertEqual(
+                float(run["megabytes"]),
+                4 * 19866 * 4 / 1e6,
+                "a worker sends one model in each of four rounds",
+            )
             self.assertIn(f"| {100 * float(run['value']):.1f} (", table)
 
     def test_time_has_two_targets(self):
         rows = rows_of("time/runs.csv")
-        self.assertEqual(len({(row["method"], row["case"]) for row in rows}), 2 * 4, "three networks, and a straggler")
+        self.assertEqual(
+            len({(row["method"], row["case"]) for row in rows}),
+            2 * 4,
+            "three networks, and a straggler",
+        )
         self.assertEqual({row["seconds"] for row in rows}, {"inf"}, "two steps cannot reach 78 %")
-        (baseline,) = (row for row in rows if (row["method"], row["case"]) == ("synchronous", "ethernet-10g"))
-        self.assertAlmostEqual(float(baseline["close_target"]), float(baseline["averaged"]) - 1, delta=0.051)
+        (baseline,) = (
+            row for row in rows if (row["method"], row["case"]) == ("synchronous", "ethernet-10g")
+        )
+        self.assertAlmostEqual(
+            float(baseline["close_target"]), float(baseline["averaged"]) - 1, delta=0.051
+        )
         self.assertLess(float(baseline["close_seconds"]), math.inf)
         self.assertIn("**equal steps**", (FOLDER / "time/table.md").read_text())
 
     def test_the_columns_of_release_0_3_0_remain(self):
         shared = "method allreduce lr seed averaged mean worst momentum"
-        for name, own in (("runs.csv", "data megabytes"), ("asynchronous/runs.csv", ""),
-                          ("time/runs.csv", "case seconds gigabytes bucket close_target close_seconds schedule")):
+        for name, own in (
+            ("runs.csv", "data megabytes"),
+            ("asynchronous/runs.csv", ""),
+            ("time/runs.csv", "case seconds gigabytes bucket close_target close_seconds schedule"),
+        ):
             wanted = f"{shared} {own}" if own else "table row column seed averaged seconds"
             self.assertLessEqual(set(wanted.split()), set(rows_of(name)[0]))
 
@@ -57,11 +76,17 @@ class Clusters(unittest.TestCase):
     @staticmethod
     def write_log(path, nodes, slower):
         """An allreduce whose overhead follows the depth of a tree, on nodes of 2 workers that send 20 GB/s."""
-        lines = [f"# Rank {rank} Pid 1 on host{rank // 2} device {rank % 2} [0x1] GPU" for rank in range(2 * nodes)]
+        lines = [
+            f"# Rank {rank} Pid 1 on host{rank // 2} device {rank % 2} [0x1] GPU"
+            for rank in range(2 * nodes)
+        ]
         for size in (1 << k for k in range(10, 31, 2)):
             sent = 2 * (1 - 1 / (2 * nodes)) * size
             us = slower * (11 * (math.log2(nodes) + 0.7) + sent / 2e4)
-            lines.append(f"{size} {size // 4} float sum -1" + f" {us:.3f} {size / us / 1e3:.2f} {sent / us / 1e3:.2f} 0" * 2)
+            lines.append(
+                f"{size} {size // 4} float sum -1"
+                + f" {us:.3f} {size / us / 1e3:.2f} {sent / us / 1e3:.2f} 0" * 2
+            )
         path.write_text("\n".join(lines) + "\n")
 
     def test_a_cluster_that_slows_down_shows_in_table_and_page(self):
@@ -74,22 +99,45 @@ class Clusters(unittest.TestCase):
         (folder / "sources.csv").write_text("\n".join(sources) + "\n")
         page = folder / "page.md"
         page.write_text("above\n<!-- begin clusters -->\nstale\n<!-- end -->\nbelow\n")
-        table = subprocess.check_output([sys.executable, "-B", ROOT / "experiments/studies/clusters.py", folder,
-                                         f"--program={PROGRAM}", f"--plot={folder}/plot.png", f"--record={page}"], text=True)
+        table = subprocess.check_output(
+            [
+                sys.executable,
+                "-B",
+                ROOT / "experiments/studies/clusters.py",
+                folder,
+                f"--program={PROGRAM}",
+                f"--plot={folder}/plot.png",
+                f"--record={page}",
+            ],
+            text=True,
+        )
         self.assertIn("smallest multi-node log | 22 | 20.0 % | 20 % |", table)  # 1 / 1.25 - 1
         self.assertIn("up to 32 nodes | 8 | 20.0 % | 20 % |", table)
-        self.assertEqual(page.read_text(), f"above\n<!-- begin clusters -->\n\n{table}\n<!-- end -->\nbelow\n")
+        self.assertEqual(
+            page.read_text(), f"above\n<!-- begin clusters -->\n\n{table}\n<!-- end -->\nbelow\n"
+        )
         self.assertTrue((folder / "plot.png").read_bytes().startswith(b"\x89PNG"))
 
 
 class Advice(unittest.TestCase):
     def test_the_table_follows_the_runs(self):
         """A loaded machine only makes steps longer, so measured times get lower bounds alone."""
-        words = ["--rates=2Gbit/s", "--layouts=2x1", "--models=even", "--buckets=1M", "--steps=1", f"--out={FOLDER}/advice"]
+        words = [
+            "--rates=2Gbit/s",
+            "--layouts=2x1",
+            "--models=even",
+            "--buckets=1M",
+            "--steps=1",
+            f"--out={FOLDER}/advice",
+        ]
         words += ["--calibrations=1", "--repeats=1"]
-        table = subprocess.check_output([ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", *words], text=True)
+        table = subprocess.check_output(
+            [ROOT / "experiments/bench/advice.sh", f"--program={PROGRAM}", *words], text=True
+        )
         rows = rows_of("advice/runs.csv")
-        predicted, measured = ([float(row[key]) for row in rows] for key in ("predicted_ms", "measured_ms"))
+        predicted, measured = (
+            [float(row[key]) for row in rows] for key in ("predicted_ms", "measured_ms")
+        )
         self.assertEqual(predicted[0], min(predicted), "plan's winner comes first")
         self.assertEqual([row["wins"] for row in rows], ["1"] + ["0"] * (len(rows) - 1))
         self.assertEqual(rows[0]["steps"], "2", "the winner makes the short run and the longer one")

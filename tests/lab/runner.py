@@ -16,7 +16,9 @@ from chorale.lab import pages, recorded, stats, tables
 from chorale.lab.experiment import alternate
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-FIGURE = re.compile(r"\d[\d.]*\**\s?(?:%|[mµ]s\b|times\b|points?\b|[MG]B/s|of (?:the|Gloo|PyTorch))")
+FIGURE = re.compile(
+    r"\d[\d.]*\**\s?(?:%|[mµ]s\b|times\b|points?\b|[MG]B/s|of (?:the|Gloo|PyTorch))"
+)
 COUNTING = '''"""Counts its measurements in a file, and stops at the case that STOP names."""
 import os, signal, sys
 from chorale.lab.experiment import Experiment
@@ -58,7 +60,11 @@ class Parts(unittest.TestCase):
         generator = random.Random(1)
         for count in 1, 2, 7, 20, 21, 40, 137:
             values = [generator.random() for _ in range(count)]
-            covering = [value for value in values if 100 * sum(other <= value for other in values) >= 95 * count]
+            covering = [
+                value
+                for value in values
+                if 100 * sum(other <= value for other in values) >= 95 * count
+            ]
             self.assertEqual(stats.percentile(values, 0.95), min(covering))
 
     def test_each_turn_takes_each_place_equally_often(self):
@@ -66,23 +72,51 @@ class Parts(unittest.TestCase):
         self.assertEqual("".join(turn for _, turn in order[:10]), "abcxybcayx")
         self.assertEqual([number for number, _ in order], sorted(5 * [1, 2, 3, 4, 5, 6]))
         places = collections.Counter((index % 5, turn) for index, (_, turn) in enumerate(order))
-        self.assertEqual({(turn, count) for (_, turn), count in places.items()}, {*zip("abcxy", (2, 2, 2, 3, 3))})
+        self.assertEqual(
+            {(turn, count) for (_, turn), count in places.items()}, {*zip("abcxy", (2, 2, 2, 3, 3))}
+        )
 
     def test_rows_survive_their_file(self):
         generator = random.Random(2)
-        values = [0, -3, 0.1, 1e-9, float("inf"), "", "12e4567", "0123456", "a,b", 'say "x"', "#1", "two\nlines", " µs ", "a: b"]
+        values = [
+            0,
+            -3,
+            0.1,
+            1e-9,
+            float("inf"),
+            "",
+            "12e4567",
+            "0123456",
+            "a,b",
+            'say "x"',
+            "#1",
+            "two\nlines",
+            " µs ",
+            "a: b",
+        ]
         for _ in range(500):
-            pools = {key: generator.sample(values, generator.randint(1, 2)) for key in "abc"[: generator.randint(1, 3)]}
-            rows = [{key: generator.choice(pool) for key, pool in pools.items()} for _ in range(generator.randint(1, 4))]
+            pools = {
+                key: generator.sample(values, generator.randint(1, 2))
+                for key in "abc"[: generator.randint(1, 3)]
+            }
+            rows = [
+                {key: generator.choice(pool) for key, pool in pools.items()}
+                for _ in range(generator.randint(1, 4))
+            ]
             for compact in False, True:
                 self.assertEqual(tables.from_csv(tables.to_csv(rows, compact)), rows)
 
     def test_a_bar_stays_within_its_cell(self):
-        self.assertEqual(tables.markdown(["a", "b"], [["x|y", 1]]), "| a | b |\n| --- | ---: |\n| x\\|y | 1 |\n")
+        self.assertEqual(
+            tables.markdown(["a", "b"], [["x|y", 1]]), "| a | b |\n| --- | ---: |\n| x\\|y | 1 |\n"
+        )
 
     def test_a_recorded_command_has_no_paths_of_this_machine(self):
         command = "experiments/x.py /my/logs --program /my/chorale --data=my/images --plot=docs/x.png --rates=1Gbit/s"
-        self.assertEqual(pages.without_paths(command), "experiments/x.py PATH --data=PATH --plot=docs/x.png --rates=1Gbit/s")
+        self.assertEqual(
+            pages.without_paths(command),
+            "experiments/x.py PATH --data=PATH --plot=docs/x.png --rates=1Gbit/s",
+        )
 
 
 class Published(unittest.TestCase):
@@ -92,20 +126,29 @@ class Published(unittest.TestCase):
     def test_each_section_stands_once_and_has_rows(self):
         files = sorted(path.stem for path in recorded.FOLDER.glob("*.csv"))
         names = [*pages.names(recorded.RESULTS), recorded.PUBLISHED.stem]
-        self.assertEqual(sorted(name for name in names if name != "train-cuda" or name in files), files)
+        self.assertEqual(
+            sorted(name for name in names if name != "train-cuda" or name in files), files
+        )
         self.assertEqual(pages.names(recorded.README), ["answer", "headlines"])
 
     def test_no_result_is_typed_by_hand(self):
         for page in recorded.README, recorded.RESULTS, recorded.PUBLISHED:
             paragraphs = pages.SECTION.sub("", page.read_text(encoding="utf-8")).split("\n\n")
-            typed = [found for text in paragraphs if "**published**" not in text for found in FIGURE.findall(text)]
+            typed = [
+                found
+                for text in paragraphs
+                if "**published**" not in text
+                for found in FIGURE.findall(text)
+            ]
             self.assertEqual(typed, [], f"{page.name}: let an experiment print these figures")
 
     def test_every_experiment_has_a_short_help_and_a_row_in_the_manual(self):
         manual = (ROOT / "docs/experiments.md").read_text(encoding="utf-8")
         for path in set((ROOT / "experiments").glob("*.py")) - {ROOT / "experiments/chorale.py"}:
             self.assertIn(f"| `{path.name}` |", manual)
-            text = subprocess.check_output([sys.executable, "-B", path, "--help"], text=True, env={}, timeout=200)
+            text = subprocess.check_output(
+                [sys.executable, "-B", path, "--help"], text=True, env={}, timeout=200
+            )
             self.assertLessEqual(max(map(len, text.splitlines())), 100, path.name)
 
 
@@ -121,14 +164,22 @@ class Runs(unittest.TestCase):
         (self.root / "experiments/counting.py").write_text(COUNTING)
 
     def call(self, script, *words, stop="", path=""):
-        return subprocess.run([sys.executable, "-B", self.root / "experiments" / script, *words], capture_output=True, text=True,
-                              env={**os.environ, "PYTHONPATH": path, "STOP": stop}, timeout=600, check=False)
+        return subprocess.run(
+            [sys.executable, "-B", self.root / "experiments" / script, *words],
+            capture_output=True,
+            text=True,
+            env={**os.environ, "PYTHONPATH": path, "STOP": stop},
+            timeout=600,
+            check=False,
+        )
 
     def calls(self):
         return (self.root / "results/counting/calls").read_text()
 
     def test_the_manual_has_a_whole_experiment_in_40_lines(self):
-        source = re.search(r"```python\n(.*?)```", (ROOT / "docs/experiments.md").read_text(encoding="utf-8"), re.S)[1]
+        source = re.search(
+            r"```python\n(.*?)```", (ROOT / "docs/experiments.md").read_text(encoding="utf-8"), re.S
+        )[1]
         self.assertLessEqual(len(source.splitlines()), 40)
         (self.root / "experiments/mine.py").write_text(source, encoding="utf-8")
         done = self.call("mine.py", "--sizes", "4K", "--rounds=2")
@@ -139,8 +190,12 @@ class Runs(unittest.TestCase):
 
     def test_a_killed_run_resumes_and_a_finished_one_starts_again(self):
         self.assertEqual(self.call("counting.py", stop="kill 3").returncode, -9)
-        self.assertEqual((self.call("counting.py").stdout, self.calls()), ("The sum is 30.\n", "01234"))
-        self.assertEqual((self.call("counting.py").stdout, self.calls()), ("The sum is 30.\n", "0123401234"))
+        self.assertEqual(
+            (self.call("counting.py").stdout, self.calls()), ("The sum is 30.\n", "01234")
+        )
+        self.assertEqual(
+            (self.call("counting.py").stdout, self.calls()), ("The sum is 30.\n", "0123401234")
+        )
 
     def test_other_options_do_not_resume(self):
         self.call("counting.py", stop="kill 3")
@@ -149,8 +204,14 @@ class Runs(unittest.TestCase):
     def test_failures_get_one_line(self):
         done = self.call("counting.py", stop="fail 0")
         self.assertEqual(done.returncode, 1)
-        self.assertRegex(done.stderr, r"^counting.py: 1 of 5: case=0\ncounting.py: .*nosuch.*counting.log\n$")
-        for word, said in ("--scale=0", "from 1 to"), ("--skale=2", "--scale"), ("--program=nosuch", "no such program"):
+        self.assertRegex(
+            done.stderr, r"^counting.py: 1 of 5: case=0\ncounting.py: .*nosuch.*counting.log\n$"
+        )
+        for word, said in (
+            ("--scale=0", "from 1 to"),
+            ("--skale=2", "--scale"),
+            ("--program=nosuch", "no such program"),
+        ):
             done = self.call("counting.py", word)
             self.assertEqual((done.returncode, done.stderr.count("\n")), (2, 1), done.stderr)
             self.assertIn(said, done.stderr)
@@ -166,15 +227,26 @@ class Runs(unittest.TestCase):
     def test_record_keeps_rows_and_writes_both_pages(self):
         results, readme = self.root / "docs/results.md", self.root / "README.md"
         self.assertIn("has no section counting", self.call("counting.py", "--record").stderr)
-        self.assertFalse((self.root / "results/counting/calls").exists(), "the refusal comes before the work")
-        results.write_text(results.read_text(encoding="utf-8") + "<!-- begin counting -->\n<!-- end -->\n", encoding="utf-8")
+        self.assertFalse(
+            (self.root / "results/counting/calls").exists(), "the refusal comes before the work"
+        )
+        results.write_text(
+            results.read_text(encoding="utf-8") + "<!-- begin counting -->\n<!-- end -->\n",
+            encoding="utf-8",
+        )
         self.assertEqual(self.call("counting.py", "--scale=2", "--record").returncode, 0)
-        self.assertRegex((self.root / "experiments/recorded/counting.csv").read_text(),
-                         r"# command: experiments/counting.py --scale=2 --record\n(# .*\n){3}case,square\n0,0\n1,2\n2,8\n")
-        self.assertTrue(results.read_text(encoding="utf-8").endswith("\n\nThe sum is 60.\n\n<!-- end -->\n"))
+        self.assertRegex(
+            (self.root / "experiments/recorded/counting.csv").read_text(),
+            r"# command: experiments/counting.py --scale=2 --record\n(# .*\n){3}case,square\n0,0\n1,2\n2,8\n",
+        )
+        self.assertTrue(
+            results.read_text(encoding="utf-8").endswith("\n\nThe sum is 60.\n\n<!-- end -->\n")
+        )
         text = readme.read_text(encoding="utf-8")
         self.assertIn("| squares | up to 32 | none |\n", text)
-        (self.root / "experiments/stale.py").write_text("from chorale.lab import recorded\nprint(*recorded.stale())")
+        (self.root / "experiments/stale.py").write_text(
+            "from chorale.lab import recorded\nprint(*recorded.stale())"
+        )
         self.assertEqual(self.call("stale.py").stdout, "\n")
         readme.write_text(text.replace("up to 32", "up to 33"), encoding="utf-8")
         self.assertEqual(self.call("stale.py").stdout, f"{readme.resolve()}\n")

@@ -42,33 +42,95 @@ def ended(command, words):
 
 
 def output(*words, **settings):
-    environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "CHORALE_PROGRAM")}
-    return subprocess.run(words, env=environment, check=True, stdout=subprocess.PIPE, text=True, timeout=120, **settings).stdout
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if name not in ("PYTHONPATH", "CHORALE_PROGRAM")
+    }
+    return subprocess.run(
+        words,
+        env=environment,
+        check=True,
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=120,
+        **settings,
+    ).stdout
 
 
 class Parser(unittest.TestCase):
     def test_spellings_of_an_option(self):
-        for words in ("--workers=3", "--workers 3", "-n 3", "-n3", "-n=3", "--gpus=3", "--WORKERS=3", "-n 1 --gpus 3"):
+        for words in (
+            "--workers=3",
+            "--workers 3",
+            "-n 3",
+            "-n3",
+            "-n=3",
+            "--gpus=3",
+            "--WORKERS=3",
+            "-n 1 --gpus 3",
+        ):
             self.assertEqual(COMMAND.parse(words.split()).workers, [3], words)
 
     def test_values_and_defaults(self):
-        values = COMMAND.parse(["--sizes=1K..4K:x4", "--timing_skip=1e3", "--rate=90%", "--spec=a", "--spec", "b", "--record"])
-        self.assertEqual(values, {"workers": [2, 4], "gpus": None, "sizes": [1024, 4096], "timing-skip": 1000, "rate": 0.9,
-                                  "order": "near", "spec": "a b", "record": True})  # fmt: skip
-        self.assertEqual((values.timing_skip, "order" in values.given, values.given["rate"]), (1000, False, "90%"))
+        values = COMMAND.parse(
+            [
+                "--sizes=1K..4K:x4",
+                "--timing_skip=1e3",
+                "--rate=90%",
+                "--spec=a",
+                "--spec",
+                "b",
+                "--record",
+            ]
+        )
+        self.assertEqual(
+            values,
+            {
+                "workers": [2, 4],
+                "gpus": None,
+                "sizes": [1024, 4096],
+                "timing-skip": 1000,
+                "rate": 0.9,
+                "order": "near",
+                "spec": "a b",
+                "record": True,
+            },
+        )
+        self.assertEqual(
+            (values.timing_skip, "order" in values.given, values.given["rate"]),
+            (1000, False, "90%"),
+        )
         self.assertIs(COMMAND.parse([]).record, False)
 
     def test_words_and_prefixes(self):
-        values = Command("try", "", TABLE, words=True, prefixes=True).parse("a --work=8 b -- --record".split())
-        self.assertEqual((values.words, values.workers, values.record), (["a", "b", "--record"], [8], False))
+        values = Command("try", "", TABLE, words=True, prefixes=True).parse(
+            "a --work=8 b -- --record".split()
+        )
+        self.assertEqual(
+            (values.words, values.workers, values.record), (["a", "b", "--record"], [8], False)
+        )
 
     def test_bad_input_gets_one_line(self):
-        for words, cause in (("--wrokers=2", "did you mean --workers?"), ("-workers=2", "did you mean --workers?"),
-                             ("--work=2", "unknown"), ("file", "unknown"), ("--record=1", "no value"), ("--rate", "missing"),
-                             ("--rate --record", "missing"), ("--timing-skip=0", "1 to 2000"), ("--order=x", "near, far"),
-                             ("-n many", "many"), ("--help=x", "options|more|all")):  # fmt: skip
+        for words, cause in (
+            ("--wrokers=2", "did you mean --workers?"),
+            ("-workers=2", "did you mean --workers?"),
+            ("--work=2", "unknown"),
+            ("file", "unknown"),
+            ("--record=1", "no value"),
+            ("--rate", "missing"),
+            ("--rate --record", "missing"),
+            ("--timing-skip=0", "1 to 2000"),
+            ("--order=x", "near, far"),
+            ("-n many", "many"),
+            ("--help=x", "options|more|all"),
+        ):
             code, text = ended(COMMAND, words)
-            self.assertEqual((code, text.count("\n"), text.startswith("try: "), cause in text), (2, 1, True, True), text)
+            self.assertEqual(
+                (code, text.count("\n"), text.startswith("try: "), cause in text),
+                (2, 1, True, True),
+                text,
+            )
 
     def test_only_units_need_the_program(self):
         with mock.patch.object(options, "PROGRAM", "/absent/chorale"):
@@ -77,8 +139,13 @@ class Parser(unittest.TestCase):
             self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
 
     def test_groups_of_the_help(self):
-        short, more, every = (ended(COMMAND, words)[1] for words in ("-h", "--help=more", "--help=all"))
-        self.assertEqual([("--sizes" in text, "--rate" in text) for text in (short, more, every)], [(1, 0), (0, 1), (1, 1)])
+        short, more, every = (
+            ended(COMMAND, words)[1] for words in ("-h", "--help=more", "--help=all")
+        )
+        self.assertEqual(
+            [("--sizes" in text, "--rate" in text) for text in (short, more, every)],
+            [(1, 0), (0, 1), (1, 1)],
+        )
         self.assertTrue(short.endswith("\nmore options: --help=more|all\n"))
 
 
@@ -100,19 +167,37 @@ class Scripts(unittest.TestCase):
             top = Path(name).resolve()
             for root, package, data, program in (
                 ("a", "python/chorale", "experiments", "build/release"),
-                ("a/build/prefix", "lib/python3/dist-packages/chorale", "share/chorale", "lib/chorale"),
+                (
+                    "a/build/prefix",
+                    "lib/python3/dist-packages/chorale",
+                    "share/chorale",
+                    "lib/chorale",
+                ),
                 ("a/venv/lib/python3/site-packages/chorale", ".", "share/chorale", "lib/chorale"),
             ):
-                shutil.copytree(ROOT / "python/chorale", top / root / package, ignore=shutil.ignore_patterns("plots", "lab"))
+                shutil.copytree(
+                    ROOT / "python/chorale",
+                    top / root / package,
+                    ignore=shutil.ignore_patterns("plots", "lab"),
+                )
                 (top / root / data / "sweep").mkdir(parents=True)
                 shutil.copy(ROOT / "experiments/chorale.py", top / root / data / "sweep")
                 found = output(sys.executable, "-Bc", probe, cwd=top / root / data / "sweep")
-                self.assertEqual(found, f"{top / root / package} {top / root / data} {top / root / program}/chorale\n")
+                self.assertEqual(
+                    found,
+                    f"{top / root / package} {top / root / data} {top / root / program}/chorale\n",
+                )
 
     def test_the_command_runs_the_named_python_itself(self):
         def plot(python):
-            return subprocess.run([os.environ["CHORALE_PROGRAM"], "plot", "a b", "$HOME"], env={**os.environ, "PYTHON": python},
-                                  capture_output=True, text=True, timeout=200, check=False)
+            return subprocess.run(
+                [os.environ["CHORALE_PROGRAM"], "plot", "a b", "$HOME"],
+                env={**os.environ, "PYTHON": python},
+                capture_output=True,
+                text=True,
+                timeout=200,
+                check=False,
+            )
 
         self.assertRegex(plot("echo").stdout, r"plots/plot.py a b \$HOME\n$")
         done = plot("nosuch")
@@ -120,7 +205,9 @@ class Scripts(unittest.TestCase):
         self.assertIn("nosuch: not found: set PYTHON", done.stderr)
 
     def test_imports_need_neither_matplotlib_nor_torch(self):
-        modules = ", ".join(path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink())
+        modules = ", ".join(
+            path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink()
+        )
         probe = f"import sys; from chorale.plots import {modules}; print(*map(sys.modules.get, ['matplotlib', 'torch']))"
         self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "None None\n")
 

@@ -35,15 +35,19 @@ def tune(axes, score, trials=0):
 
 
 def peak(rate, best=0.9):
-    return lambda lr, momentum=0.9: -0.01 * abs(math.log(lr / (1 - momentum) * (1 - best) / rate)) - 0.1 * abs(momentum - best)
+    return lambda lr, momentum=0.9: (
+        -0.01 * abs(math.log(lr / (1 - momentum) * (1 - best) / rate)) - 0.1 * abs(momentum - best)
+    )
 
 
 class Tuning(unittest.TestCase):
     def test_a_good_start_needs_five_trials(self):
         _, best, tried = tune([RATE, MOMENTUM], peak(0.1))
         self.assertEqual(best, {"lr": 0.1, "momentum": 0.9})
-        self.assertCountEqual([tuple(trial.values()) for trial in tried],
-                              [(0.1, 0.9), (0.05, 0.9), (0.2, 0.9), (0.05, 0.95), (0.2, 0.8)])
+        self.assertCountEqual(
+            [tuple(trial.values()) for trial in tried],
+            [(0.1, 0.9), (0.05, 0.9), (0.2, 0.9), (0.05, 0.95), (0.2, 0.8)],
+        )
 
     def test_an_optimum_beyond_the_edge_widens_the_grid(self):
         for optimum in (1.6, 0.9), (0.0125, 0.9), (0.1, 0.6), (0.1, 0.975):
@@ -57,19 +61,32 @@ class Tuning(unittest.TestCase):
     def test_momentum_ends_at_0_and_a_period_at_1(self):
         self.assertEqual(tune([RATE, MOMENTUM], peak(1, 0))[1], {"lr": 1, "momentum": 0})
         _, best, tried = tune([Axis("period", [10], whole=True)], lambda period: -period)
-        self.assertEqual((best, [trial["period"] for trial in tried]), ({"period": 1}, [10, 5, 20, 2, 1]))
+        self.assertEqual(
+            (best, [trial["period"] for trial in tried]), ({"period": 1}, [10, 5, 20, 2, 1])
+        )
 
     def test_divergence_lowers_the_rate(self):
         self.assertEqual(tune([RATE], lambda lr: lr if lr < 0.01 else DIVERGED)[1], {"lr": 0.00625})
 
     def test_the_lowest_rate_that_ties_is_chosen(self):
-        for sign, scores in (1, {0.05: 86.6, 0.1: 87.4, 0.2: 87.7}), (-1, {0.05: 2.1, 0.1: 2.005, 0.2: 2}):
-            search, best, _ = tune([RATE], lambda lr, sign=sign, scores=scores: sign * scores[lr] if lr in scores else DIVERGED)
+        for sign, scores in (
+            (1, {0.05: 86.6, 0.1: 87.4, 0.2: 87.7}),
+            (-1, {0.05: 2.1, 0.1: 2.005, 0.2: 2}),
+        ):
+            search, best, _ = tune(
+                [RATE],
+                lambda lr, sign=sign, scores=scores: (
+                    sign * scores[lr] if lr in scores else DIVERGED
+                ),
+            )
             self.assertEqual((best, search.chosen), ({"lr": 0.2}, (("lr", 0.1),)))
 
     def test_listed_values_are_all_tried_and_continued(self):
         _, best, tried = tune([Axis("lr", [0.001, 0.003, 0.01, 0.1])], peak(1))
-        self.assertEqual((best, sorted(trial["lr"] for trial in tried)), ({"lr": 1}, [0.001, 0.003, 0.01, 0.1, 1, 10]))
+        self.assertEqual(
+            (best, sorted(trial["lr"] for trial in tried)),
+            ({"lr": 1}, [0.001, 0.003, 0.01, 0.1, 1, 10]),
+        )
 
     def test_a_guessed_start_reaches_far_optima_quickly(self):
         for rate in 1e-5, 0.003, 1.5:
@@ -96,7 +113,11 @@ class Budgets(unittest.TestCase):
     def test_the_steps_are_those_of_a_full_search(self):
         chance = random.Random(36)
         for _ in range(500):
-            step_s, exchange_s, period = chance.uniform(0.01, 0.3), chance.choice([0, 0.2, 3]), chance.randint(1, 40)
+            step_s, exchange_s, period = (
+                chance.uniform(0.01, 0.3),
+                chance.choice([0, 0.2, 3]),
+                chance.randint(1, 40),
+            )
             budget_s = chance.uniform(0.2, 60)
 
             def seconds(steps, step_s=step_s, exchange_s=exchange_s, period=period):
@@ -114,37 +135,95 @@ class Budgets(unittest.TestCase):
 
 class Options(unittest.TestCase):
     def test_commas_separate_methods_but_not_their_options(self):
-        self.assertEqual(grid.methods("db,DiLoCo:period=5,inner=ring,gossip:graph=[torus:rows={r}]\nmy.py:a=1,b=2"), {
-            "db": "double-buffered", "DiLoCo:period=5,inner=ring": "diloco:period=5,inner=ring",
-            "gossip:graph=[torus:rows={r}]": "gossip:graph=[torus:rows={r}]", "my.py:a=1,b=2": "my.py:a=1,b=2"})
-        self.assertEqual(list(grid.methods("streaming-diloco:period={p}").values()),
-                         ["diloco:fragments=4,keep=0.5,late=1,period={p}"])
+        self.assertEqual(
+            grid.methods(
+                "db,DiLoCo:period=5,inner=ring,gossip:graph=[torus:rows={r}]\nmy.py:a=1,b=2"
+            ),
+            {
+                "db": "double-buffered",
+                "DiLoCo:period=5,inner=ring": "diloco:period=5,inner=ring",
+                "gossip:graph=[torus:rows={r}]": "gossip:graph=[torus:rows={r}]",
+                "my.py:a=1,b=2": "my.py:a=1,b=2",
+            },
+        )
+        self.assertEqual(
+            list(grid.methods("streaming-diloco:period={p}").values()),
+            ["diloco:fragments=4,keep=0.5,late=1,period={p}"],
+        )
 
     def test_tuned_keys_take_lists(self):
-        self.assertEqual(grid.tuned("lr=0.01, .1,period\nmomentum=0"), {"lr": ["0.01", ".1"], "period": [], "momentum": ["0"]})
+        self.assertEqual(
+            grid.tuned("lr=0.01, .1,period\nmomentum=0"),
+            {"lr": ["0.01", ".1"], "period": [], "momentum": ["0"]},
+        )
         for text in "0.1", "lr=0", "momentum=1", "lr=x", "l r":
             self.assertRaises(ValueError, grid.tuned, text)
 
     def test_other_braces_stay(self):
-        self.assertEqual(grid.filled('{"a": {lr}} {steps/20} {other}', {"lr": 0.5, "steps": 41}), '{"a": 0.5} 3 {other}')
+        self.assertEqual(
+            grid.filled('{"a": {lr}} {steps/20} {other}', {"lr": 0.5, "steps": 41}),
+            '{"a": 0.5} 3 {other}',
+        )
         self.assertEqual(grid.filled("{lr/10} ${lr} {x/2}", {"lr": 0.003}), "0.0003 ${lr} {x/2}")
 
 
 class Verdicts(unittest.TestCase):
     @staticmethod
     def judged(better, **methods):
-        shared = dict(platform="p", budget_s=1, vary="", panel="p", workers=3, purpose="result", steps=1, simulated_s=1,
-                      bytes_per_worker=1, score="s", better=better, spec="", bucket="", wire="", tuned="", trials=0, at_edge="")
-        panel = verdicts.panels([{**shared, "method": name, "value": value or "", "status": "ok" if value else "diverged"}
-                                 for name, values in methods.items() for value in values])["p"]
-        return verdicts.conclusion(panel), [(row["allreduce"], row["place"], row["verdict"]) for row in panel]
+        shared = dict(
+            platform="p",
+            budget_s=1,
+            vary="",
+            panel="p",
+            workers=3,
+            purpose="result",
+            steps=1,
+            simulated_s=1,
+            bytes_per_worker=1,
+            score="s",
+            better=better,
+            spec="",
+            bucket="",
+            wire="",
+            tuned="",
+            trials=0,
+            at_edge="",
+        )
+        panel = verdicts.panels(
+            [
+                {
+                    **shared,
+                    "method": name,
+                    "value": value or "",
+                    "status": "ok" if value else "diverged",
+                }
+                for name, values in methods.items()
+                for value in values
+            ]
+        )["p"]
+        return verdicts.conclusion(panel), [
+            (row["allreduce"], row["place"], row["verdict"]) for row in panel
+        ]
 
     def test_overlapping_seeds_are_no_difference(self):
-        self.assertEqual(self.judged("higher", a=[1, 2], b=[5, 8], c=[8, 9], d=[3, 5]), ("no difference between c and b", [
-            ("c", "1-2", "no difference"), ("b", "1-3", "no difference"), ("d", "2-3", "behind"), ("a", "4", "behind")]))
+        self.assertEqual(
+            self.judged("higher", a=[1, 2], b=[5, 8], c=[8, 9], d=[3, 5]),
+            (
+                "no difference between c and b",
+                [
+                    ("c", "1-2", "no difference"),
+                    ("b", "1-3", "no difference"),
+                    ("d", "2-3", "behind"),
+                    ("a", "4", "behind"),
+                ],
+            ),
+        )
 
     def test_a_loss_ranks_the_other_way(self):
-        self.assertEqual(self.judged("lower", a=[3, 4], b=[1, 2]), ("b ends lowest", [("b", "1", "best"), ("a", "2", "behind")]))
+        self.assertEqual(
+            self.judged("lower", a=[3, 4], b=[1, 2]),
+            ("b ends lowest", [("b", "1", "best"), ("a", "2", "behind")]),
+        )
 
     def test_one_seed_or_a_divergence_wins_nothing(self):
         conclusion, rows = self.judged("higher", a=[9, 9.5, None], b=[8], c=[1, 2])
@@ -157,16 +236,34 @@ class Verdicts(unittest.TestCase):
 def write_images(folder, part, count, chance):
     """Each of four classes lights one stripe of a noisy image."""
     labels = [index % 4 for index in range(count)]
-    pixels = bytes(chance.randrange(200) + 50 * (at // 64 == label) for label in labels for at in range(256))
-    (folder / f"{part}-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, count, 16, 16) + pixels)
-    (folder / f"{part}-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, count) + bytes(labels))
+    pixels = bytes(
+        chance.randrange(200) + 50 * (at // 64 == label) for label in labels for at in range(256)
+    )
+    (folder / f"{part}-images-idx3-ubyte").write_bytes(
+        struct.pack(">4I", 0x803, count, 16, 16) + pixels
+    )
+    (folder / f"{part}-labels-idx1-ubyte").write_bytes(
+        struct.pack(">2I", 0x801, count) + bytes(labels)
+    )
 
 
 class Studies(unittest.TestCase):
-    TRAINER = ["--model=lenet", "--image-size", "16", "--batch=4", "--data=data", "--lr-batch=0", "--lr=0.02"]
+    TRAINER = [
+        "--model=lenet",
+        "--image-size",
+        "16",
+        "--batch=4",
+        "--data=data",
+        "--lr-batch=0",
+        "--lr=0.02",
+    ]
     USUAL = ["-n3", "--platform=ethernet-10g", "--profile=p100-fp32", "--seeds=2"]
-    WHOLE = ["--allreduce=synchronous,d2,diloco:inner=ring", "--budget=4s", "--tune=lr,period=4",
-             "--vary=graph=ring,one-way-ring"]
+    WHOLE = [
+        "--allreduce=synchronous,d2,diloco:inner=ring",
+        "--budget=4s",
+        "--tune=lr,period=4",
+        "--vary=graph=ring,one-way-ring",
+    ]
 
     @classmethod
     def setUpClass(cls):
@@ -186,7 +283,13 @@ class Studies(unittest.TestCase):
 
     @classmethod
     def study(cls, *words, after=()):
-        return subprocess.run(cls.command(*words, after=after), cwd=cls.folder, capture_output=True, text=True, timeout=900)
+        return subprocess.run(
+            cls.command(*words, after=after),
+            cwd=cls.folder,
+            capture_output=True,
+            text=True,
+            timeout=900,
+        )
 
     @classmethod
     def rows(cls, out, name="runs.csv"):
@@ -196,20 +299,26 @@ class Studies(unittest.TestCase):
         return json.loads((self.folder / out / row["folder"] / "summary.json").read_text())
 
     def finished(self, out):
-        return {path: path.stat().st_mtime_ns for path in (self.folder / out).glob("runs/*/result.json")}
+        return {
+            path: path.stat().st_mtime_ns for path in (self.folder / out).glob("runs/*/result.json")
+        }
 
     def test_every_run_fills_its_budget_and_its_schedule_spans_it(self):
         done = [self.summary(row) for row in self.runs if row["status"] == "ok"]
         self.assertGreater(len({summary["steps"] for summary in done}), 2)
         for summary in done:
             self.assertAlmostEqual(summary["simulated_s"]["ethernet-10g"], 4, delta=0.2)
-            self.assertAlmostEqual(summary["learning_rate"]["decay_steps"][1], summary["steps"] * 2 / 3, delta=1)
+            self.assertAlmostEqual(
+                summary["learning_rate"]["decay_steps"][1], summary["steps"] * 2 / 3, delta=1
+            )
 
     def test_tuning_is_equal_and_never_sees_the_test_set(self):
         trials = {}
         for row in self.runs:
             if row["status"] == "ok":
-                self.assertEqual(self.summary(row)["holdout"] or 0, 80 if row["purpose"] == "tuning" else 0)
+                self.assertEqual(
+                    self.summary(row)["holdout"] or 0, 80 if row["purpose"] == "tuning" else 0
+                )
                 self.assertEqual(row["seed"] in ("1", "2"), row["purpose"] == "result")
             if row["purpose"] == "tuning" and row["vary"] == "graph=ring":
                 trials.setdefault(row["method"], []).append(row)
@@ -217,39 +326,92 @@ class Studies(unittest.TestCase):
         self.assertEqual(len({len(own) for own in trials.values()}), 1)
         for method, own in trials.items():
             top = max(float(row["value"] or 0) for row in own)
-            best = min((row for row in own if float(row["value"] or 0) >= 0.995 * top),
-                       key=lambda row: (float(row["tuned"].split()[0][len("lr="):]), -float(row["value"])))
-            self.assertEqual({row["tuned"] for row in self.runs if (row["method"], row["purpose"], row["vary"]) ==
-                              (method, "result", "graph=ring")}, {best["tuned"]})
+            best = min(
+                (row for row in own if float(row["value"] or 0) >= 0.995 * top),
+                key=lambda row: (
+                    float(row["tuned"].split()[0][len("lr=") :]),
+                    -float(row["value"]),
+                ),
+            )
+            self.assertEqual(
+                {
+                    row["tuned"]
+                    for row in self.runs
+                    if (row["method"], row["purpose"], row["vary"])
+                    == (method, "result", "graph=ring")
+                },
+                {best["tuned"]},
+            )
             self.assertEqual("period" in best["tuned"], "diloco" in method)
 
     def test_the_table_has_what_chorale_train_gives_by_itself(self):
         row = next(row for row in self.result["rows"] if row["allreduce"] == "diloco:inner=ring")
         self.assertIn("inner=ring", row["spec"], "a spelled-out schedule stays")
         rate = row["tuned"][0].split()[0]
-        found = [json.loads(subprocess.check_output(
-            [PROGRAM, "train", "-n3", *self.TRAINER[:-1], f"--{rate}", f"--allreduce={row['spec']}", f"--steps={row['steps']}",
-             f"--bucket={row['bucket']}", f"--seed={seed}", "--platform=ethernet-10g", "--profile=p100-fp32", "--json",
-             f"--out=own{seed}"], cwd=self.folder)) for seed in (1, 2)]
+        found = [
+            json.loads(
+                subprocess.check_output(
+                    [
+                        PROGRAM,
+                        "train",
+                        "-n3",
+                        *self.TRAINER[:-1],
+                        f"--{rate}",
+                        f"--allreduce={row['spec']}",
+                        f"--steps={row['steps']}",
+                        f"--bucket={row['bucket']}",
+                        f"--seed={seed}",
+                        "--platform=ethernet-10g",
+                        "--profile=p100-fp32",
+                        "--json",
+                        f"--out=own{seed}",
+                    ],
+                    cwd=self.folder,
+                )
+            )
+            for seed in (1, 2)
+        ]
         values = [summary["top1_average"] for summary in found]
-        self.assertEqual((row["least"], row["most"], row["budget_s"], row["platform"]),
-                         (min(values), max(values), 4, "ethernet-10g"))
+        self.assertEqual(
+            (row["least"], row["most"], row["budget_s"], row["platform"]),
+            (min(values), max(values), 4, "ethernet-10g"),
+        )
         self.assertAlmostEqual(row["mean"], sum(values) / 2)
-        self.assertAlmostEqual(row["simulated_s"], found[0]["simulated_s"]["ethernet-10g"], places=5)
+        self.assertAlmostEqual(
+            row["simulated_s"], found[0]["simulated_s"]["ethernet-10g"], places=5
+        )
 
     def test_a_refused_cell_is_named_and_unaffected_methods_share_their_runs(self):
         rows = {(row["allreduce"], row["vary"]["graph"]): row for row in self.result["rows"]}
         self.assertRegex(rows["d2", "one-way-ring"]["refused"], "symmetric")
         self.assertIsNone(rows["d2", "ring"]["refused"])
-        self.assertEqual(len({row["folder"] for row in self.runs if row["method"] == "synchronous" and row["purpose"] == "tuning"
-                              and row["tuned"] == "lr=0.02"}), 1)
+        self.assertEqual(
+            len(
+                {
+                    row["folder"]
+                    for row in self.runs
+                    if row["method"] == "synchronous"
+                    and row["purpose"] == "tuning"
+                    and row["tuned"] == "lr=0.02"
+                }
+            ),
+            1,
+        )
         self.assertTrue((self.folder / "whole/study.png").read_bytes().startswith(b"\x89PNG"))
 
     def test_a_killed_study_repeats_no_run_and_ends_with_the_same_table(self):
-        with subprocess.Popen(self.command(*self.WHOLE, "--out=killed"), cwd=self.folder, stderr=subprocess.DEVNULL,
-                              stdout=subprocess.DEVNULL) as first:
+        with subprocess.Popen(
+            self.command(*self.WHOLE, "--out=killed"),
+            cwd=self.folder,
+            stderr=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+        ) as first:
             deadline = time.monotonic() + 600
-            while len(self.finished("killed")) < 7 and first.poll() is None and time.monotonic() < deadline:
+            while (
+                len(self.finished("killed")) < 7
+                and first.poll() is None
+                and time.monotonic() < deadline
+            ):
                 time.sleep(0.01)
             first.send_signal(signal.SIGSTOP)
             second = self.study(*self.WHOLE, "--out=killed")
@@ -273,45 +435,109 @@ class Studies(unittest.TestCase):
         self.assertEqual(len((self.folder / "recheck/commands.txt").read_text().splitlines()), 2)
 
     def test_no_schedule_or_bucket_beats_the_choice_and_a_dry_run_writes_nothing(self):
-        words = "--allreduce=synchronous,double-buffered", "-n6", "--platform=edr-4gpu,ethernet-1g", "--budget=100s", "--wire=f16"
+        words = (
+            "--allreduce=synchronous,double-buffered",
+            "-n6",
+            "--platform=edr-4gpu,ethernet-1g",
+            "--budget=100s",
+            "--wire=f16",
+        )
         plan = json.loads(self.study(*words, "--dry-run", "--json", "--out=dry").stdout)
         self.assertFalse((self.folder / "dry").exists())
         self.assertGreater(min(plan["trainings"], plan["processor_s"]), 0)
         for row in plan["rows"]:
-            specs = [f"--allreduce={row['allreduce']}:inner={name}" for name in ("ring", "rhd", "hierarchical", "pairwise")]
+            specs = [
+                f"--allreduce={row['allreduce']}:inner={name}"
+                for name in ("ring", "rhd", "hierarchical", "pairwise")
+            ]
             for bucket in "1M", "4M", "all":
-                others = json.loads(subprocess.check_output(
-                    [PROGRAM, "sim", "train", *specs, "-n6", f"--platform={row['platform']}", "--profile=p100-fp32", "--batch=4",
-                     "--wire=f16", f"--bucket={bucket}", "--json"]))["rows"]
-                self.assertGreater(row["steps"], 0.96 * 100e3 / min(other["step_ms"] for other in others))
+                others = json.loads(
+                    subprocess.check_output(
+                        [
+                            PROGRAM,
+                            "sim",
+                            "train",
+                            *specs,
+                            "-n6",
+                            f"--platform={row['platform']}",
+                            "--profile=p100-fp32",
+                            "--batch=4",
+                            "--wire=f16",
+                            f"--bucket={bucket}",
+                            "--json",
+                        ]
+                    )
+                )["rows"]
+                self.assertGreater(
+                    row["steps"], 0.96 * 100e3 / min(other["step_ms"] for other in others)
+                )
 
     def test_a_recipe_and_an_unequal_effort_show(self):
         (self.folder / "recipe.txt").write_text("wire=f16\nbucket = all  # one\n")
-        done = self.study("--allreduce=ring,local", "--budget=3s", "--tune=period=4", "--seeds=1", "--out=recipe",
-                          after=["--recipe=recipe.txt"])
+        done = self.study(
+            "--allreduce=ring,local",
+            "--budget=3s",
+            "--tune=period=4",
+            "--seeds=1",
+            "--out=recipe",
+            after=["--recipe=recipe.txt"],
+        )
         self.assertRegex(done.stdout, "effort is unequal.* for ring", done.stderr)
         rows = self.rows("recipe")
-        self.assertEqual({(row["wire"], self.summary(row, "recipe")["bucket_bytes"]) for row in rows}, {("f16", 0)})
-        self.assertEqual(len(rows), len(self.finished("recipe")), "the plan knew the format, so no run was repeated")
+        self.assertEqual(
+            {(row["wire"], self.summary(row, "recipe")["bucket_bytes"]) for row in rows},
+            {("f16", 0)},
+        )
+        self.assertEqual(
+            len(rows),
+            len(self.finished("recipe")),
+            "the plan knew the format, so no run was repeated",
+        )
 
     def test_all_methods_share_one_measured_profile(self):
-        command = [word for word in self.command("--steps=3", "--tune=none", "--vary=shard=global,label", "--out=measured")
-                   if not word.startswith("--profile")]
-        self.assertIn("Nothing is tuned", subprocess.check_output(command, cwd=self.folder, text=True, stderr=subprocess.DEVNULL))
-        self.assertEqual(len({self.summary(row, "measured")["timed"]["hash"] for row in self.rows("measured")}), 1)
+        command = [
+            word
+            for word in self.command(
+                "--steps=3", "--tune=none", "--vary=shard=global,label", "--out=measured"
+            )
+            if not word.startswith("--profile")
+        ]
+        self.assertIn(
+            "Nothing is tuned",
+            subprocess.check_output(command, cwd=self.folder, text=True, stderr=subprocess.DEVNULL),
+        )
+        self.assertEqual(
+            len({self.summary(row, "measured")["timed"]["hash"] for row in self.rows("measured")}),
+            1,
+        )
 
     def test_a_divergence_is_a_result_and_a_name_stays_text(self):
-        (self.folder / "=1+$a_$b.txt").write_text("platform mine\nnode workers=1\nlink inter latency=1us bandwidth=1GB/s\n"
-                                                  "link intra latency=1us bandwidth=1GB/s\nreduce cost=0ns/B\n")
-        done = self.study("--allreduce=ring", "--platform==1+$a_$b.txt", "--steps=30", "--tune=none", "--vary=lr=0.01,1e6",
-                          "--out=diverged", after=["--weight-decay=1"])
+        (self.folder / "=1+$a_$b.txt").write_text(
+            "platform mine\nnode workers=1\nlink inter latency=1us bandwidth=1GB/s\n"
+            "link intra latency=1us bandwidth=1GB/s\nreduce cost=0ns/B\n"
+        )
+        done = self.study(
+            "--allreduce=ring",
+            "--platform==1+$a_$b.txt",
+            "--steps=30",
+            "--tune=none",
+            "--vary=lr=0.01,1e6",
+            "--out=diverged",
+            after=["--weight-decay=1"],
+        )
         self.assertRegex(done.stdout, "diverged in 2 of 2 seeds", done.stderr)
         for name in "runs.csv", "curves.csv":
             self.assertIn("'=1+$a_$b.txt", {row["platform"] for row in self.rows("diverged", name)})
 
     def test_an_overflow_on_the_wire_is_a_divergence_too(self):
-        done = self.study("--allreduce=diloco:period=1", "--wire=f16", "--steps=9", "--tune=none", "--out=wire",
-                          after=["--lr=1e6"])
+        done = self.study(
+            "--allreduce=diloco:period=1",
+            "--wire=f16",
+            "--steps=9",
+            "--tune=none",
+            "--out=wire",
+            after=["--lr=1e6"],
+        )
         self.assertRegex(done.stdout, "diverged in 2 of 2 seeds", done.stderr)
         folder = self.folder / "wire" / self.rows("wire")[0]["folder"]
         self.assertRegex((folder / "output.txt").read_text(), 'vector ".*" of rank')
@@ -320,21 +546,31 @@ class Studies(unittest.TestCase):
     def test_bad_input_gets_one_line(self):
         (self.folder / "other").mkdir()
         (self.folder / "other/runs.csv").write_text("mine\n")
-        cases = [([], [], "--budget=60s for equal"), (["--budget=0.25s"], [], r"use --budget=\d+s or more"),
-                 (["--steps=3", "--allreduce=gosip"], [], "did you mean gossip"),
-                 (["--steps=3", "--platform=no"], [], "no: No such file"),
-                 (["--steps=3", "--tune=perid"], [], "check the spelling"), (["--steps=3", "--vary=shard=no"], [], "shard"),
-                 (["--steps=3"], ["--epochs=2"], "the study sets --epochs"), (["--steps=3"], ["--decay-epochs=30"], "must span"),
-                 (["--budget=9s"], ["--warmup-epochs=1"], "warm-up takes 66 of"), (["--steps=3"], ["--holdout=0"], "test set"),
-                 (["--steps=3"], ["--clip={c}"], "has no value"), (["--steps=3", "--tune=clip"], [], "name a first value"),
-                 (["--steps=3", "--tune=none", "--score=f1"], [], "choose --score from top1"),
-                 (["--steps=3", "--allreduce=d2", "--wire=f16"], [], "f32"), (["--steps=3", "--out=other"], [], "other results")]
+        cases = [
+            ([], [], "--budget=60s for equal"),
+            (["--budget=0.25s"], [], r"use --budget=\d+s or more"),
+            (["--steps=3", "--allreduce=gosip"], [], "did you mean gossip"),
+            (["--steps=3", "--platform=no"], [], "no: No such file"),
+            (["--steps=3", "--tune=perid"], [], "check the spelling"),
+            (["--steps=3", "--vary=shard=no"], [], "shard"),
+            (["--steps=3"], ["--epochs=2"], "the study sets --epochs"),
+            (["--steps=3"], ["--decay-epochs=30"], "must span"),
+            (["--budget=9s"], ["--warmup-epochs=1"], "warm-up takes 66 of"),
+            (["--steps=3"], ["--holdout=0"], "test set"),
+            (["--steps=3"], ["--clip={c}"], "has no value"),
+            (["--steps=3", "--tune=clip"], [], "name a first value"),
+            (["--steps=3", "--tune=none", "--score=f1"], [], "choose --score from top1"),
+            (["--steps=3", "--allreduce=d2", "--wire=f16"], [], "f32"),
+            (["--steps=3", "--out=other"], [], "other results"),
+        ]
         for words, after, expected in cases:
             done = self.study("--out=bad", *words, after=after)
             lines = [line for line in done.stderr.splitlines() if " trainings " not in line]
             self.assertEqual((done.returncode, len(lines)), (2, 1), (words, done.stderr))
             self.assertRegex(lines[0], expected)
-        self.assertEqual([path.read_text() for path in (self.folder / "other").iterdir()], ["mine\n"])
+        self.assertEqual(
+            [path.read_text() for path in (self.folder / "other").iterdir()], ["mine\n"]
+        )
 
 
 if __name__ == "__main__":

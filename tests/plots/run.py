@@ -17,9 +17,17 @@ if __name__ == "__main__":
     if importlib.util.find_spec("matplotlib") is None:
         print("plots: skipped: matplotlib is not installed")
         sys.exit(77)
-    program = sys.argv[1] if len(sys.argv) > 1 else os.path.join(HERE, "..", "..", "build", "release", "chorale")
+    program = (
+        sys.argv[1]
+        if len(sys.argv) > 1
+        else os.path.join(HERE, "..", "..", "build", "release", "chorale")
+    )
     os.environ["CHORALE_PROGRAM"] = os.path.abspath(program)
-    result = unittest.TextTestRunner().run(unittest.defaultTestLoader.discover(HERE, *sys.argv[2:3]))
-    skipped = "".join(f"; skipped: {reason}" for reason in sorted({reason for _, reason in result.skipped}))
+    result = unittest.TextTestRunner().run(
+        unittest.defaultTestLoader.discover(HERE, *sys.argv[2:3])
+    )
+    skipped = "".join(
+        f"; skipped: {reason}" for reason in sorted({reason for _, reason in result.skipped})
+    )
     print(f"{result.testsRun} checks{skipped}")
     sys.exit(0 if result.wasSuccessful() and result.testsRun > 0 else 1)

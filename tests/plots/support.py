@@ -20,24 +20,56 @@ AWKWARD = "run_$a_$b<b>x</b>&amp;\"'"
 def row(spec="ring", step=200.0, error=0.01, **changes):
     """A row whose baseline's step is 100 ms, all of it compute. `error` is the efficiency's interval."""
     fields = dict.fromkeys(runs.COLUMNS, "")
-    fields.update(allreduce=spec, workers=2, mode="measured", batch=8, model="cnn", status="ok", host="vm", step_ms=step,
-                  step_ms_p50=step, step_ms_ci95=step / 50, compute_ms=100, exposed_ms=step - 100, efficiency=100 / step,
-                  efficiency_ci95=error, kind="method" if spec in ("gossip", "double-buffered") else "schedule",
-                  wire="f32", device="cpu", started="2026-01-02T03:04:05Z", table_version=runs.VERSION)  # fmt: skip
+    fields.update(
+        allreduce=spec,
+        workers=2,
+        mode="measured",
+        batch=8,
+        model="cnn",
+        status="ok",
+        host="vm",
+        step_ms=step,
+        step_ms_p50=step,
+        step_ms_ci95=step / 50,
+        compute_ms=100,
+        exposed_ms=step - 100,
+        efficiency=100 / step,
+        efficiency_ci95=error,
+        kind="method" if spec in ("gossip", "double-buffered") else "schedule",
+        wire="f32",
+        device="cpu",
+        started="2026-01-02T03:04:05Z",
+        table_version=runs.VERSION,
+    )
     fields.update(changes)
     fields["key"] = changes.get("key", f"{spec} {fields['mode']} workers={fields['workers']}")
-    fields["images_per_s"] = changes.get("images_per_s", 1e3 * fields["workers"] * fields["batch"] / step)
+    fields["images_per_s"] = changes.get(
+        "images_per_s", 1e3 * fields["workers"] * fields["batch"] / step
+    )
     return {name: str(value) for name, value in fields.items()}
 
 
 def failed(spec, **changes):
-    empty = dict.fromkeys(("images_per_s", "step_ms", "efficiency", "efficiency_ci95", "compute_ms", "exposed_ms", "model"), "")
+    empty = dict.fromkeys(
+        (
+            "images_per_s",
+            "step_ms",
+            "efficiency",
+            "efficiency_ci95",
+            "compute_ms",
+            "exposed_ms",
+            "model",
+        ),
+        "",
+    )
     return row(spec, **{**empty, "status": "failed", "reason": "a worker died", **changes})
 
 
 def call(main, *arguments):
     """Return (exit code, stdout, stderr) of a script's main function."""
-    with contextlib.redirect_stdout(io.StringIO()) as out, contextlib.redirect_stderr(io.StringIO()) as err:
+    with contextlib.redirect_stdout(io.StringIO()) as out, contextlib.redirect_stderr(
+        io.StringIO()
+    ) as err:
         try:
             code = main(list(arguments))
         except SystemExit as stop:
@@ -52,7 +84,12 @@ def texts(drawing):
 
 def labelled(drawing, label):
     """The lines and collections with this label."""
-    return [artist for axes in drawing.axes for artist in (*axes.lines, *axes.collections) if artist.get_label() == label]
+    return [
+        artist
+        for axes in drawing.axes
+        for artist in (*axes.lines, *axes.collections)
+        if artist.get_label() == label
+    ]
 
 
 class Folder(unittest.TestCase):
@@ -75,16 +112,27 @@ class Folder(unittest.TestCase):
         """By matplotlib's own measure, every text lies within the picture and covers no other text or axes."""
         canvas.keep_literal(drawing)
         renderer = drawing.canvas.get_renderer()
-        boxes = [(text.get_text(), text.get_window_extent(renderer)) for text in drawing.texts if text.get_text()]
+        boxes = [
+            (text.get_text(), text.get_window_extent(renderer))
+            for text in drawing.texts
+            if text.get_text()
+        ]
         for axes in drawing.axes:
             boxes.append(("axes", axes.get_window_extent(renderer)))
             for axis in (axes.xaxis, axes.yaxis):
                 low, high = sorted(axis.get_view_interval())
-                shown = [label for label, at in zip(axis.get_ticklabels(), axis.get_ticklocs()) if low <= at <= high]
+                shown = [
+                    label
+                    for label, at in zip(axis.get_ticklabels(), axis.get_ticklocs())
+                    if low <= at <= high
+                ]
                 axis.get_tightbbox(renderer)  # fills in the labels
                 boxes += [(label.get_text(), label.get_window_extent(renderer)) for label in shown]
         width, height = drawing.bbox.size
         for text, box in boxes:
-            self.assertTrue(box.x0 >= 0 and box.y0 >= 0 and box.x1 <= width and box.y1 <= height, (text, box, width, height))
+            self.assertTrue(
+                box.x0 >= 0 and box.y0 >= 0 and box.x1 <= width and box.y1 <= height,
+                (text, box, width, height),
+            )
         for (text, box), (other, second) in itertools.combinations(boxes, 2):
             self.assertFalse(box.padded(-1).overlaps(second), (text, other))

@@ -9,8 +9,10 @@ from support import AWKWARD, Folder, call, texts
 
 from chorale.plots import canvas, curves, plot
 
-SIMULATED = ("method,platform,step,simulated_s,bytes_per_worker,training_loss,evaluation,status,spec,wire,workers,pass_s,"
-             "pass_source,inject,seed,script,ready,log_accuracy").split(",")  # fmt: skip
+SIMULATED = (
+    "method,platform,step,simulated_s,bytes_per_worker,training_loss,evaluation,status,spec,wire,workers,pass_s,"
+    "pass_source,inject,seed,script,ready,log_accuracy"
+).split(",")
 
 
 class Curves(Folder):
@@ -30,16 +32,54 @@ class Curves(Folder):
 
     def simulated(self, name, script, level, method="gossip"):
         """Step k takes 2 s and 3 MB, and has the loss level / k."""
-        return self.write(name, SIMULATED, [
-            dict(method=method, platform="lan", step=k, simulated_s=2 * k, bytes_per_worker=3e6 * k, status="ok", wire="f32",
-                 training_loss=level / k if k else "", workers=3, seed=1, script=script, log_accuracy=k * 10 or "")
-            for k in range(5)])
+        return self.write(
+            name,
+            SIMULATED,
+            [
+                dict(
+                    method=method,
+                    platform="lan",
+                    step=k,
+                    simulated_s=2 * k,
+                    bytes_per_worker=3e6 * k,
+                    status="ok",
+                    wire="f32",
+                    training_loss=level / k if k else "",
+                    workers=3,
+                    seed=1,
+                    script=script,
+                    log_accuracy=k * 10 or "",
+                )
+                for k in range(5)
+            ],
+        )
 
     def study(self, name, method, seeds, **changes):
-        shared = dict(method=method, platform="lan", panel="lan, 8 s", quantity="top1", status="ok", subject="Learnt: lenet")
-        self.write(f"{name}/curves.csv", curves.COLUMNS, [
-            {**shared, "seed": seed, "step": k, "simulated_s": 4 * k, "bytes_per_worker": k, "value": k * seed / 10, **changes}
-            for seed in seeds for k in (1, 2)])
+        shared = dict(
+            method=method,
+            platform="lan",
+            panel="lan, 8 s",
+            quantity="top1",
+            status="ok",
+            subject="Learnt: lenet",
+        )
+        self.write(
+            f"{name}/curves.csv",
+            curves.COLUMNS,
+            [
+                {
+                    **shared,
+                    "seed": seed,
+                    "step": k,
+                    "simulated_s": 4 * k,
+                    "bytes_per_worker": k,
+                    "value": k * seed / 10,
+                    **changes,
+                }
+                for seed in seeds
+                for k in (1, 2)
+            ],
+        )
         return name
 
     def drawn(self, *words):
@@ -47,18 +87,26 @@ class Curves(Folder):
             code, _, err = call(plot.main, *words)
         self.assertEqual(code, 0, err)
         drawing = save.call_args[0][0]
-        return drawing, {line.get_label(): (list(line.get_xdata()), [round(y, 6) for y in line.get_ydata()])
-                         for line in drawing.axes[0].lines}
+        return drawing, {
+            line.get_label(): (list(line.get_xdata()), [round(y, 6) for y in line.get_ydata()])
+            for line in drawing.axes[0].lines
+        }
 
     def test_seeds_of_several_commands_become_a_mean_with_a_band(self):
-        files = self.simulated("a.csv", "t.py --seed=1", 12), self.simulated("b.csv", "t.py --seed 2", 36)
+        files = (
+            self.simulated("a.csv", "t.py --seed=1", 12),
+            self.simulated("b.csv", "t.py --seed 2", 36),
+        )
         drawing, lines = self.drawn(*files)
         self.assertEqual(lines, {"gossip": ([2, 4, 6, 8], [24, 12, 8, 6])})
         corners = {tuple(point) for point in drawing.axes[0].collections[0].get_paths()[0].vertices}
         self.assertLessEqual({(2, 12), (2, 36), (8, 3), (8, 9)}, corners)
 
     def test_other_settings_are_other_curves(self):
-        files = [self.simulated(f"{rate}.csv", f"t.py --lr={rate} --seed=1", 12 * rate) for rate in (1, 2)]
+        files = [
+            self.simulated(f"{rate}.csv", f"t.py --lr={rate} --seed=1", 12 * rate)
+            for rate in (1, 2)
+        ]
         self.assertEqual(list(self.drawn(*files)[1]), ["gossip, --lr=1", "gossip, --lr=2"])
         changed = self.simulated("edited.csv", "t.py --lr=1 --seed=1", 5)
         self.assertEqual(list(self.drawn(files[0], changed)[1]), ["gossip", "gossip (edited.csv)"])
@@ -68,27 +116,40 @@ class Curves(Folder):
         self.assertEqual(self.drawn(file, "--x=steps")[1]["gossip"][0], [1, 2, 3, 4])
         drawing, lines = self.drawn(file, "--x=bytes", "--y=accuracy", "--log=xy")
         self.assertEqual(lines["gossip"], ([3, 6, 9, 12], [10, 20, 30, 40]))
-        self.assertEqual((drawing.axes[0].get_xscale(), drawing.axes[0].get_yscale()), ("log", "log"))
+        self.assertEqual(
+            (drawing.axes[0].get_xscale(), drawing.axes[0].get_yscale()), ("log", "log")
+        )
 
     def test_studies_merge_and_a_shared_run_counts_once(self):
-        folders = self.study("one", "ring", [1, 2]), self.study("two", "ring", [2, 3]), self.study("three", AWKWARD, [1])
-        drawing, lines = self.drawn(*folders, self.study("lost", "d2", [1], status="diverged", value=""))
+        folders = (
+            self.study("one", "ring", [1, 2]),
+            self.study("two", "ring", [2, 3]),
+            self.study("three", AWKWARD, [1]),
+        )
+        drawing, lines = self.drawn(
+            *folders, self.study("lost", "d2", [1], status="diverged", value="")
+        )
         self.assertEqual(lines, {"ring": ([4, 8], [20, 40]), AWKWARD: ([4, 8], [10, 20])})
         self.assertIn("Not drawn: d2 on lan, 8 s, diverged", texts(drawing))
         self.assertTrue(canvas.rendered(drawing, ".png"))
 
     def test_a_file_from_a_spreadsheet_reads_alike(self):
         text = pathlib.Path(self.simulated("a.csv", "t", 5)).read_text(encoding="utf-8-sig")
-        pathlib.Path("b.csv").write_text(text.replace(",", ";").replace(".", ","), encoding="utf-16")
+        pathlib.Path("b.csv").write_text(
+            text.replace(",", ";").replace(".", ","), encoding="utf-16"
+        )
         self.assertEqual(self.drawn("b.csv")[1], self.drawn("a.csv")[1])
 
     def test_bad_input_gets_one_line(self):
         text = pathlib.Path(self.simulated("a.csv", "t.py", 12)).read_text()
         pathlib.Path("word.csv").write_text(text.replace("gossip,lan,2,4,", "gossip,lan,2,four,"))
         pathlib.Path("empty.csv").write_text(text.splitlines()[0])
-        for words, expected in [(["word.csv"], "line 4: simulated_s is 'four'"), (["empty.csv"], "no rows"),
-                                (["a.csv", "--y=f1"], "it has training_loss, accuracy"),
-                                ([self.study("new", "ring", [1], table_version=2)], "newer chorale")]:
+        for words, expected in [
+            (["word.csv"], "line 4: simulated_s is 'four'"),
+            (["empty.csv"], "no rows"),
+            (["a.csv", "--y=f1"], "it has training_loss, accuracy"),
+            ([self.study("new", "ring", [1], table_version=2)], "newer chorale"),
+        ]:
             code, _, err = call(plot.main, *words)
             self.assertEqual((code, err.count("\n")), (1, 1), err)
             self.assertIn(expected, err)

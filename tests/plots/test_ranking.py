@@ -7,13 +7,15 @@ import sys
 
 from support import ROOT, Folder, call, failed, row
 
-from chorale.results import networks
 from chorale.plots import ranking
+from chorale.results import networks
 
 
 def places(*table):
     (network,) = networks.group(table)
-    return [(place.cell.spec, place.text) for ranked in network.rankings.values() for place in ranked]
+    return [
+        (place.cell.spec, place.text) for ranked in network.rankings.values() for place in ranked
+    ]
 
 
 class Ranking(Folder):
@@ -25,7 +27,10 @@ class Ranking(Folder):
 
     def test_overlapping_intervals_share_places(self):
         # 80 ± 2 overlaps 77 ± 2, which overlaps 74 ± 2; the first and the third do not overlap.
-        table = [row(spec, 100 / share, 0.02) for spec, share in (("c", 0.74), ("a", 0.8), ("d", 0.5), ("b", 0.77))]
+        table = [
+            row(spec, 100 / share, 0.02)
+            for spec, share in (("c", 0.74), ("a", 0.8), ("d", 0.5), ("b", 0.77))
+        ]
         self.assertEqual(places(*table), [("a", "1-2"), ("b", "1-3"), ("c", "2-3"), ("d", "4")])
         out = self.printed(*table)
         self.assertRegex(out, r"1-3 +b +77.0 ± 2.0 +130 ± 3 +no difference from a\n")
@@ -35,18 +40,31 @@ class Ranking(Folder):
     def test_any_true_order_within_the_intervals_fits_the_places(self):
         seeded = random.Random(1)
         for _ in range(100):
-            shares = {str(k): (seeded.uniform(0.3, 1), seeded.uniform(0, 0.1)) for k in range(seeded.randint(1, 9))}
-            (network,) = networks.group(row(spec, 100 / share, error) for spec, (share, error) in shares.items())
-            truth = {spec: share + seeded.uniform(-error, error) for spec, (share, error) in shares.items()}
+            shares = {
+                str(k): (seeded.uniform(0.3, 1), seeded.uniform(0, 0.1))
+                for k in range(seeded.randint(1, 9))
+            }
+            (network,) = networks.group(
+                row(spec, 100 / share, error) for spec, (share, error) in shares.items()
+            )
+            truth = {
+                spec: share + seeded.uniform(-error, error)
+                for spec, (share, error) in shares.items()
+            }
             order = sorted(truth, key=truth.get, reverse=True)
             for place in network.rankings[2]:
-                self.assertTrue(place.best <= order.index(place.cell.spec) + 1 <= place.worst <= len(order))
+                self.assertTrue(
+                    place.best <= order.index(place.cell.spec) + 1 <= place.worst <= len(order)
+                )
 
     def test_a_cell_without_an_interval_beats_nothing(self):
         self.assertEqual(places(row("a", 110, ""), row("b", 900)), [("a", "1-2"), ("b", "1-2")])
 
     def test_ranks_by_step_time_without_a_baseline(self):
-        table = [row(spec, step, "", efficiency="") for spec, step in (("a", 300), ("b", 200), ("c", 205))]
+        table = [
+            row(spec, step, "", efficiency="")
+            for spec, step in (("a", 300), ("b", 200), ("c", 205))
+        ]
         self.assertEqual(places(*table), [("b", "1-2"), ("c", "1-2"), ("a", "3")])
 
     def test_the_control_and_failed_cells_have_no_place(self):
@@ -55,7 +73,9 @@ class Ranking(Folder):
         self.assertRegex(self.printed(*table), r"none \(control\) +99.0.*\n +x +- +- +failed\n")
 
     def test_marks_what_changes_learning(self):
-        out = self.printed(row("gossip", 110), row("double-buffered", 120), row("ring"), row("naive", 300))
+        out = self.printed(
+            row("gossip", 110), row("double-buffered", 120), row("ring"), row("naive", 300)
+        )
         self.assertIn("Fastest on 2 workers: gossip *. Fastest exact: ring.", out)
         self.assertIn("double-buffered *", out)
         self.assertIn("* changes what is learnt", out)
@@ -63,9 +83,16 @@ class Ranking(Folder):
         self.assertIn("ring *", self.printed(row("ring", wire="int8")))
 
     def test_marks_doubts(self):
-        out = self.printed(row("a", 150, doubt="busy"), row("b", doubt="cores", limited_by="processors"), row("c", 300))
+        out = self.printed(
+            row("a", 150, doubt="busy"),
+            row("b", doubt="cores", limited_by="processors"),
+            row("c", 300),
+        )
         self.assertRegex(out, r" a .* \?\n.* b .* !\n.* c .*\d\n")
-        self.assertIn("# the workers waited for images", self.printed(row("a", doubt="images", limited_by="images")))
+        self.assertIn(
+            "# the workers waited for images",
+            self.printed(row("a", doubt="images", limited_by="images")),
+        )
         self.assertIn("Uncertain: 2 of 3 cells are marked", out)
         self.assertIn("! the processors set the time", out)
 
@@ -75,32 +102,55 @@ class Ranking(Folder):
         self.assertIn("On 2 workers: no difference between the 2 algorithms.", out)
 
     def test_compares_only_like_with_like(self):
-        others = ({"mode": "replayed"}, {"link": "1Gbit/s"}, {"scaling": "strong"}, {"batch": 9}, {"device": "cuda"},
-                  {"key": "b measured workers=2 model=resnet50"}, {"key": "b measured workers=2 inject=jitter=1ms"})  # fmt: skip
+        others = (
+            {"mode": "replayed"},
+            {"link": "1Gbit/s"},
+            {"scaling": "strong"},
+            {"batch": 9},
+            {"device": "cuda"},
+            {"key": "b measured workers=2 model=resnet50"},
+            {"key": "b measured workers=2 inject=jitter=1ms"},
+        )
         for other in others:
             self.assertEqual(len(networks.group([row("a"), row("b", **other)])), 2, other)
-        self.assertEqual(len(networks.group(row(mode="simulated", platform=name) for name in "ab")), 2)
-        ways = networks.group(row(key=f"ring emulated emulate={way}", mode="emulated") for way in ("namespaces", "loopback"))
+        self.assertEqual(
+            len(networks.group(row(mode="simulated", platform=name) for name in "ab")), 2
+        )
+        ways = networks.group(
+            row(key=f"ring emulated emulate={way}", mode="emulated")
+            for way in ("namespaces", "loopback")
+        )
         self.assertEqual(["on loopback" in network.setup for network in ways], [False, True])
-        (strong,) = networks.group(row(workers=count, batch=64 // count, scaling="strong") for count in (2, 4))
+        (strong,) = networks.group(
+            row(workers=count, batch=64 // count, scaling="strong") for count in (2, 4)
+        )
         self.assertIn("global batch 64", strong.setup)
 
     def test_a_cluster_fits_a_terminal(self):
         specs = ("recursive-halving-doubling", "ring", "gossip", "hierarchical", "none")
-        table = [row(spec, 101 + k * power, workers=2**power) for k, spec in enumerate(specs) for power in range(8)]
+        table = [
+            row(spec, 101 + k * power, workers=2**power)
+            for k, spec in enumerate(specs)
+            for power in range(8)
+        ]
         out = self.printed(*table)
         self.assertLessEqual(max(map(len, out.splitlines())), 100)
         self.assertLessEqual(len(out.splitlines()), 22)
         self.assertRegex(out, r"\n  ring .* 92.6±1.0\(2\)\n")  # 100 / 108 on 128 workers
 
     def test_close_simulations_are_no_difference(self):
-        table = [row(spec, step, 0, mode="simulated") for spec, step in (("a", 100.1), ("b", 100.9), ("c", 105))]
+        table = [
+            row(spec, step, 0, mode="simulated")
+            for spec, step in (("a", 100.1), ("b", 100.9), ("c", 105))
+        ]
         self.assertEqual(places(*table), [("a", "1-2"), ("b", "1-2"), ("c", "3")])
 
     def test_simulated_places_follow_the_predictions_error(self):
         def at(error):
             steps = (("a", 200), ("b", 230), ("c", 900))
-            table = [row(spec, step, 0, mode="simulated", prediction_error=error) for spec, step in steps]
+            table = [
+                row(spec, step, 0, mode="simulated", prediction_error=error) for spec, step in steps
+            ]
             return [text for _, text in places(*table)]
 
         self.assertEqual(at(0.1), ["1", "2", "3"])  # 190 to 210 ms, and 217 to 243 ms
@@ -108,7 +158,10 @@ class Ranking(Folder):
         self.assertEqual(at(""), at(0.5))
 
     def test_the_error_of_a_shared_baseline_changes_no_place(self):
-        table = [row(spec, step, 0.2, link="1Gbit/s") for spec, step in (("a", 800), ("b", 900), ("c", 910))]
+        table = [
+            row(spec, step, 0.2, link="1Gbit/s")
+            for spec, step in (("a", 800), ("b", 900), ("c", 910))
+        ]
         self.assertEqual(places(*table), [("a", "1"), ("b", "2-3"), ("c", "2-3")])
 
     def test_synchronous_training_is_exact_with_any_schedule(self):
@@ -117,6 +170,11 @@ class Ranking(Folder):
     def test_prints_on_an_ascii_terminal(self):
         self.write(row("环\x1b[2J"))
         command = [sys.executable, os.path.join(ROOT, "plots", "ranking.py"), self.folder]
-        done = subprocess.run(command, capture_output=True, check=True, env={**os.environ, "PYTHONIOENCODING": "ascii"})
+        done = subprocess.run(
+            command,
+            capture_output=True,
+            check=True,
+            env={**os.environ, "PYTHONIOENCODING": "ascii"},
+        )
         self.assertIn(b"50.0 +-1.0", done.stdout)
         self.assertNotIn(b"\x1b", done.stdout)

@@ -61,11 +61,36 @@ addEventListener("load", () => {
 
 class Report(Folder):
     def page(self, picture=False):
-        link = {"mode": "emulated", "link": "2Gbit/s", "workers": 8, "predicted_step_ms": 12345, "transport": "shm+tcp"}
-        table = [row("ring", 950, **link), row("naive", 10200, **link), row("gossip", 120, **link), failed("bad", **link)]
-        long = "hierarchical:inter=[recursive-halving-doubling:order=far],intra=[msccl:file=/" + "folder/" * 9 + "]"
-        table += [row(spec, 100 + k + count, workers=count, doubt=AWKWARD * 9, device=AWKWARD, baseline="x" * 300)
-                  for k, spec in enumerate((long, "gossip", AWKWARD)) for count in (2, 4, 8, 16, 32, 64, 128)]  # fmt: skip
+        link = {
+            "mode": "emulated",
+            "link": "2Gbit/s",
+            "workers": 8,
+            "predicted_step_ms": 12345,
+            "transport": "shm+tcp",
+        }
+        table = [
+            row("ring", 950, **link),
+            row("naive", 10200, **link),
+            row("gossip", 120, **link),
+            failed("bad", **link),
+        ]
+        long = (
+            "hierarchical:inter=[recursive-halving-doubling:order=far],intra=[msccl:file=/"
+            + "folder/" * 9
+            + "]"
+        )
+        table += [
+            row(
+                spec,
+                100 + k + count,
+                workers=count,
+                doubt=AWKWARD * 9,
+                device=AWKWARD,
+                baseline="x" * 300,
+            )
+            for k, spec in enumerate((long, "gossip", AWKWARD))
+            for count in (2, 4, 8, 16, 32, 64, 128)
+        ]
         self.write(*table, row(mode="simulated", platform=AWKWARD))
         if picture:
             efficiency.main(self.path, os.path.join(self.folder, "efficiency.png"))
@@ -75,7 +100,9 @@ class Report(Folder):
 
     def test_leads_with_the_conclusion_and_escapes_text(self):
         page = self.page().read_text(encoding="utf-8")
-        self.assertEqual(re.findall("<h2>(.*?)<", page), ["Conclusion", "Ranking", "Cells", "Provenance"])
+        self.assertEqual(
+            re.findall("<h2>(.*?)<", page), ["Conclusion", "Ranking", "Cells", "Provenance"]
+        )
         self.assertIn("does not rank methods by accuracy", page.partition("<h2>Ranking")[0])
         self.assertIn("Fastest on 8 workers: gossip *. Fastest exact: ring.", page)
         self.assertIn(html.escape(AWKWARD), page)
@@ -94,20 +121,51 @@ class Report(Folder):
     @unittest.skipUnless(BROWSER, "no chromium")
     def test_in_a_browser(self):
         path = self.page(picture=True)
-        path.write_text(path.read_text(encoding="utf-8").replace("</body>", PROBE + "</body>"), encoding="utf-8")
+        path.write_text(
+            path.read_text(encoding="utf-8").replace("</body>", PROBE + "</body>"), encoding="utf-8"
+        )
         # The browser resolves no name and opens only this file. As root it does not start with its sandbox.
-        command = [BROWSER, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
-                   "--disable-background-networking", "--disable-component-update", "--no-proxy-server",
-                   "--host-resolver-rules=MAP * ~NOTFOUND", f"--user-data-dir={self.folder}/browser",
-                   "--window-size=1000,800", "--dump-dom", path.as_uri()]  # fmt: skip
-        done = subprocess.run(command, capture_output=True, encoding="utf-8", errors="replace", timeout=600, check=False,
-                              env={"PATH": os.environ["PATH"], "HOME": self.folder})  # fmt: skip
+        command = [
+            BROWSER,
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--no-first-run",
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP * ~NOTFOUND",
+            f"--user-data-dir={self.folder}/browser",
+            "--window-size=1000,800",
+            "--dump-dom",
+            path.as_uri(),
+        ]
+        done = subprocess.run(
+            command,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=600,
+            check=False,
+            env={"PATH": os.environ["PATH"], "HOME": self.folder},
+        )
         title = re.search("<title>({.*?)</title>", done.stdout)
         self.assertTrue(title, done.stderr[-1000:])
         seen = json.loads(html.unescape(title[1]))
         self.assertLessEqual(seen.pop("width"), 1000)
-        self.assertEqual(seen, {
-            "cut": [], "first": "LI,IMG,TABLE", "picture": 1540, "bold": 0, "unreachable": 0,
-            "rising": ["120.0", "950.0", "10,200.0", "–"], "falling": ["10,200.0", "950.0", "120.0", "–"],
-            "names": ["bad", "gossip *", "naive", "ring"], "found": ["gossip * 128"], "count": "1 of 26 cells",
-        })  # fmt: skip
+        self.assertEqual(
+            seen,
+            {
+                "cut": [],
+                "first": "LI,IMG,TABLE",
+                "picture": 1540,
+                "bold": 0,
+                "unreachable": 0,
+                "rising": ["120.0", "950.0", "10,200.0", "–"],
+                "falling": ["10,200.0", "950.0", "120.0", "–"],
+                "names": ["bad", "gossip *", "naive", "ring"],
+                "found": ["gossip * 128"],
+                "count": "1 of 26 cells",
+            },
+        )

@@ -24,14 +24,33 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 
 def row(key="k", **changes):
     fields = dict.fromkeys(runs.COLUMNS, "")
-    fields.update(key=key, allreduce="ring", workers="2", mode="measured", batch="8", images_per_s="1234.5", efficiency="0.9125",
-                  step_ms="164.719", bytes_sent_per_step="153342192", segment="262144", status="ok", host="vm", launcher="local",
-                  baseline="1 worker, key=b", doubt="± 12 %", started="2026-01-02T03:04:05Z",
-                  table_version=str(runs.VERSION))  # fmt: skip
+    fields.update(
+        key=key,
+        allreduce="ring",
+        workers="2",
+        mode="measured",
+        batch="8",
+        images_per_s="1234.5",
+        efficiency="0.9125",
+        step_ms="164.719",
+        bytes_sent_per_step="153342192",
+        segment="262144",
+        status="ok",
+        host="vm",
+        launcher="local",
+        baseline="1 worker, key=b",
+        doubt="± 12 %",
+        started="2026-01-02T03:04:05Z",
+        table_version=str(runs.VERSION),
+    )
     return {**fields, **changes}
 
 
-GOOD = [row("a"), row("b", workers="1024", allreduce="gossip:graph=[ring:a=1,b=2]"), row("c", images_per_s="12")]
+GOOD = [
+    row("a"),
+    row("b", workers="1024", allreduce="gossip:graph=[ring:a=1,b=2]"),
+    row("c", images_per_s="12"),
+]
 
 
 def text_of(table=GOOD, header=runs.COLUMNS, change=lambda name, text: text, **dialect):
@@ -70,7 +89,9 @@ class Folder(unittest.TestCase):
 
     def open(self):
         """Return the sweep's table, closed again, and what it printed."""
-        with contextlib.redirect_stderr(io.StringIO()) as said, contextlib.closing(rows.Rows(self.folder)) as table:
+        with contextlib.redirect_stderr(io.StringIO()) as said, contextlib.closing(
+            rows.Rows(self.folder)
+        ) as table:
             return table, said.getvalue()
 
 
@@ -99,7 +120,9 @@ class Reader(Folder):
             "capitals": text_of(header=[name.upper().replace("_", " ") for name in runs.COLUMNS]),
             "two tables joined": f"{head}\n{head}\n{body}",
             "trailing separators": plain.replace("\n", ",,\n"),
-            "another order": text_of([dict(reversed(entry.items())) for entry in GOOD], runs.COLUMNS[::-1]),
+            "another order": text_of(
+                [dict(reversed(entry.items())) for entry in GOOD], runs.COLUMNS[::-1]
+            ),
         }
         for name, data in forms.items():
             with self.subTest(name):
@@ -108,7 +131,8 @@ class Reader(Folder):
                 table, said = self.open()
                 self.assertEqual((list(table.by_key.values()), self.read().decode()), (GOOD, plain))
                 self.assertEqual(
-                    self.read(re.search(r"runs-original-\d+.csv", said)[0]), data if isinstance(data, bytes) else data.encode()
+                    self.read(re.search(r"runs-original-\d+.csv", said)[0]),
+                    data if isinstance(data, bytes) else data.encode(),
                 )
                 self.assertEqual(self.open()[1], "")
 
@@ -116,7 +140,9 @@ class Reader(Folder):
         bare = "allreduce;workers;mode;batch;status;images_per_s\nring;2;measured;8;ok;1.234\n"
         cases = {
             "line 2: images_per_s is '1.234': it can mean 1.234 or 1234": bare,
-            "line 3: images_per_s is '12,5': the other numbers have a decimal point": text_of([row(), row(images_per_s="12,5")]),
+            "line 3: images_per_s is '12,5': the other numbers have a decimal point": text_of(
+                [row(), row(images_per_s="12,5")]
+            ),
             "line 2: efficiency is 'inf'": text_of([row(efficiency="inf")]),
             "line 2: images_per_s is '1e999'": text_of([row(images_per_s="1e999")]),
             "line 2: images_per_s is ''": text_of([row(images_per_s="")]),
@@ -130,7 +156,9 @@ class Reader(Folder):
         }
         for cause, data in cases.items():
             self.write(data)
-            with self.subTest(cause), self.assertRaisesRegex(Failure, f"^[^\n]*{re.escape(cause)}[^\n]*$"):
+            with self.subTest(cause), self.assertRaisesRegex(
+                Failure, f"^[^\n]*{re.escape(cause)}[^\n]*$"
+            ):
                 runs.load(self.path)
 
     def test_a_huge_file_gets_one_line(self):
@@ -145,22 +173,51 @@ class Reader(Folder):
     def test_the_plots_report_a_bad_table_in_one_line(self):
         self.write(text_of([row(efficiency="inf")]))
         for script, result in (("efficiency.py", "x.png"), ("report.py", "x.html")):
-            command = [sys.executable, "-B", os.path.join(ROOT, "plots", script), self.path, os.path.join(self.folder, result)]
+            command = [
+                sys.executable,
+                "-B",
+                os.path.join(ROOT, "plots", script),
+                self.path,
+                os.path.join(self.folder, result),
+            ]
             done = subprocess.run(command, capture_output=True, text=True, check=False)
             self.assertEqual((done.returncode, done.stderr.count("\n")), (1, 1), done.stderr)
 
     def test_mutated_tables_are_read_or_refused(self):
         chance, outcomes = random.Random(25), set()
-        seeds = [text_of().encode(), text_of(delimiter=";", change=numbers(",", ".")).encode(), text_of().encode("utf-16")]
+        seeds = [
+            text_of().encode(),
+            text_of(delimiter=";", change=numbers(",", ".")).encode(),
+            text_of().encode("utf-16"),
+        ]
         for release in ("e98d41f", "81d4c50"):
-            with open(os.path.join(ROOT, "tests", "released", release, "sweep", "runs.csv"), "rb") as file:
+            with open(
+                os.path.join(ROOT, "tests", "released", release, "sweep", "runs.csv"), "rb"
+            ) as file:
                 seeds.append(b"".join(file.readlines()[:5]))
-        pieces = [b'"', b",", b";", b"\n", b"\r", b"\0", b"\xff", b"e999", b"0", b"-", b"%", b"[", b"9" * 400, "٣".encode()]
+        pieces = [
+            b'"',
+            b",",
+            b";",
+            b"\n",
+            b"\r",
+            b"\0",
+            b"\xff",
+            b"e999",
+            b"0",
+            b"-",
+            b"%",
+            b"[",
+            b"9" * 400,
+            "٣".encode(),
+        ]
         for _ in range(int(os.environ.get("CHORALE_MUTATIONS", 400))):
             data = bytearray(chance.choice(seeds))
             for _ in range(chance.randint(1, 4)):
                 place = chance.randrange(len(data) + 1)
-                data[place : place + chance.choice((0, 1, 1, 9, 300))] = chance.choice((b"", chance.choice(pieces)))
+                data[place : place + chance.choice((0, 1, 1, 9, 300))] = chance.choice(
+                    (b"", chance.choice(pieces))
+                )
             try:
                 table = runs.parse(bytes(data))
             except Failure as error:
@@ -177,33 +234,78 @@ class Table(Folder):
     def test_what_is_written_reads_back_and_is_no_formula(self):
         chance = random.Random(24)
         texts = [
-            name for name in runs.COLUMNS if name not in (*runs.REALS, *runs.WHOLE, "mode", "status", "program", "table_version")
+            name
+            for name in runs.COLUMNS
+            if name not in (*runs.REALS, *runs.WHOLE, "mode", "status", "program", "table_version")
         ]
-        pieces = ["=", "+", "-", "@", "'", '"', ",", ";", "\t", " ", "1", "a", "µ", "中", "\\", "=1+1"]
+        pieces = [
+            "=",
+            "+",
+            "-",
+            "@",
+            "'",
+            '"',
+            ",",
+            ";",
+            "\t",
+            " ",
+            "1",
+            "a",
+            "µ",
+            "中",
+            "\\",
+            "=1+1",
+        ]
         table = []
         for number in range(60):
-            entry = row(**{name: "".join(chance.choices(pieces, k=chance.randint(0, 5))).strip() for name in texts})
-            entry.update({name: f"{chance.uniform(1, 2) * 10 ** chance.randint(-9, 9):.6g}" for name in runs.REALS})
-            table.append({**entry, "key": f"{entry['key']}{number}", "allreduce": entry["allreduce"] or "x", "loss": "-1.5"})
+            entry = row(
+                **{
+                    name: "".join(chance.choices(pieces, k=chance.randint(0, 5))).strip()
+                    for name in texts
+                }
+            )
+            entry.update(
+                {
+                    name: f"{chance.uniform(1, 2) * 10 ** chance.randint(-9, 9):.6g}"
+                    for name in runs.REALS
+                }
+            )
+            table.append(
+                {
+                    **entry,
+                    "key": f"{entry['key']}{number}",
+                    "allreduce": entry["allreduce"] or "x",
+                    "loss": "-1.5",
+                }
+            )
         with contextlib.closing(rows.Rows(self.folder)) as written:
             for entry in table:
                 written.put(entry)
         self.assertEqual(runs.load(self.path), table)
         self.assertEqual(self.open()[1], "")
         for entry in csv.DictReader(io.StringIO(self.read().decode(), newline="")):
-            self.assertEqual([name for name in texts if entry[name].startswith(tuple("=+-@\t\r"))], [])
+            self.assertEqual(
+                [name for name in texts if entry[name].startswith(tuple("=+-@\t\r"))], []
+            )
             self.assertEqual(entry["loss"], "-1.5")
 
     def test_unreadable_rows_stay_in_a_copy(self):
         head, first, second, third, _ = text_of().split("\n")
-        damaged = [first[:-30], first[: first.index('"') + 5], first.replace("1234.5", "#DIV/0!"), second]
+        damaged = [
+            first[:-30],
+            first[: first.index('"') + 5],
+            first.replace("1234.5", "#DIV/0!"),
+            second,
+        ]
         for count, line in enumerate(damaged, 1):
             with self.subTest(line):
                 data = "\n".join([head, line, second, third]).encode()
                 self.write(data)
                 table, said = self.open()
                 self.assertEqual(list(table.by_key), ["b", "c"])
-                self.assertRegex(said, f"^[^\n]*1 line is set aside in runs-original-{count}.csv[^\n]*\n$")
+                self.assertRegex(
+                    said, f"^[^\n]*1 line is set aside in runs-original-{count}.csv[^\n]*\n$"
+                )
                 self.assertEqual(self.read(f"runs-original-{count}.csv"), data)
 
     def test_the_users_columns_survive(self):
@@ -212,21 +314,33 @@ class Table(Folder):
         with contextlib.closing(rows.Rows(self.folder)) as opened:
             opened.put(row("a", images_per_s="7"))
             opened.put(row("d"))
-        wanted = [{**table[0], "images_per_s": "7"}, *table[1:], {**row("d"), "My note": "", "twice": ""}]
-        self.assertEqual(list(csv.DictReader(io.StringIO(self.read().decode(), newline=""))), wanted)
+        wanted = [
+            {**table[0], "images_per_s": "7"},
+            *table[1:],
+            {**row("d"), "My note": "", "twice": ""},
+        ]
+        self.assertEqual(
+            list(csv.DictReader(io.StringIO(self.read().decode(), newline=""))), wanted
+        )
         self.assertEqual(runs.load(self.path), wanted)
 
     def test_a_newer_table_is_refused_and_left_alone(self):
-        data = text_of([{**row(mode="quantum", table_version="5"), "qubits": "3"}], [*runs.COLUMNS, "qubits"])
+        data = text_of(
+            [{**row(mode="quantum", table_version="5"), "qubits": "3"}], [*runs.COLUMNS, "qubits"]
+        )
         self.write(data)
         self.assertRaisesRegex(Failure, r"newer chorale \(table version 5", runs.load, self.path)
         self.assertRaisesRegex(Failure, r"newer chorale \(table version 5", self.open)
-        self.assertEqual((self.read().decode(), sorted(os.listdir(self.folder))), (data, [".lock", "runs.csv"]))
+        self.assertEqual(
+            (self.read().decode(), sorted(os.listdir(self.folder))), (data, [".lock", "runs.csv"])
+        )
 
     def test_the_lock_works_without_flock(self):
         path = os.path.join(self.folder, ".lock")
         sleeper = subprocess.Popen(
-            [sys.executable, "-c", "print(flush=True); input()", "sweep"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [sys.executable, "-c", "print(flush=True); input()", "sweep"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
         )
         sleeper.stdout.readline()
         here = lock.socket.gethostname()
@@ -260,12 +374,21 @@ class Chosen(Folder):
         self.assertEqual(runs.chosen(table, {}), [mine, other, simulated])
 
     def test_links_and_scalings_are_apart(self):
-        table = [row("a", link="1Gbit/s"), row("b", link="2Gbit/s"), row("c", link="2Gbit/s", scaling="strong")]
+        table = [
+            row("a", link="1Gbit/s"),
+            row("b", link="2Gbit/s"),
+            row("c", link="2Gbit/s", scaling="strong"),
+        ]
         self.assertEqual(runs.chosen(table, {}), table)
 
     def test_a_clusters_rows_count_from_any_node(self):
-        nodes = [row("a", launcher="slurm", host="n1"), row("b", launcher="slurm", host="n2", workers="4")]
-        self.assertEqual(runs.chosen([*nodes, row("c", workers="8")], {"host": "vm", "launcher": "slurm"}), nodes)
+        nodes = [
+            row("a", launcher="slurm", host="n1"),
+            row("b", launcher="slurm", host="n2", workers="4"),
+        ]
+        self.assertEqual(
+            runs.chosen([*nodes, row("c", workers="8")], {"host": "vm", "launcher": "slurm"}), nodes
+        )
 
     def test_damaged_provenance_is_ignored(self):
         for text in ("[1]", "{", json.dumps("x")):
@@ -274,4 +397,7 @@ class Chosen(Folder):
             self.assertEqual(runs.provenance(self.path), {})
 
     def test_protects_text(self):
-        self.assertEqual([spreadsheet.protect(text) for text in ("=1+1", "'=1", "'a", "a=1")], ["'=1+1", "''=1", "'a", "a=1"])
+        self.assertEqual(
+            [spreadsheet.protect(text) for text in ("=1+1", "'=1", "'a", "a=1")],
+            ["'=1+1", "''=1", "'a", "a=1"],
+        )

@@ -1,4 +1,5 @@
 """Runs function(rank, size) as a script under chorale.simulate or chorale.launch, on workers that are forked."""
+
 import csv
 import os
 import pickle
@@ -8,8 +9,8 @@ from pathlib import Path
 
 from support import Job, expect
 
-from chorale._simulate import _worker
 from chorale import launch, simulate
+from chorale._simulate import _worker
 
 _worker.prepare()
 SCRIPT = "import launchers; launchers.body()"
@@ -22,6 +23,7 @@ def _prepare(folder, function, source=SCRIPT, modules=()):
     def body():
         rank, size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
         Path(folder, f"result{rank}").write_bytes(pickle.dumps(function(rank, size)))
+
     for name, text in {"script": source, **dict(modules)}.items():
         Path(folder, f"{name}.py").write_text(text)
     return f"{folder}/script.py"
@@ -35,7 +37,11 @@ def simulated(size, function, method="synchronous", *options, code=0, **script):
     """`output` has only what the workers and the launcher's notes wrote. `rows` is the CSV file."""
     with tempfile.TemporaryDirectory() as folder:
         line = [f"-n{size}", f"--method={method}", "--pass=10ms", f"--csv={folder}/s.csv", *options]
-        line += [] if any(word.startswith("--platform") for word in options) else ["--platform=ethernet-1g"]
+        line += (
+            []
+            if any(word.startswith("--platform") for word in options)
+            else ["--platform=ethernet-1g"]
+        )
         path = _prepare(folder, function, **script)
         job = Job(1, lambda *_: simulate.main([*line, path]))
         expect.assertEqual(job.results, [code], job.output)
@@ -44,8 +50,14 @@ def simulated(size, function, method="synchronous", *options, code=0, **script):
 
         def column(name):
             return {int(row["step"]): float(row[name]) for row in rows if row[name]}
-        return types.SimpleNamespace(results=_results(folder), output=job.output, rows=rows, column=column,
-                                     meetings="".join(path.read_text() for path in Path(folder).glob("*.meetings.txt")))
+
+        return types.SimpleNamespace(
+            results=_results(folder),
+            output=job.output,
+            rows=rows,
+            column=column,
+            meetings="".join(path.read_text() for path in Path(folder).glob("*.meetings.txt")),
+        )
 
 
 def launched(size, function, method="synchronous", *options, code=0, **script):

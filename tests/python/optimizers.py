@@ -1,4 +1,5 @@
 """Small optimizers that behave as well-known ones outside torch.optim do, written from their papers."""
+
 import torch
 import torch.distributed as dist
 from torch.optim import SGD, Optimizer
@@ -60,7 +61,9 @@ class MasterWrapper(Base):
 
     def __init__(self, parameters):
         super().__init__(parameters)
-        self.inner = SGD([p.detach().to(torch.float32, copy=True) for p in self.tensors], 0.05, momentum=0.5)
+        self.inner = SGD(
+            [p.detach().to(torch.float32, copy=True) for p in self.tensors], 0.05, momentum=0.5
+        )
 
     @torch.no_grad()
     def step(self, closure=None):
@@ -81,13 +84,18 @@ class Lion(Base):
 
 class DualAveraging(Base):
     def update(self, p, state, rate):
-        p.copy_(state.setdefault("start", p.clone()) - rate * state.setdefault("sum", torch.zeros_like(p)).add_(p.grad))
+        p.copy_(
+            state.setdefault("start", p.clone())
+            - rate * state.setdefault("sum", torch.zeros_like(p)).add_(p.grad)
+        )
 
 
 class ScheduleFree(Base):
     def update(self, p, state, rate):
         z, state["count"] = state.setdefault("z", p.clone()), state.get("count", 0) + 1
-        p.lerp_(z, 1 / state["count"]).add_(p.grad, alpha=rate * (0.9 * (1 - 1 / state["count"]) - 1))
+        p.lerp_(z, 1 / state["count"]).add_(
+            p.grad, alpha=rate * (0.9 * (1 - 1 / state["count"]) - 1)
+        )
         z.sub_(p.grad, alpha=rate)
 
 

@@ -1,10 +1,15 @@
 """Training methods on a list of model copies in one process, written from their papers without chorale."""
+
 import copy
 
 import torch
 from torch.nn.utils import parameters_to_vector
 
-SPECS = {"local": "local:period=3", "diloco": "diloco:period=3,rate=0.7,momentum=0.9", "gossip": "gossip:graph=one-way-ring"}
+SPECS = {
+    "local": "local:period=3",
+    "diloco": "diloco:period=3,rate=0.7,momentum=0.9",
+    "gossip": "gossip:graph=one-way-ring",
+}
 
 
 def train(name, model, rule, losses, clip=None, anchors=None):

@@ -1,4 +1,5 @@
 """What torch expects of a backend beyond the values of collectives, on old and new versions of torch."""
+
 import doctest
 import importlib
 import inspect
@@ -10,13 +11,13 @@ from unittest import mock
 
 import torch
 import torch.distributed as dist
+from support import DEADLINE, FORK, Job, execute, expect, init, on_workers
 from torch import nn
 from torch.distributed.nn import functional as differentiable
 
 import chorale.torch
 from chorale._backend._work import TORCH
 from chorale.torch import Options, counts
-from support import DEADLINE, FORK, Job, execute, expect, init, on_workers
 
 if TORCH >= (2, 6):  # The workers inherit these slow imports.
     from torch.distributed import _functional_collectives as functional
@@ -47,12 +48,18 @@ def set_timeout(timeout, group):
     if TORCH < (2, 6):
         group.set_timeout(timeout)
     else:
-        (getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout)(timeout, group)
+        (getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout)(
+            timeout, group
+        )
 
 
 def one_gpu():
-    return mock.patch.multiple(torch.accelerator, current_accelerator=lambda **_: torch.device("cuda"),
-                               device_count=lambda: 1, is_available=lambda: True)
+    return mock.patch.multiple(
+        torch.accelerator,
+        current_accelerator=lambda **_: torch.device("cuda"),
+        device_count=lambda: 1,
+        is_available=lambda: True,
+    )
 
 
 class Wrapper(torch.Tensor):
@@ -62,7 +69,9 @@ class Wrapper(torch.Tensor):
 
     @staticmethod
     def __new__(cls, inner):
-        self = torch.Tensor._make_wrapper_subclass(cls, inner.shape, inner.stride(), inner.storage_offset())
+        self = torch.Tensor._make_wrapper_subclass(
+            cls, inner.shape, inner.stride(), inner.storage_offset()
+        )
         self.wrapped = inner
         return self
 
@@ -79,14 +88,20 @@ class Backend(unittest.TestCase):
         init()
         left, right, received = (rank - 1) % size, (rank + 1) % size, torch.zeros(2)
         if TORCH >= (2, 0):
-            for work in dist.batch_isend_irecv([dist.P2POp(dist.isend, torch.full((2,), rank + 1.0), right),
-                                                dist.P2POp(dist.irecv, received, left)]):
+            for work in dist.batch_isend_irecv(
+                [
+                    dist.P2POp(dist.isend, torch.full((2,), rank + 1.0), right),
+                    dist.P2POp(dist.irecv, received, left),
+                ]
+            ):
                 work.wait()
             expect.assertEqual(received.tolist(), [left + 1] * 2)
         if rank:
             dist.send(torch.full((2,), 10.0 * rank), 0, tag=7)
         else:
-            expect.assertEqual({dist.recv(received, tag=7): received[0].item() for _ in range(2)}, {1: 10, 2: 20})
+            expect.assertEqual(
+                {dist.recv(received, tag=7): received[0].item() for _ in range(2)}, {1: 10, 2: 20}
+            )
         dist.barrier()
 
     @on_workers(3)
@@ -95,14 +110,21 @@ class Backend(unittest.TestCase):
         own = torch.tensor([rank + 1.0, -1.0], requires_grad=True)
         ((rank + 1) * torch.stack(differentiable.all_gather(own)).square()).sum().backward()
         expect.assertEqual(own.grad.tolist(), [12 * (rank + 1), -12])
-        dist.all_to_all(parts := list(torch.zeros(3, 2)), [torch.full((2,), 10.0 * rank + to) for to in range(size)])
-        expect.assertEqual(torch.stack(parts).tolist(), [[10 * source + rank] * 2 for source in range(size)])
+        dist.all_to_all(
+            parts := list(torch.zeros(3, 2)),
+            [torch.full((2,), 10.0 * rank + to) for to in range(size)],
+        )
+        expect.assertEqual(
+            torch.stack(parts).tolist(), [[10 * source + rank] * 2 for source in range(size)]
+        )
 
     @on_workers(2)
     def test_barrier_waits_for_earlier_calls(rank, size):
         init()
-        for start in (lambda data: dist.reduce(data, 0, async_op=True),  # gloo
-                      lambda data: dist.all_reduce(data.t(), async_op=True)):  # staged
+        for start in (
+            lambda data: dist.reduce(data, 0, async_op=True),  # gloo
+            lambda data: dist.all_reduce(data.t(), async_op=True),
+        ):  # staged
             work = start(data := torch.ones(3000, 3000))
             dist.barrier()
             assert rank or (data[-1, -1].item(), data[0, 0].item()) == (2, 2)
@@ -115,7 +137,9 @@ class Backend(unittest.TestCase):
         dist.all_reduce(Wrapper((data := torch.arange(4.0))[1:]))
         expect.assertEqual(data.tolist(), [0, 2, 4, 6])
         if TORCH >= (2, 6):
-            dist.all_reduce(part := functional.all_reduce(torch.ones(4), "sum", dist.group.WORLD)[1:])
+            dist.all_reduce(
+                part := functional.all_reduce(torch.ones(4), "sum", dist.group.WORLD)[1:]
+            )
             expect.assertEqual((part + 0).tolist(), [4] * 3)
         expect.assertEqual(routes(), {"chorale"})
 
@@ -130,9 +154,12 @@ class Backend(unittest.TestCase):
                 dist.all_reduce(data := torch.tensor([rank + 1.0]), async_op=True)
                 started.set()
                 expect.assertEqual(functional.wait_tensor(data).item(), 3)
-                if not (2, 14) <= TORCH < (2, 16):  # The wrapper of those versions stays registered.
+                if (
+                    not (2, 14) <= TORCH < (2, 16)
+                ):  # The wrapper of those versions stays registered.
                     dist.all_reduce(data, async_op=True).wait()
                 expect.assertEqual(torch._C._distributed_c10d._get_work_registry_size(), 0)
+
         Job(2, work)
 
     @since(2, 6)
@@ -150,10 +177,13 @@ class Backend(unittest.TestCase):
             doubled = (data * 2).t()
             dist.all_reduce(doubled, async_op=True).wait()  # This line breaks the graph.
             return doubled + 1
+
         expect.assertEqual(step(torch.ones(2, 3)).tolist(), [[5, 5]] * 3)
         expect.assertEqual(len(graphs), 2, graphs)  # The backend's own code is not compiled.
         if TORCH >= (2, 14):
-            whole = torch.compile(lambda data: dist.all_reduce(data) or data + 1, backend="aot_eager", fullgraph=True)
+            whole = torch.compile(
+                lambda data: dist.all_reduce(data) or data + 1, backend="aot_eager", fullgraph=True
+            )
             expect.assertEqual(whole(torch.ones(1)).item(), 3)
         expect.assertEqual(routes(), {"chorale"})
 
@@ -165,7 +195,9 @@ class Backend(unittest.TestCase):
         fully_shard(model, mesh=init_device_mesh("cpu", (size,)))
         weight = torch.arange(8.0).view(4, 2)
         options = state_dict.StateDictOptions(full_state_dict=True, broadcast_from_rank0=True)
-        state_dict.set_model_state_dict(model, {} if rank else {"weight": weight.clone()}, options=options)
+        state_dict.set_model_state_dict(
+            model, {} if rank else {"weight": weight.clone()}, options=options
+        )
         expect.assertEqual(model.weight.to_local().tolist(), weight.chunk(size)[rank].tolist())
         checkpoint.async_save(model.state_dict(), checkpoint_id=folder).result()
         checkpoint.load(loaded := {"weight": torch.zeros(4, 2)}, checkpoint_id=folder)
@@ -181,8 +213,14 @@ class Backend(unittest.TestCase):
             dist.all_reduce(torch.ones(5), async_op=True).wait()
             dist.broadcast(torch.ones(7), 0)
         events = [event for event in profile.function_events if event.name.startswith("chorale:")]
-        expect.assertEqual([(event.name, event.input_shapes) for event in events],
-                           [("chorale:all_reduce", [[3]]), ("chorale:all_reduce", [[5]]), ("chorale:broadcast", [[7]])])
+        expect.assertEqual(
+            [(event.name, event.input_shapes) for event in events],
+            [
+                ("chorale:all_reduce", [[3]]),
+                ("chorale:all_reduce", [[5]]),
+                ("chorale:broadcast", [[7]]),
+            ],
+        )
 
     @since(2, 14)
     @on_workers(2)
@@ -211,13 +249,19 @@ class Backend(unittest.TestCase):
     def test_groups_and_works_have_our_types(rank, size):
         init(pg_options=Options("ring"))
         world, gloo = dist.group.WORLD, dist.new_group(backend="gloo")
-        assert isinstance(world, chorale.torch.ProcessGroup) and isinstance(world.group, chorale.Group)
+        assert isinstance(world, chorale.torch.ProcessGroup) and isinstance(
+            world.group, chorale.Group
+        )
         expect.assertEqual((world.options.allreduce, world.getBackendName()), ("ring", "chorale"))
         assert not isinstance(gloo, chorale.torch.ProcessGroup) and not hasattr(gloo, "group")
-        ours, other = (dist.all_reduce(torch.ones(1), group=group, async_op=True) for group in (world, gloo))
+        ours, other = (
+            dist.all_reduce(torch.ones(1), group=group, async_op=True) for group in (world, gloo)
+        )
         assert isinstance(ours, chorale.torch.Work) and not isinstance(other, chorale.torch.Work)
         assert other.wait() and other.is_completed() and other.result()[0].item() == 2
-        assert ours.wait() and ours.is_completed() and ours.is_success() and ours.exception() is None
+        assert (
+            ours.wait() and ours.is_completed() and ours.is_success() and ours.exception() is None
+        )
         store = dist.FileStore(os.environ["FOLDER"] + "/own", -1)
         own = chorale.torch.ProcessGroup(store, rank, size, timedelta(seconds=DEADLINE))
         expect.assertEqual(own.allreduce([torch.ones(1)]).result()[0].item(), 2)
@@ -238,16 +282,23 @@ class Backend(unittest.TestCase):
             for group in changed, restored, gloo:
                 set_timeout(MOMENT, group)
             set_timeout(timedelta(seconds=DEADLINE), restored)
-            late = dist.all_reduce(torch.ones(1), group=restored, async_op=True) if rank == 0 else None
+            late = (
+                dist.all_reduce(torch.ones(1), group=restored, async_op=True) if rank == 0 else None
+            )
             if rank == 0:
                 expect.assertRaisesRegex(chorale.Timeout, "torch's timeout", total, rank, changed)
-                expect.assertRaises(chorale.Timeout, lambda: single.allreduce([torch.ones(1)], options).wait())
+                expect.assertRaises(
+                    chorale.Timeout, lambda: single.allreduce([torch.ones(1)], options).wait()
+                )
                 if TORCH >= (2, 6):
-                    expect.assertRaisesRegex(RuntimeError, "Timed out", dist.reduce, torch.ones(1), 0, group=gloo)
+                    expect.assertRaisesRegex(
+                        RuntimeError, "Timed out", dist.reduce, torch.ones(1), 0, group=gloo
+                    )
             done.wait(DEADLINE)
             late = late or dist.all_reduce(torch.ones(1), group=restored, async_op=True)
             expect.assertEqual(late.result()[0].item(), 2)
             expect.assertRaisesRegex(chorale.Error, "negative", restored.group.set_deadline, -1)
+
         Job(2, work)
 
     @since(2, 6)
@@ -267,10 +318,14 @@ class Backend(unittest.TestCase):
         with one_gpu():  # torch 2.14 splits only such groups.
             part = dist.split_group(split_ranks=[[0, 2], [1]])
             if rank == 0 and TORCH < (2, 16):
-                expect.assertRaisesRegex(chorale.Error, "without a part", dist.split_group, split_ranks=[[1, 2]])
+                expect.assertRaisesRegex(
+                    chorale.Error, "without a part", dist.split_group, split_ranks=[[1, 2]]
+                )
             else:
                 pair = dist.split_group(split_ranks=[[1, 2]])
-        expect.assertEqual((total(rank, part), part.options.allreduce), (2 if rank == 1 else 4, "ring"))
+        expect.assertEqual(
+            (total(rank, part), part.options.allreduce), (2 if rank == 1 else 4, "ring")
+        )
         assert rank == 0 or total(rank, pair) == 5
         expect.assertEqual(routes(), {"chorale"})
 
@@ -280,10 +335,18 @@ class Backend(unittest.TestCase):
             init("cpu:chorale,cuda:gloo")  # nccl needs a GPU.
             expect.assertEqual((total(rank), counts["allreduce", "chorale"]), (3, 1))
             if TORCH >= (2, 14):
-                expect.assertEqual([dist.group.WORLD._get_backend(torch.device(name)).name() for name in ("cpu", "cuda")],
-                                   ["chorale", "gloo"])
-                expect.assertEqual(total(rank, dist.new_group(pg_options=dist.ProcessGroupGloo._Options())), 3)
+                expect.assertEqual(
+                    [
+                        dist.group.WORLD._get_backend(torch.device(name)).name()
+                        for name in ("cpu", "cuda")
+                    ],
+                    ["chorale", "gloo"],
+                )
+                expect.assertEqual(
+                    total(rank, dist.new_group(pg_options=dist.ProcessGroupGloo._Options())), 3
+                )
             dist.destroy_process_group()
+
         self.assertEqual("cannot mix" in Job(2, work).output, TORCH < (2, 14))
 
     @since(2, 14)
@@ -302,9 +365,14 @@ class Backend(unittest.TestCase):
     @on_workers(1)
     def test_docstrings(rank, size):
         init()
-        runner, names = doctest.DocTestRunner(verbose=False), {"chorale": chorale, "torch": torch, "dist": dist}
+        runner, names = (
+            doctest.DocTestRunner(verbose=False),
+            {"chorale": chorale, "torch": torch, "dist": dist},
+        )
         for module in "_calls", "_process_group", "_work":
-            for example in doctest.DocTestFinder().find(importlib.import_module(f"chorale.{module}"), globs=names):
+            for example in doctest.DocTestFinder().find(
+                importlib.import_module(f"chorale.{module}"), globs=names
+            ):
                 runner.run(example)
         assert runner.tries >= 5 and runner.failures == 0
 

@@ -1,4 +1,5 @@
 """Where a method runs: on the model's own tensors, with libchorale or torch's backend as the carrier."""
+
 import copy
 import ctypes
 import datetime
@@ -24,16 +25,28 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_flatten
 
 import chorale
-from chorale._training import _ddp, _job
 from chorale._bindings import _turns
+from chorale._training import _ddp, _job
 from chorale.torch import Method
 
 SIZES, STEPS, RATE = [6, 1, 11, 5], 7, 0.125
-SETTINGS = {"local": ":period=3,momentum=mean", "slowmo": ":period=3", "diloco": ":period=3", "noloco": ":period=3",
-            "sgp": ":graph=one-way-ring"}
+SETTINGS = {
+    "local": ":period=3,momentum=mean",
+    "slowmo": ":period=3",
+    "diloco": ":period=3",
+    "noloco": ":period=3",
+    "sgp": ":graph=one-way-ring",
+}
 CATALOGUE = [name + SETTINGS.get(name, "") for name in _turns.names("method")]
-VARIANTS = ["diloco:period=4,fragments=2,late=3,keep=0.5", "diloco:period=2,fragments=2,stripes=2", "local:period=2,late=2",
-            "sgp:order=overlapped", "gossip:warmup=2,order=overlapped,final=mean", "choco:order=overlapped", "relay-sum-trees"]
+VARIANTS = [
+    "diloco:period=4,fragments=2,late=3,keep=0.5",
+    "diloco:period=2,fragments=2,stripes=2",
+    "local:period=2,late=2",
+    "sgp:order=overlapped",
+    "gossip:warmup=2,order=overlapped,final=mean",
+    "choco:order=overlapped",
+    "relay-sum-trees",
+]
 NAMED = ["diloco:period=3,inner=ring", "local:period=2,inner=all-pairs"]
 
 
@@ -47,10 +60,16 @@ def start():
 
 def by_turns(spec, wire):
     """The library keeps the vectors. With powers of two as factors, this SGD has the bits of torch's."""
+
     def view(address):
-        return torch.frombuffer((ctypes.c_float * sum(SIZES)).from_address(address), dtype=torch.float32)
+        return torch.frombuffer(
+            (ctypes.c_float * sum(SIZES)).from_address(address), dtype=torch.float32
+        )
+
     group, first, own, models = _job.group(), start(), torch.zeros(sum(SIZES)), []
-    with _turns.Loop(group, SIZES, method=spec, wire=wire, start=first.data_ptr(), steps=STEPS) as turns:
+    with _turns.Loop(
+        group, SIZES, method=spec, wire=wire, start=first.data_ptr(), steps=STEPS
+    ) as turns:
         while (turn := turns.next(RATE)).kind != _turns.OVER:
             if turn.kind == _turns.PASS:
                 view(turn.gradient).copy_(gradient(view(turn.parameters), group.rank, turn.step))
@@ -65,9 +84,13 @@ def by_turns(spec, wire):
 
 def by_acts(spec, *carriers):
     """With a second carrier, a new Method resumes after 4 steps."""
+
     def build(carrier):
         model = nn.ParameterList(nn.Parameter(part.clone()) for part in start().split(SIZES))
-        return model, Method(model, torch.optim.SGD(model.parameters(), RATE, momentum=0.5), spec, carrier=carrier)
+        return model, Method(
+            model, torch.optim.SGD(model.parameters(), RATE, momentum=0.5), spec, carrier=carrier
+        )
+
     (model, optimizer), models = build(carriers[0]), []
     for step in range(STEPS):
         if step == 4 and carriers[1:]:
@@ -75,7 +98,9 @@ def by_acts(spec, *carriers):
             optimizer.finish()
             model, optimizer = build(carriers[1])
             optimizer.load_state_dict(state)
-        for p, part in zip(model, gradient(torch.cat(list(model)).detach(), optimizer.rank, step).split(SIZES)):
+        for p, part in zip(
+            model, gradient(torch.cat(list(model)).detach(), optimizer.rank, step).split(SIZES)
+        ):
             p.grad = part
         optimizer.step()
         models.append(torch.cat(list(model)).tolist())
@@ -91,7 +116,9 @@ def compare(rank, size, cases, node_workers=0):
         os.environ["CHORALE_WIRE"] = wire
         right, case = by_turns(spec, wire), f"{spec} {wire}"
         expect.assertEqual(by_acts(spec, "chorale"), right, case)
-        with mock.patch.object(_turns.Loop, "exchange", autospec=True, side_effect=_turns.Loop.exchange) as by_library:
+        with mock.patch.object(
+            _turns.Loop, "exchange", autospec=True, side_effect=_turns.Loop.exchange
+        ) as by_library:
             found = by_acts(spec, "torch")
         lossy = wire not in ("f32", "bf16") if wire else spec.startswith(("choco", "sparta"))
         expect.assertEqual(by_library.called, lossy or spec in NAMED, case)
@@ -104,8 +131,14 @@ def compare(rank, size, cases, node_workers=0):
 
 class Bits(unittest.TestCase):
     def test_both_carriers_agree_with_the_librarys_turns(self):
-        cases = [(spec, "") for spec in CATALOGUE + VARIANTS + NAMED] + [("choco", "f32"), ("sparta", "f32")]
-        cases += [(spec, "bf16") for spec in ("synchronous", VARIANTS[0], "gossip:graph=ring", VARIANTS[4], "choco")]
+        cases = [(spec, "") for spec in CATALOGUE + VARIANTS + NAMED] + [
+            ("choco", "f32"),
+            ("sparta", "f32"),
+        ]
+        cases += [
+            (spec, "bf16")
+            for spec in ("synchronous", VARIANTS[0], "gossip:graph=ring", VARIANTS[4], "choco")
+        ]
         for size in 2, 3, 5:
             Job(size, functools.partial(compare, cases=[*cases, ("diloco:period=3", "f16")]))
 
@@ -120,13 +153,26 @@ class Scripts(unittest.TestCase):
         run = launched(3, script, oracle.SPECS["diloco"], "--carrier=torch")
         assert_close(run.results, expected("diloco"), 1e-5)
         self.assertIn("carrier=torch", run.output)
-        runs = [simulated(2, script, "gossip:order=overlapped", f"--carrier={name}") for name in ("torch", "chorale")]
-        self.assertEqual(*((run.results, run.column("simulated_s"), run.column("bytes_per_worker")) for run in runs))
+        runs = [
+            simulated(2, script, "gossip:order=overlapped", f"--carrier={name}")
+            for name in ("torch", "chorale")
+        ]
+        self.assertEqual(
+            *(
+                (run.results, run.column("simulated_s"), run.column("bytes_per_worker"))
+                for run in runs
+            )
+        )
 
     @needs_fsdp2
     def test_each_shard_has_its_own_group(self):
         work = functools.partial(sharded, replicas=2)
-        self.assertEqual(*(launched(4, work, "diloco:period=3", f"--carrier={name}").results for name in ("torch", "chorale")))
+        self.assertEqual(
+            *(
+                launched(4, work, "diloco:period=3", f"--carrier={name}").results
+                for name in ("torch", "chorale")
+            )
+        )
 
     def test_methods_in_python(self):
         source = """if True:
@@ -135,18 +181,24 @@ class Scripts(unittest.TestCase):
                 worker.parameters = (worker.gather(mixed).median(0).values + worker.mean(mixed) + mixed) / 3"""
 
         def without_library(rank, size):
-            with mock.patch.object(chorale.Group, "mix", None), mock.patch.object(_job, "allreduce", None):
+            with mock.patch.object(chorale.Group, "mix", None), mock.patch.object(
+                _job, "allreduce", None
+            ):
                 return script(rank, size)
+
         with tempfile.NamedTemporaryFile("w", suffix=".py") as file:
             print(source, file=file, flush=True)
             for spec, wire in (file.name, "f32"), (f"{EXAMPLES}/my_diloco.py:period=3", "bf16"):
-                assert_close(launched(3, without_library, spec, f"--wire={wire}", "--carrier=torch").results,
-                             launched(3, script, spec, f"--wire={wire}").results)
+                assert_close(
+                    launched(3, without_library, spec, f"--wire={wire}", "--carrier=torch").results,
+                    launched(3, script, spec, f"--wire={wire}").results,
+                )
 
     def test_plain_synchronous_training_is_left_to_ddp(self):
         def work(rank, size):
             with mock.patch.object(_job, "allreduce", side_effect=_job.allreduce) as by_library:
                 return loop(rank, size), by_library.called
+
         for spec, named in ("synchronous", False), ("ring", True):
             self.assertEqual(launched(2, work, spec, "--carrier=torch").results, [(-6, named)] * 2)
 
@@ -167,10 +219,13 @@ class Checks(unittest.TestCase):
             optimizer = Method(model, SGD(model.parameters()), "diloco:period=3")
             try:
                 for step in range(3):
-                    model(torch.tensor([float("nan") if (rank, step) == (1, 1) else 1.0])).backward()
+                    model(
+                        torch.tensor([float("nan") if (rank, step) == (1, 1) else 1.0])
+                    ).backward()
                     optimizer.step()
             except chorale.Error as error:
                 return str(error), bool(model.weight.isfinite())
+
         for rank, (text, finite) in enumerate(Job(3, work).results):
             self.assertIn('step 2: vector "delta" of rank 1 is not finite', text)
             self.assertTrue(finite, rank)
@@ -178,19 +233,28 @@ class Checks(unittest.TestCase):
     @on_workers(2)
     def test_narrow_types_other_strides_and_shared_memory_give_the_plain_result(rank, size):
         """The weights stay small multiples of 1/4, which every type holds."""
+
         def run(spec, carrier, change):
             first = torch.arange(24.0).remainder(5).view(2, 3, 2, 2)
             model = nn.ParameterList(map(nn.Parameter, change(first, first.clone())))
             optimizer = Method(model, torch.optim.SGD(model.parameters(), 1), spec, carrier=carrier)
             for _ in range(3):
                 model[0].grad = torch.full_like(model[0], 1 + rank)
-                model[1].grad = torch.full_like(model[1], 1 + rank) if model[0].data_ptr() != model[1].data_ptr() else None
+                model[1].grad = (
+                    torch.full_like(model[1], 1 + rank)
+                    if model[0].data_ptr() != model[1].data_ptr()
+                    else None
+                )
                 optimizer.step()
             optimizer.finish()
             return model[0].tolist()
+
         init("gloo")
-        changes = [lambda a, b: (a.bfloat16(), b.half()), lambda a, b: (a, a),
-                   lambda a, b: (a.contiguous(memory_format=torch.channels_last), b.transpose(0, 1))]
+        changes = [
+            lambda a, b: (a.bfloat16(), b.half()),
+            lambda a, b: (a, a),
+            lambda a, b: (a.contiguous(memory_format=torch.channels_last), b.transpose(0, 1)),
+        ]
         for spec in "diloco:period=2,rate=1,momentum=0.5", "gossip:order=overlapped":
             for carrier in "chorale", "torch":
                 right = run(spec, carrier, lambda a, b: (a, b))
@@ -209,8 +273,14 @@ class Checks(unittest.TestCase):
     def test_changed_weights_count_and_diloco_warns_once(self):
         def add(model):
             model.module.weight.data.add_(10)
-        for carrier in "--carrier=torch", "--carrier=chorale":  # The updates are -1 and -2, and then 10 is added.
-            run = launched(2, functools.partial(loop, after=add, steps=3), "gossip:order=overlapped", carrier)
+
+        for carrier in (
+            "--carrier=torch",
+            "--carrier=chorale",
+        ):  # The updates are -1 and -2, and then 10 is added.
+            run = launched(
+                2, functools.partial(loop, after=add, steps=3), "gossip:order=overlapped", carrier
+            )
             self.assertEqual(run.results, [26, 25])
         run = launched(2, functools.partial(loop, after=add), "diloco:period=2,rate=1,momentum=0")
         self.assertEqual((run.results, run.output.count("changes its weights")), ([34, 34], 1))
@@ -218,9 +288,14 @@ class Checks(unittest.TestCase):
     @on_workers(3)
     def test_the_engine_knows_its_steps_and_its_shared_model(rank, size):
         """Each step has a letter: U if it begins with the plain update, and a capital if the workers then agree."""
-        for spec, letters, shares in [("diloco:period=2", "uUuU", True), ("local:period=2,warmup=1", "XuUu", False),
-                                      ("gossip:graph=complete", "UUUU", False), ("gossip:order=overlapped", "xxxx", False),
-                                      ("sgp", "xxxx", False), ("diloco:period=2,inner=none", "uuuu", False)]:
+        for spec, letters, shares in [
+            ("diloco:period=2", "uUuU", True),
+            ("local:period=2,warmup=1", "XuUu", False),
+            ("gossip:graph=complete", "UUUU", False),
+            ("gossip:order=overlapped", "xxxx", False),
+            ("sgp", "xxxx", False),
+            ("diloco:period=2,inner=none", "uuuu", False),
+        ]:
             model, found = scalar(), ""
             optimizer = Method(model, SGD(model.parameters()), spec)
             engine = optimizer._training.open()
@@ -229,7 +304,9 @@ class Checks(unittest.TestCase):
                 letter = "u" if engine.updates_first(step) else "x"
                 optimizer.step()
                 found += letter.upper() if engine.agrees else letter
-            expect.assertEqual((found, engine.shared()), (letters, [model.weight] if shares else None), spec)
+            expect.assertEqual(
+                (found, engine.shared()), (letters, [model.weight] if shares else None), spec
+            )
             optimizer.finish()
 
 
@@ -248,23 +325,37 @@ class Watch(TorchDispatchMode):
             self.finite = function is torch.ops.aten.aminmax.default
         result = function(*arguments, **(named or {}))
         self.exchanges += str(function).startswith("c10d")
-        self.devices |= {each.device.type for each in tree_flatten((arguments, named, result))[0] if torch.is_tensor(each)}
+        self.devices |= {
+            each.device.type
+            for each in tree_flatten((arguments, named, result))[0]
+            if torch.is_tensor(each)
+        }
         return result
 
 
 class Placement(unittest.TestCase):
-    @unittest.skipUnless(importlib.util.find_spec("torch.distributed.tensor"), "this torch has no fake backend")
+    @unittest.skipUnless(
+        importlib.util.find_spec("torch.distributed.tensor"), "this torch has no fake backend"
+    )
     def test_a_billion_parameters_stay_on_their_device(self):
         from torch._subclasses.fake_tensor import FakeTensorMode
         from torch.testing._internal.distributed import fake_pg  # noqa: F401 (It registers the backend.)
 
         def work(rank, size):
-            dist.init_process_group("fake", store=dist.FileStore(f"{os.environ['FOLDER']}/store", size), rank=rank,
-                                    world_size=size)
-            with FakeTensorMode(allow_non_fake_inputs=True), mock.patch("torch.cuda.get_device_capability", lambda _: (8, 0)):
+            dist.init_process_group(
+                "fake",
+                store=dist.FileStore(f"{os.environ['FOLDER']}/store", size),
+                rank=rank,
+                world_size=size,
+            )
+            with FakeTensorMode(allow_non_fake_inputs=True), mock.patch(
+                "torch.cuda.get_device_capability", lambda _: (8, 0)
+            ):
                 model = nn.ParameterList(torch.empty(10**8, device="cuda") for _ in range(10))
                 # DDP itself needs a driver, so this stands in for its take-over.
-                _ddp.models[model] = _ddp.Claim(_job.settings.method, model, {id(p): p for p in model}, (0, 1), False)
+                _ddp.models[model] = _ddp.Claim(
+                    _job.settings.method, model, {id(p): p for p in model}, (0, 1), False
+                )
                 model._join_config = mock.Mock(enable=False)
                 optimizer, steps = SGD(model.parameters()), []
                 for _ in range(5):
@@ -276,16 +367,28 @@ class Placement(unittest.TestCase):
             for training in list(chorale._training._training.unfinished):
                 training.leave()
             return steps
-        for spec, exchanges in ("diloco:period=3", [3]), ("gossip", [1, 2, 3, 4, 5]), (f"{EXAMPLES}/my_diloco.py:period=3", [3]):
-            for step, (devices, exchanged, read) in enumerate(launched(2, work, spec).results[1], 1):
-                self.assertEqual((devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step))
+
+        for spec, exchanges in (
+            ("diloco:period=3", [3]),
+            ("gossip", [1, 2, 3, 4, 5]),
+            (f"{EXAMPLES}/my_diloco.py:period=3", [3]),
+        ):
+            for step, (devices, exchanged, read) in enumerate(
+                launched(2, work, spec).results[1], 1
+            ):
+                self.assertEqual(
+                    (devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step)
+                )
                 self.assertTrue(step in exchanges or not read, (spec, step))
 
     def test_diloco_holds_two_vectors_and_keeps_a_third_to_extend_its_run(self):
         def work(rank, size):
             disable_huge_pages()
             model = nn.ParameterList(nn.Parameter(torch.ones(2**18)) for _ in range(32))  # 32 MiB
-            optimizer, gradient = Method(model, torch.optim.SGD(model.parameters(), 1)), torch.rand(2**18)
+            optimizer, gradient = (
+                Method(model, torch.optim.SGD(model.parameters(), 1)),
+                torch.rand(2**18),
+            )
             Path("/proc/self/clear_refs").write_text("5")  # This resets the peak.
             before = memory("VmRSS")
             for _ in range(5):
@@ -297,9 +400,15 @@ class Placement(unittest.TestCase):
             return held, peak, memory("VmRSS") - before
 
         def memory(field):  # It counts shared memory too.
-            return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 2**15
+            return (
+                int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0])
+                / 2**15
+            )
+
         held, peak, finished = Job(2, work, CHORALE_METHOD="diloco:period=2").results[1]
-        self.assertTrue(2 <= held < 3 and peak < 3 and finished < held + 1.2, (held, peak, finished))
+        self.assertTrue(
+            2 <= held < 3 and peak < 3 and finished < held + 1.2, (held, peak, finished)
+        )
 
     @on_workers(2)
     def test_a_state_holds_only_the_vectors_that_a_resume_needs(rank, size):
@@ -311,7 +420,9 @@ class Placement(unittest.TestCase):
             optimizer.step()
             state, file = optimizer.state_dict(), io.BytesIO()
             torch.save(state, file)
-            expect.assertTrue(vectors is None or vectors < file.tell() / 40000 < vectors + 0.2, file.tell())
+            expect.assertTrue(
+                vectors is None or vectors < file.tell() / 40000 < vectors + 0.2, file.tell()
+            )
         state["param_groups"][0][f"chorale {rank}"][0]["live"][_turns.OWN][7] += 1
         with expect.assertRaisesRegex(chorale.Error, "damaged"):
             optimizer.load_state_dict(state)
@@ -336,6 +447,7 @@ class Placement(unittest.TestCase):
                     optimizer.step()
                 copied.append(copies.elements / 300**2)
             return copied
+
         for spec in "diloco:period=8", "local:period=8":
             *inner, outer = launched(2, work, spec).results[0][1:]
             self.assertTrue(max(inner) < 0.02 and outer >= 1, (spec, inner, outer))

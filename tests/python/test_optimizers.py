@@ -1,4 +1,5 @@
 """Optimizers that make passes, keep weights or communicate. One start of the workers runs many trainings."""
+
 import contextlib
 import functools
 import io
@@ -20,12 +21,20 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
 
-IN_TORCH = {name: functools.partial(rule, lr=0.02) for name, rule in vars(torch.optim).items()
-            if isinstance(rule, type) and name not in ("Optimizer", "SparseAdam")}
+IN_TORCH = {
+    name: functools.partial(rule, lr=0.02)
+    for name, rule in vars(torch.optim).items()
+    if isinstance(rule, type) and name not in ("Optimizer", "SparseAdam")
+}
 IN_TORCH["LBFGS"] = functools.partial(torch.optim.LBFGS, lr=0.1, max_iter=3)
-OTHERS = {name: rule for name, rule in vars(optimizers).items()
-          if isinstance(rule, type) and rule.__module__ == "optimizers" and name != "Base"}
-OTHERS["ZeRO"] = lambda parameters: ZeroRedundancyOptimizer(list(parameters), torch.optim.SGD, lr=0.05)
+OTHERS = {
+    name: rule
+    for name, rule in vars(optimizers).items()
+    if isinstance(rule, type) and rule.__module__ == "optimizers" and name != "Base"
+}
+OTHERS["ZeRO"] = lambda parameters: ZeroRedundancyOptimizer(
+    list(parameters), torch.optim.SGD, lr=0.05
+)
 RULES = {**IN_TORCH, **OTHERS}
 
 
@@ -45,6 +54,7 @@ def make_step(model, optimizer, loss, by_closure=False):
         value = loss(model)
         value.backward()
         return value
+
     if isinstance(optimizer, torch.optim.LBFGS) or by_closure:
         return optimizer.step(closure)
     closure()
@@ -77,13 +87,26 @@ def each(rank, size, names):
 class Optimizers(unittest.TestCase):
     def test_with_equal_data_local_sgd_gives_the_weights_of_ddp(self):
         """On two workers, a mean of equal values is exact."""
+
         def work(rank, size):
             dist.init_process_group("gloo")
             draw = random.Random(seed)
-            return {name: heard(train, name, draw.random(), draw.randrange(99), name in IN_TORCH and draw.random() < 0.5)
-                    for name in RULES}
+            return {
+                name: heard(
+                    train,
+                    name,
+                    draw.random(),
+                    draw.randrange(99),
+                    name in IN_TORCH and draw.random() < 0.5,
+                )
+                for name in RULES
+            }
+
         for seed in 1, 2:
-            right, found = Job(2, work).results[0], launched(2, work, f"local:period={seed + 1}").results[0]
+            right, found = (
+                Job(2, work).results[0],
+                launched(2, work, f"local:period={seed + 1}").results[0],
+            )
             for name, (weights, warnings) in found.items():
                 with self.subTest(name, seed=seed):
                     self.assertEqual(weights, right[name][0])
@@ -92,29 +115,57 @@ class Optimizers(unittest.TestCase):
     def test_closures_and_master_weights_agree_with_an_independent_implementation(self):
         def expected(name, method):
             """The oracle's single step is the optimizer's whole step, and masters are plain momentum in float32."""
+
             class Driver(optimizers.Base):
                 def step(self):
-                    make_step(current[0], self.__dict__.setdefault("inner", RULES[name](self.tensors)), current[1])
+                    make_step(
+                        current[0],
+                        self.__dict__.setdefault("inner", RULES[name](self.tensors)),
+                        current[1],
+                    )
 
             def loss(model, step, rank):
                 current[:] = model, lambda model: loss_of(model, step, rank)
                 return loss_of(model, step, rank)
+
             current = []
-            return oracle.train(method, matrices(), functools.partial(SGD, momentum=0.5) if "Master" in name else Driver,
-                                [[functools.partial(loss, step=step, rank=rank) for step in range(STEPS)] for rank in range(3)])
+            return oracle.train(
+                method,
+                matrices(),
+                functools.partial(SGD, momentum=0.5) if "Master" in name else Driver,
+                [
+                    [functools.partial(loss, step=step, rank=rank) for step in range(STEPS)]
+                    for rank in range(3)
+                ],
+            )
+
         names = "Sam", "TwoCallSam", "LBFGS", "Master", "MasterWrapper", "Lion"
         for method in "gossip", "diloco":
-            results = launched(3, functools.partial(each, names=names), oracle.SPECS[method]).results
+            results = launched(
+                3, functools.partial(each, names=names), oracle.SPECS[method]
+            ).results
             for name in names:
                 with self.subTest(name, method=method):
                     self.assertEqual(results[0][name][1], [])
-                    assert_close([found[name][0] for found in results], expected(name, method), 1e-4 if name == "LBFGS" else 1e-5)
+                    assert_close(
+                        [found[name][0] for found in results],
+                        expected(name, method),
+                        1e-4 if name == "LBFGS" else 1e-5,
+                    )
 
     def test_a_method_that_needs_the_gradient_first_refuses_only_other_weights(self):
         def work(rank, size):
             dist.init_process_group("gloo")
-            return [heard(train, name, rank, by_closure=closure)[0]
-                    for name, closure in [("Adam", False), ("Adam", True), ("Sam", False), ("LBFGS", False)]]
+            return [
+                heard(train, name, rank, by_closure=closure)[0]
+                for name, closure in [
+                    ("Adam", False),
+                    ("Adam", True),
+                    ("Sam", False),
+                    ("LBFGS", False),
+                ]
+            ]
+
         plain, by_closure, *refused = launched(3, work, "gradient-tracking").results[1]
         self.assertEqual(plain, by_closure)
         for message in refused:
@@ -124,34 +175,64 @@ class Optimizers(unittest.TestCase):
         def work(rank, size, by_closure):
             dist.init_process_group("gloo")
             return train("SGD", rank, by_closure=by_closure)
+
         for method in "synchronous", "gossip":
-            plain, found = (simulated(3, functools.partial(work, by_closure=flag), method) for flag in (False, True))
-            self.assertEqual((found.results, found.rows), (plain.results, [{**row, "script": own["script"]}
-                                                                           for row, own in zip(plain.rows, found.rows)]))
+            plain, found = (
+                simulated(3, functools.partial(work, by_closure=flag), method)
+                for flag in (False, True)
+            )
+            self.assertEqual(
+                (found.results, found.rows),
+                (
+                    plain.results,
+                    [{**row, "script": own["script"]} for row, own in zip(plain.rows, found.rows)],
+                ),
+            )
 
     def test_the_loss_of_a_line_search_is_that_of_its_first_point(self):
         run = simulated(2, functools.partial(each, names=["LBFGS"]), "gossip")
-        assert_close([run.column("training_loss")[1]], [sum(loss_of(matrices(), 0, rank).item() for rank in range(2)) / 2])
+        assert_close(
+            [run.column("training_loss")[1]],
+            [sum(loss_of(matrices(), 0, rank).item() for rank in range(2)) / 2],
+        )
 
     def test_method_clips_the_gradient_of_a_closure(self):
         def work(rank, size):
             model = scalar()
-            optimizer = chorale.torch.Method(model, torch.optim.SGD(model.parameters(), 1), "local", clip=2.5)
-            loss = make_step(model, optimizer, lambda model: model(torch.tensor([1.0 + rank])) + 7, by_closure=True)
+            optimizer = chorale.torch.Method(
+                model, torch.optim.SGD(model.parameters(), 1), "local", clip=2.5
+            )
+            loss = make_step(
+                model,
+                optimizer,
+                lambda model: model(torch.tensor([1.0 + rank])) + 7,
+                by_closure=True,
+            )
             return loss.item(), model.weight.item()
+
         job = Job(3, work)
         assert_close(job.results, [(7, -1), (7, -2), (7, -2.5)], 1e-5)
         self.assertNotIn("warning", job.output)
 
     def test_collectives_and_lagging_copies_are_named(self):
         refused = "Owners", "GatheredUpdates", "ZeRO"
-        warned = {"CommonNorm": "calls allreduce between the replicas", "DualAveraging": "weights of its own in 'start'",
-                  "ScheduleFree": "weights of its own in 'z'", "Lookahead": "weights of its own in 'slow'",
-                  "MirrorDescent": "weights of its own in 'z'", "LookaheadInState": "weights of its own in 'slow'"}
+        warned = {
+            "CommonNorm": "calls allreduce between the replicas",
+            "DualAveraging": "weights of its own in 'start'",
+            "ScheduleFree": "weights of its own in 'z'",
+            "Lookahead": "weights of its own in 'slow'",
+            "MirrorDescent": "weights of its own in 'z'",
+            "LookaheadInState": "weights of its own in 'slow'",
+        }
         work = functools.partial(each, names=[*warned, *refused])
-        for found in launched(3, work, "local:period=2").results[0], simulated(3, work, "gossip:graph=one-way-ring").results[0]:
+        for found in (
+            launched(3, work, "local:period=2").results[0],
+            simulated(3, work, "gossip:graph=one-way-ring").results[0],
+        ):
             for name in refused:
-                self.assertRegex(found[name][0], "gives all replicas the same weights.*single device")
+                self.assertRegex(
+                    found[name][0], "gives all replicas the same weights.*single device"
+                )
             for name, text in warned.items():
                 self.assertEqual([text in warning for warning in found[name][1]], [True], name)
 
@@ -161,8 +242,13 @@ class Optimizers(unittest.TestCase):
             model = DDP(scalar(torch.bfloat16))
             optimizer = optimizers.Master(model.parameters())
             for _ in range(81):
-                make_step(model, optimizer, lambda model: 5 * rank * (model(torch.ones(1).bfloat16()) - 4).square())
+                make_step(
+                    model,
+                    optimizer,
+                    lambda model: 5 * rank * (model(torch.ones(1).bfloat16()) - 4).square(),
+                )
             return model.module.weight.item()
+
         for method in "local:period=2", "gossip":
             assert_close(launched(2, work, method).results, [4, 4], 0.04)
 
@@ -173,6 +259,7 @@ class Optimizers(unittest.TestCase):
             model = network()
             make_step(model, RULES["LBFGS"](model.parameters()), lambda model: loss_of(model, 0, 0))
             return values(model)
+
         self.assertEqual(launched(2, work, "gossip").results, Job(2, work).results)
 
     def test_a_closure_may_step_another_optimizer(self):
@@ -180,18 +267,21 @@ class Optimizers(unittest.TestCase):
             def loss(model):
                 make_step(inner, second, lambda model: model(torch.tensor([1.0 + rank])))
                 return model(torch.tensor([3.0 * rank]))
+
             dist.init_process_group("gloo")
             outer, inner = DDP(scalar()), DDP(scalar())
             first, second = (torch.optim.SGD(model.parameters(), 1) for model in (outer, inner))
             for _ in range(2):
                 make_step(outer, first, loss, by_closure=True)
             return values(outer) + values(inner)
+
         assert_close(launched(3, work, "local:period=2").results, [[-6, -4]] * 3)
 
     @needs_fsdp2
     def test_the_divisor_of_fsdp2_covers_all_replicas(self):
         def work(rank, size):
             from torch.distributed.fsdp import fully_shard
+
             dist.init_process_group("gloo")
             mesh, found = dist.init_device_mesh("cpu", (2, 2), mesh_dim_names=("copy", "shard")), []
             for divisor in None, 1.0, 3.0, 8.0:
@@ -201,8 +291,13 @@ class Optimizers(unittest.TestCase):
                     model.set_gradient_divide_factor(divisor)
                 optimizer = SGD(model.parameters(), lr=0.01)
                 for step in range(4):
-                    make_step(model, optimizer, lambda model, step=step: loss_of(model, step, rank % 2))
-                found.append(torch.cat([p.full_tensor().flatten() for p in model.parameters()]).tolist())
+                    make_step(
+                        model, optimizer, lambda model, step=step: loss_of(model, step, rank % 2)
+                    )
+                found.append(
+                    torch.cat([p.full_tensor().flatten() for p in model.parameters()]).tolist()
+                )
             dist.barrier()
             return found
+
         assert_close(launched(4, work, "local:period=3").results, Job(4, work).results)

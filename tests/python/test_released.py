@@ -1,4 +1,5 @@
 """Reads the optimizer states and the CSV file that release 0.3.0 wrote with tests/released/torch_script.py."""
+
 import csv
 import os
 import runpy
@@ -53,7 +54,11 @@ class Released(unittest.TestCase):
             # The library's state begins with a checksum and a version, of 8 bytes each. Only they change.
             self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (2, 3))
             # The entry now has the vectors apart, and lacks the last one, which no later step reads.
-            live = [byte for vector in sorted(entry["live"]) for byte in struct.pack("f", *entry["live"][vector])]
+            live = [
+                byte
+                for vector in sorted(entry["live"])
+                for byte in struct.pack("f", *entry["live"][vector])
+            ]
             entry["vectors"][64:64] = live + stored["vectors"][76:80]
             del stored["vectors"][:16], entry["vectors"][:16]
             self.assertEqual({key: entry[key] for key in stored}, stored)
@@ -63,7 +68,9 @@ class Released(unittest.TestCase):
     def test_rows_of_0_3_0_combine_with_new_ones(self):
         def work(*_):
             os.chdir(folder)
-            return simulate.main(["-n3", f"--method={METHOD}", "--platform=fitted.txt", "--pass=10ms", SCRIPT.name])
+            return simulate.main(
+                ["-n3", f"--method={METHOD}", "--platform=fitted.txt", "--pass=10ms", SCRIPT.name]
+            )
 
         with tempfile.TemporaryDirectory() as folder:
             shutil.copy(SCRIPT, folder)
@@ -77,6 +84,8 @@ class Released(unittest.TestCase):
             cells = dict(zip(new[0], found))
             for name, text in zip(old[0], stored):
                 if text and name in ("simulated_s", "training_loss", "evaluation"):
-                    self.assertAlmostEqual(float(cells[name]) / (float(text) or 1), bool(float(text)), 6, name)
+                    self.assertAlmostEqual(
+                        float(cells[name]) / (float(text) or 1), bool(float(text)), 6, name
+                    )
                 else:
                     self.assertEqual(cells[name], text, name)

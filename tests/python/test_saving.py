@@ -1,4 +1,5 @@
 """What a script saves, evaluates and resumes while its workers differ, and replicas of several ranks."""
+
 import copy
 import functools
 import importlib.util
@@ -25,19 +26,29 @@ from chorale._training import _checkpoint
 
 DILOCO, GOSSIP = oracle.SPECS["diloco"], oracle.SPECS["gossip"]
 RULE = functools.partial(SGD, momentum=0.2)
-needs_dcp = unittest.skipUnless(importlib.util.find_spec("torch.distributed.checkpoint"), "this torch has no such checkpoints")
+needs_dcp = unittest.skipUnless(
+    importlib.util.find_spec("torch.distributed.checkpoint"), "this torch has no such checkpoints"
+)
 
 
 def wrap(model, replicas=None):
     if not replicas:
         return DDP(model)
     from torch.distributed.fsdp import fully_shard
+
     shape = replicas, dist.get_world_size() // replicas
-    return fully_shard(model, mesh=dist.init_device_mesh("cpu", shape, mesh_dim_names=("copy", "shard")))
+    return fully_shard(
+        model, mesh=dist.init_device_mesh("cpu", shape, mesh_dim_names=("copy", "shard"))
+    )
 
 
 def flat(tensors):
-    return torch.cat([(each.full_tensor() if hasattr(each, "full_tensor") else each).flatten() for each in tensors]).tolist()
+    return torch.cat(
+        [
+            (each.full_tensor() if hasattr(each, "full_tensor") else each).flatten()
+            for each in tensors
+        ]
+    ).tolist()
 
 
 def steps(model, optimizer, first, last):
@@ -46,6 +57,7 @@ def steps(model, optimizer, first, last):
 
 
 # ---- torch.distributed.checkpoint ----
+
 
 def token_loss(model, step):
     """Each worker has a rare token of its own, whose moments are 0 on the others."""
@@ -65,35 +77,60 @@ def through_dcp(folder, way, resumes, replicas=None):
 
     class Planner(dcp.DefaultSavePlanner):
         def create_global_plan(self, plans):
-            return default_planner.create_default_global_save_plan(self._dedup_save_plans(plans[::-1])[::-1])
+            return default_planner.create_default_global_save_plan(
+                self._dedup_save_plans(plans[::-1])[::-1]
+            )
 
     def state():
         if way == "plain":
-            return {"m": model.state_dict(), "o": state_dict.get_optimizer_state_dict(model, optimizer)}
+            return {
+                "m": model.state_dict(),
+                "o": state_dict.get_optimizer_state_dict(model, optimizer),
+            }
         return dict(zip("mo", state_dict.get_state_dict(model, optimizer, options=options)))
 
     def tensors():
-        moments = [value for key, value in sorted(saved["o"].items()) if "exp_avg" in key] if way == "flat" else [
-            own[key] for _, own in sorted(saved["o"]["state"].items()) for key in ("exp_avg", "exp_avg_sq")]
+        moments = (
+            [value for key, value in sorted(saved["o"].items()) if "exp_avg" in key]
+            if way == "flat"
+            else [
+                own[key]
+                for _, own in sorted(saved["o"]["state"].items())
+                for key in ("exp_avg", "exp_avg_sq")
+            ]
+        )
         return flat([*saved["m"].values(), *moments])
 
     model, path, losses = wrap(tokens(), replicas), f"{folder}/{way}{replicas}", []
-    optimizer, options = ADAMW(model.parameters()), state_dict.StateDictOptions(flatten_optimizer_state_dict=way == "flat")
+    optimizer, options = (
+        ADAMW(model.parameters()),
+        state_dict.StateDictOptions(flatten_optimizer_state_dict=way == "flat"),
+    )
     if resumes:
         saved = state()
         dcp.load(saved, checkpoint_id=path)
         stored = tensors()
-        model.load_state_dict(saved["m"]) if way == "plain" else state_dict.set_model_state_dict(model, saved["m"])
+        model.load_state_dict(saved["m"]) if way == "plain" else state_dict.set_model_state_dict(
+            model, saved["m"]
+        )
         state_dict.set_optimizer_state_dict(model, optimizer, saved["o"], options=options)
     for step in range(4 * resumes, 14):
-        losses.append(make_step(model, optimizer, functools.partial(token_loss, step=step), by_closure=True).item())
+        losses.append(
+            make_step(
+                model, optimizer, functools.partial(token_loss, step=step), by_closure=True
+            ).item()
+        )
         if step == 3:
             saved = state()
             stored = tensors()
             if way == "thread":
                 dcp.async_save(saved, checkpoint_id=path).result()
             else:
-                dcp.save(saved, checkpoint_id=path, planner=Planner(flatten_state_dict=True) if way == "planner" else None)
+                dcp.save(
+                    saved,
+                    checkpoint_id=path,
+                    planner=Planner(flatten_state_dict=True) if way == "planner" else None,
+                )
     return losses[-10:], stored
 
 
@@ -101,28 +138,48 @@ def through_dcp(folder, way, resumes, replicas=None):
 class Distributed(unittest.TestCase):
     def run_twice(self, size, cases, first, then=None, *options):
         """A process's first use of FSDP2 is slow, so there the same workers resume, with a new model and optimizer."""
+
         def work(rank, size, runs):
             dist.init_process_group("gloo")
-            found = [[heard(through_dcp, folder, way, resumes, replicas) for way, replicas in cases] for resumes in runs]
+            found = [
+                [heard(through_dcp, folder, way, resumes, replicas) for way, replicas in cases]
+                for resumes in runs
+            ]
             dist.barrier()
             return found
-        starts = [(first, [False, True])] if cases[-1][1] else [(first, [False]), (then or first, [True])]
+
+        starts = (
+            [(first, [False, True])]
+            if cases[-1][1]
+            else [(first, [False]), (then or first, [True])]
+        )
         with tempfile.TemporaryDirectory() as folder:
-            return [run for method, runs in starts
-                    for run in zip(*launched(size, functools.partial(work, runs=runs), method, *options).results)]
+            return [
+                run
+                for method, runs in starts
+                for run in zip(
+                    *launched(size, functools.partial(work, runs=runs), method, *options).results
+                )
+            ]
 
     def check(self, size, cases, method, *options):
         unbroken, resumed = self.run_twice(size, cases, method, None, *options)
         for k, case in enumerate(cases):
             with self.subTest(case, method=method):
-                self.assertEqual([own[k][0][0] for own in resumed], [own[k][0][0] for own in unbroken])
+                self.assertEqual(
+                    [own[k][0][0] for own in resumed], [own[k][0][0] for own in unbroken]
+                )
                 self.assertNotEqual(unbroken[0][k][0][1], unbroken[-1][k][0][1])
-                self.assertEqual(resumed[-1][k][0][1], unbroken[0][k][0][1])  # All tensors are the first replica's.
+                self.assertEqual(
+                    resumed[-1][k][0][1], unbroken[0][k][0][1]
+                )  # All tensors are the first replica's.
                 self.assertEqual(resumed[0][k][1], [])
 
     def test_a_resume_continues_the_losses_of_ddp(self):
         """The way of saving does not depend on the method, so only one method tries them all."""
-        self.check(3, [(way, None) for way in ("default", "flat", "plain", "planner", "thread")], DILOCO)
+        self.check(
+            3, [(way, None) for way in ("default", "flat", "plain", "planner", "thread")], DILOCO
+        )
         self.check(3, [("default", None)], GOSSIP)
 
     def test_a_resume_continues_the_losses_of_fsdp2(self):
@@ -135,7 +192,10 @@ class Distributed(unittest.TestCase):
     def test_a_checkpoint_without_the_methods_state_loads(self):
         """Release 0.3.0 left the state out of flattened checkpoints, as synchronous training does."""
         _, resumed = self.run_twice(2, [("flat", None), ("default", None)], "synchronous", DILOCO)
-        self.assertEqual([["has no state of diloco" in text for text in warnings] for _, warnings in resumed[0]], [[True]] * 2)
+        self.assertEqual(
+            [["has no state of diloco" in text for text in warnings] for _, warnings in resumed[0]],
+            [[True]] * 2,
+        )
 
 
 class Resumes(unittest.TestCase):
@@ -155,6 +215,7 @@ class Resumes(unittest.TestCase):
                         dist.broadcast(moments["exp_avg_sq"], 1)
                     optimizer.load_state_dict(state)
             return max(map(abs, values(model)))
+
         run = launched(3, work, GOSSIP)
         self.assertLess(max(run.results), max(map(abs, values(tokens()))) + 0.1)
         self.assertIn("first moments start at 0", run.output)
@@ -163,7 +224,9 @@ class Resumes(unittest.TestCase):
         for method in DILOCO, "diloco:period=4,fragments=2,late=1", GOSSIP:
             with tempfile.TemporaryDirectory() as folder:
                 launched(3, functools.partial(script, last=5, folder=folder), method, "--steps=5")
-                run = launched(3, functools.partial(script, first=5, folder=folder), method, "--steps=8")
+                run = launched(
+                    3, functools.partial(script, first=5, folder=folder), method, "--steps=8"
+                )
             self.assertEqual(run.results, launched(3, script, method, "--steps=8").results)
             self.assertNotIn("warning", run.output)
 
@@ -179,10 +242,12 @@ class Resumes(unittest.TestCase):
             for model, optimizer in zip(models, (unbroken, resumed)):
                 steps(model, optimizer, 4, 8)
             return values(models[0]) == values(models[1])
+
         self.assertEqual(launched(3, work, DILOCO, "--shared-model").results, [True] * 3)
 
 
 # ---- saves and evaluations ----
+
 
 def use(action, after):
     """Call action(model, average, teacher) after some of the 8 steps. Return its result, and the last weights."""
@@ -224,16 +289,22 @@ def save_a_row(model, *_):
     return flat(model.state_dict().values())
 
 
-ACTIONS = {"save a row": save_a_row, "save": lambda model, *_: flat(model.module.state_dict().values()),
-           "evaluate": evaluate, "as lightning": evaluate_as_lightning,
-           "save the average": lambda _, average, __: flat(average.state_dict().values())[1:],
-           "save a copy": lambda _, average, __: flat(average.module.state_dict().values()),
-           "evaluate the average": lambda _, average, __: evaluate(average),
-           "pickle": lambda model, *_: torch.save({"model": model.module}, io.BytesIO()),
-           "save tensors": lambda model, *_: torch.save([p.detach() for p in model.parameters()], io.BytesIO()),
-           "teacher": lambda _, __, teacher: (teacher.state_dict(), teacher.eval()) and None,
-           "freeze a layer": lambda model, *_: model.module[0].eval() and None,
-           "other weights": evaluate_other_weights}
+ACTIONS = {
+    "save a row": save_a_row,
+    "save": lambda model, *_: flat(model.module.state_dict().values()),
+    "evaluate": evaluate,
+    "as lightning": evaluate_as_lightning,
+    "save the average": lambda _, average, __: flat(average.state_dict().values())[1:],
+    "save a copy": lambda _, average, __: flat(average.module.state_dict().values()),
+    "evaluate the average": lambda _, average, __: evaluate(average),
+    "pickle": lambda model, *_: torch.save({"model": model.module}, io.BytesIO()),
+    "save tensors": lambda model, *_: torch.save(
+        [p.detach() for p in model.parameters()], io.BytesIO()
+    ),
+    "teacher": lambda _, __, teacher: (teacher.state_dict(), teacher.eval()) and None,
+    "freeze a layer": lambda model, *_: model.module[0].eval() and None,
+    "other weights": evaluate_other_weights,
+}
 
 
 def uses(rank, size, cases):
@@ -243,8 +314,16 @@ def uses(rank, size, cases):
 
 def by_oracle(groups):
     anchors = []
-    return oracle.train("diloco", network(), RULE, [[functools.partial(loss_of_ranks, step, ranks) for step in range(STEPS)]
-                                                   for ranks in groups], anchors=anchors), anchors
+    return oracle.train(
+        "diloco",
+        network(),
+        RULE,
+        [
+            [functools.partial(loss_of_ranks, step, ranks) for step in range(STEPS)]
+            for ranks in groups
+        ],
+        anchors=anchors,
+    ), anchors
 
 
 def loss_of_ranks(step, ranks, model):
@@ -253,27 +332,52 @@ def loss_of_ranks(step, ranks, model):
 
 class Outputs(unittest.TestCase):
     def test_the_first_use_of_differing_models_gets_one_warning(self):
-        cases = {("save", (4, 5)): "after step 4, the script saves", ("evaluate", (5, 7)): "after step 5, the script evaluates",
-                 ("pickle", (4,)): "saves", ("save the average", (8,)): "saves a copy or moving average",
-                 ("save tensors", (4,)): "saves", ("save a copy", (8,)): "saves a copy or moving average",
-                 ("evaluate the average", (8,)): "evaluates a copy or moving average",
-                 ("save", (3, 6, 8)): None, ("evaluate", (3, 6, 8)): None, ("teacher", (4, 8)): None,
-                 ("freeze a layer", (4,)): None}
+        cases = {
+            ("save", (4, 5)): "after step 4, the script saves",
+            ("evaluate", (5, 7)): "after step 5, the script evaluates",
+            ("pickle", (4,)): "saves",
+            ("save the average", (8,)): "saves a copy or moving average",
+            ("save tensors", (4,)): "saves",
+            ("save a copy", (8,)): "saves a copy or moving average",
+            ("evaluate the average", (8,)): "evaluates a copy or moving average",
+            ("save", (3, 6, 8)): None,
+            ("evaluate", (3, 6, 8)): None,
+            ("teacher", (4, 8)): None,
+            ("freeze a layer", (4,)): None,
+        }
         for method, options in (DILOCO, []), (oracle.SPECS["local"], ["--shared-model"]):
-            found = launched(3, functools.partial(uses, cases=cases), method, "--steps=8", *options).results[0]
+            found = launched(
+                3, functools.partial(uses, cases=cases), method, "--steps=8", *options
+            ).results[0]
             for (case, text), (_, warnings) in zip(cases.items(), found):
                 with self.subTest(case, method=method):
-                    self.assertEqual([text in warning for warning in warnings] if text else warnings, [True] * bool(text))
-                    self.assertEqual(["--shared-model" in warning for warning in warnings], [not options] * bool(text))
+                    self.assertEqual(
+                        [text in warning for warning in warnings] if text else warnings,
+                        [True] * bool(text),
+                    )
+                    self.assertEqual(
+                        ["--shared-model" in warning for warning in warnings],
+                        [not options] * bool(text),
+                    )
 
     def test_synchronous_training_gets_no_warning(self):
-        found = launched(2, functools.partial(uses, cases=[(name, (4,)) for name in ACTIONS]), "synchronous", "--shared-model")
+        found = launched(
+            2,
+            functools.partial(uses, cases=[(name, (4,)) for name in ACTIONS]),
+            "synchronous",
+            "--shared-model",
+        )
         self.assertEqual([warnings for _, warnings in found.results[0]], [[]] * len(ACTIONS))
 
     def test_the_shared_model_is_saved_and_evaluated_without_disturbing_the_training(self):
         models, anchors = by_oracle([(0,), (1,), (2,)])
-        right = {"save": anchors[6], "evaluate": anchors[6], "as lightning": anchors[6],
-                 "save the average": numpy.mean(anchors[:7], 0), "other weights": values(network())}
+        right = {
+            "save": anchors[6],
+            "evaluate": anchors[6],
+            "as lightning": anchors[6],
+            "save the average": numpy.mean(anchors[:7], 0),
+            "other weights": values(network()),
+        }
         work = functools.partial(uses, cases=[(name, (4, 7)) for name in right])
         results = launched(3, work, DILOCO, "--shared-model").results
         self.assertEqual(simulated(3, work, DILOCO, "--shared-model").results, results)
@@ -284,14 +388,19 @@ class Outputs(unittest.TestCase):
                     self.assertTrue(name == "other weights" or not warnings, warnings)
 
     def test_part_of_a_parameter_is_not_mistaken_for_the_shared_one(self):
-        (_, warnings), = launched(2, functools.partial(uses, cases=[("save a row", (4,))]), DILOCO, "--shared-model").results[0]
+        ((_, warnings),) = launched(
+            2, functools.partial(uses, cases=[("save a row", (4,))]), DILOCO, "--shared-model"
+        ).results[0]
         self.assertEqual(["the script saves" in warning for warning in warnings], [True])
 
     def test_training_on_the_shared_model_is_refused(self):
         def work(rank, size):
             dist.init_process_group("gloo")
             use(lambda model, *_: model.eval(), (4,))
-        self.assertIn("call model.train()", launched(2, work, DILOCO, "--shared-model", code=1).output)
+
+        self.assertIn(
+            "call model.train()", launched(2, work, DILOCO, "--shared-model", code=1).output
+        )
 
     @needs_fsdp2
     def test_fsdp2_evaluates_the_shared_model(self):
@@ -304,6 +413,7 @@ class Outputs(unittest.TestCase):
                 loss = loss_of(model.eval(), 0, 0).item()
             steps(model.train(), optimizer, 5, STEPS)
             return loss, flat(model.parameters())
+
         (models, anchors), shared = by_oracle([(0, 1), (2, 3)]), network()
         nn.utils.vector_to_parameters(torch.tensor(anchors[4]), shared.parameters())
         losses, found = zip(*launched(4, work, DILOCO, "--shared-model").results)
@@ -312,6 +422,7 @@ class Outputs(unittest.TestCase):
 
 
 # ---- replicas of several ranks ----
+
 
 def plain_loop(rank, size, **ddp):
     dist.init_process_group("gloo")
@@ -327,43 +438,84 @@ class Replicas(unittest.TestCase):
         self.assertEqual(found[::2], found[1::2])
         self.assertEqual(simulated(4, plain_loop, DILOCO, "--replica=2").results, found)
         with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="3"):
-            found = launched(6, functools.partial(plain_loop, find_unused_parameters=True), DILOCO, "--replica=node").results
+            found = launched(
+                6,
+                functools.partial(plain_loop, find_unused_parameters=True),
+                DILOCO,
+                "--replica=node",
+            ).results
         assert_close(found[2::3], by_oracle([(0, 1, 2), (3, 4, 5)])[0], 1e-6)
 
     def test_simulated_time_has_both_exchanges(self):
         """A ring of two sends the model's 200 bytes once. Between nodes, two such rings share a link."""
         with tempfile.NamedTemporaryFile("w") as file:
-            print("platform pairs\nnode workers=2\nreduce cost=0ns/B\nlink intra latency=0us bandwidth=100kB/s\n"
-                  "link inter latency=0us bandwidth=10kB/s", file=file, flush=True)
-            run = simulated(4, plain_loop, DILOCO, "--replica=node", "--shared-model", f"--platform={file.name}", "--ready=1")
-        seconds, sent = (numpy.diff([run.column(name)[step] for step in (3, 4, 5, 6)])
-                         for name in ("simulated_s", "bytes_per_worker"))
+            print(
+                "platform pairs\nnode workers=2\nreduce cost=0ns/B\nlink intra latency=0us bandwidth=100kB/s\n"
+                "link inter latency=0us bandwidth=10kB/s",
+                file=file,
+                flush=True,
+            )
+            run = simulated(
+                4,
+                plain_loop,
+                DILOCO,
+                "--replica=node",
+                "--shared-model",
+                f"--platform={file.name}",
+                "--ready=1",
+            )
+        seconds, sent = (
+            numpy.diff([run.column(name)[step] for step in (3, 4, 5, 6)])
+            for name in ("simulated_s", "bytes_per_worker")
+        )
         assert_close(sent, [200, 200, 400], 8)
         self.assertIn("sends 2 times the bytes", run.output)
-        self.assertRegex(run.rows[0]["script"], "^'--replica=node --shared-model /")  # Spreadsheets need the apostrophe.
+        self.assertRegex(
+            run.rows[0]["script"], "^'--replica=node --shared-model /"
+        )  # Spreadsheets need the apostrophe.
         assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.04], 1e-3)
 
     def test_replicas_resume_from_each_rank_or_from_rank_0(self):
-        rule = functools.partial(SGD, momentum=0)  # After an outer step, these workers have equal states.
+        rule = functools.partial(
+            SGD, momentum=0
+        )  # After an outer step, these workers have equal states.
         right = launched(4, functools.partial(script, rule=rule), DILOCO, "--replica=2").results
         for first, saver in (4, None), (3, 0):
             with tempfile.TemporaryDirectory() as folder:
                 work = functools.partial(script, rule=rule, folder=folder, saver=saver)
                 launched(4, functools.partial(work, last=first), DILOCO, "--replica=2")
-                self.assertEqual(launched(4, functools.partial(work, first=first), DILOCO, "--replica=2").results, right)
+                self.assertEqual(
+                    launched(
+                        4, functools.partial(work, first=first), DILOCO, "--replica=2"
+                    ).results,
+                    right,
+                )
 
     def test_synchronous_training_has_no_replicas(self):
-        self.assertEqual(launched(2, plain_loop, "synchronous", "--replica=2").results, Job(2, plain_loop).results)
+        self.assertEqual(
+            launched(2, plain_loop, "synchronous", "--replica=2").results,
+            Job(2, plain_loop).results,
+        )
 
     def test_wrong_replicas_are_refused(self):
-        self.assertIn("do not form several replicas of 2", launched(3, plain_loop, DILOCO, "--replica=2", code=1).output)
+        self.assertIn(
+            "do not form several replicas of 2",
+            launched(3, plain_loop, DILOCO, "--replica=2", code=1).output,
+        )
         self.assertIn("at least 4", simulated(2, plain_loop, DILOCO, "--replica=2", code=2).output)
-        self.assertIn("LOCAL_WORLD_SIZE is not set", launched(2, plain_loop, DILOCO, "--replica=node", code=1).output)
-        self.assertIn("use fixed partners", simulated(4, plain_loop, "ad-psgd", "--replica=2", code=2).output)
+        self.assertIn(
+            "LOCAL_WORLD_SIZE is not set",
+            launched(2, plain_loop, DILOCO, "--replica=node", code=1).output,
+        )
+        self.assertIn(
+            "use fixed partners", simulated(4, plain_loop, "ad-psgd", "--replica=2", code=2).output
+        )
 
     @needs_fsdp2
     def test_the_mesh_of_fsdp2_must_match(self):
         found = launched(4, functools.partial(sharded, replicas=2), DILOCO, "--replica=2").results
-        assert_close(found[::2], launched(4, functools.partial(sharded, replicas=2), DILOCO).results[::2], 0)
+        assert_close(
+            found[::2], launched(4, functools.partial(sharded, replicas=2), DILOCO).results[::2], 0
+        )
         refused = launched(4, functools.partial(sharded, replicas=4), DILOCO, "--replica=2", code=1)
         self.assertIn("a mesh of 2 x 2", refused.output)

@@ -38,20 +38,56 @@ class Script(unittest.TestCase):
             (folder / "s.py").write_text(SCRIPT)
 
             def study(*words, more=()):
-                command = ["chorale", "study", "--allreduce=ring,diloco:period=5", "-n3", "--platform=ethernet-1g", "--pass=1ms",
-                           "--budget=0.1s", "--seeds=1", "--vary=rate=0.001", "--out=o", "--json", *more, "--", "s.py", *words]
-                return subprocess.run(command, cwd=folder, env={**os.environ, "PYTHON": sys.executable}, capture_output=True,
-                                      text=True, timeout=900)
+                command = [
+                    "chorale",
+                    "study",
+                    "--allreduce=ring,diloco:period=5",
+                    "-n3",
+                    "--platform=ethernet-1g",
+                    "--pass=1ms",
+                    "--budget=0.1s",
+                    "--seeds=1",
+                    "--vary=rate=0.001",
+                    "--out=o",
+                    "--json",
+                    *more,
+                    "--",
+                    "s.py",
+                    *words,
+                ]
+                return subprocess.run(
+                    command,
+                    cwd=folder,
+                    env={**os.environ, "PYTHON": sys.executable},
+                    capture_output=True,
+                    text=True,
+                    timeout=900,
+                )
 
-            self.assertRegex(study("{rate}", "{seed}", "9", "{out}").stderr, r"^chorale study: .* pass \{steps\} to it.*\n$")
+            self.assertRegex(
+                study("{rate}", "{seed}", "9", "{out}").stderr,
+                r"^chorale study: .* pass \{steps\} to it.*\n$",
+            )
             done = study("{rate}", "{seed}", "{steps}", "{out}")
             self.assertEqual(done.returncode, 0, done.stderr)
             rows = {row["allreduce"]: row for row in json.loads(done.stdout)["rows"]}
             # The script's allreduce sends 160 kB, which takes 1.36 ms at 118 MB/s.
-            self.assertTrue(30 < rows["ring"]["steps"] < rows["diloco:period=5"]["steps"] <= 0.105 / 2.36e-3, rows)
+            self.assertTrue(
+                30 < rows["ring"]["steps"] < rows["diloco:period=5"]["steps"] <= 0.105 / 2.36e-3,
+                rows,
+            )
             for run in csv.DictReader((folder / "o/runs.csv").read_text().splitlines()):
                 self.assertAlmostEqual(float(run["simulated_s"]), 0.1, delta=0.005)
-                self.assertEqual((folder / "o" / run["folder"] / "steps2").read_text(), run["steps"])
-            self.assertEqual(len(list(folder.glob("o/runs/*"))), 2, "the first steps predict the time, so nothing runs twice")
+                self.assertEqual(
+                    (folder / "o" / run["folder"] / "steps2").read_text(), run["steps"]
+                )
+            self.assertEqual(
+                len(list(folder.glob("o/runs/*"))),
+                2,
+                "the first steps predict the time, so nothing runs twice",
+            )
             for score, expected in ("early", "is from step [34] of"), ("f1", "pass --score=max:f1"):
-                self.assertRegex(study("{rate}", "{seed}", "{steps}", "{out}", more=[f"--score={score}"]).stderr, expected)
+                self.assertRegex(
+                    study("{rate}", "{seed}", "{steps}", "{out}", more=[f"--score={score}"]).stderr,
+                    expected,
+                )

@@ -1,4 +1,5 @@
 """Unchanged DDP and FSDP2 scripts under chorale.launch and chorale.simulate, and methods in Python."""
+
 import array
 import contextlib
 import copy
@@ -19,14 +20,19 @@ from support import Job
 from test_launchers import by_torchrun
 from test_method import ADAMW, SGD, assert_close, batch, needs_cpu_scaler, network, scalar, values
 from torch import nn
-from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook, fp16_compress_hook
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import (
+    allreduce_hook,
+    fp16_compress_hook,
+)
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
 STEPS = 8
-needs_fsdp2 = unittest.skipUnless(importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2")
+needs_fsdp2 = unittest.skipUnless(
+    importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2"
+)
 
 
 def loss_of(model, step, *ranks):
@@ -34,12 +40,25 @@ def loss_of(model, step, *ranks):
     return (model(x) - x[:, :1] - 1).square().mean()
 
 
-def script(rank, size, rule=ADAMW, first=0, last=STEPS, folder=None, saver=None, scales=False, norm=False, **ddp):
+def script(
+    rank,
+    size,
+    rule=ADAMW,
+    first=0,
+    last=STEPS,
+    folder=None,
+    saver=None,
+    scales=False,
+    norm=False,
+    **ddp,
+):
     """A DDP loop with accumulation and clipping, which loads its checkpoint before DDP, or after it if `first` is odd."""
+
     def load():
         weights, state = torch.load(f"{folder}/{rank if saver is None else saver}")
         inner.load_state_dict(weights)
         optimizer.load_state_dict(state)
+
     dist.init_process_group("gloo")
     inner = network(*[nn.BatchNorm1d(7)] * norm, seed=5 + rank)
     optimizer, scaler = rule(inner.parameters()), torch.amp.GradScaler("cpu") if scales else None
@@ -51,8 +70,14 @@ def script(rank, size, rule=ADAMW, first=0, last=STEPS, folder=None, saver=None,
     for step in range(first, last):
         optimizer.zero_grad()
         for part in step, step + 20:
-            with model.no_sync() if part == step and not ddp.get("static_graph") else contextlib.nullcontext():
-                loss = loss_of(model, part, rank) * (1e36 if scales and (rank, step) == (1, 4) else 1)
+            with (
+                model.no_sync()
+                if part == step and not ddp.get("static_graph")
+                else contextlib.nullcontext()
+            ):
+                loss = loss_of(model, part, rank) * (
+                    1e36 if scales and (rank, step) == (1, 4) else 1
+                )
                 (scaler.scale(loss) if scaler else loss).backward()
         if scaler:
             scaler.unscale_(optimizer)
@@ -65,16 +90,36 @@ def script(rank, size, rule=ADAMW, first=0, last=STEPS, folder=None, saver=None,
         torch.save([inner.state_dict(), optimizer.state_dict()], f"{folder}/{rank}")
     dist.barrier()
     dist.destroy_process_group()
-    return values(inner) + [value for buffer in inner.buffers() for value in buffer.flatten().tolist()]
+    return values(inner) + [
+        value for buffer in inner.buffers() for value in buffer.flatten().tolist()
+    ]
 
 
 def expected(name, rule=ADAMW, skipped=()):
     def loss(rank, step):
-        return None if (rank, step) in skipped else lambda model: loss_of(model, step, rank) + loss_of(model, step + 20, rank)
-    return oracle.train(name, network(), rule, [[loss(rank, step) for step in range(STEPS)] for rank in range(3)], 0.5)
+        return (
+            None
+            if (rank, step) in skipped
+            else lambda model: loss_of(model, step, rank) + loss_of(model, step + 20, rank)
+        )
+
+    return oracle.train(
+        name,
+        network(),
+        rule,
+        [[loss(rank, step) for step in range(STEPS)] for rank in range(3)],
+        0.5,
+    )
 
 
-def loop(rank, size, before=lambda model, optimizer: None, after=lambda model: None, build=scalar, steps=4):
+def loop(
+    rank,
+    size,
+    before=lambda model, optimizer: None,
+    after=lambda model: None,
+    build=scalar,
+    steps=4,
+):
     dist.init_process_group("gloo")
     model = DDP(build(), bucket_cap_mb=1e-3)
     optimizer = torch.optim.SGD(model.parameters(), 1)
@@ -89,13 +134,20 @@ def loop(rank, size, before=lambda model, optimizer: None, after=lambda model: N
 
 class Equalities(unittest.TestCase):
     def test_synchronous_has_the_bits_of_gloo(self):
-        for options in dict(norm=True), dict(find_unused_parameters=True, scales=hasattr(torch.amp, "GradScaler")):
+        for options in (
+            dict(norm=True),
+            dict(find_unused_parameters=True, scales=hasattr(torch.amp, "GradScaler")),
+        ):
             work = functools.partial(script, **options)
             right = Job(2, work).results
-            self.assertEqual((launched(2, work).results, simulated(2, work, "rhd").results), (right, right))
+            self.assertEqual(
+                (launched(2, work).results, simulated(2, work, "rhd").results), (right, right)
+            )
 
     def test_methods_agree_with_an_independent_implementation(self):
-        for (name, spec), options in zip(oracle.SPECS.items(), [{}, dict(static_graph=True), dict(find_unused_parameters=True)]):
+        for (name, spec), options in zip(
+            oracle.SPECS.items(), [{}, dict(static_graph=True), dict(find_unused_parameters=True)]
+        ):
             with self.subTest(name):
                 work = functools.partial(script, **options)
                 found = launched(3, work, spec).results
@@ -105,14 +157,22 @@ class Equalities(unittest.TestCase):
     @needs_cpu_scaler
     def test_a_worker_that_overflows_still_exchanges(self):
         for name, fused in ("gossip", False), ("diloco", True):
-            work = functools.partial(script, scales=True, rule=functools.partial(ADAMW, fused=fused))
-            assert_close(launched(3, work, oracle.SPECS[name]).results, expected(name, skipped=[(1, 4)]), 1e-5)
+            work = functools.partial(
+                script, scales=True, rule=functools.partial(ADAMW, fused=fused)
+            )
+            assert_close(
+                launched(3, work, oracle.SPECS[name]).results,
+                expected(name, skipped=[(1, 4)]),
+                1e-5,
+            )
 
     def test_real_workers_repeat_stored_meetings(self):
         run = simulated(3, script, "ad-psgd", "--inject=vary=0.3,die=1@0.02s,join=1@0.05s")
         with tempfile.NamedTemporaryFile("w") as stored:
             print(run.meetings, end="", file=stored, flush=True)
-            self.assertEqual(launched(3, script, "ad-psgd", f"--meetings={stored.name}").results, run.results)
+            self.assertEqual(
+                launched(3, script, "ad-psgd", f"--meetings={stored.name}").results, run.results
+            )
         self.assertIn("--meetings=FILE", launched(3, script, "ad-psgd", code=1).output)
 
     def test_the_last_step_leaves_the_average_if_its_number_is_known(self):
@@ -139,30 +199,57 @@ class Equalities(unittest.TestCase):
                 loss_of(model, step, rank).backward()
                 optimizer.step()
             return values(inner)
-        for change in "unfreeze", "add":  # With this optimizer, a mean of the models in each step is DDP.
+
+        for change in (
+            "unfreeze",
+            "add",
+        ):  # With this optimizer, a mean of the models in each step is DDP.
             script = functools.partial(work, change=change)
             run = simulated(3, script, "local:period=1")
             assert_close(run.results, Job(3, script).results, 1e-5)
             self.assertRegex(run.output, r"(?s) 50 parameters.*period=1 +8 ")
-        losses = [[lambda model, at=(step, rank): loss_of(model, *at) for step in range(STEPS)] for rank in range(3)]
+        losses = [
+            [lambda model, at=(step, rank): loss_of(model, *at) for step in range(STEPS)]
+            for rank in range(3)
+        ]
         right = oracle.train("diloco", network(), functools.partial(SGD, momentum=0), losses)
-        assert_close(launched(3, functools.partial(work, change="replace"), oracle.SPECS["diloco"]).results, right, 1e-5)
+        assert_close(
+            launched(3, functools.partial(work, change="replace"), oracle.SPECS["diloco"]).results,
+            right,
+            1e-5,
+        )
 
     def test_torchrun_starts_the_example(self):
-        output = by_torchrun(2, "-m", "chorale.launch", f"--method={EXAMPLES}/my_diloco.py:momentum=0", EXAMPLES / "ddp.py")
-        self.assertRegex(output, r"(?s)method=my_diloco.py:momentum=0.0,period=30,rate=0.7.*step 100: loss 0\.")
+        output = by_torchrun(
+            2,
+            "-m",
+            "chorale.launch",
+            f"--method={EXAMPLES}/my_diloco.py:momentum=0",
+            EXAMPLES / "ddp.py",
+        )
+        self.assertRegex(
+            output, r"(?s)method=my_diloco.py:momentum=0.0,period=30,rate=0.7.*step 100: loss 0\."
+        )
 
 
 class Checkpoints(unittest.TestCase):
     def resume(self, spec, first, then=None, **options):
         with tempfile.TemporaryDirectory() as folder:
             launched(3, functools.partial(script, last=first, folder=folder, **options), spec)
-            return launched(3, functools.partial(script, first=first, folder=folder, **options), then or spec)
+            return launched(
+                3, functools.partial(script, first=first, folder=folder, **options), then or spec
+            )
 
     def test_one_file_per_rank_resumes_with_equal_bits(self):
-        for spec, first in ("diloco:period=3", 4), ("gradient-tracking", 5), (f"{EXAMPLES}/my_diloco.py:period=3", 4):
+        for spec, first in (
+            ("diloco:period=3", 4),
+            ("gradient-tracking", 5),
+            (f"{EXAMPLES}/my_diloco.py:period=3", 4),
+        ):
             run = self.resume(spec, first, norm=True)
-            self.assertEqual(run.results, launched(3, functools.partial(script, norm=True), spec).results)
+            self.assertEqual(
+                run.results, launched(3, functools.partial(script, norm=True), spec).results
+            )
             self.assertNotRegex(run.output, "checkpoint|lost")
 
     def test_a_wrapper_keeps_the_state_of_its_inner_optimizer(self):
@@ -170,25 +257,39 @@ class Checkpoints(unittest.TestCase):
             def __init__(self, parameters):
                 super().__init__(parameters, {})
                 self.step = SGD(self.param_groups[0]["params"], momentum=0).step
+
         run = self.resume("diloco:period=3", 4, rule=Wrapper)
         assert_close(run.results, expected("diloco", functools.partial(SGD, momentum=0)), 1e-5)
 
     def test_rank_0_alone_keeps_the_outer_optimizer(self):
-        plain = functools.partial(SGD, momentum=0)  # After an outer step, these workers have equal states.
+        plain = functools.partial(
+            SGD, momentum=0
+        )  # After an outer step, these workers have equal states.
         run = self.resume("diloco:period=3", 3, saver=0, rule=plain)
         assert_close(run.results, expected("diloco", plain), 1e-5)
         self.assertEqual(run.output.count("has only rank 0's state of diloco"), 1)
 
     def test_a_resume_says_what_it_has_lost(self):
-        for spec, then, saver, text in [("gradient-tracking", None, 0, "lost, .* one state per rank"),
-                                        ("gossip", "diloco", None, "lost, .* another method"),
-                                        ("synchronous", "diloco", 0, "has no state of diloco")]:
-            self.assertEqual(len(re.findall(text, self.resume(spec, 4, then, saver=saver).output)), 1, text)
+        for spec, then, saver, text in [
+            ("gradient-tracking", None, 0, "lost, .* one state per rank"),
+            ("gossip", "diloco", None, "lost, .* another method"),
+            ("synchronous", "diloco", 0, "has no state of diloco"),
+        ]:
+            self.assertEqual(
+                len(re.findall(text, self.resume(spec, 4, then, saver=saver).output)), 1, text
+            )
 
     def test_residuals_of_buckets_are_lost_aloud(self):
         with tempfile.TemporaryDirectory() as folder:
-            outputs = [launched(3, functools.partial(script, first=first, last=first + 2, folder=folder), "all-pairs",
-                                "--wire=top-k:ratio=0.5").output for first in (0, 2)]
+            outputs = [
+                launched(
+                    3,
+                    functools.partial(script, first=first, last=first + 2, folder=folder),
+                    "all-pairs",
+                    "--wire=top-k:ratio=0.5",
+                ).output
+                for first in (0, 2)
+            ]
         self.assertEqual(["keeps the residuals" in output for output in outputs], [False, True])
 
     def test_a_state_of_other_weights_is_not_used(self):
@@ -198,7 +299,12 @@ class Checkpoints(unittest.TestCase):
             state = copy.deepcopy(optimizer.state_dict())
             nn.init.constant_(model.module.weight, 50)
             optimizer.load_state_dict(state)
-        run = launched(2, functools.partial(loop, before=before, steps=1), "diloco:period=1,rate=0.5,momentum=0")
+
+        run = launched(
+            2,
+            functools.partial(loop, before=before, steps=1),
+            "diloco:period=1,rate=0.5,momentum=0",
+        )
         self.assertEqual(run.results, [50 - 0.75] * 2)
         self.assertIn("belongs to other weights", run.output)
 
@@ -207,9 +313,13 @@ def sharded(rank, size, replicas=3, folder=None, first=0, last=STEPS):
     from torch.distributed import checkpoint
     from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
     from torch.distributed.fsdp import fully_shard
+
     dist.init_process_group("gloo")
     shards = size // replicas
-    model = fully_shard(network(), mesh=dist.init_device_mesh("cpu", (replicas, shards), mesh_dim_names=("copy", "shard")))
+    model = fully_shard(
+        network(),
+        mesh=dist.init_device_mesh("cpu", (replicas, shards), mesh_dim_names=("copy", "shard")),
+    )
     optimizer = SGD(model.parameters(), momentum=0)
     if first:
         state = dict(zip("mo", get_state_dict(model, optimizer)))
@@ -230,9 +340,22 @@ def sharded(rank, size, replicas=3, folder=None, first=0, last=STEPS):
 @needs_fsdp2
 class Sharded(unittest.TestCase):
     def expected(self, name):
-        return oracle.train(name, network(), functools.partial(SGD, momentum=0), [
-            [functools.partial(lambda ranks, step, model: loss_of(model, step, *ranks), (2 * copy, 2 * copy + 1), step)
-             for step in range(STEPS)] for copy in range(3)])
+        return oracle.train(
+            name,
+            network(),
+            functools.partial(SGD, momentum=0),
+            [
+                [
+                    functools.partial(
+                        lambda ranks, step, model: loss_of(model, step, *ranks),
+                        (2 * copy, 2 * copy + 1),
+                        step,
+                    )
+                    for step in range(STEPS)
+                ]
+                for copy in range(3)
+            ],
+        )
 
     def test_gossip_runs_between_replicas(self):
         run = simulated(6, sharded, oracle.SPECS["gossip"], "--memory=1TB")
@@ -241,23 +364,32 @@ class Sharded(unittest.TestCase):
     def test_diloco_resumes_from_a_distributed_checkpoint(self):
         with tempfile.TemporaryDirectory() as folder:
             launched(6, functools.partial(sharded, folder=folder, last=4), oracle.SPECS["diloco"])
-            run = launched(6, functools.partial(sharded, folder=folder, first=4), oracle.SPECS["diloco"])
+            run = launched(
+                6, functools.partial(sharded, folder=folder, first=4), oracle.SPECS["diloco"]
+            )
         assert_close(run.results[::2], self.expected("diloco"), 1e-5)
         self.assertNotRegex(run.output, "checkpoint|lost")
 
     def test_one_replica_is_refused(self):
-        self.assertIn("has one replica", launched(2, functools.partial(sharded, replicas=1), "diloco", code=1).output)
+        self.assertIn(
+            "has one replica",
+            launched(2, functools.partial(sharded, replicas=1), "diloco", code=1).output,
+        )
 
 
 class InPython(unittest.TestCase):
     def test_diloco_has_the_result_and_the_bytes_of_the_catalogue(self):
         self.assertLessEqual(len((EXAMPLES / "my_diloco.py").read_text().splitlines()), 25)
         for wire in "f32", "bf16":
-            own, built_in = (simulated(3, script, f"{name}:period=3", "--steps=8", f"--wire={wire}")
-                             for name in (EXAMPLES / "my_diloco.py", "diloco"))
+            own, built_in = (
+                simulated(3, script, f"{name}:period=3", "--steps=8", f"--wire={wire}")
+                for name in (EXAMPLES / "my_diloco.py", "diloco")
+            )
             assert_close(own.results, built_in.results, 1e-6 if wire == "f32" else 1e-2)
             self.assertEqual(own.column("bytes_per_worker"), built_in.column("bytes_per_worker"))
-            assert_close(*(list(run.column("simulated_s").values()) for run in (own, built_in)), 1e-5)
+            assert_close(
+                *(list(run.column("simulated_s").values()) for run in (own, built_in)), 1e-5
+            )
 
     def test_mixtures_and_medians(self):
         source = """if True:
@@ -270,11 +402,16 @@ class InPython(unittest.TestCase):
             print(source, file=file, flush=True)
             run = simulated(3, script, file.name)
             assert_close(run.results, expected("gossip"), 1e-5)
-            self.assertEqual(run.column("bytes_per_worker")[STEPS], STEPS * 50 * 4 + 8)  # The barrier sends 8 bytes.
+            self.assertEqual(
+                run.column("bytes_per_worker")[STEPS], STEPS * 50 * 4 + 8
+            )  # The barrier sends 8 bytes.
             self.assertEqual(launched(3, loop, f"{file.name}:median=true").results, [-8] * 3)
             Path(file.name).write_text("def step(worker, median=False): worker.params = 0")
             self.assertIn("has no attribute 'params'", simulated(2, loop, file.name, code=1).output)
-            for wrong, text in (":mean=1", "mean is unknown: use median"), (":median=2", "is no bool"):
+            for wrong, text in (
+                (":mean=1", "mean is unknown: use median"),
+                (":median=2", "is no bool"),
+            ):
                 self.assertIn(text, launched(1, loop, file.name + wrong, code=2).output)
 
 
@@ -284,7 +421,12 @@ class Time(unittest.TestCase):
     def simulate(self, work, method, *options):
         with tempfile.NamedTemporaryFile("w") as file:
             print("platform slow\nnode workers=1\nreduce cost=0ns/B", file=file)
-            print(*(f"link {kind} latency=0us bandwidth=1MB/s" for kind in ("intra", "inter")), sep="\n", file=file, flush=True)
+            print(
+                *(f"link {kind} latency=0us bandwidth=1MB/s" for kind in ("intra", "inter")),
+                sep="\n",
+                file=file,
+                flush=True,
+            )
             run = simulated(3, work, method, f"--platform={file.name}", *options)
         seconds, sent = run.column("simulated_s"), run.column("bytes_per_worker")
         return seconds[3] - seconds[2], sent[3] - sent[2]
@@ -292,13 +434,23 @@ class Time(unittest.TestCase):
     def test_buckets_overlap_with_backward(self):
         def build():  # Each layer fills a bucket, and a ring of 3 sends 4/3 of it.
             return nn.Sequential(*(nn.Linear(540, 540, bias=False) for _ in range(2)))
+
         sent = 2 * 540 * 540 * 4 * 4 / 3
         for options, hidden in (["--ready=0.2,1"], 0.008), (["--ready=1,1"], 0), ([], 0.01 / 3):
-            assert_close(self.simulate(functools.partial(loop, build=build), "ring", *options),
-                         (0.01 + sent / 1e6 - hidden, sent), 2e-5)
-        hooked = functools.partial(loop, build=build, before=lambda model, _: model.register_comm_hook(None, allreduce_hook))
-        self.assertAlmostEqual(self.simulate(hooked, "synchronous", "--ready=0.2,1")[0] + 0.008,
-                               self.simulate(hooked, "synchronous", "--ready=1,1")[0])
+            assert_close(
+                self.simulate(functools.partial(loop, build=build), "ring", *options),
+                (0.01 + sent / 1e6 - hidden, sent),
+                2e-5,
+            )
+        hooked = functools.partial(
+            loop,
+            build=build,
+            before=lambda model, _: model.register_comm_hook(None, allreduce_hook),
+        )
+        self.assertAlmostEqual(
+            self.simulate(hooked, "synchronous", "--ready=0.2,1")[0] + 0.008,
+            self.simulate(hooked, "synchronous", "--ready=1,1")[0],
+        )
 
     def test_the_scripts_own_collectives_take_time_and_wait_for_stragglers(self):
         work = functools.partial(loop, after=lambda _: dist.broadcast(torch.zeros(750), 0))
@@ -311,15 +463,21 @@ class Time(unittest.TestCase):
             def exchange(_):
                 group.mix(array.array("f", [0] * 1000), 0, "one-way-ring")
                 dist.all_reduce(torch.zeros(1500), group=others)
+
             group = chorale.open()
 
             def before(*_):
                 nonlocal others
                 others = dist.new_group(backend="chorale", pg_options=chorale.torch.Options("ring"))
+
             others = None
             return loop(rank, size, before, exchange)
+
         seconds, sent = self.simulate(work, "local:period=100")
-        self.assertTrue(4000 + 8000 <= sent <= 4000 + 12000 and seconds >= 0.01 + sent / 1e6 - 1e-6, (seconds, sent))
+        self.assertTrue(
+            4000 + 8000 <= sent <= 4000 + 12000 and seconds >= 0.01 + sent / 1e6 - 1e-6,
+            (seconds, sent),
+        )
 
 
 class Refusals(unittest.TestCase):
@@ -340,14 +498,21 @@ class Refusals(unittest.TestCase):
                 loss_of(model, step, rank).backward()
                 model.module[0].weight.data -= 0.01 * model.module[0].weight.grad
                 optimizer.step()
-        for work, spec, text in [(functools.partial(loop, before=hook), "gossip", "communication hook of its own"),
-                                 (functools.partial(loop, before=lambda model, _: model.join()), "gossip", r"join\(\)"),
-                                 (functools.partial(loop, after=lambda _: dist.barrier()), "ad-psgd", "calls barrier"),
-                                 (functools.partial(loop, build=lambda: scalar().double()), "gossip", "float64"),
-                                 (lambda rank, size: loop(rank, size, steps=2 + rank), "local", "same number of batches"),
-                                 (lambda *_: torch.multiprocessing.spawn(print), "gossip", "mp.spawn"),
-                                 (by_hand, "local", "0.weight learns without an optimizer"),
-                                 (alone, "synchronous", "no DDP or FSDP2 model")]:
+
+        for work, spec, text in [
+            (functools.partial(loop, before=hook), "gossip", "communication hook of its own"),
+            (functools.partial(loop, before=lambda model, _: model.join()), "gossip", r"join\(\)"),
+            (functools.partial(loop, after=lambda _: dist.barrier()), "ad-psgd", "calls barrier"),
+            (functools.partial(loop, build=lambda: scalar().double()), "gossip", "float64"),
+            (
+                lambda rank, size: loop(rank, size, steps=2 + rank),
+                "local",
+                "same number of batches",
+            ),
+            (lambda *_: torch.multiprocessing.spawn(print), "gossip", "mp.spawn"),
+            (by_hand, "local", "0.weight learns without an optimizer"),
+            (alone, "synchronous", "no DDP or FSDP2 model"),
+        ]:
             with self.subTest(text):
                 self.assertRegex(simulated(2, work, spec, code=1).output, text)
         self.assertEqual(launched(2, functools.partial(loop, before=hook)).results, [-6] * 2)
@@ -356,6 +521,7 @@ class Refusals(unittest.TestCase):
         def work(rank, size):
             loop(rank, size, steps=2 + rank)
             dist.barrier()
+
         with mock.patch("chorale._simulate._jobs.DEADLOCK_SECONDS", 1):
             output = simulated(2, work, "local:period=1", code=1).output
         self.assertRegex(output, "worker . waits in the method, and worker . in a collective")
@@ -365,4 +531,5 @@ class Refusals(unittest.TestCase):
             with self.assertRaisesRegex(chorale.Error, "CHORALE_METHOD=gossip: .*chorale.launch"):
                 loop(rank, size)
             del os.environ["CHORALE_METHOD"]
+
         Job(2, work, CHORALE_METHOD="gossip")

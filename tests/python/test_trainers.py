@@ -1,4 +1,5 @@
 """Unchanged scripts for Hugging Face's Trainer, Accelerate and Lightning. tests/system/torch.sh installs these."""
+
 import functools
 import importlib
 import importlib.util
@@ -36,18 +37,35 @@ class Recording(nn.Module):
 
 def by_trainer(model, folder, resume=None):
     import transformers
+
     arguments = transformers.TrainingArguments(
-        folder, use_cpu=True, ddp_backend="gloo", per_device_train_batch_size=2, gradient_accumulation_steps=ACCUMULATION,
-        max_grad_norm=CLIP, num_train_epochs=EPOCHS, lr_scheduler_type="constant", logging_steps=2, save_steps=3,
-        report_to=[], disable_tqdm=True, dataloader_pin_memory=False)
+        folder,
+        use_cpu=True,
+        ddp_backend="gloo",
+        per_device_train_batch_size=2,
+        gradient_accumulation_steps=ACCUMULATION,
+        max_grad_norm=CLIP,
+        num_train_epochs=EPOCHS,
+        lr_scheduler_type="constant",
+        logging_steps=2,
+        save_steps=3,
+        report_to=[],
+        disable_tqdm=True,
+        dataloader_pin_memory=False,
+    )
     optimizer = SGD(model.parameters(), momentum=0)
-    transformers.Trainer(model, arguments, train_dataset=DATA, optimizers=(optimizer, None)).train(resume)
+    transformers.Trainer(model, arguments, train_dataset=DATA, optimizers=(optimizer, None)).train(
+        resume
+    )
 
 
 def by_accelerate(model, folder):
     import accelerate
+
     driver = accelerate.Accelerator(cpu=True, gradient_accumulation_steps=ACCUMULATION)
-    model, optimizer, loader = driver.prepare(model, SGD(model.parameters(), momentum=0), DataLoader(DATA, 2))
+    model, optimizer, loader = driver.prepare(
+        model, SGD(model.parameters(), momentum=0), DataLoader(DATA, 2)
+    )
     for rows in (rows for _ in range(EPOCHS) for rows in loader):
         with driver.accumulate(model):
             driver.backward(model(**rows)["loss"])
@@ -71,15 +89,27 @@ def by_lightning(model, folder):
 
         def configure_optimizers(self):
             return SGD(self.parameters(), momentum=0)
+
     module = Module()
     module.model = model
-    lightning.Trainer(accelerator="cpu", devices=int(os.environ["WORLD_SIZE"]), strategy="ddp", max_epochs=EPOCHS,
-                      accumulate_grad_batches=ACCUMULATION, gradient_clip_val=CLIP, default_root_dir=folder, logger=False,
-                      enable_progress_bar=False, enable_model_summary=False).fit(module, DataLoader(DATA, 2))
+    lightning.Trainer(
+        accelerator="cpu",
+        devices=int(os.environ["WORLD_SIZE"]),
+        strategy="ddp",
+        max_epochs=EPOCHS,
+        accumulate_grad_batches=ACCUMULATION,
+        gradient_clip_val=CLIP,
+        default_root_dir=folder,
+        logger=False,
+        enable_progress_bar=False,
+        enable_model_summary=False,
+    ).fit(module, DataLoader(DATA, 2))
 
 
 def work(rank, size, train, folder):
-    os.environ.update(LOCAL_RANK=str(rank), LOCAL_WORLD_SIZE=str(size), GROUP_RANK="0", TORCHELASTIC_RUN_ID="test")
+    os.environ.update(
+        LOCAL_RANK=str(rank), LOCAL_WORLD_SIZE=str(size), GROUP_RANK="0", TORCHELASTIC_RUN_ID="test"
+    )
     model = Recording()
     train(model, folder)
     return values(model), model.batches
@@ -88,7 +118,11 @@ def work(rank, size, train, folder):
 def expected(name, results):
     def step(batches):
         return lambda model: sum(loss_of(model, torch.tensor(x)) for x in batches) / ACCUMULATION
-    losses = [[step(batches[k:k + ACCUMULATION]) for k in range(0, len(batches), ACCUMULATION)] for _, batches in results]
+
+    losses = [
+        [step(batches[k : k + ACCUMULATION]) for k in range(0, len(batches), ACCUMULATION)]
+        for _, batches in results
+    ]
     return oracle.train(name, network(), functools.partial(SGD, momentum=0), losses, CLIP)
 
 
@@ -109,7 +143,9 @@ class Trainers(unittest.TestCase):
             self.assertEqual([len(batches) for _, batches in results], [16] * 3)
             assert_close([found for found, _ in results], expected(name, results), 1e-5)
         run = simulated(3, script, spec)
-        self.assertEqual((run.results, list(run.column("training_loss"))), (results, list(range(1, 9))))
+        self.assertEqual(
+            (run.results, list(run.column("training_loss"))), (results, list(range(1, 9)))
+        )
 
     def test_trainer(self):
         self.check("transformers.trainer", by_trainer)
@@ -122,7 +158,17 @@ class Trainers(unittest.TestCase):
 
     def test_trainer_resumes_diloco_from_rank_0(self):
         folder = self.prepare("transformers.trainer")
-        whole, resumed = (launched(3, functools.partial(work, train=functools.partial(by_trainer, resume=resume), folder=folder),
-                                   oracle.SPECS["diloco"]) for resume in (None, f"{folder}/checkpoint-3"))
-        self.assertEqual([found for found, _ in resumed.results], [found for found, _ in whole.results])
+        whole, resumed = (
+            launched(
+                3,
+                functools.partial(
+                    work, train=functools.partial(by_trainer, resume=resume), folder=folder
+                ),
+                oracle.SPECS["diloco"],
+            )
+            for resume in (None, f"{folder}/checkpoint-3")
+        )
+        self.assertEqual(
+            [found for found, _ in resumed.results], [found for found, _ in whole.results]
+        )
         self.assertIn("only rank 0's state", resumed.output)

@@ -4,6 +4,7 @@
 Needs torch 2.14 or later, and `pip install expecttest`. A test that fails also runs on gloo, as the control.
 Exits with 1 if only gloo passes a test that TIED does not list, and with 77 if a package is missing.
 """
+
 import argparse
 import collections
 import contextlib
@@ -17,7 +18,9 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-TIED = {"test_ddp_logging_data_cpu"}  # It expects the backend's name, but DDP's log calls every outside backend "custom".
+TIED = {
+    "test_ddp_logging_data_cpu"
+}  # It expects the backend's name, but DDP's log calls every outside backend "custom".
 
 
 class LikeGloo(str):
@@ -56,20 +59,36 @@ def run(suite, case, backend):
             case.run(result)
         file.seek(0)
         text = file.read() + "".join(trace for _, trace in result.failures + result.errors)
-    return "failed" if not result.wasSuccessful() else "skipped" if result.skipped else "passed", text
+    return (
+        "failed" if not result.wasSuccessful() else "skipped" if result.skipped else "passed",
+        text,
+    )
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("build", type=Path, help="folder with libchorale")
-    parser.add_argument("names", nargs="*", help="run only the tests whose names contain one of these")
+    parser.add_argument(
+        "names", nargs="*", help="run only the tests whose names contain one of these"
+    )
     parser.add_argument("--workers", type=int, default=3, help="workers per test (default 3)")
     options = parser.parse_intermixed_args()
     # The decorators choose gloo's tests during the import. The tests read suite.BACKEND when they run.
-    os.environ.update(CHORALE_LIBRARY=f"{options.build.resolve()}/libchorale.so.0", BACKEND="gloo", INIT_METHOD="file://",
-                      WORLD_SIZE=str(options.workers), OMP_NUM_THREADS="1", CUDA_VISIBLE_DEVICES="", GLOO_SOCKET_IFNAME="lo")
+    os.environ.update(
+        CHORALE_LIBRARY=f"{options.build.resolve()}/libchorale.so.0",
+        BACKEND="gloo",
+        INIT_METHOD="file://",
+        WORLD_SIZE=str(options.workers),
+        OMP_NUM_THREADS="1",
+        CUDA_VISIBLE_DEVICES="",
+        GLOO_SOCKET_IFNAME="lo",
+    )
     try:
-        with mock.patch("torch.accelerator.current_accelerator", lambda **_: None):  # GPU tests then start no workers.
+        with mock.patch(
+            "torch.accelerator.current_accelerator", lambda **_: None
+        ):  # GPU tests then start no workers.
             suite = importlib.import_module("torch.testing._internal.distributed.distributed_test")
     except ImportError as error:
         print(f"torch_suite.py: skipped: {error}: pip install torch expecttest")
@@ -95,8 +114,16 @@ def main():
             verdict = "tied to a name"
         verdicts[verdict] += 1
         if verdict != "skipped":
-            print(f"{name}: {verdict}", text * (verdict == "failed"), sep="\n" * (verdict == "failed"), flush=True)
-    print(", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common()), f"(torch {suite.torch.__version__})")
+            print(
+                f"{name}: {verdict}",
+                text * (verdict == "failed"),
+                sep="\n" * (verdict == "failed"),
+                flush=True,
+            )
+    print(
+        ", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common()),
+        f"(torch {suite.torch.__version__})",
+    )
     return 1 if verdicts["failed"] or not verdicts["passed"] else 0
 
 

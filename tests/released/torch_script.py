@@ -2,6 +2,7 @@
 
 The rate and the momentum are powers of two, so fused multiply-adds cannot change the bits.
 """
+
 import copy
 
 import torch

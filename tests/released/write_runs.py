@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Write a release's files: write_runs.py RELEASE PROGRAM. RUNS.md explains the method."""
+
 import io
 import json
 import os
@@ -40,8 +41,10 @@ RUNS = {
 }
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
-SWEEP = ("sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 "
-         "--data=synthetic --cell-seconds=0")
+SWEEP = (
+    "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 "
+    "--data=synthetic --cell-seconds=0"
+)
 HERE = Path(__file__).resolve().parent
 CLASSES, SIDE, LIVE, FIRST_LINE = 3, 8, 4, 62
 
@@ -51,16 +54,26 @@ def write_data(folder):
     folder.mkdir()
     for part, count in ("train", 50), ("t10k", 9):
         labels = [k % CLASSES for k in range(count)]
-        pixels = [draw.randrange(128) + 127 * (p // SIDE % CLASSES == c) for c in labels for p in range(SIDE * SIDE)]
-        (folder / f"{part}-labels-idx1-ubyte").write_bytes(struct.pack(">II", 0x801, count) + bytes(labels))
-        (folder / f"{part}-images-idx3-ubyte").write_bytes(struct.pack(">IIII", 0x803, count, SIDE, SIDE) + bytes(pixels))
+        pixels = [
+            draw.randrange(128) + 127 * (p // SIDE % CLASSES == c)
+            for c in labels
+            for p in range(SIDE * SIDE)
+        ]
+        (folder / f"{part}-labels-idx1-ubyte").write_bytes(
+            struct.pack(">II", 0x801, count) + bytes(labels)
+        )
+        (folder / f"{part}-images-idx3-ubyte").write_bytes(
+            struct.pack(">IIII", 0x803, count, SIDE, SIDE) + bytes(pixels)
+        )
 
 
 def live_parameters():
     """Return one flag per parameter of the model cnn: whether it belongs to the first LIVE channels of each layer."""
     flags, inputs = [], 3
     for outputs in 16, 32, 64, 64:
-        flags += [o < LIVE and i < LIVE for o in range(outputs) for i in range(inputs) for _ in range(9)]
+        flags += [
+            o < LIVE and i < LIVE for o in range(outputs) for i in range(inputs) for _ in range(9)
+        ]
         flags += 2 * [o < LIVE for o in range(outputs)]
         inputs = outputs
     return flags + CLASSES * [i < LIVE for i in range(inputs)] + CLASSES * [True]
@@ -70,14 +83,20 @@ def narrow(path, flags, worker_files=None):
     """Zero all other channels in a checkpoint file. Return the file's entry for the main file."""
     stored = path.read_bytes()
     version, length = int(stored[19:20]), int(stored[29:39])
-    header, at, body = json.loads(stored[FIRST_LINE:FIRST_LINE + length]), FIRST_LINE + length, b""
+    header, at, body = (
+        json.loads(stored[FIRST_LINE : FIRST_LINE + length]),
+        FIRST_LINE + length,
+        b"",
+    )
     for section in header["sections"]:
-        data = stored[at:at + section["bytes"]]
+        data = stored[at : at + section["bytes"]]
         at += len(data)
         if section["name"] == "residuals":
             data = bytes(len(data))
         elif len(data) == 4 * len(flags):
-            data = b"".join(data[4 * k:4 * k + 4] if flag else bytes(4) for k, flag in enumerate(flags))
+            data = b"".join(
+                data[4 * k : 4 * k + 4] if flag else bytes(4) for k, flag in enumerate(flags)
+            )
         section["crc32"] = f"{zlib.crc32(data):08x}"
         body += data
     if worker_files:
@@ -89,18 +108,31 @@ def narrow(path, flags, worker_files=None):
 
 
 def train(program, work, options):
-    subprocess.run([program, "train", *COMMON.split(), *options.split()], cwd=work, check=True, stdout=subprocess.DEVNULL,
-                   env={**os.environ, "ONEDNN_MAX_CPU_ISA": "AVX2"})
+    subprocess.run(
+        [program, "train", *COMMON.split(), *options.split()],
+        cwd=work,
+        check=True,
+        stdout=subprocess.DEVNULL,
+        env={**os.environ, "ONEDNN_MAX_CPU_ISA": "AVX2"},
+    )
 
 
 def write_run(program, work, name, options):
     folder, flags = work / name, live_parameters()
     train(program, work, f"{options} --steps=1 --out={name}")
-    narrow(folder / "checkpoint-000000001", flags, [narrow(path, flags) for path in sorted(folder.glob("*.worker-*"))])
+    narrow(
+        folder / "checkpoint-000000001",
+        flags,
+        [narrow(path, flags) for path in sorted(folder.glob("*.worker-*"))],
+    )
     train(program, work, f"{options} --steps=3 --out={name} --resume")
     for path in folder.glob("checkpoint-000000001*"):
         path.unlink()
-    train(program, work, f"{options} --steps=7 --out={name}.expected --resume={name} --checkpoint=never")
+    train(
+        program,
+        work,
+        f"{options} --steps=7 --out={name}.expected --resume={name} --checkpoint=never",
+    )
     (folder / "options").write_text(f"{COMMON} {options}\n")
 
 
@@ -113,18 +145,28 @@ def pack(work, target, mode):
 
 
 def run(program, work, line, **variables):
-    return subprocess.run([program, *line.split()], cwd=work, check=True, stdout=subprocess.PIPE, text=True,
-                          env={**os.environ, **variables}).stdout
+    return subprocess.run(
+        [program, *line.split()],
+        cwd=work,
+        check=True,
+        stdout=subprocess.PIPE,
+        text=True,
+        env={**os.environ, **variables},
+    ).stdout
 
 
 def write_times(program, work):
     """Write a fitted platform and a measured profile, and the times that the release derives from them."""
     shutil.copy(HERE / "surface/inputs/times.csv", work)
     run(program, work, "calibrate --from=times.csv --node-rate=100Gbit/s --out=fitted.txt")
-    train(program, work, "-n 1 --steps=4 --checkpoint=never --out=profiled --profile-out=profile.txt")
-    lines = {"allreduce": "sim allreduce --allreduce=nccl,ring -n 2,4,8,16 --bytes=1K..256M:x8 --platform=fitted.txt",
-             "train": "sim train -n 8 --batch=4 --bucket=tensor --platform=fitted.txt --profile=profile.txt",
-             "added": "train --add-times=diloco --platform=fitted.txt --profile=profile.txt"}
+    train(
+        program, work, "-n 1 --steps=4 --checkpoint=never --out=profiled --profile-out=profile.txt"
+    )
+    lines = {
+        "allreduce": "sim allreduce --allreduce=nccl,ring -n 2,4,8,16 --bytes=1K..256M:x8 --platform=fitted.txt",
+        "train": "sim train -n 8 --batch=4 --bucket=tensor --platform=fitted.txt --profile=profile.txt",
+        "added": "train --add-times=diloco --platform=fitted.txt --profile=profile.txt",
+    }
     shutil.copytree(work / "diloco", work / "profiled/diloco")
     for name, line in lines.items():
         (work / f"{name}.options").write_text(f"{line} --json\n")
@@ -141,18 +183,35 @@ def write_sets(program, work, target):
     pack(work / "folder/train", work / "plain/train.tar", "w")
     (work / "grey").mkdir()
     for part in "train", "t10k":
-        (work / f"grey/{part}-labels-idx1-ubyte").write_bytes(struct.pack(">II", 0x801, 2) + bytes([0, 1]))
-        (work / f"grey/{part}-images-idx3-ubyte").write_bytes(struct.pack(">IIII", 0x803, 2, 16, 16) + bytes(range(256)) +
-                                                              bytes(reversed(range(256))))
+        (work / f"grey/{part}-labels-idx1-ubyte").write_bytes(
+            struct.pack(">II", 0x801, 2) + bytes([0, 1])
+        )
+        (work / f"grey/{part}-images-idx3-ubyte").write_bytes(
+            struct.pack(">IIII", 0x803, 2, 16, 16) + bytes(range(256)) + bytes(reversed(range(256)))
+        )
     for path in work.glob("*/*.tar"):
         os.utime(path, (1700000000, 1700000000))
-    for line in "index shards", "pack grey --out=grey.pack", "pack folder --image-size=8 --out=colour.pack":
+    for line in (
+        "index shards",
+        "pack grey --out=grey.pack",
+        "pack folder --image-size=8 --out=colour.pack",
+    ):
         run(program, work, f"data {line}")
     with open(work / "hashes.txt", "w") as hashes:
         for name in "shards", "folder", "grey.pack", "colour.pack", "plain":
-            train(program, work, f"--data={name} --image-size=8 --batch=2 --steps=1 --out={name}.run")
-            stored = json.loads(run(program, work, f"data inspect {name}.run/checkpoint-000000001"))["options"]
-            print(name, stored["data"], stored["data: some of its images"], stored["augment"], file=hashes)
+            train(
+                program, work, f"--data={name} --image-size=8 --batch=2 --steps=1 --out={name}.run"
+            )
+            stored = json.loads(
+                run(program, work, f"data inspect {name}.run/checkpoint-000000001")
+            )["options"]
+            print(
+                name,
+                stored["data"],
+                stored["data: some of its images"],
+                stored["augment"],
+                file=hashes,
+            )
     copy(work, target, "hashes.txt", "*.pack", "shards/*.index", "plain/*")
 
 
@@ -164,8 +223,12 @@ def write_sweeps(program, work, target):
         next(line for line in sweep.stderr if "[6/8]" in line)
         sweep.send_signal(signal.SIGINT)
         sweep.communicate(timeout=60)
-    run(program, work, f"{SWEEP} --name=slurm --modes=measured --launcher=slurm --gpus=1",
-        PATH=f"{HERE}/surface/inputs/slurm:{os.environ['PATH']}")
+    run(
+        program,
+        work,
+        f"{SWEEP} --name=slurm --modes=measured --launcher=slurm --gpus=1",
+        PATH=f"{HERE}/surface/inputs/slurm:{os.environ['PATH']}",
+    )
     copy(work, target, "sweep/runs.csv", "sweep/provenance.json")
     shutil.copy(next(work.glob("slurm/jobs/1-*/job.json")), target)
 

@@ -24,9 +24,19 @@ SWEEP = "sweep --dry-run --device=cuda --modes=measured --model=cnn --image-size
 
 class Captures(unittest.TestCase):
     def chorale(self, words):
-        environment = {**os.environ, "CHORALE_MODULES": str(BUILD / "fake"), "CHORALE_FAKE": "idle report-captures gpus=9",
-                       "CHORALE_CUDA_IPC": "0"}
-        done = subprocess.run([BUILD / "chorale", *words], env=environment, capture_output=True, text=True, check=False)
+        environment = {
+            **os.environ,
+            "CHORALE_MODULES": str(BUILD / "fake"),
+            "CHORALE_FAKE": "idle report-captures gpus=9",
+            "CHORALE_CUDA_IPC": "0",
+        }
+        done = subprocess.run(
+            [BUILD / "chorale", *words],
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         return done
 
@@ -36,12 +46,19 @@ class Captures(unittest.TestCase):
         The command is the one for 2 workers, because the sweep refuses many more workers than cores. It never skips
         fewer steps for more workers."""
         with tempfile.TemporaryDirectory(prefix="chorale-captures-") as folder:
-            plan = self.chorale([*SWEEP.split(), "--gpus=2", f"--allreduce={spec}", f"--results={folder}"]).stdout
+            plan = self.chorale(
+                [*SWEEP.split(), "--gpus=2", f"--allreduce={spec}", f"--results={folder}"]
+            ).stdout
             (command,) = re.findall(r" (train --.*) -n 2$", plan, re.MULTILINE)
             words = shlex.split(command)
             report = self.chorale([*words, "-n", str(workers), "--deterministic"]).stderr
         given = dict(word[2:].split("=", 1) for word in words if "=" in word)
-        steps = [int(step) for step in re.findall(rf"last graph capture was in step (\d+) of {given['steps']}\n", report)]
+        steps = [
+            int(step)
+            for step in re.findall(
+                rf"last graph capture was in step (\d+) of {given['steps']}\n", report
+            )
+        ]
         self.assertEqual(len(steps), workers, report)
         self.assertLess(max(steps), int(given["timing-skip"]))
         return max(steps)

@@ -16,11 +16,10 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import hostfile
-from experiments.sweep import launchers
 from chorale._common import lock
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
+from experiments.sweep import hostfile, launchers
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TINY = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0".split()
@@ -48,7 +47,11 @@ class Folder(unittest.TestCase):
         folder = tempfile.TemporaryDirectory(prefix="a b")
         self.addCleanup(folder.cleanup)
         self.folder = folder.name
-        outside = {name: value for name, value in os.environ.items() if not name.startswith(("SLURM_", "PBS_"))}
+        outside = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("SLURM_", "PBS_"))
+        }
         patch = mock.patch.dict(os.environ, outside, clear=True)
         patch.start()
         self.addCleanup(patch.stop)
@@ -76,13 +79,22 @@ class Folder(unittest.TestCase):
         return path
 
     def sweep(self, *words, code=0):
-        done = subprocess.run([PROGRAM, "sweep", *words], cwd=self.folder, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [PROGRAM, "sweep", *words], cwd=self.folder, capture_output=True, text=True, check=False
+        )
         self.assertEqual(done.returncode, code, done.stderr)
         return done
 
     def rows(self):
-        with open(os.path.join(self.folder, "results", "default", "runs.csv"), encoding="utf-8", newline="") as file:
-            return {(row["mode"], row["allreduce"], int(row["workers"])): row for row in csv.DictReader(file)}
+        with open(
+            os.path.join(self.folder, "results", "default", "runs.csv"),
+            encoding="utf-8",
+            newline="",
+        ) as file:
+            return {
+                (row["mode"], row["allreduce"], int(row["workers"])): row
+                for row in csv.DictReader(file)
+            }
 
 
 class Commands(Folder):
@@ -123,7 +135,13 @@ class Commands(Folder):
                 data[chance.randrange(len(data))] = chance.choice(b"=: \n#0a\xff\0-")
             try:
                 slots = hostfile.read(self.write("hosts", bytes(data)))
-                self.assertTrue(all(count > 0 and not re.search(r"^-|[\s,:]", host) for host, count in slots.items()), slots)
+                self.assertTrue(
+                    all(
+                        count > 0 and not re.search(r"^-|[\s,:]", host)
+                        for host, count in slots.items()
+                    ),
+                    slots,
+                )
                 outcomes.add("read")
             except Failure as error:
                 self.assertNotIn("\n", str(error))
@@ -132,15 +150,25 @@ class Commands(Folder):
 
     def test_mpirun_fills_the_hosts_in_order(self):
         mpirun = launchers.Mpirun(None, [], {"a": 3, "b": 3, "c": 4}, "hosts", "mpirun")
-        self.assertEqual(mpirun.prefix(7)[:7], "mpirun -n 7 --host a:3,b:3,c:1 --bind-to none".split())
+        self.assertEqual(
+            mpirun.prefix(7)[:7], "mpirun -n 7 --host a:3,b:3,c:1 --bind-to none".split()
+        )
         mpirun.open_mpi = False
         self.assertEqual(mpirun.prefix(5), "mpirun -n 5 -hosts a:3,b:2".split())
         self.assertRaisesRegex(
-            Failure, "10 workers at 3 per node need 4 nodes, but .* has 3: add", mpirun.check_size, 10
+            Failure,
+            "10 workers at 3 per node need 4 nodes, but .* has 3: add",
+            mpirun.check_size,
+            10,
         )
 
     def test_open_mpi_forwards_what_the_manual_advises(self):
-        os.environ.update(LD_PRELOAD="", CHORALE_CUDA_IPC="0", CUDA_VISIBLE_DEVICES="1", CHORALE_JOB_TOKEN="secret")
+        os.environ.update(
+            LD_PRELOAD="",
+            CHORALE_CUDA_IPC="0",
+            CUDA_VISIBLE_DEVICES="1",
+            CHORALE_JOB_TOKEN="secret",
+        )
         words = launchers.Mpirun(None, [], {"a": 1}, "hosts", "mpirun").prefix(1)
         names = {"LD_PRELOAD", "CHORALE_CUDA_IPC", "CUDA_VISIBLE_DEVICES", "CHORALE_JOB_TOKEN"}
         self.assertEqual(names & set(words), {"LD_PRELOAD", "CHORALE_CUDA_IPC"})
@@ -154,14 +182,20 @@ class Commands(Folder):
         ):
             with mock.patch.dict(os.environ, variables):
                 srun = launchers.Srun(None, [], cuda=True)
-                self.assertEqual((srun.per_node, [word for word in srun.prefix(1) if "gpus" in word]), (per_node, named))
+                self.assertEqual(
+                    (srun.per_node, [word for word in srun.prefix(1) if "gpus" in word]),
+                    (per_node, named),
+                )
         nodes = "  Nodes=a CPU_IDs=0-3 Mem=0 GRES=gpu:a100:4(IDX:0-3)\n  Nodes=b CPU_IDs=0 GRES=nic:1(IDX:0),gpu:2(IDX:0,2)\n"
         self.write(os.path.join(self.slurm, "job"), nodes)
         with mock.patch("experiments.sweep.launchers.log") as log:
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 2)
         self.assertIn("2 to 4 GPUs", log.call_args[0][0])
         for request in "gres:gpu:3", "gres/gpu:a100:3,gres/nic:1":  # as with --exclusive
-            self.write(os.path.join(self.slurm, "job"), f"{nodes.splitlines()[0]}\n  TresPerNode={request}\n")
+            self.write(
+                os.path.join(self.slurm, "job"),
+                f"{nodes.splitlines()[0]}\n  TresPerNode={request}\n",
+            )
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 3)
 
     def test_only_a_held_lock_means_another_sweep(self):
@@ -169,13 +203,21 @@ class Commands(Folder):
             with mock.patch("fcntl.flock", side_effect=OSError(number, "no locks")):
                 lock.Lock(self.folder, "sweep", "--name").close()
         self.addCleanup(lock.Lock(self.folder, "sweep", "--name").close)
-        self.assertRaisesRegex(Failure, f"process {os.getpid()}", lock.Lock, self.folder, "sweep", "--name")
+        self.assertRaisesRegex(
+            Failure, f"process {os.getpid()}", lock.Lock, self.folder, "sweep", "--name"
+        )
 
     def test_srun_follows_the_allocation_and_the_site(self):
-        os.environ.update(SLURM_JOB_ID="7", SLURM_JOB_NUM_NODES="3", SLURM_GPUS_ON_NODE="4", SLURM_JOB_CPUS_PER_NODE="72(x2),36")
+        os.environ.update(
+            SLURM_JOB_ID="7",
+            SLURM_JOB_NUM_NODES="3",
+            SLURM_GPUS_ON_NODE="4",
+            SLURM_JOB_CPUS_PER_NODE="72(x2),36",
+        )
         srun = launchers.Srun(None, [], cuda=True)
         self.assertEqual(
-            srun.prefix(9)[:6], "srun --nodes=3 --ntasks=9 --distribution=plane=4 --cpus-per-task=9 --mpi=pmi2".split()
+            srun.prefix(9)[:6],
+            "srun --nodes=3 --ntasks=9 --distribution=plane=4 --cpus-per-task=9 --mpi=pmi2".split(),
         )
         self.assertIn("--mpi=pmix", srun.prefix(9, mpi=True))
         srun.plugins = ["cray_shasta", "none"]
@@ -183,32 +225,73 @@ class Commands(Folder):
         self.assertNotIn("--mpi", " ".join(srun.prefix(9, mpi=True)))
 
     def test_a_dry_run_prints_chainermns_experiment(self):
-        done = self.sweep("--launcher=slurm", "--device=cuda", "--gpus=1..128:x2", "--gpus-per-node=4", "--allreduce=ring,nccl",
-                          "--partition=gpu", "--account=my lab", "--time=2h", "--data=synthetic", "--dry-run")  # fmt: skip
-        commands = [shlex.split(line) for line in done.stdout.splitlines() if not line.startswith("#")]
-        jobs, steps = ([words for words in commands if words[0] == name] for name in ("sbatch", "srun"))
-        self.assertEqual([words[3] for words in jobs], [f"--nodes={1 << power}" for power in range(6)])
+        done = self.sweep(
+            "--launcher=slurm",
+            "--device=cuda",
+            "--gpus=1..128:x2",
+            "--gpus-per-node=4",
+            "--allreduce=ring,nccl",
+            "--partition=gpu",
+            "--account=my lab",
+            "--time=2h",
+            "--data=synthetic",
+            "--dry-run",
+        )
+        commands = [
+            shlex.split(line) for line in done.stdout.splitlines() if not line.startswith("#")
+        ]
+        jobs, steps = (
+            [words for words in commands if words[0] == name] for name in ("sbatch", "srun")
+        )
+        self.assertEqual(
+            [words[3] for words in jobs], [f"--nodes={1 << power}" for power in range(6)]
+        )
         for words in jobs:
-            self.assertLessEqual({"--gres=gpu:4", "--partition=gpu", "--account=my lab", "--time=120", "--exclusive"}, set(words))
+            self.assertLessEqual(
+                {
+                    "--gres=gpu:4",
+                    "--partition=gpu",
+                    "--account=my lab",
+                    "--time=120",
+                    "--exclusive",
+                },
+                set(words),
+            )
         self.assertEqual(len(steps), 1 + 2 * 7)
         for words in steps[1:]:
-            self.assertLessEqual({"--model=resnet50", "--image-size=224", "--batch=32", "--overlap=none"}, set(words))
+            self.assertLessEqual(
+                {"--model=resnet50", "--image-size=224", "--batch=32", "--overlap=none"}, set(words)
+            )
         # A cell takes two starts of 15 s, and 220 steps of 0.16 s and of 0.32 s. The baseline alone takes 50.2 s.
-        self.assertIn(f"about {(50.2 + 135.6 * 2 * (2 + 2 + 4 + 8 + 16 + 32)) / 3600:.2f} node-hours", done.stdout)
+        self.assertIn(
+            f"about {(50.2 + 135.6 * 2 * (2 + 2 + 4 + 8 + 16 + 32)) / 3600:.2f} node-hours",
+            done.stdout,
+        )
         self.assertEqual(os.listdir(self.folder), [])
 
     def test_a_dry_run_says_what_differs_from_chainermn(self):
         with open(os.path.join(ROOT, "docs", "cluster.md"), encoding="utf-8") as file:
-            documented = re.search(r"(?s)\nexperiments/sweep.sh (.*?)```", file.read())[1].replace("\\", "").split()
+            documented = (
+                re.search(r"(?s)\nexperiments/sweep.sh (.*?)```", file.read())[1]
+                .replace("\\", "")
+                .split()
+            )
         self.modules("device-cuda", "external-nccl")
         done = self.sweep(*documented, "--gpus=2", "--dry-run")
-        self.assertEqual((done.stdout.splitlines()[0], "warning" in done.stderr),
-                         ("# The precision is f32. These are ChainerMN's settings.", False))  # fmt: skip
+        self.assertEqual(
+            (done.stdout.splitlines()[0], "warning" in done.stderr),
+            ("# The precision is f32. These are ChainerMN's settings.", False),
+        )
         # A run of 220 steps takes 15 + 35.2 s alone, and 15 + 70.4 s otherwise. Each worker count has one discarded run.
         self.assertIn(f"about {(4 * 50.2 + 3 * 85.4) / 3600:.2f} node-hours", done.stdout)
         self.modules()
-        done = self.sweep("--launcher=slurm", "--device=cuda", "--gpus=2", "--allreduce=ring", "--dry-run")
-        self.assertRegex(done.stdout, "bf16.* needs --precision=f32 --overlap=none --allreduce=chainermn-hierarchical --data=")
+        done = self.sweep(
+            "--launcher=slurm", "--device=cuda", "--gpus=2", "--allreduce=ring", "--dry-run"
+        )
+        self.assertRegex(
+            done.stdout,
+            "bf16.* needs --precision=f32 --overlap=none --allreduce=chainermn-hierarchical --data=",
+        )
         self.assertIn("Fashion-MNIST", done.stderr)
         self.assertIn("would be refused: --device=cuda: this build has no module", done.stderr)
 
@@ -218,13 +301,24 @@ class Commands(Folder):
             ("--gpus-per-task=1", ["--exclusive", "--ntasks-per-node=4"]),
             ("-c 8 --ntasks=3", ["--ntasks=3"]),
         ):
-            words = ["--launcher=slurm", "--gpus=1", "--gpus-per-node=4", f"--sbatch-options={extra}", "--dry-run"]
+            words = [
+                "--launcher=slurm",
+                "--gpus=1",
+                "--gpus-per-node=4",
+                f"--sbatch-options={extra}",
+                "--dry-run",
+            ]
             said = self.sweep(*TINY, *words)
-            self.assertEqual(re.findall(r"--exclusive|--ntasks\S+", re.search("(?m)^sbatch.*", said.stdout)[0]), wanted)
+            self.assertEqual(
+                re.findall(r"--exclusive|--ntasks\S+", re.search("(?m)^sbatch.*", said.stdout)[0]),
+                wanted,
+            )
 
     def test_the_script_requires_cuda_of_the_set_up(self):
         os.mkdir(os.path.join(self.folder, "experiments"))
-        script = shutil.copy(os.path.join(ROOT, "experiments", "sweep.sh"), os.path.join(self.folder, "experiments"))
+        script = shutil.copy(
+            os.path.join(ROOT, "experiments", "sweep.sh"), os.path.join(self.folder, "experiments")
+        )
         self.write("experiments/setup.sh", '#!/bin/sh\necho "$@"\nexit 1\n')
         os.environ["PYTHON"] = "true"
         for words, wanted in (
@@ -234,7 +328,9 @@ class Commands(Folder):
             ("--device=cuda --dry-run", ""),
             ("", ""),
         ):
-            done = subprocess.run([script, *words.split()], capture_output=True, text=True, check=False)
+            done = subprocess.run(
+                [script, *words.split()], capture_output=True, text=True, check=False
+            )
             self.assertEqual(done.stdout, wanted + "\n")
 
     def test_mistakes_get_one_line(self):
@@ -246,13 +342,28 @@ class Commands(Folder):
             (2, "leave it out of --modes", "--launcher=slurm", "--modes=emulated"),
             (1, "add --hostfile", "--launcher=mpirun"),
             (1, "name the worker counts", "--launcher=slurm"),
-            (1, "need 3 nodes, but hosts has 2", "--launcher=mpirun", "--hostfile=hosts", "--gpus=3"),
+            (
+                1,
+                "need 3 nodes, but hosts has 2",
+                "--launcher=mpirun",
+                "--hostfile=hosts",
+                "--gpus=3",
+            ),
             (1, "nonesuch: not found", "--launcher=nonesuch {workers}", "--gpus=2"),
             (1, "cannot start 2 workers (it started 1)", "--launcher=env N={workers}", "--gpus=2"),
-            (1, "need 2 nodes, but started on 1", f"--launcher={RUN}", "--gpus=2", "--gpus-per-node=1"),
+            (
+                1,
+                "need 2 nodes, but started on 1",
+                f"--launcher={RUN}",
+                "--gpus=2",
+                "--gpus-per-node=1",
+            ),
         ):
             with self.subTest(words):
-                self.assertRegex(self.sweep(*TINY, *words, code=code).stderr, f"^sweep: [^\n]*{re.escape(cause)}[^\n]*\n$")
+                self.assertRegex(
+                    self.sweep(*TINY, *words, code=code).stderr,
+                    f"^sweep: [^\n]*{re.escape(cause)}[^\n]*\n$",
+                )
 
 
 class Login(Folder):
@@ -261,15 +372,27 @@ class Login(Folder):
     def test_nothing_is_submitted_that_cannot_run(self):
         for modules, cause, *words in (
             ((), "--device=cuda: this build has no module", "--device=cuda"),
-            (("device-cuda",), "--allreduce=nccl: this build has no module", "--device=cuda", "--allreduce=pure-nccl"),
-            (("device-cuda", "external-openmpi"), "mpi works only with host memory", "--device=cuda", "--allreduce=mpi"),
+            (
+                ("device-cuda",),
+                "--allreduce=nccl: this build has no module",
+                "--device=cuda",
+                "--allreduce=pure-nccl",
+            ),
+            (
+                ("device-cuda", "external-openmpi"),
+                "mpi works only with host memory",
+                "--device=cuda",
+                "--allreduce=mpi",
+            ),
             (("external-nccl",), "nccl needs GPU memory", "--allreduce=nccl"),
             ((), "--allreduce=mpi: this build has no module", "--allreduce=mpi"),
             ((), "data imagnet: no such file", "--data=imagnet"),
         ):
             with self.subTest(words):
                 self.modules(*modules)
-                self.assertIn(cause, self.sweep(*self.WORDS, *words, code=1).stderr.splitlines()[-1])
+                self.assertIn(
+                    cause, self.sweep(*self.WORDS, *words, code=1).stderr.splitlines()[-1]
+                )
                 self.assertEqual(self.submitted(), [])
 
     def test_large_jobs_wait_for_one_node(self):
@@ -282,34 +405,74 @@ class Login(Folder):
         )
 
     def test_a_fast_gpu_gets_a_schedule_that_follows_its_nodes(self):
-        words = "--launcher=slurm", "--device=cuda", "--gpus=32", "--gpus-per-node=4", "--allreduce=db", "--data=synthetic"
-        (spec,) = re.findall(r"--allreduce=(double-buffered[^ ']*)", self.sweep("--dry-run", *words).stdout)
-        chosen, *others = json.loads(subprocess.check_output([
-            PROGRAM, "sim", "train", "-n32", "--platform=fdr-4gpu", "--profile=a100-amp", "--json", f"--allreduce={spec}",
-            *(f"--allreduce=db:inner={name}" for name in ("ring", "rhd", "hierarchical"))]))["rows"]  # fmt: skip
+        words = (
+            "--launcher=slurm",
+            "--device=cuda",
+            "--gpus=32",
+            "--gpus-per-node=4",
+            "--allreduce=db",
+            "--data=synthetic",
+        )
+        (spec,) = re.findall(
+            r"--allreduce=(double-buffered[^ ']*)", self.sweep("--dry-run", *words).stdout
+        )
+        chosen, *others = json.loads(
+            subprocess.check_output(
+                [
+                    PROGRAM,
+                    "sim",
+                    "train",
+                    "-n32",
+                    "--platform=fdr-4gpu",
+                    "--profile=a100-amp",
+                    "--json",
+                    f"--allreduce={spec}",
+                    *(f"--allreduce=db:inner={name}" for name in ("ring", "rhd", "hierarchical")),
+                ]
+            )
+        )["rows"]
         self.assertLessEqual(chosen["step_ms"], 1.05 * min(row["step_ms"] for row in others))
 
     def test_keep_takes_the_defaults_of_jobs_that_0_3_0_submitted(self):
         words = *self.WORDS, "--allreduce=diloco"
         self.sweep(*words, "--defaults=0.3.0")
         submitted = self.submitted()
-        for path in glob.glob(os.path.join(glob.escape(self.folder), "results/default/jobs/*/job.json")):
+        for path in glob.glob(
+            os.path.join(glob.escape(self.folder), "results/default/jobs/*/job.json")
+        ):
             with open(path, encoding="utf-8") as file:
-                self.write(path, json.dumps({key: value for key, value in json.load(file).items() if key != "defaults"}))
-        self.assertIn("continues with the defaults of release 0.3.0", self.sweep(*words, "--keep").stderr)
+                self.write(
+                    path,
+                    json.dumps(
+                        {key: value for key, value in json.load(file).items() if key != "defaults"}
+                    ),
+                )
+        self.assertIn(
+            "continues with the defaults of release 0.3.0", self.sweep(*words, "--keep").stderr
+        )
         self.assertEqual(self.submitted(), submitted)
 
     def test_waiting_jobs_are_found(self):
-        for number, (variables, *words) in enumerate((
-            ({"SQUEUE_STATES": "RUNNING", "SINFO_PARTITION": "other"}, "--partition=gpu"),
-            ({}, "--sbatch-options=-M far,near"),
-            ({"SBATCH_CLUSTERS": "far"},),
-        ), 1):  # fmt: skip
+        for number, (variables, *words) in enumerate(
+            (
+                ({"SQUEUE_STATES": "RUNNING", "SINFO_PARTITION": "other"}, "--partition=gpu"),
+                ({}, "--sbatch-options=-M far,near"),
+                ({"SBATCH_CLUSTERS": "far"},),
+            ),
+            1,
+        ):
             with self.subTest(variables), mock.patch.dict(os.environ, variables):
                 for _ in range(2):
                     said = self.sweep(*self.WORDS, *words, f"--name={number}").stderr
                 self.assertEqual((said.count("is pending"), len(self.submitted())), (3, 3 * number))
-                self.assertEqual(len(glob.glob(f"{glob.escape(self.folder)}/results/{number}/jobs/*/submitted/chorale")), 3)
+                self.assertEqual(
+                    len(
+                        glob.glob(
+                            f"{glob.escape(self.folder)}/results/{number}/jobs/*/submitted/chorale"
+                        )
+                    ),
+                    3,
+                )
                 self.assertEqual("--clusters=far " in self.submitted()[-1], number > 1)
 
     def test_waiting_jobs_of_another_build_are_kept(self):
@@ -322,57 +485,104 @@ class Login(Folder):
 class Runs(Folder):
     def test_a_lost_node_fails_one_cell(self):
         """The launcher prints a banner. It fails from the first run of 3 workers on, until the file `repaired` exists."""
-        launcher = self.write("launcher", f"""#!/bin/sh
+        launcher = self.write(
+            "launcher",
+            f"""#!/bin/sh
             echo '{{ Welcome }}'
             case "$*" in 3*" train "*) touch lost ;; esac
             [ -e repaired ] || [ ! -e lost ] || {{ echo 'error: node7 is down' >&2; exit 2; }}
             workers=$1
             shift
             exec {RUN.format(workers="$workers")} "$@"
-            """)  # fmt: skip
-        words = [*TINY, f"--launcher={shlex.quote(launcher)} {{workers}}", "--allreduce=ring", "--gpus=2,3,5", "--batch=2"]
+            """,
+        )
+        words = [
+            *TINY,
+            f"--launcher={shlex.quote(launcher)} {{workers}}",
+            "--allreduce=ring",
+            "--gpus=2,3,5",
+            "--batch=2",
+        ]
         self.assertIn("stopped, with all rows kept", self.sweep(*words, code=1).stderr)
         before = self.rows()
-        self.assertEqual({workers: row["status"] for (_, _, workers), row in before.items()}, {1: "ok", 2: "ok", 3: "failed"})
+        self.assertEqual(
+            {workers: row["status"] for (_, _, workers), row in before.items()},
+            {1: "ok", 2: "ok", 3: "failed"},
+        )
         self.assertIn("node7 is down", before["measured", "ring", 3]["reason"])
         self.write("repaired", "")
         self.assertIn("4 cells, 2 done before", self.sweep(*words).stderr)
         after = self.rows()
         self.assertEqual(after["measured", "ring", 2], before["measured", "ring", 2])
         self.assertEqual(
-            [(row["status"], row["launcher"], row["hosts"]) for row in after.values()], [("ok", "template", os.uname()[1])] * 4
+            [(row["status"], row["launcher"], row["hosts"]) for row in after.values()],
+            [("ok", "template", os.uname()[1])] * 4,
         )
 
     def test_workers_share_a_gpu_only_on_request(self):
-        os.environ.update(CHORALE_MODULES=os.path.join(os.path.dirname(PROGRAM), "fake"), CHORALE_FAKE="clobber=0")
-        if not os.path.exists(os.path.join(os.environ["CHORALE_MODULES"], "chorale-device-cuda.so")):
+        os.environ.update(
+            CHORALE_MODULES=os.path.join(os.path.dirname(PROGRAM), "fake"), CHORALE_FAKE="clobber=0"
+        )
+        if not os.path.exists(
+            os.path.join(os.environ["CHORALE_MODULES"], "chorale-device-cuda.so")
+        ):
             self.skipTest("the fake device needs the CUDA toolkit")
-        words = [*TINY, f"--launcher={RUN}", "--device=cuda", "--allreduce=ring", "--gpus=2", "--batch=2"]
+        words = [
+            *TINY,
+            f"--launcher={RUN}",
+            "--device=cuda",
+            "--allreduce=ring",
+            "--gpus=2",
+            "--batch=2",
+        ]
         self.assertIn("or add --share-gpus", self.sweep(*words, code=1).stderr)
         self.sweep(*words, "--share-gpus")
         self.assertIn("2 workers share a GPU", self.rows()["measured", "ring", 2]["reason"])
 
     def test_strong_scaling_fixes_the_global_batch(self):
-        self.sweep(*TINY, "--scaling=strong", "--batch=15", "--modes=simulated,measured", "--allreduce=none", "--gpus=3,4")
+        self.sweep(
+            *TINY,
+            "--scaling=strong",
+            "--batch=15",
+            "--modes=simulated,measured",
+            "--allreduce=none",
+            "--gpus=3,4",
+        )
         rows = self.rows()
         for mode in ("simulated", "measured"):
             row = rows[mode, "none", 3]
-            self.assertEqual((row["batch"], row["scaling"], rows[mode, "none", 1]["batch"]), ("5", "strong", "15"))
+            self.assertEqual(
+                (row["batch"], row["scaling"], rows[mode, "none", 1]["batch"]),
+                ("5", "strong", "15"),
+            )
             self.assertAlmostEqual(float(row["images_per_s"]) * float(row["step_ms"]) / 15000, 1, 4)
             self.assertIn("cannot share a global batch of 15", rows[mode, "none", 4]["reason"])
         # p100-fp32 takes 36 ms plus 4 ms per image.
-        self.assertAlmostEqual(float(rows["simulated", "none", 3]["efficiency"]), (36 + 4 * 15) / (3 * (36 + 4 * 5)), 4)
+        self.assertAlmostEqual(
+            float(rows["simulated", "none", 3]["efficiency"]), (36 + 4 * 15) / (3 * (36 + 4 * 5)), 4
+        )
         row = rows["measured", "none", 3]
-        self.assertAlmostEqual(float(row["efficiency"]) * 3 * mean_step_ms(self.folder, 5) / mean_step_ms(self.folder, 15), 1, 3)
+        self.assertAlmostEqual(
+            float(row["efficiency"])
+            * 3
+            * mean_step_ms(self.folder, 5)
+            / mean_step_ms(self.folder, 15),
+            1,
+            3,
+        )
 
 
 def mean_step_ms(folder, batch):
     """Return the mean step of the runs with this batch, from their own summaries."""
     summaries = {}
-    for path in glob.glob(os.path.join(glob.escape(folder), "results", "default", "cells", "*", "*", "summary.json")):
+    for path in glob.glob(
+        os.path.join(glob.escape(folder), "results", "default", "cells", "*", "*", "summary.json")
+    ):
         with open(path, encoding="utf-8") as file:
             summaries[path] = json.load(file)
-    return statistics.mean(summary["step_ms"] for summary in summaries.values() if summary["batch"] == batch)
+    return statistics.mean(
+        summary["step_ms"] for summary in summaries.values() if summary["batch"] == batch
+    )
 
 
 if __name__ == "__main__":

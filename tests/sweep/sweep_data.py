@@ -14,8 +14,8 @@ import unittest
 import zlib
 from unittest import mock
 
-from experiments.sweep import dataset
 from chorale._places import PROGRAM
+from experiments.sweep import dataset
 
 IMAGE = pathlib.Path(__file__).resolve().parents[1] / "released/81d4c50/data/folder/train/a/1.jpg"
 TINY = "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --cell-seconds=0"
@@ -23,8 +23,15 @@ TINY = "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --
 
 def identity_of_0_3_0(path):
     """Return the identity that 0.3.0 gave a folder of up to 256 MiB."""
-    files = sorted(str(file.relative_to(path)) for file in path.rglob("*") if file.is_file() and file.suffix != ".index")
-    facts = (f"{name}\0{(path / name).stat().st_size}\0{zlib.crc32((path / name).read_bytes())}\0" for name in files)
+    files = sorted(
+        str(file.relative_to(path))
+        for file in path.rglob("*")
+        if file.is_file() and file.suffix != ".index"
+    )
+    facts = (
+        f"{name}\0{(path / name).stat().st_size}\0{zlib.crc32((path / name).read_bytes())}\0"
+        for name in files
+    )
     return f"{path.name}@{hashlib.sha256(''.join(facts).encode()).hexdigest()[:12]}"
 
 
@@ -51,7 +58,13 @@ class Identity(unittest.TestCase):
             path.symlink_to(self.folder / "image")
 
     def identify(self, text=None, **options):
-        usual = {"results": str(self.results.parent), "name": "default", "job": None, "keep": False, "dry-run": False}
+        usual = {
+            "results": str(self.results.parent),
+            "name": "default",
+            "job": None,
+            "keep": False,
+            "dry-run": False,
+        }
         with contextlib.redirect_stderr(io.StringIO()):
             return dataset.identify({**usual, "data": text or str(self.data), **options})
 
@@ -109,7 +122,9 @@ class Identity(unittest.TestCase):
     def test_rows_of_0_3_0_are_kept_unless_the_data_has_changed(self):
         def sweep(*words):
             command = [PROGRAM, "sweep", *TINY.split(), f"--data={self.data}", "--keep", *words]
-            done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
+            done = subprocess.run(
+                command, cwd=self.folder, capture_output=True, text=True, check=False
+            )
             self.assertEqual(done.returncode, 0, done.stderr)
             return done.stdout + done.stderr
 
@@ -118,7 +133,11 @@ class Identity(unittest.TestCase):
         self.write("other.tar.list")
         sweep()
         table = (self.results / "runs.csv").read_text()
-        for old, missing in (before, "0 cells"), (identity_of_0_3_0(self.data), "0 cells"), ("set@0123456789ab", "1 cell"):
+        for old, missing in (
+            (before, "0 cells"),
+            (identity_of_0_3_0(self.data), "0 cells"),
+            ("set@0123456789ab", "1 cell"),
+        ):
             self.assertNotIn(old, table)
             (self.results / "runs.csv").write_text(re.sub(r"set@\w+", old, table))
             self.assertIn(f"# {missing} to run", sweep("--dry-run"))

@@ -13,17 +13,27 @@ import types
 import unittest
 from unittest import mock
 
-from experiments.sweep import cells
-from experiments.sweep import turns
 from sweep import main_module
+
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab import emulated
+from experiments.sweep import cells, turns
 
-TINY = ("--modes=measured", "--model=lenet", "--image-size=16", "--batch=2", "--steps=2", "--cell-seconds=0", "--gpus=2")
+TINY = (
+    "--modes=measured",
+    "--model=lenet",
+    "--image-size=16",
+    "--batch=2",
+    "--steps=2",
+    "--cell-seconds=0",
+    "--gpus=2",
+)
 
 
 def query(*words):
-    return json.loads(subprocess.run([PROGRAM, *words, "--json"], capture_output=True, check=True).stdout)
+    return json.loads(
+        subprocess.run([PROGRAM, *words, "--json"], capture_output=True, check=True).stdout
+    )
 
 
 class Sweeps(unittest.TestCase):
@@ -33,12 +43,18 @@ class Sweeps(unittest.TestCase):
         self.folder = folder.name
 
     def sweep(self, *words):
-        done = subprocess.run([PROGRAM, "sweep", *words], cwd=self.folder, capture_output=True, text=True, timeout=900)
+        done = subprocess.run(
+            [PROGRAM, "sweep", *words], cwd=self.folder, capture_output=True, text=True, timeout=900
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         return done
 
     def rows(self):
-        with open(os.path.join(self.folder, "results", "default", "runs.csv"), encoding="utf-8", newline="") as file:
+        with open(
+            os.path.join(self.folder, "results", "default", "runs.csv"),
+            encoding="utf-8",
+            newline="",
+        ) as file:
             return list(csv.DictReader(file))
 
     def commands(self, *words):
@@ -46,29 +62,52 @@ class Sweeps(unittest.TestCase):
         found = []
         for text in self.sweep("--dry-run", "--emulate=loopback", *words).stdout.splitlines():
             if line := shlex.split(text, comments=True):
-                options = dict(word[2:].split("=", 1) for word in line if word.startswith("--") and "=" in word)
+                options = dict(
+                    word[2:].split("=", 1) for word in line if word.startswith("--") and "=" in word
+                )
                 found.append({"n": int(line[line.index("-n") + 1]), **options})
         return found
 
     def test_no_default_method_gains_5_percent_from_another_schedule(self):
-        exact = [entry["name"] for entry in query("list")["algorithms"]
-                 if "equal-bits" in entry["traits"] and "needs-file" not in entry["traits"]]
+        exact = [
+            entry["name"]
+            for entry in query("list")["algorithms"]
+            if "equal-bits" in entry["traits"] and "needs-file" not in entry["traits"]
+        ]
         hosts, checked = emulated.Loopback(1e9, None), []
         for cell in self.commands():
             name = cell["allreduce"].partition(":")[0]
             if name not in ("double-buffered", "diloco"):
                 continue
-            words = ["sim", "train", "-n", str(cell["n"]), "--profile=p100-fp32", f"--batch={cell['batch']}"]
+            words = [
+                "sim",
+                "train",
+                "-n",
+                str(cell["n"]),
+                "--profile=p100-fp32",
+                f"--batch={cell['batch']}",
+            ]
             if "platform" in cell:
                 words += ["--platform=fdr-4gpu"]
             else:  # with the pipeline of the transport tcp
                 nodes = "+".join(map(str, hosts.nodes(cell["n"])))
-                words += [f"--platform={hosts.write_platform(self.folder)}", f"--nodes={nodes}", "--segment=128K", "--window=32"]
+                words += [
+                    f"--platform={hosts.write_platform(self.folder)}",
+                    f"--nodes={nodes}",
+                    "--segment=128K",
+                    "--window=32",
+                ]
             chosen = query(*words, f"--allreduce={cell['allreduce']}")
             best_ms = chosen["compute_ms"]
             if chosen["step_ms"] > 1.05 * best_ms:
-                method = f"diloco:period={cell['allreduce'][-1]}," if name == "diloco" else "double-buffered:"
-                others = query(*words, *(f"--allreduce={method}inner={each}" for each in exact))["rows"]
+                method = (
+                    f"diloco:period={cell['allreduce'][-1]},"
+                    if name == "diloco"
+                    else "double-buffered:"
+                )
+                others = query(*words, *(f"--allreduce={method}inner={each}" for each in exact))[
+                    "rows"
+                ]
                 best_ms = min(row["step_ms"] for row in others if not row["refused"])
             self.assertLessEqual(chosen["step_ms"], 1.05 * best_ms, cell)
             checked.append(cell["n"])
@@ -76,10 +115,15 @@ class Sweeps(unittest.TestCase):
 
     def test_a_named_schedule_stays_even_if_it_is_the_default(self):
         def specs(*words):
-            return [cell["allreduce"] for cell in self.commands("--modes=emulated", "--gpus=4", *words)[1:]]
+            return [
+                cell["allreduce"]
+                for cell in self.commands("--modes=emulated", "--gpus=4", *words)[1:]
+            ]
 
         self.assertEqual(specs("--allreduce=db"), ["double-buffered:inner=hierarchical"])
-        self.assertEqual(specs("--allreduce=DB:Inner=ring, local:inner=[ring]"), ["double-buffered", "local"])
+        self.assertEqual(
+            specs("--allreduce=DB:Inner=ring, local:inner=[ring]"), ["double-buffered", "local"]
+        )
         both = specs("--allreduce=db:inner=ring db")
         self.assertEqual(both, ["double-buffered:inner=ring", "double-buffered:inner=hierarchical"])
         self.assertEqual(specs("--allreduce=db", "--defaults=0.3.0"), ["double-buffered"])
@@ -88,38 +132,73 @@ class Sweeps(unittest.TestCase):
         with open(os.path.join(self.folder, "slow.txt"), "w", encoding="ascii") as file:
             file.write(emulated.PLATFORM.format(payload=0.125).replace("workers=1", "workers=2"))
         words = ("--modes=simulated", "--platform=slow.txt", "--gpus=4,6")
-        said = " ".join(self.sweep(*words, "--allreduce=db gossip gossip:graph=[ring:over=workers]").stdout.split())
-        found = [(row["schedule"], row["gossip_over"], row["gossip_exact"]) for row in self.rows()[1:]]
-        self.assertEqual(found[:3], [("hierarchical", "", ""), ("", "nodes", "yes"), ("", "workers", "no")])
+        said = " ".join(
+            self.sweep(
+                *words, "--allreduce=db gossip gossip:graph=[ring:over=workers]"
+            ).stdout.split()
+        )
+        found = [
+            (row["schedule"], row["gossip_over"], row["gossip_exact"]) for row in self.rows()[1:]
+        ]
+        self.assertEqual(
+            found[:3], [("hierarchical", "", ""), ("", "nodes", "yes"), ("", "workers", "no")]
+        )
         self.assertEqual(found[4], ("", "nodes", "no"))
         self.assertIn("double-buffered: allreduce by hierarchical", said)
-        self.assertIn("gossip: between nodes, after an exact mean in each; one exchange gives the exact mean (4 workers)", said)
+        self.assertIn(
+            "gossip: between nodes, after an exact mean in each; one exchange gives the exact mean (4 workers)",
+            said,
+        )
 
     def test_gpus_get_a_long_warm_up_and_the_trainers_options(self):
-        words = ("--modes=measured", "--device=cuda", "--gpus=8", "--allreduce=ring gossip diloco:period=8", "--data=synthetic")
+        words = (
+            "--modes=measured",
+            "--device=cuda",
+            "--gpus=8",
+            "--allreduce=ring gossip diloco:period=8",
+            "--data=synthetic",
+        )
         main = main_module()
         options = main.options_of.parse([*words, "--loaders=0", "--loss-scaling=fixed"])
         main.options_of.apply_defaults(options, [])
         with mock.patch.dict(os.environ):
             settings = cells.Settings(options, main.specs_of(options), 1, self.folder)
         planned = [cells.Cell("measured", spec, 8) for spec in settings.specs]
-        self.assertEqual([cells.steps_of(settings, cell) for cell in planned], [(20, 200), (20, 200), (25, 200)])
+        self.assertEqual(
+            [cells.steps_of(settings, cell) for cell in planned], [(20, 200), (20, 200), (25, 200)]
+        )
         command = cells.train_words(settings, planned[0], "out", 20, 200)
         self.assertLessEqual({"--loaders=0", "--loss-scaling=fixed"}, set(command))
         self.assertIn("loss-scaling=fixed loaders=0", settings.key(planned[0]))
 
     def test_training_between_hosts_cannot_beat_the_link(self):
-        self.sweep(*TINY, "--data=synthetic", "--measured-link=10Mbit/s", "--emulate=loopback", "--allreduce=ring")
+        self.sweep(
+            *TINY,
+            "--data=synthetic",
+            "--measured-link=10Mbit/s",
+            "--emulate=loopback",
+            "--allreduce=ring",
+        )
         row = self.rows()[1]
         facts = [row[name] for name in ("nodes", "link", "launcher", "precision")]
         self.assertEqual(facts, ["2x1", "10Mbit/s", "loopback", "f32"])
         self.assertGreater(float(row["step_ms"]), 0.8 * int(row["bytes_sent_per_step"]) * 8 / 1e4)
 
     def test_the_first_run_on_image_files_is_discarded(self):
-        images = shutil.copytree(EXPERIMENTS.parent / "tests/released/81d4c50/data/folder", os.path.join(self.folder, "images"))
+        images = shutil.copytree(
+            EXPERIMENTS.parent / "tests/released/81d4c50/data/folder",
+            os.path.join(self.folder, "images"),
+        )
         self.sweep(*TINY, f"--data={images}", "--allreduce=ring rd")
-        runs = [name for _, names, _ in os.walk(self.folder) for name in names if name.startswith("run-")]
-        self.assertEqual(sorted(name.endswith("-cached") for name in runs), [False] * 3 + [True] * 2)  # once per worker count
+        runs = [
+            name
+            for _, names, _ in os.walk(self.folder)
+            for name in names
+            if name.startswith("run-")
+        ]
+        self.assertEqual(
+            sorted(name.endswith("-cached") for name in runs), [False] * 3 + [True] * 2
+        )  # once per worker count
         self.assertTrue(all(float(row["image_wait_ms"]) > 0 for row in self.rows()))
 
     def test_resumes_with_any_character_in_a_files_name(self):
@@ -134,7 +213,10 @@ class Sweeps(unittest.TestCase):
 class Rules(unittest.TestCase):
     def test_a_cell_or_baseline_that_waits_for_images_is_marked(self):
         def marks(own_ms, base_ms):
-            runs, bases = ([turns.Run([100.0] * 4, {"data": {"wait_ms": wait_ms}})] for wait_ms in (own_ms, base_ms))
+            runs, bases = (
+                [turns.Run([100.0] * 4, {"data": {"wait_ms": wait_ms}})]
+                for wait_ms in (own_ms, base_ms)
+            )
             fields = {"doubt": "", "limited_by": ""}
             cells.mark_image_limit(types.SimpleNamespace(runs=runs, bases=bases), fields)
             return fields["limited_by"], fields["doubt"].partition(" of the time")[0]
@@ -148,8 +230,12 @@ class Rules(unittest.TestCase):
             return turns.Result([turns.Turn(turns.Run(steps, {}, period=period))], 2).error
 
         self.assertEqual(error([100, 100, 400] * 3, 3), 0)
-        self.assertAlmostEqual(error([90, 90, 390, 100, 100, 400, 110, 110, 410], 3), 4.303 * 10 / 3**0.5 / 200, 3)
-        self.assertGreater(error([100, 100, 400], 3), 1)  # One round cannot show that it is typical.
+        self.assertAlmostEqual(
+            error([90, 90, 390, 100, 100, 400, 110, 110, 410], 3), 4.303 * 10 / 3**0.5 / 200, 3
+        )
+        self.assertGreater(
+            error([100, 100, 400], 3), 1
+        )  # One round cannot show that it is typical.
 
 
 if __name__ == "__main__":

@@ -12,10 +12,9 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import origin
-
 from chorale.lab import machine
 from chorale.results import released, runs
+from experiments.sweep import origin
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 FAR = "recursive-halving-doubling:order=far"
@@ -37,7 +36,9 @@ class Released(unittest.TestCase):
         """Return a copy of the release's folder, as if this host had measured it."""
         scratch = tempfile.TemporaryDirectory()
         self.addCleanup(scratch.cleanup)
-        folder = shutil.copytree(os.path.dirname(stored(release)), os.path.join(scratch.name, "old"))
+        folder = shutil.copytree(
+            os.path.dirname(stored(release)), os.path.join(scratch.name, "old")
+        )
         processor = f"processor={re.sub(r'[^A-Za-z0-9.]+', '-', machine.processor()['model name'])}*{machine.CORES}"
         text = re.sub(r"processor=[\w.-]+\*2", processor, origin.read(stored(release)).decode())
         with open(os.path.join(folder, "runs.csv"), "w", encoding="utf-8") as file:
@@ -45,14 +46,25 @@ class Released(unittest.TestCase):
         return folder
 
     def sweep(self, folder, *words):
-        command = [origin.BUILT, "sweep", f"--results={os.path.dirname(folder)}", "--name=old", *WORDS, *words]
+        command = [
+            origin.BUILT,
+            "sweep",
+            f"--results={os.path.dirname(folder)}",
+            "--name=old",
+            *WORDS,
+            *words,
+        ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stderr
 
     def test_every_stored_value_is_read(self):
         for release, width in (("e98d41f", 40), ("81d4c50", 49)):
-            names = {"recursive-halving-doubling": FAR, "gossip": GOSSIP[release], "strategy": "method"}
+            names = {
+                "recursive-halving-doubling": FAR,
+                "gossip": GOSSIP[release],
+                "strategy": "method",
+            }
             old, new = raw(stored(release)), runs.load(stored(release))
             self.assertEqual((len(old), len(new), list(old[0])), (8, 8, runs.COLUMNS[:width]))
             for before, after in zip(old, new):
@@ -65,48 +77,86 @@ class Released(unittest.TestCase):
                 self.assertEqual(list(after), runs.COLUMNS)
                 workers, rate = int(after["workers"]), float(after["images_per_s"])
                 self.assertAlmostEqual(float(after["step_ms"]) * rate / (2000 * workers), 1, 4)
-                self.assertAlmostEqual(rate / workers / float(after["baseline_images_per_s"]) / float(after["efficiency"]), 1, 4)
+                self.assertAlmostEqual(
+                    rate
+                    / workers
+                    / float(after["baseline_images_per_s"])
+                    / float(after["efficiency"]),
+                    1,
+                    4,
+                )
                 self.assertGreaterEqual(float(after["efficiency_ci95"]), 0)
-                self.assertEqual((after["scaling"], after["hosts"]), ("weak", "laptop" if after["mode"] == "measured" else ""))
+                self.assertEqual(
+                    (after["scaling"], after["hosts"]),
+                    ("weak", "laptop" if after["mode"] == "measured" else ""),
+                )
 
     def test_folders_resume_and_plot(self):
         for release in GOSSIP:
             with self.subTest(release):
                 folder = self.copy(release)
                 original = origin.read(os.path.join(folder, "runs.csv"))
-                said = self.sweep(folder, "--keep", "--modes=measured,simulated", "--allreduce=ring rhd:order=far")
+                said = self.sweep(
+                    folder, "--keep", "--modes=measured,simulated", "--allreduce=ring rhd:order=far"
+                )
                 self.assertIn("6 cells, 6 done before", said)
                 self.assertEqual(origin.read(os.path.join(folder, "runs-original-1.csv")), original)
-                self.assertEqual(raw(os.path.join(folder, "runs.csv")), runs.load(os.path.join(folder, "runs-original-1.csv")))
+                self.assertEqual(
+                    raw(os.path.join(folder, "runs.csv")),
+                    runs.load(os.path.join(folder, "runs-original-1.csv")),
+                )
                 self.assertIn(FAR.encode(), origin.read(os.path.join(folder, "report.html")))
-                self.assertTrue(origin.read(os.path.join(folder, "efficiency.png")).startswith(b"\x89PNG"))
+                self.assertTrue(
+                    origin.read(os.path.join(folder, "efficiency.png")).startswith(b"\x89PNG")
+                )
                 # An old row must not pass as the algorithm that has its name today.
-                said = self.sweep(folder, "--keep", "--modes=simulated", "--allreduce=ring rhd gossip")
+                said = self.sweep(
+                    folder, "--keep", "--modes=simulated", "--allreduce=ring rhd gossip"
+                )
                 ran = ["recursive-halving-doubling", *(["gossip"] if release == "e98d41f" else [])]
                 self.assertEqual(re.findall(r"\] simulated (\S+) on 3", said), ran)
 
     def test_a_table_of_0_3_0_is_read_whole(self):
         old, new = raw(stored("0.3.0")), runs.load(stored("0.3.0"))
-        self.assertEqual((len(old), list(old[0]), old[0]["table_version"]), (6, runs.COLUMNS[:61], "3"))
-        self.assertEqual([{name: row[name] for name in old[0]} for row in new], [{**row, "table_version": "4"} for row in old])
+        self.assertEqual(
+            (len(old), list(old[0]), old[0]["table_version"]), (6, runs.COLUMNS[:61], "3")
+        )
+        self.assertEqual(
+            [{name: row[name] for name in old[0]} for row in new],
+            [{**row, "table_version": "4"} for row in old],
+        )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
     def test_old_rows_keep_their_schedule_and_their_auto(self):
         folder = self.copy("0.3.0")
         table = os.path.join(folder, "runs.csv")
-        text = origin.read(table).decode().replace("gossip", "double-buffered").replace("recursive-halving-doubling", "auto")
+        text = (
+            origin.read(table)
+            .decode()
+            .replace("gossip", "double-buffered")
+            .replace("recursive-halving-doubling", "auto")
+        )
         with open(table, "w", encoding="utf-8") as file:
             file.write(text)
-        found = {row["allreduce"]: row["schedule"] for row in runs.load(table) if row["workers"] == "3"}
+        found = {
+            row["allreduce"]: row["schedule"] for row in runs.load(table) if row["workers"] == "3"
+        }
         self.assertEqual(found, {"ring": "", "auto:release=0.3.0": "", "double-buffered": "ring"})
         words = ("--keep", "--modes=simulated", "--allreduce=double-buffered auto:release=0.3.0")
-        self.assertRegex(self.sweep(folder, *words), "defaults of release 0.3.0(?s:.*)3 cells, 3 done before")
+        self.assertRegex(
+            self.sweep(folder, *words), "defaults of release 0.3.0(?s:.*)3 cells, 3 done before"
+        )
         self.assertIn("3 cells, 2 done before", self.sweep(folder, *words, "--defaults=current"))
 
     def test_half_finished_sweeps_resume(self):
         """The sweep of 0.3.0 was interrupted after 6 of its 8 cells. The older tables are cut there."""
         for release, allreduce, cells, done in (
-            ("e98d41f", "ring rhd:order=far", 6, 5),  # Its gossip did not overlap, so that row needs --overlap=none.
+            (
+                "e98d41f",
+                "ring rhd:order=far",
+                6,
+                5,
+            ),  # Its gossip did not overlap, so that row needs --overlap=none.
             ("81d4c50", "ring rhd:order=far gossip", 8, 6),
             ("0.3.0", "ring rhd gossip", 8, 6),
         ):
@@ -117,51 +167,91 @@ class Released(unittest.TestCase):
                 with open(table, "wb") as file:
                     file.writelines(lines[:7])
                 before = runs.load(table)
-                said = self.sweep(folder, "--keep", "--modes=measured,simulated", f"--allreduce={allreduce}")
+                said = self.sweep(
+                    folder, "--keep", "--modes=measured,simulated", f"--allreduce={allreduce}"
+                )
                 self.assertIn(f"{cells} cells, {done} done before", said)
                 after = runs.load(table)
                 self.assertEqual([row for row in before if row not in after], [])
-                self.assertEqual([row["status"] for row in after if row not in before], ["ok"] * (cells - done))
+                self.assertEqual(
+                    [row["status"] for row in after if row not in before], ["ok"] * (cells - done)
+                )
 
     def test_a_batch_job_of_0_3_0_is_collected(self):
-        folder, path = self.copy("0.3.0"), os.path.join(ROOT, "tests", "released", "0.3.0", "job.json")
+        folder, path = (
+            self.copy("0.3.0"),
+            os.path.join(ROOT, "tests", "released", "0.3.0", "job.json"),
+        )
         os.makedirs(os.path.join(folder, "jobs", "old"))
         copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
         shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
-        slurm = os.path.join(ROOT, "tests", "released", "surface", "inputs", "slurm")  # Its queue is always empty.
-        variables = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
-        with mock.patch.dict(os.environ, {**variables, "PATH": f"{slurm}:{os.environ['PATH']}"}, clear=True):
+        slurm = os.path.join(
+            ROOT, "tests", "released", "surface", "inputs", "slurm"
+        )  # Its queue is always empty.
+        variables = {
+            name: value for name, value in os.environ.items() if not name.startswith("SLURM_")
+        }
+        with mock.patch.dict(
+            os.environ, {**variables, "PATH": f"{slurm}:{os.environ['PATH']}"}, clear=True
+        ):
             self.sweep(folder, "--modes=measured", "--launcher=slurm", "--allreduce=ring")
         old, new = (json.loads(origin.read(each)) for each in (path, copy))
         self.assertEqual({name: new[name] for name in old}, {**old, "closed": True})
 
     def test_other_settings_do_not_match(self):
-        renamed = released.aliases({"p100-fp32@new": origin.read(os.path.join(ROOT, "experiments", "profiles", "p100-fp32.txt"))})
-        key = ("ring simulated workers=3 profile=p100-fp32@new platform=fdr-4gpu@c594857f seed=1 batch=2 bucket=auto "
-               "overlap=auto segment=auto window=auto program=new")  # fmt: skip
+        renamed = released.aliases(
+            {
+                "p100-fp32@new": origin.read(
+                    os.path.join(ROOT, "experiments", "profiles", "p100-fp32.txt")
+                )
+            }
+        )
+        key = (
+            "ring simulated workers=3 profile=p100-fp32@new platform=fdr-4gpu@c594857f seed=1 batch=2 bucket=auto "
+            "overlap=auto segment=auto window=auto program=new"
+        )
         row = runs.load(stored("e98d41f"))[5]
         self.assertTrue(released.same_cell(row, key, renamed))
-        for old, new in (("seed=1", "seed=2"), ("batch=2", "batch=3"), ("segment=auto", "segment=64"), ("@new", "@edited"),
-                         ("ring", "naive"), ("window=auto", "window=auto scaling=strong")):  # fmt: skip
+        for old, new in (
+            ("seed=1", "seed=2"),
+            ("batch=2", "batch=3"),
+            ("segment=auto", "segment=64"),
+            ("@new", "@edited"),
+            ("ring", "naive"),
+            ("window=auto", "window=auto scaling=strong"),
+        ):
             self.assertFalse(released.same_cell(row, key.replace(old, new), renamed), new)
 
     def test_specs_are_upgraded_as_the_program_does(self):
         source = origin.read(os.path.join(ROOT, "algos", "compat", "spec_upgrade.c")).decode()
         table = re.findall(r'\{SPEC_OF_(\w+), "(.*?)", "(.*?)", "(.*?)"\}', source)
         layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3}
-        self.assertEqual([(layouts[last], *rest) for last, *rest in table], list(released.FORMER_DEFAULTS))
-        self.assertEqual(released.upgrade("hierarchical:inter=recursive-halving-doubling", 2), f"hierarchical:inter=[{FAR}]")
-        specs = [name for _, name, _, _ in released.FORMER_DEFAULTS] + ["gossip:graph=ring", "hierarchical:inter=multi-ring"]
+        self.assertEqual(
+            [(layouts[last], *rest) for last, *rest in table], list(released.FORMER_DEFAULTS)
+        )
+        self.assertEqual(
+            released.upgrade("hierarchical:inter=recursive-halving-doubling", 2),
+            f"hierarchical:inter=[{FAR}]",
+        )
+        specs = [name for _, name, _, _ in released.FORMER_DEFAULTS] + [
+            "gossip:graph=ring",
+            "hierarchical:inter=multi-ring",
+        ]
         upgraded = [released.upgrade(spec, layout) for spec in specs for layout in (1, 2, 3)]
         listed = subprocess.run(
-            [origin.BUILT, "list", "--canonical=" + " ".join(upgraded)], capture_output=True, text=True, check=True
+            [origin.BUILT, "list", "--canonical=" + " ".join(upgraded)],
+            capture_output=True,
+            text=True,
+            check=True,
         )
         self.assertEqual(set(listed.stdout.split()), set(upgraded))
 
     def test_stored_provenance_selects_all_rows(self):
         for release, count in ("e98d41f", 8), ("81d4c50", 8), ("0.3.0", 6):
             with open(stored(release, "provenance.json"), encoding="utf-8") as file:
-                self.assertEqual(len(runs.chosen(runs.load(stored(release)), json.load(file))), count)
+                self.assertEqual(
+                    len(runs.chosen(runs.load(stored(release)), json.load(file))), count
+                )
 
 
 if __name__ == "__main__":

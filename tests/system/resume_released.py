@@ -4,24 +4,41 @@
 OLD and NEW are the two programs. For every method, wire format and algorithm that OLD lists, OLD trains 6 steps on 4
 workers. NEW then resumes from the checkpoint of step 3 with the same command line. WORDs select the cases to run.
 """
+
 import json
 import os
 import subprocess
 import sys
 import tempfile
 
-COMMON = ("-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never --lr-schedule=constant "
-          "--lr-batch=0 --lr=0.01 --steps=6 --checkpoint=3 --json")
-MORE = ["--allreduce=gossip --nodes=2x2", "--allreduce=gossip --wire=int8 --bucket=64K", "--allreduce=auto --nodes=2x2",
-        "--allreduce=auto --bucket=tensor", "--allreduce=double-buffered:inner=rhd", "--allreduce=hierarchical --nodes=2x2",
-        "--allreduce=chainermn-hierarchical --nodes=2x2", "--allreduce=two-dimensional --nodes=2x2",
-        "--allreduce=gossip:graph=ring --nodes=3+1", "--bn=sync --shard=fixed",
-        "--optimizer=lars --clip=1", "--lr-batch=256 --warmup-steps=5 --warmup-lr=0.01", "--recipe=RECIPE"]
+COMMON = (
+    "-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never --lr-schedule=constant "
+    "--lr-batch=0 --lr=0.01 --steps=6 --checkpoint=3 --json"
+)
+MORE = [
+    "--allreduce=gossip --nodes=2x2",
+    "--allreduce=gossip --wire=int8 --bucket=64K",
+    "--allreduce=auto --nodes=2x2",
+    "--allreduce=auto --bucket=tensor",
+    "--allreduce=double-buffered:inner=rhd",
+    "--allreduce=hierarchical --nodes=2x2",
+    "--allreduce=chainermn-hierarchical --nodes=2x2",
+    "--allreduce=two-dimensional --nodes=2x2",
+    "--allreduce=gossip:graph=ring --nodes=3+1",
+    "--bn=sync --shard=fixed",
+    "--optimizer=lars --clip=1",
+    "--lr-batch=256 --warmup-steps=5 --warmup-lr=0.01",
+    "--recipe=RECIPE",
+]
 
 
 def cases(program):
-    listed = json.loads(subprocess.run([program, "list", "--json"], check=True, stdout=subprocess.PIPE).stdout)
-    entries = [(key, entry) for key, value in listed.items() if isinstance(value, list) for entry in value]
+    listed = json.loads(
+        subprocess.run([program, "list", "--json"], check=True, stdout=subprocess.PIPE).stdout
+    )
+    entries = [
+        (key, entry) for key, value in listed.items() if isinstance(value, list) for entry in value
+    ]
     for key, entry in entries:
         kind, name = entry.get("kind", key), entry.get("name")
         if "wire" in kind:
@@ -36,7 +53,9 @@ def cases(program):
 
 def train(program, options):
     """Return the hashes of all workers' models, or the error message."""
-    done = subprocess.run([program, "train", *COMMON.split(), *options.split()], capture_output=True, text=True)
+    done = subprocess.run(
+        [program, "train", *COMMON.split(), *options.split()], capture_output=True, text=True
+    )
     if done.returncode != 0:
         return done.stderr.strip()
     summary = json.loads(done.stdout)
@@ -57,9 +76,14 @@ def main():
             if isinstance(expected, str):
                 print(f"not run    {options}: {expected}", flush=True)
                 continue
-            reached = train(new, f"{options} --out={work}/new --resume={work}/old/checkpoint-000000003")
+            reached = train(
+                new, f"{options} --out={work}/new --resume={work}/old/checkpoint-000000003"
+            )
         equal, failed = equal + (reached == expected), failed + (reached != expected)
-        print(f"equal      {options}" if reached == expected else f"DIFFERENT  {options}: {reached}", flush=True)
+        print(
+            f"equal      {options}" if reached == expected else f"DIFFERENT  {options}: {reached}",
+            flush=True,
+        )
     print(f"{equal} equal, {failed} different")
     return 1 if failed or not equal else 0
 

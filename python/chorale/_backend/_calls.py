@@ -1,4 +1,5 @@
 """The calls of one torch.distributed group: chorale runs those that it has a schedule for, and gloo the others."""
+
 import collections
 import dataclasses
 import multiprocessing.util
@@ -14,17 +15,30 @@ import torch.distributed as dist
 from torch import Tensor
 
 import chorale
+
 from .._bindings import _exit, _library
 from ._memory import Buckets, Host, local_pids, print_once, size_of
 from ._work import Work, explained
 
 counts: Counter[Tuple[str, str]] = collections.Counter()
 
-_DTYPES = {torch.float32: _library.F32, torch.float64: _library.F64, torch.int32: _library.I32,
-           torch.int64: _library.I64, torch.float16: _library.F16, torch.bfloat16: _library.BF16}
+_DTYPES = {
+    torch.float32: _library.F32,
+    torch.float64: _library.F64,
+    torch.int32: _library.I32,
+    torch.int64: _library.I64,
+    torch.float16: _library.F16,
+    torch.bfloat16: _library.BF16,
+}
 _OPS = [(getattr(dist.ReduceOp, name.upper()), number) for name, number in _library.OPS.items()]
-_EVENTS = {"allreduce": "all_reduce", "allgather": "all_gather"}  # gloo's and nccl's names in a profile
-_NEWER_NAMES = {"alltoall_base": "all_to_all_single", "_reduce_scatter_base": "reduce_scatter_single"}
+_EVENTS = {
+    "allreduce": "all_reduce",
+    "allgather": "all_gather",
+}  # gloo's and nccl's names in a profile
+_NEWER_NAMES = {
+    "alltoall_base": "all_to_all_single",
+    "_reduce_scatter_base": "reduce_scatter_single",
+}
 _NOT_COLLECTIVE = ("send", "recv", "recv_anysource")
 
 
@@ -53,7 +67,9 @@ class Store:
 
     def __init__(self, store: dist.Store, rank: int, size: int) -> None:
         prefix = f"chorale/{os.environ.get('TORCHELASTIC_RESTART_COUNT', 0)}/{size}"
-        self.keys = dist.PrefixStore(f"{prefix}/{store.add(f'{prefix}/opened-by-{rank}', 1)}", store)
+        self.keys = dist.PrefixStore(
+            f"{prefix}/{store.add(f'{prefix}/opened-by-{rank}', 1)}", store
+        )
 
     def set(self, key: str, text: str) -> None:
         self.keys.set(key, text)
@@ -84,7 +100,11 @@ class _Gloo(dist.ProcessGroupGloo):
 
 
 def _print_fallbacks() -> None:
-    calls = [f"{count} {name} ({route})" for (name, route), count in sorted(counts.items()) if route != "chorale"]
+    calls = [
+        f"{count} {name} ({route})"
+        for (name, route), count in sorted(counts.items())
+        if route != "chorale"
+    ]
     print_once(f"of {sum(counts.values())} calls, gloo ran {', '.join(calls) or 'none'}")
 
 
@@ -109,7 +129,9 @@ def _obstacle(tensors: List[Tensor], reduces: bool = False, opts: Any = None) ->
 
 def _begin_event(name: str, tensors: List[Tensor]) -> Callable[[], None]:
     """Start an event in the running profile. Any thread may call the returned function to end it."""
-    event = torch.autograd._record_function_with_args_enter(f"chorale:{_EVENTS.get(name, name)}", *tensors)
+    event = torch.autograd._record_function_with_args_enter(
+        f"chorale:{_EVENTS.get(name, name)}", *tensors
+    )
     over = torch.futures.Future()
     torch.ops.profiler._call_end_callbacks_on_jit_fut(event, over)
     return lambda: over.set_result(None)
@@ -136,23 +158,44 @@ def is_reducer(caller: Optional[FrameType]) -> bool:
 class Calls:
     """A chorale group, its gloo group and its buckets. The methods have the names and arguments of torch's Backend."""
 
-    def __init__(self, store: dist.Store, rank: int, size: int, timeout: timedelta, options: Optional[Options]) -> None:
+    def __init__(
+        self,
+        store: dist.Store,
+        rank: int,
+        size: int,
+        timeout: timedelta,
+        options: Optional[Options],
+    ) -> None:
         options = Options() if options is None else options
         if not isinstance(options, Options):
-            raise chorale.Error(f"pg_options: the type is {type(options).__name__}: use chorale.torch.Options")
+            raise chorale.Error(
+                f"pg_options: the type is {type(options).__name__}: use chorale.torch.Options"
+            )
         own = Store(store, rank, size)
         self.options = options
-        self.group = chorale.open(own, rank, size, transport=options.transport, wire=options.wire,
-                                  interface=options.interface, deadline=timeout.total_seconds())
+        self.group = chorale.open(
+            own,
+            rank,
+            size,
+            transport=options.transport,
+            wire=options.wire,
+            interface=options.interface,
+            deadline=timeout.total_seconds(),
+        )
         self.started = 0  # collectives, on either route
-        self._spec, self._buckets = chorale._encode(options.allreduce), Buckets(self.group, options.share)
+        self._spec, self._buckets = (
+            chorale._encode(options.allreduce),
+            Buckets(self.group, options.share),
+        )
         self._unclaimed: Set[Work] = set()
         self._staged: Set[Future] = set()  # running calls that end with a copy
         self._gloo: Optional[_Gloo] = None
         self._gloo_may_run = False
         try:
             self._pids = local_pids(self.group)
-            chorale._check(_library.load().chorale_check(self.group._handle, _library.ALLREDUCE, self._spec))
+            chorale._check(
+                _library.load().chorale_check(self.group._handle, _library.ALLREDUCE, self._spec)
+            )
             self.group.barrier()  # If another worker has a bad spec, this call fails, whereas gloo would wait.
             # Creating a gloo group needs all workers, so it cannot wait for the first send().
             self._gloo = _Gloo(dist.PrefixStore("gloo", own.keys), self.group, timeout)
@@ -168,7 +211,9 @@ class Calls:
             raise chorale.Error("cannot use the process group: it was destroyed: create a new one")
         return self._gloo
 
-    def allreduce(self, tensors: List[Tensor], opts: Any, blocking: bool = False, bucket: bool = False) -> Any:
+    def allreduce(
+        self, tensors: List[Tensor], opts: Any, blocking: bool = False, bucket: bool = False
+    ) -> Any:
         reason = _obstacle(tensors, True, opts)
         if reason:
             return self.fall_back("allreduce", reason, tensors, opts)
@@ -184,7 +229,9 @@ class Calls:
         if _obstacle([bucket], True):
             return self.allreduce([bucket.div_(self.group.size)], None)
         work = self._allreduce([bucket], self._buckets.host(bucket), dist.ReduceOp.AVG)
-        _after_backward(work.wait)  # A hook's future must fail, because an optimizer's step may be chained to it.
+        _after_backward(
+            work.wait
+        )  # A hook's future must fail, because an optimizer's step may be chained to it.
         return work
 
     def allreduce_coalesced(self, tensors: List[Tensor], opts: Any) -> Any:
@@ -213,7 +260,9 @@ class Calls:
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any) -> Any:
         return self.allgather([[output]], [input], opts)
 
-    def all_gather_single_coalesced(self, outputs: List[Tensor], inputs: List[Tensor], opts: Any) -> Work:
+    def all_gather_single_coalesced(
+        self, outputs: List[Tensor], inputs: List[Tensor], opts: Any
+    ) -> Work:
         return self._each(self.all_gather_single, outputs, inputs, opts)
 
     def reduce_scatter(self, outputs: List[Tensor], inputs: List[List[Tensor]], opts: Any) -> Any:
@@ -222,7 +271,14 @@ class Calls:
             return self.fall_back("reduce_scatter", reason, outputs, inputs, opts)
         self._check_blocks("reduce_scatter", inputs[0], outputs[0])
         host = Host(outputs)
-        arguments = (None, Host(inputs[0]).load(), host, outputs[0].numel(), _DTYPES[outputs[0].dtype], _op(opts))
+        arguments = (
+            None,
+            Host(inputs[0]).load(),
+            host,
+            outputs[0].numel(),
+            _DTYPES[outputs[0].dtype],
+            _op(opts),
+        )
         return self._start("reduce_scatter", arguments, opts, inputs[0], outputs, host)
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any) -> Any:
@@ -231,17 +287,26 @@ class Calls:
             return self.fall_back("_reduce_scatter_base", reason, output, input, opts)
         return self.reduce_scatter([output], [[input]], opts)
 
-    def reduce_scatter_single_coalesced(self, outputs: List[Tensor], inputs: List[Tensor], opts: Any) -> Work:
+    def reduce_scatter_single_coalesced(
+        self, outputs: List[Tensor], inputs: List[Tensor], opts: Any
+    ) -> Work:
         return self._each(self.reduce_scatter_single, outputs, inputs, opts)
 
     def alltoall(self, outputs: List[Tensor], inputs: List[Tensor], opts: Any = None) -> Work:
         """Older gloo lacks the form with lists, so this call uses the flat one. It blocks."""
-        if not len(outputs) == len(inputs) == self.group.size or len({part.dtype for part in outputs + inputs}) != 1:
-            raise chorale.Error(f"alltoall: the lists do not match: pass {self.group.size} tensors of one type in each")
+        if (
+            not len(outputs) == len(inputs) == self.group.size
+            or len({part.dtype for part in outputs + inputs}) != 1
+        ):
+            raise chorale.Error(
+                f"alltoall: the lists do not match: pass {self.group.size} tensors of one type in each"
+            )
         source, target = Host(inputs).load(), Host(outputs)
         lengths = [[part.numel() for part in parts] for parts in (outputs, inputs)]
         self._count("alltoall", "no schedule")
-        self._by_gloo("alltoall_base", target.memory.view(-1), source.memory.view(-1), *lengths, opts).wait()
+        self._by_gloo(
+            "alltoall_base", target.memory.view(-1), source.memory.view(-1), *lengths, opts
+        ).wait()
         target.store()
         return Work(None, outputs, self)
 
@@ -249,7 +314,9 @@ class Calls:
         """The barrier also waits for this worker's earlier collectives, as gloo's does."""
         earlier = [Work(call, [], self) for call in self._staged.copy()]
         work = self._start("barrier", (), opts, [], [])
-        if self._gloo_may_run:  # All workers agree on this, because they make the same collective calls.
+        if (
+            self._gloo_may_run
+        ):  # All workers agree on this, because they make the same collective calls.
             self._gloo_may_run = False
             earlier.append(self._by_gloo("barrier", opts))
         work._others = earlier
@@ -274,16 +341,37 @@ class Calls:
         self._unclaimed.clear()
 
     def _check_blocks(self, name: str, blocks: List[Tensor], block: Tensor) -> None:
-        if any(other.dtype != block.dtype or other.numel() != blocks[0].numel() for other in blocks):
-            raise chorale.Error(f"{name}: the tensors differ in type or length: convert or pad them")
+        if any(
+            other.dtype != block.dtype or other.numel() != blocks[0].numel() for other in blocks
+        ):
+            raise chorale.Error(
+                f"{name}: the tensors differ in type or length: convert or pad them"
+            )
         self.group._check_blocks(name, size_of(blocks), size_of([block]))
 
-    def _allreduce(self, tensors: List[Tensor], host: Host, opts: Any, blocking: bool = False) -> Work:
-        arguments = (self._spec, host.load(), host, host.memory.numel(), _DTYPES[tensors[0].dtype], _op(opts))
+    def _allreduce(
+        self, tensors: List[Tensor], host: Host, opts: Any, blocking: bool = False
+    ) -> Work:
+        arguments = (
+            self._spec,
+            host.load(),
+            host,
+            host.memory.numel(),
+            _DTYPES[tensors[0].dtype],
+            _op(opts),
+        )
         return self._start("allreduce", arguments, opts, tensors, tensors, host, blocking)
 
-    def _start(self, name: str, arguments: tuple, opts: Any, inputs: List[Tensor], outputs: List[Tensor],
-               host: Optional[Host] = None, blocking: bool = False) -> Work:
+    def _start(
+        self,
+        name: str,
+        arguments: tuple,
+        opts: Any,
+        inputs: List[Tensor],
+        outputs: List[Tensor],
+        host: Optional[Host] = None,
+        blocking: bool = False,
+    ) -> Work:
         counts[name, "chorale"] += 1
         self.started += 1
         end_event = _begin_event(name, inputs) if torch.autograd._profiler_enabled() else None
@@ -294,7 +382,9 @@ class Calls:
             if end_event:
                 end_event()
 
-        seconds = opts.timeout.total_seconds() if hasattr(opts, "timeout") else 0  # Unset, it is negative.
+        seconds = (
+            opts.timeout.total_seconds() if hasattr(opts, "timeout") else 0
+        )  # Unset, it is negative.
         if seconds > 0:
             self.group.set_deadline(seconds)
         try:
@@ -309,10 +399,14 @@ class Calls:
             call.add_done_callback(self._staged.discard)
         return Work(call, outputs, self)
 
-    def _each(self, method: Callable, outputs: List[Tensor], inputs: List[Tensor], opts: Any) -> Work:
+    def _each(
+        self, method: Callable, outputs: List[Tensor], inputs: List[Tensor], opts: Any
+    ) -> Work:
         """Run a coalesced call as separate calls."""
         if len(outputs) != len(inputs):
-            raise chorale.Error(f"coalesced call: {len(inputs)} inputs have {len(outputs)} outputs: pass one for each")
+            raise chorale.Error(
+                f"coalesced call: {len(inputs)} inputs have {len(outputs)} outputs: pass one for each"
+            )
         parts = [method(output, inputs[index], opts) for index, output in enumerate(outputs)]
         work = Work(getattr(parts[-1], "_call", None) if parts else None, outputs, self)
         work._others = parts

@@ -1,4 +1,5 @@
 """Host memory for torch's tensors: staging buffers, and DDP's buckets in shared memory."""
+
 import array
 import contextlib
 import glob
@@ -29,8 +30,12 @@ def is_direct(tensor: Tensor) -> bool:
 
     A subclass may only wrap other tensors, and then has no memory at its data_ptr().
     """
-    return (type(tensor) in (Tensor, torch.nn.Parameter) and tensor.device.type == "cpu" and tensor.is_contiguous()
-            and not (tensor.is_conj() or tensor.is_neg()))
+    return (
+        type(tensor) in (Tensor, torch.nn.Parameter)
+        and tensor.device.type == "cpu"
+        and tensor.is_contiguous()
+        and not (tensor.is_conj() or tensor.is_neg())
+    )
 
 
 def size_of(tensors: List[Tensor]) -> int:
@@ -47,9 +52,13 @@ class Host:
         if len(tensors) > 1 or not is_direct(first):
             lengths = [tensor.numel() for tensor in tensors]
             if staging is None:
-                staging = torch.empty(sum(lengths), dtype=first.dtype, device="cpu", pin_memory=first.is_cuda)
+                staging = torch.empty(
+                    sum(lengths), dtype=first.dtype, device="cpu", pin_memory=first.is_cuda
+                )
             self.memory, parts = staging, staging.split(lengths)
-            self._pairs = [(tensor.data, part.view(tensor.shape)) for tensor, part in zip(tensors, parts)]
+            self._pairs = [
+                (tensor.data, part.view(tensor.shape)) for tensor, part in zip(tensors, parts)
+            ]
         self._as_parameter_ = self.memory.data_ptr()  # ctypes passes this address.
 
     @property
@@ -63,7 +72,9 @@ class Host:
 
     def store(self) -> None:
         for tensor, part in self._pairs:
-            with torch.inference_mode():  # The caller may be in this mode, which does not extend to other threads.
+            with (
+                torch.inference_mode()
+            ):  # The caller may be in this mode, which does not extend to other threads.
                 tensor.copy_(part)
 
 
@@ -79,25 +90,38 @@ class Buckets:
         self._known: Dict[int, tuple] = {}
 
     def host(self, bucket: Tensor) -> Host:
-        storage = bucket.untyped_storage() if hasattr(bucket, "untyped_storage") else bucket.storage().untyped()
+        storage = (
+            bucket.untyped_storage()
+            if hasattr(bucket, "untyped_storage")
+            else bucket.storage().untyped()
+        )
         if storage.nbytes() != size_of([bucket]):
             return Host([bucket])
         if storage._cdata not in self._known:
             self._release_expired()
             mapping = self._move(storage) if is_direct(bucket) else None
             staging = None if is_direct(bucket) else Host([bucket]).memory
-            self._known[storage._cdata] = StorageWeakRef(storage), storage.data_ptr(), mapping, staging
+            self._known[storage._cdata] = (
+                StorageWeakRef(storage),
+                storage.data_ptr(),
+                mapping,
+                staging,
+            )
         _, address, mapping, staging = self._known[storage._cdata]
         if address != storage.data_ptr():
             return Host([bucket])
-        return Host([bucket if mapping is None else torch.frombuffer(mapping, dtype=bucket.dtype)], staging)
+        return Host(
+            [bucket if mapping is None else torch.frombuffer(mapping, dtype=bucket.dtype)], staging
+        )
 
     def _move(self, storage: Any) -> Optional[memoryview]:
         if not self._share or self._group.size == 1 or storage.nbytes() < _SMALLEST_SHARED:
             return None
         workers = int(os.environ.get("LOCAL_WORLD_SIZE", self._group.size))
         if shutil.disk_usage("/dev/shm").free < 2 * workers * storage.nbytes():
-            print_once("a bucket stays in slower, ordinary memory: /dev/shm is too small: enlarge it")
+            print_once(
+                "a bucket stays in slower, ordinary memory: /dev/shm is too small: enlarge it"
+            )
             return None
         return self._group._map(*storage._share_fd_cpu_())
 
@@ -111,7 +135,9 @@ class Buckets:
 
 def local_pids(group: chorale.Group) -> List[int]:
     host = zlib.crc32(f"{os.uname().nodename} {os.readlink('/proc/self/ns/pid')}".encode())
-    pairs = group.allgather(array.array("q", [host, os.getpid()]), array.array("q", [0, 0] * group.size))
+    pairs = group.allgather(
+        array.array("q", [host, os.getpid()]), array.array("q", [0, 0] * group.size)
+    )
     return [pid for other, pid in zip(pairs[::2], pairs[1::2]) if other == host]
 
 

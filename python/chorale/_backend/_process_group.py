@@ -2,6 +2,7 @@
 
 Such a group bypasses torch's dispatcher, and older versions pass it too little. It reads the rest from their frames.
 """
+
 import sys
 from datetime import timedelta
 from types import FrameType
@@ -13,6 +14,7 @@ from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
 import chorale
+
 from ._calls import Calls, Options, is_in, is_reducer
 from ._torch_backend import calls_below
 from ._work import TORCH, Work, never_compiled
@@ -23,11 +25,15 @@ _wants_registration = getattr(_c10d, "_allow_inflight_collective_as_graph_input"
 
 def _calls_directly(frame: Optional[FrameType]) -> bool:
     """These callers reach the process group without passing through C++, and may never wait for their work."""
-    return is_in(frame, _C10D) or (frame is not None and frame.f_code.co_name == "_match_unused_params_allreduce")
+    return is_in(frame, _C10D) or (
+        frame is not None and frame.f_code.co_name == "_match_unused_params_allreduce"
+    )
 
 
 def _is_join(frame: Optional[FrameType]) -> bool:
-    while frame and is_in(frame, _C10D, "torch.distributed.c10d_logger", "torch.distributed.c10d_error_logger"):
+    while frame and is_in(
+        frame, _C10D, "torch.distributed.c10d_logger", "torch.distributed.c10d_error_logger"
+    ):
         frame = frame.f_back
     return frame is not None and frame.f_code.co_name == "notify_join_context"
 
@@ -38,13 +44,16 @@ def _listed(tensors: Any) -> List[Any]:
 
 def _by_torch(group: "ProcessGroup", name: str, *arguments: Any, **named: Any) -> _c10d.Work:
     """torch converts its other forms of a call, such as `op=` and `timeout=`, and calls the group again."""
-    return getattr(dist.ProcessGroup, name)(group, *(part for part in arguments if part is not None), **named)
+    return getattr(dist.ProcessGroup, name)(
+        group, *(part for part in arguments if part is not None), **named
+    )
 
 
 def _by_gloo(name: str) -> Callable[..., _c10d.Work]:
     def call(self: "ProcessGroup", *arguments: Any, **named: Any) -> _c10d.Work:
         work = self._calls.fall_back(name, "no schedule", *arguments, **named)
         return self._issue(work, arguments[0] if arguments and work is not None else [])
+
     return call
 
 
@@ -54,7 +63,9 @@ def calls_of(group: Any) -> Optional[Calls]:
 
 class _GroupType(type(dist.ProcessGroup)):  # type: ignore[misc]
     def __instancecheck__(cls, group: Any) -> bool:
-        return issubclass(type(group), cls) or (cls is ProcessGroup and calls_below(group) is not None)
+        return issubclass(type(group), cls) or (
+            cls is ProcessGroup and calls_below(group) is not None
+        )
 
 
 @never_compiled
@@ -70,32 +81,55 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
 
     options: Any = None  # This hides a read-only property of torch 2.0 to 2.5.
 
-    def __init__(self, store: dist.Store, rank: int, size: int, timeout: timedelta,
-                 options: Optional[Options] = None) -> None:
+    def __init__(
+        self,
+        store: dist.Store,
+        rank: int,
+        size: int,
+        timeout: timedelta,
+        options: Optional[Options] = None,
+    ) -> None:
         super().__init__(rank, size)
-        self._calls, self._store, self._name, self._desc = Calls(store, rank, size, timeout, options), store, "", ""
+        self._calls, self._store, self._name, self._desc = (
+            Calls(store, rank, size, timeout, options),
+            store,
+            "",
+            "",
+        )
         self.options = self._calls.options
         self.group: chorale.Group = self._calls.group
 
-    def allreduce(self, tensors: Any = None, opts: Any = None, *more: Any, **named: Any) -> _c10d.Work:
+    def allreduce(
+        self, tensors: Any = None, opts: Any = None, *more: Any, **named: Any
+    ) -> _c10d.Work:
         if more or named:
             return _by_torch(self, "allreduce", tensors, opts, *more, **named)
         caller = sys._getframe().f_back
-        blocking = caller is not None and is_in(caller, _C10D) and not caller.f_locals.get("async_op", True)
+        blocking = (
+            caller is not None
+            and is_in(caller, _C10D)
+            and not caller.f_locals.get("async_op", True)
+        )
         work = self._calls.allreduce(_listed(tensors), opts, blocking, is_reducer(caller))
-        if not blocking and _is_join(caller):  # C++ calls this work's result(), which Python cannot override.
+        if not blocking and _is_join(
+            caller
+        ):  # C++ calls this work's result(), which Python cannot override.
             return _c10d._create_work_from_future(work.get_future())
         return work if blocking else self._issue(work, tensors)
 
     def allreduce_coalesced(self, tensors: List[Tensor], opts: Any = None) -> _c10d.Work:
         return self._issue(self._calls.allreduce_coalesced(tensors, opts), tensors)
 
-    def broadcast(self, tensors: Any = None, opts: Any = None, *more: Any, **named: Any) -> _c10d.Work:
+    def broadcast(
+        self, tensors: Any = None, opts: Any = None, *more: Any, **named: Any
+    ) -> _c10d.Work:
         if more or named:
             return _by_torch(self, "broadcast", tensors, opts, *more, **named)
         return self._issue(self._calls.broadcast(_listed(tensors), opts or 0), tensors)
 
-    def allgather(self, outputs: Any = None, inputs: Any = None, opts: Any = None, **named: Any) -> _c10d.Work:
+    def allgather(
+        self, outputs: Any = None, inputs: Any = None, opts: Any = None, **named: Any
+    ) -> _c10d.Work:
         if named or isinstance(inputs, Tensor):
             return _by_torch(self, "allgather", outputs, inputs, opts, **named)
         return self._issue(self._calls.allgather(outputs, inputs, opts), outputs)
@@ -103,12 +137,14 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> _c10d.Work:
         return self._issue(self._calls.all_gather_single(output, input, opts), output)
 
-    def allgather_into_tensor_coalesced(self, outputs: List[Tensor], inputs: List[Tensor],
-                                        opts: Any = None) -> _c10d.Work:
+    def allgather_into_tensor_coalesced(
+        self, outputs: List[Tensor], inputs: List[Tensor], opts: Any = None
+    ) -> _c10d.Work:
         return self._issue(self._calls.all_gather_single_coalesced(outputs, inputs, opts), outputs)
 
-    def reduce_scatter(self, outputs: Any = None, inputs: Any = None, opts: Any = None, *more: Any,
-                       **named: Any) -> _c10d.Work:
+    def reduce_scatter(
+        self, outputs: Any = None, inputs: Any = None, opts: Any = None, *more: Any, **named: Any
+    ) -> _c10d.Work:
         if more or named or isinstance(outputs, Tensor):
             return _by_torch(self, "reduce_scatter", outputs, inputs, opts, *more, **named)
         return self._issue(self._calls.reduce_scatter(outputs, inputs, opts), outputs)
@@ -116,11 +152,16 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any = None) -> _c10d.Work:
         return self._issue(self._calls.reduce_scatter_single(output, input, opts), output)
 
-    def reduce_scatter_tensor_coalesced(self, outputs: List[Tensor], inputs: List[Tensor],
-                                        opts: Any = None) -> _c10d.Work:
-        return self._issue(self._calls.reduce_scatter_single_coalesced(outputs, inputs, opts), outputs)
+    def reduce_scatter_tensor_coalesced(
+        self, outputs: List[Tensor], inputs: List[Tensor], opts: Any = None
+    ) -> _c10d.Work:
+        return self._issue(
+            self._calls.reduce_scatter_single_coalesced(outputs, inputs, opts), outputs
+        )
 
-    def alltoall(self, output_tensors: List[Tensor], input_tensors: List[Tensor], opts: Any = None) -> _c10d.Work:
+    def alltoall(
+        self, output_tensors: List[Tensor], input_tensors: List[Tensor], opts: Any = None
+    ) -> _c10d.Work:
         return self._issue(self._calls.alltoall(output_tensors, input_tensors, opts), [])
 
     def barrier(self, opts: Any = None, **named: Any) -> _c10d.Work:
@@ -128,7 +169,10 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
             return _by_torch(self, "barrier", opts, **named)
         return self._issue(self._calls.barrier(opts), [])
 
-    _allgather_base, _reduce_scatter_base = all_gather_single, reduce_scatter_single  # the names before torch 2.14
+    _allgather_base, _reduce_scatter_base = (
+        all_gather_single,
+        reduce_scatter_single,
+    )  # the names before torch 2.14
     allgather_coalesced = _by_gloo("allgather_coalesced")
     alltoall_base = all_to_all_single = _by_gloo("alltoall_base")
     gather = _by_gloo("gather")
@@ -183,7 +227,9 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
             for tensor in tensors:
                 _c10d._register_work(tensor, work)
             if is_ours:  # Only wait_tensor() removes the entries.
-                work._after_wait = lambda: [torch.ops._c10d_functional.wait_tensor(tensor) for tensor in tensors]
+                work._after_wait = lambda: [
+                    torch.ops._c10d_functional.wait_tensor(tensor) for tensor in tensors
+                ]
         return work
 
 

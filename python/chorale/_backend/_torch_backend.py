@@ -2,6 +2,7 @@
 
 torch's dispatcher then sees every call, so torch.compile, the profiler and tensor subclasses work as with gloo.
 """
+
 import functools
 import sys
 import zlib
@@ -15,12 +16,15 @@ from torch._C import _distributed_c10d as _c10d
 from torch.utils import _pytree
 
 import chorale
+
 from ._calls import Calls, is_reducer
 from ._work import TORCH, GlooWork, Work, complete_wrapper, never_compiled
 
 AVAILABLE = TORCH >= (2, 14)
 _Base: Any = _c10d.Backend if AVAILABLE else object
-_open: Set["Backend"] = set()  # torch's debug wrapper does not keep a backend's Python object alive.
+_open: Set["Backend"] = (
+    set()
+)  # torch's debug wrapper does not keep a backend's Python object alive.
 
 
 def _ours(work: Any) -> Work:
@@ -44,10 +48,14 @@ class Backend(_Base):
     supports_coalescing = supports_shrinking = supports_reconfigure = supports_window = False
     supports_time_estimate = _supports_time_estimate = False
 
-    def __init__(self, store: dist.Store, rank: int, size: int, timeout: timedelta, options: Any) -> None:
+    def __init__(
+        self, store: dist.Store, rank: int, size: int, timeout: timedelta, options: Any
+    ) -> None:
         super().__init__(rank, size)
         _extend_torch()
-        if isinstance(options, _Base.Options):  # In "cpu:chorale,cuda:nccl", both backends get nccl's options.
+        if isinstance(
+            options, _Base.Options
+        ):  # In "cpu:chorale,cuda:nccl", both backends get nccl's options.
             options = None
         self.calls = Calls(store, rank, size, timeout, options)
         _open.add(self)
@@ -79,15 +87,21 @@ class Backend(_Base):
     send = _by_gloo("send")
 
     def monitored_barrier(self, opts: Any, wait_all_ranks: bool = False) -> None:
-        self.calls.fall_back("monitored_barrier", "no schedule", getattr(opts, "timeout", opts), wait_all_ranks)
+        self.calls.fall_back(
+            "monitored_barrier", "no schedule", getattr(opts, "timeout", opts), wait_all_ranks
+        )
 
     def split(self, store: dist.Store, ranks: List[int], opts: Any) -> Optional["Backend"]:
         if self.rank() not in ranks:
             if TORCH < (2, 16):
-                raise chorale.Error("split_group: torch before 2.16 crashes on a worker without a part: give it one")
+                raise chorale.Error(
+                    "split_group: torch before 2.16 crashes on a worker without a part: give it one"
+                )
             return None
         keys = dist.PrefixStore(f"split-{zlib.crc32(str(ranks).encode())}", store)
-        return Backend(keys, ranks.index(self.rank()), len(ranks), opts._timeout, self.calls.options)
+        return Backend(
+            keys, ranks.index(self.rank()), len(ranks), opts._timeout, self.calls.options
+        )
 
     def perform_nocolor_split(self, device: Any) -> None:
         """new_group() calls this on the workers outside the new group, which have nothing to do."""
@@ -123,7 +137,9 @@ def calls_below(group: Any) -> Optional[Calls]:
     if AVAILABLE and type(group) is dist.ProcessGroup:
         for device in group._device_types:
             backend = group._get_backend(device)
-            backend = getattr(backend, "wrapped_pg", backend)  # TORCH_DISTRIBUTED_DEBUG=DETAIL adds this wrapper.
+            backend = getattr(
+                backend, "wrapped_pg", backend
+            )  # TORCH_DISTRIBUTED_DEBUG=DETAIL adds this wrapper.
             if isinstance(backend, Backend):
                 return backend.calls
     return None
@@ -149,7 +165,11 @@ def _on_negated_views(operator: Any, *arguments: Any, **named: Any) -> Any:
     """torch passes a backend copies of lazily negated views, and drops their results. Wait, and copy them back."""
     copies = _pytree.tree_map_only(Tensor, Tensor.resolve_neg, arguments)
     result = operator(*copies, **named)
-    if calls_below(dist.ProcessGroup.unbox(next(part for part in arguments if isinstance(part, torch.ScriptObject)))):
+    if calls_below(
+        dist.ProcessGroup.unbox(
+            next(part for part in arguments if isinstance(part, torch.ScriptObject))
+        )
+    ):
         _c10d.Work.unbox(result[-1] if isinstance(result, tuple) else result).wait()
         results = _pytree.tree_leaves(copies[0])
         for index, output in enumerate(_pytree.tree_leaves(arguments[0])):
@@ -161,13 +181,27 @@ def _on_negated_views(operator: Any, *arguments: Any, **named: Any) -> Any:
 def _extend_torch() -> Any:
     """Scripts hold torch's objects, not ours, and torch's objects accept no attributes. So extend their classes."""
     complete_wrapper()
-    for name, read in {"group": lambda _, calls: calls.group, "options": lambda _, calls: calls.options,
-                       "getBackendName": lambda *_: lambda: "chorale",
-                       "getGroupName": lambda group, _: lambda: group.group_name}.items():
+    for name, read in {
+        "group": lambda _, calls: calls.group,
+        "options": lambda _, calls: calls.options,
+        "getBackendName": lambda *_: lambda: "chorale",
+        "getGroupName": lambda group, _: lambda: group.group_name,
+    }.items():
         if not hasattr(dist.ProcessGroup, name):
             setattr(dist.ProcessGroup, name, _Attribute(name, read))
     kernels = torch.library.Library("c10d", "IMPL")
-    for name in ("allreduce_", "allreduce_coalesced_", "broadcast_", "allgather_", "_allgather_base_",
-                 "reduce_scatter_", "_reduce_scatter_base_"):
-        kernels.impl(name, functools.partial(_on_negated_views, getattr(torch.ops.c10d, name).default), "Negative")
+    for name in (
+        "allreduce_",
+        "allreduce_coalesced_",
+        "broadcast_",
+        "allgather_",
+        "_allgather_base_",
+        "reduce_scatter_",
+        "_reduce_scatter_base_",
+    ):
+        kernels.impl(
+            name,
+            functools.partial(_on_negated_views, getattr(torch.ops.c10d, name).default),
+            "Negative",
+        )
     return kernels  # The cache keeps them registered.

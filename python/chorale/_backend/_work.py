@@ -1,4 +1,5 @@
 """Running calls, as torch.distributed sees them."""
+
 import concurrent.futures
 import contextlib
 import threading
@@ -10,6 +11,7 @@ from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
 import chorale
+
 from ._memory import remove_leftovers
 
 TORCH = tuple(map(int, torch.__version__.split(".")[:2]))
@@ -37,7 +39,9 @@ def explained(error: chorale.Error, owner: Any) -> chorale.Error:
     if isinstance(error, chorale.PeerLost):
         remove_leftovers(getattr(owner, "_pids", []))
     if isinstance(error, chorale.Timeout):
-        return chorale.Timeout(f"{error} (torch's timeout argument sets the deadline)", error.status)
+        return chorale.Timeout(
+            f"{error} (torch's timeout argument sets the deadline)", error.status
+        )
     return error
 
 
@@ -59,9 +63,15 @@ class Work(_c10d.Work, metaclass=_WorkType):
     _future_fails = True  # If False, only wait() reports a failure.
     _after_wait: Optional[Callable[[], Any]] = None
 
-    def __init__(self, call: Optional[concurrent.futures.Future], outputs: List[Tensor], owner: Any) -> None:
+    def __init__(
+        self, call: Optional[concurrent.futures.Future], outputs: List[Tensor], owner: Any
+    ) -> None:
         super().__init__()
-        self._call, self._outputs, self._owner = call, outputs, owner  # A blocking call has no future.
+        self._call, self._outputs, self._owner = (
+            call,
+            outputs,
+            owner,
+        )  # A blocking call has no future.
 
     def wait(self, timeout: Optional[timedelta] = None) -> bool:
         self._claim()
@@ -71,7 +81,9 @@ class Work(_c10d.Work, metaclass=_WorkType):
         except chorale.Error as error:
             raise explained(error, self._owner) from None
         except concurrent.futures.TimeoutError:
-            raise chorale.Timeout(f"wait: the call is still running after {timeout}: wait again", "timeout") from None
+            raise chorale.Timeout(
+                f"wait: the call is still running after {timeout}: wait again", "timeout"
+            ) from None
         for other in self._others:
             other.wait(timeout or timedelta(0))
         after, self._after_wait = self._after_wait, None
@@ -80,7 +92,9 @@ class Work(_c10d.Work, metaclass=_WorkType):
         return True
 
     def is_completed(self) -> bool:
-        return (self._call is None or self._call.done()) and all(other.is_completed() for other in self._others)
+        return (self._call is None or self._call.done()) and all(
+            other.is_completed() for other in self._others
+        )
 
     def exception(self) -> Optional[BaseException]:
         return self._call.exception() if self._call is not None and self._call.done() else None
@@ -101,7 +115,9 @@ class Work(_c10d.Work, metaclass=_WorkType):
         return self._future()
 
     def _future(self) -> torch.futures.Future:
-        done = torch.futures.Future(devices=list({tensor.device for tensor in self._outputs if tensor.is_cuda}))
+        done = torch.futures.Future(
+            devices=list({tensor.device for tensor in self._outputs if tensor.is_cuda})
+        )
         # C++ reads set_exception() as a value. A future only fails if the callback that computes it raises.
         future = done.then(lambda _: self.result() if self._future_fails else self._outputs)
         if self._call is None:
@@ -149,7 +165,11 @@ class GlooWork(Work):
 @never_compiled
 def inner(work: Any) -> Optional[Work]:
     """Return our work if torch has wrapped it in `work`. Every version of that wrapper forwards get_future()."""
-    if type(work) is not _c10d.Work or TORCH < (2, 7) or work._get_op_type() != int(_c10d.OpType.UNKNOWN):
+    if (
+        type(work) is not _c10d.Work
+        or TORCH < (2, 7)
+        or work._get_op_type() != int(_c10d.OpType.UNKNOWN)
+    ):
         return None
     found: List[Work] = []
     _search.found = found

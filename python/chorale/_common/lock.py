@@ -55,7 +55,9 @@ class Owner(NamedTuple):
 
     def has_running_job(self) -> bool:
         """A requeued job keeps its number, and takes over the lock of its earlier attempt."""
-        requeued = self.job == os.environ.get("SLURM_JOB_ID") and "SLURM_RESTART_COUNT" in os.environ
+        requeued = (
+            self.job == os.environ.get("SLURM_JOB_ID") and "SLURM_RESTART_COUNT" in os.environ
+        )
         return bool(self.job) and not requeued and job_runs(self.job)
 
     def describe(self) -> str:

@@ -108,7 +108,9 @@ def cause(done: subprocess.CompletedProcess[str]) -> str:
     if done.returncode == TIMED_OUT:
         return f"{name} did not end in time"
     if done.returncode < 0:
-        return f"{name} was ended by signal {-done.returncode}, {signal.strsignal(-done.returncode)}"
+        return (
+            f"{name} was ended by signal {-done.returncode}, {signal.strsignal(-done.returncode)}"
+        )
     return last_message(done) or f"{name} ended with code {done.returncode} and no message"
 
 
@@ -126,4 +128,6 @@ def json_of(done: subprocess.CompletedProcess[str]) -> Any:
     try:
         return json.loads(check(done))
     except ValueError as error:
-        raise Failure(f"the output of {os.path.basename(done.args[0])} is not JSON: {error}") from None
+        raise Failure(
+            f"the output of {os.path.basename(done.args[0])} is not JSON: {error}"
+        ) from None

@@ -1,4 +1,5 @@
 """Runs the trainings of chorale.simulate, each on its own forked workers, and prints their progress."""
+
 import contextlib
 import mmap
 import multiprocessing
@@ -30,8 +31,13 @@ _FRAME = re.compile(r"\s*(frame )?#\d+")  # The stack of a C++ error would hide 
 def free_bytes() -> int:
     free = 1024 * int(re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0])
     with contextlib.suppress(OSError, ValueError):  # A container can have a lower limit.
-        limit, used = (int(Path("/sys/fs/cgroup", name).read_text()) for name in ("memory.max", "memory.current"))
-        cached = re.search(r"^inactive_file (\d+)", Path("/sys/fs/cgroup/memory.stat").read_text(), re.M)
+        limit, used = (
+            int(Path("/sys/fs/cgroup", name).read_text())
+            for name in ("memory.max", "memory.current")
+        )
+        cached = re.search(
+            r"^inactive_file (\d+)", Path("/sys/fs/cgroup/memory.stat").read_text(), re.M
+        )
         free = min(free, limit - used + (int(cached[1]) if cached else 0))
     return free
 
@@ -57,23 +63,36 @@ class Job:
     def start(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="chorale-simulate-"))
         self._resources.callback(shutil.rmtree, self._folder, ignore_errors=True)
-        holder = self._resources.enter_context(socket.socket())  # It keeps the port free, but lets a server listen there.
+        holder = self._resources.enter_context(
+            socket.socket()
+        )  # It keeps the port free, but lets a server listen there.
         holder.bind(("127.0.0.1", 0))
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.output, sender = os.pipe()
         self._resources.callback(os.close, self.output)
-        self._resources.callback(os.close, sender)  # Without a writer the pipe would always be ready.
+        self._resources.callback(
+            os.close, sender
+        )  # Without a writer the pipe would always be ready.
         os.set_blocking(self.output, False)
         for rank in range(self.run.workers):
-            arguments = str(self._folder), rank, self.run.workers, holder.getsockname()[1], os.getpid(), sender, self._places
+            arguments = (
+                str(self._folder),
+                rank,
+                self.run.workers,
+                holder.getsockname()[1],
+                os.getpid(),
+                sender,
+                self._places,
+            )
             process = multiprocessing.get_context("fork").Process(target=self.work, args=arguments)
             process.start()
             self.processes.append(process)
 
     def _read_events(self, rank: int) -> None:
         """The last record may be incomplete."""
-        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError), \
-                open(self._folder / f"events{rank}", "rb") as file:
+        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError), open(
+            self._folder / f"events{rank}", "rb"
+        ) as file:
             file.seek(self._offsets[rank])
             while True:
                 events, self._offsets[rank] = pickle.load(file), file.tell()
@@ -84,7 +103,9 @@ class Job:
         with contextlib.suppress(BlockingIOError):
             for _ in range(64):
                 self._text += os.read(self.output, 1 << 16)
-        *lines, self._text = (self._text + b"\n" * (last and self._text[-1:] not in b"\n")).split(b"\n")
+        *lines, self._text = (self._text + b"\n" * (last and self._text[-1:] not in b"\n")).split(
+            b"\n"
+        )
         for line in lines:
             show(f"[{self.name}] {line.decode(errors='replace')}")
 
@@ -95,14 +116,21 @@ class Job:
         kinds = [place & 3 for place in places]
         if set(kinds) != {IN_METHOD, IN_SCRIPT} or now < self._seen[1] + DEADLOCK_SECONDS:
             return None
-        return (f"worker {kinds.index(IN_METHOD)} waits in the method, and worker {kinds.index(IN_SCRIPT)} in a collective "
-                "of the script: give all workers the same number of steps and exchanges")
+        return (
+            f"worker {kinds.index(IN_METHOD)} waits in the method, and worker {kinds.index(IN_SCRIPT)} in a collective "
+            "of the script: give all workers the same number of steps and exchanges"
+        )
 
     def delay(self) -> str:
         """Name the worker that holds up the others, if there is one."""
         for rank, process in enumerate(self.processes):
             with contextlib.suppress(OSError):
-                if Path(f"/proc/{process.pid}/stat").read_text(errors="replace").rpartition(") ")[2][:1] == "T":
+                if (
+                    Path(f"/proc/{process.pid}/stat")
+                    .read_text(errors="replace")
+                    .rpartition(") ")[2][:1]
+                    == "T"
+                ):
                     return f" (worker {rank} is stopped: continue it with kill -CONT {process.pid})"
         places, seconds = self._seen[0], time.monotonic() - self._seen[1]
         if any(places) and not all(places) and seconds > DEADLOCK_SECONDS:
@@ -122,9 +150,16 @@ class Job:
         elif deadlock := self._deadlock(now):
             self.failure = "mismatch", deadlock
         elif None in codes and free_bytes() < LEAST_FREE_BYTES:
-            self.failure = "memory", "the workers have filled the memory: use fewer workers, or --jobs=1"
-        return (None not in codes or self.run.has_enough or self.failure is not None or
-                (self._failed_at is not None and now > self._failed_at + GRACE_SECONDS))
+            self.failure = (
+                "memory",
+                "the workers have filled the memory: use fewer workers, or --jobs=1",
+            )
+        return (
+            None not in codes
+            or self.run.has_enough
+            or self.failure is not None
+            or (self._failed_at is not None and now > self._failed_at + GRACE_SECONDS)
+        )
 
     def stop(self, show: Callable[[str], None]) -> None:
         codes = [process.exitcode for process in self.processes]
@@ -132,7 +167,9 @@ class Job:
             process.kill()
         for process in self.processes:
             process.join()
-            with contextlib.suppress(ProcessLookupError, PermissionError):  # The group keeps the id while it has members.
+            with contextlib.suppress(
+                ProcessLookupError, PermissionError
+            ):  # The group keeps the id while it has members.
                 os.killpg(process.pid, signal.SIGKILL)
         with self._resources:
             if self.processes:
@@ -145,14 +182,22 @@ class Job:
         """Prefer a worker that died silently, and then the first failure that is no symptom of another."""
         failure = min(self.run.failures, key=lambda each: each[:2], default=None)
         for rank, code in enumerate(codes):
-            if code is not None and (code < 0 or not failure) and (code or rank not in self.run.ended):
+            if (
+                code is not None
+                and (code < 0 or not failure)
+                and (code or rank not in self.run.ended)
+            ):
                 errors = self._folder / f"errors{rank}"
                 lines = errors.read_text(errors="replace").splitlines() if errors.exists() else []
                 tail = [line for line in lines if line and not _FRAME.match(line)][-10:]
-                return None, "\n".join([
-                    f"worker {rank} was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
-                    if code == -signal.SIGKILL else
-                    f"worker {rank} ended with code {code}: check that the script runs under torchrun", *tail])
+                return None, "\n".join(
+                    [
+                        f"worker {rank} was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
+                        if code == -signal.SIGKILL
+                        else f"worker {rank} ended with code {code}: check that the script runs under torchrun",
+                        *tail,
+                    ]
+                )
         return failure[2:] if failure else None
 
 
@@ -169,13 +214,21 @@ class Queue:
     def has_room(self) -> bool:
         """Another method can need three times the memory."""
         return len(self.running) < self.most and all(
-            job.run.steps >= WARM_STEPS and 3 * job.run.workers * job.run.private_bytes < free_bytes()
-            for job in self.running)
+            job.run.steps >= WARM_STEPS
+            and 3 * job.run.workers * job.run.private_bytes < free_bytes()
+            for job in self.running
+        )
 
     def status(self) -> str:
         text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting) + self.later} done"
-        length = max(job.run.declared or 0 for job in self.running) or max([0] + [job.run.steps for job in self.ended])
-        pace = 0 if any(job.delay() for job in self.running) else max(job.step_seconds for job in self.running)
+        length = max(job.run.declared or 0 for job in self.running) or max(
+            [0] + [job.run.steps for job in self.ended]
+        )
+        pace = (
+            0
+            if any(job.delay() for job in self.running)
+            else max(job.step_seconds for job in self.running)
+        )
         if length and pace:
             lanes = [max(0, length - job.run.steps) for job in self.running]
             for _ in range(len(self.waiting) + self.later):
@@ -183,10 +236,14 @@ class Queue:
             text += f", about {duration(max(lanes) * pace)} left"
         elif pace:
             text += ", time left unknown without --steps"
-        return text + "".join(f"; {job.name} at step {job.run.steps}{job.delay()}" for job in self.running)
+        return text + "".join(
+            f"; {job.name} at step {job.run.steps}{job.delay()}" for job in self.running
+        )
 
     def _clear(self) -> None:
-        with contextlib.suppress(OSError):  # After a hang-up the terminal is gone, but the workers must still be stopped.
+        with contextlib.suppress(
+            OSError
+        ):  # After a hang-up the terminal is gone, but the workers must still be stopped.
             print("\r\033[K" * self.line_is_open, end="", file=sys.stderr, flush=True)
         self.line_is_open = False
 
@@ -195,11 +252,17 @@ class Queue:
         print(line, flush=True)
 
     def _report(self) -> None:
-        if time.monotonic() < self.next_report or not any(job.run.steps > WARM_STEPS or job.delay() for job in self.running):
+        if time.monotonic() < self.next_report or not any(
+            job.run.steps > WARM_STEPS or job.delay() for job in self.running
+        ):
             return
         self._clear()
         self.line_is_open = terminal = sys.stderr.isatty()
-        text = self.status()[:shutil.get_terminal_size().columns - 1] if terminal else self.status() + "\n"
+        text = (
+            self.status()[: shutil.get_terminal_size().columns - 1]
+            if terminal
+            else self.status() + "\n"
+        )
         print(text, end="", file=sys.stderr, flush=True)
         self.next_report = time.monotonic() + (0.5 if terminal else 30)
 

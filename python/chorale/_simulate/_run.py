@@ -1,4 +1,5 @@
 """The record of one training on simulated workers, and its times on a platform. _record.py writes the events."""
+
 import collections
 import dataclasses
 import itertools
@@ -6,8 +7,8 @@ import statistics
 from typing import Any, DefaultDict, Dict, List, Optional, Sequence, Tuple
 
 from .._bindings import _turns
-from ._profile import BACKWARD_SHARE, Pass
 from ..results._record import ALLREDUCE, MIX, Call
+from ._profile import BACKWARD_SHARE, Pass
 
 
 @dataclasses.dataclass
@@ -24,9 +25,13 @@ class Part:
     meetings: Optional[str]
     declared: Optional[int]  # the length of the loop
     first_step: int  # more than 0 after a resume
-    tensors: Dict[int, Tuple[str, int]]  # the name and the elements of each whole parameter, by a key that all parts share
+    tensors: Dict[
+        int, Tuple[str, int]
+    ]  # the name and the elements of each whole parameter, by a key that all parts share
     device: str  # its type, such as "cpu"
-    steps: List[int] = dataclasses.field(default_factory=list)  # the steps of the run in which it stepped
+    steps: List[int] = dataclasses.field(
+        default_factory=list
+    )  # the steps of the run in which it stepped
 
 
 @dataclasses.dataclass
@@ -34,14 +39,20 @@ class Timing:
     """What turns a run into times."""
 
     pass_seconds: Optional[float] = None
-    ready: Optional[List[float]] = None  # the share of a pass after which each of DDP's buckets is computed
+    ready: Optional[List[float]] = (
+        None  # the share of a pass after which each of DDP's buckets is computed
+    )
     inject: Optional[str] = None
     wire: Optional[str] = None
     seed: int = 1
 
 
 def _means(values: Dict[int, List[Tuple[int, float]]], steps: int) -> Dict[int, float]:
-    return {step: sum(value for _, value in sorted(own)) / len(own) for step, own in sorted(values.items()) if step <= steps}
+    return {
+        step: sum(value for _, value in sorted(own)) / len(own)
+        for step, own in sorted(values.items())
+        if step <= steps
+    }
 
 
 class Run:
@@ -52,10 +63,14 @@ class Run:
         self.backwards = 0  # the most calls of backward() in one pass
         self.parts: Dict[int, Part] = {}
         self.evaluations: Dict[int, float] = {}
-        self.failures: List[Tuple[bool, float, Optional[str], str]] = []  # is a symptom, time, status, text
+        self.failures: List[
+            Tuple[bool, float, Optional[str], str]
+        ] = []  # is a symptom, time, status, text
         self.ended: List[int] = []
         self._losses: DefaultDict[int, list] = collections.defaultdict(list)
-        self._logs: DefaultDict[str, DefaultDict[int, list]] = collections.defaultdict(lambda: collections.defaultdict(list))
+        self._logs: DefaultDict[str, DefaultDict[int, list]] = collections.defaultdict(
+            lambda: collections.defaultdict(list)
+        )
         self._calls: DefaultDict[int, List[Call]] = collections.defaultdict(list)
         self._buckets: DefaultDict[int, List[Call]] = collections.defaultdict(list)
         self._passes: List[Pass] = []
@@ -66,7 +81,7 @@ class Run:
         elif kind == "stepped":
             self.parts[values[0]].steps.append(values[1])
         elif kind == "step":
-            self.steps, = values
+            (self.steps,) = values
         elif kind == "loss":
             self._losses[values[0]].append((rank, values[1]))
             self.backwards = max(self.backwards, values[2])
@@ -77,7 +92,9 @@ class Run:
         elif kind == "call":
             self._calls[values[0]].append(values[1])
         elif kind == "buckets":
-            self._calls[values[0]] += self._buckets[values[0]]  # Only one backward of a step overlaps.
+            self._calls[values[0]] += self._buckets[
+                values[0]
+            ]  # Only one backward of a step overlaps.
             self._buckets[values[0]] = values[1]
         elif kind == "pass":
             self._passes.append(Pass(*values))
@@ -119,33 +136,61 @@ class Run:
         return self._passes[2:] or self._passes[-1:]
 
     def pass_seconds(self) -> Optional[float]:
-        return statistics.median_low(each.seconds for each in self.warm_passes()) if self._passes else None
+        return (
+            statistics.median_low(each.seconds for each in self.warm_passes())
+            if self._passes
+            else None
+        )
 
     def ready(self) -> Optional[List[float]]:
         """The work after the last bucket cannot hide an exchange, so it counts as the start of the next pass."""
         count = len(self._passes[-1].leads) if self._passes else 0
-        shares = [[max(0.0, 1 - lead / seconds) for lead in leads]
-                  for seconds, leads, _ in self.warm_passes() if len(leads) == count and seconds > 0]
-        return [round(statistics.median_low(column), 3) for column in zip(*shares)] if count > 1 and shares else None
+        shares = [
+            [max(0.0, 1 - lead / seconds) for lead in leads]
+            for seconds, leads, _ in self.warm_passes()
+            if len(leads) == count and seconds > 0
+        ]
+        return (
+            [round(statistics.median_low(column), 3) for column in zip(*shares)]
+            if count > 1 and shares
+            else None
+        )
 
     # ---- times ----
 
     def _loop(self, part: Part, platform: str, timing: Timing, **options: Any) -> _turns.Loop:
-        defaults = dict(method=part.clock, workers=part.replicas, platform=platform, pass_seconds=timing.pass_seconds,
-                        inject=timing.inject, wire=timing.wire, seed=timing.seed, meetings=part.meetings)
+        defaults = dict(
+            method=part.clock,
+            workers=part.replicas,
+            platform=platform,
+            pass_seconds=timing.pass_seconds,
+            inject=timing.inject,
+            wire=timing.wire,
+            seed=timing.seed,
+            meetings=part.meetings,
+        )
         return _turns.Loop(None, options.pop("sizes", part.sizes), **{**defaults, **options})
 
     def schedules(self, platform: str, timing: Timing) -> list:
         """Return a value that is equal for platforms on which a training would compute the same bits."""
-        own = {(call.spec, call.length, call.collective) for calls in (*self._calls.values(), *self._buckets.values())
-               for call in calls if call.spec}
+        own = {
+            (call.spec, call.length, call.collective)
+            for calls in (*self._calls.values(), *self._buckets.values())
+            for call in calls
+            if call.spec
+        }
         loops = [self._loop(part, platform, timing) for part in self.parts.values()]
-        loops += [self._loop(self.first, platform, timing, method=spec, sizes=[length])
-                  for spec, length, collective in sorted(own) if collective == ALLREDUCE and length]
+        loops += [
+            self._loop(self.first, platform, timing, method=spec, sizes=[length])
+            for spec, length, collective in sorted(own)
+            if collective == ALLREDUCE and length
+        ]
         found = [loop.facts.schedules for loop in loops]
         if self.first.spacing > 1 or any(collective == MIX for _, _, collective in own):
             found.append(min(loops[0].facts.node_workers, self.workers))
-            with self._loop(self.first, platform, timing, method="gossip:graph=[ring:over=sites]", wire="f32") as sites:
+            with self._loop(
+                self.first, platform, timing, method="gossip:graph=[ring:over=sites]", wire="f32"
+            ) as sites:
                 found.append(sites.facts.schedules)
         for loop in loops:
             loop.close()
@@ -159,9 +204,20 @@ class Run:
                 done = list(itertools.accumulate(call.length for call in buckets))
                 shares = [1 - BACKWARD_SHARE * (1 - length / max(1, done[-1])) for length in done]
             for at, call in [*zip(shares, buckets), *((1, call) for call in self._calls[step])]:
-                timed.append(_turns.Call(min(max(step - 1, 0), self.steps), at, call.collective,
-                                         call.spec.encode() if call.spec else None, call.dtype, call.length, call.turn,
-                                         call.compressed, call.workers, call.spacing))
+                timed.append(
+                    _turns.Call(
+                        min(max(step - 1, 0), self.steps),
+                        at,
+                        call.collective,
+                        call.spec.encode() if call.spec else None,
+                        call.dtype,
+                        call.length,
+                        call.turn,
+                        call.compressed,
+                        call.workers,
+                        call.spacing,
+                    )
+                )
         return timed
 
     def times(self, platform: str, timing: Timing) -> Tuple[List[float], List[float]]:
@@ -174,7 +230,14 @@ class Run:
                 seconds, sent = loop.times()
             rows = self.steps + 1
             return [0.0, *seconds[:-2], seconds[-1]][:rows], [0.0, *sent[:-2], sent[-1]][:rows]
-        main = next((part for part in self.parts.values() if part.first_step + len(part.steps) >= self.steps), None)
+        main = next(
+            (
+                part
+                for part in self.parts.values()
+                if part.first_step + len(part.steps) >= self.steps
+            ),
+            None,
+        )
         base = main or dataclasses.replace(self.first, clock="none")
         with self._loop(base, platform, timing, steps=self.steps) as loop:
             seconds, sent = loop.times(self._timed_calls(timing.ready), self._shards(base))
@@ -186,7 +249,9 @@ class Run:
     def _shards(self, part: Part) -> int:
         return self.workers // part.replicas
 
-    def _add(self, part: Part, platform: str, timing: Timing, seconds: List[float], sent: List[float]) -> None:
+    def _add(
+        self, part: Part, platform: str, timing: Timing, seconds: List[float], sent: List[float]
+    ) -> None:
         count = part.first_step + len(part.steps)
         with self._loop(part, platform, timing, steps=count, inject=None) as loop:
             own_seconds, own_sent = loop.times((), self._shards(part))
@@ -195,5 +260,7 @@ class Run:
             made += stepped[row + 1]
             own_row = count if row == self.steps else made - 1
             if own_row >= 0:
-                seconds[row] += own_seconds[own_row] - min(own_row + 1, count) * (timing.pass_seconds or 0)
+                seconds[row] += own_seconds[own_row] - min(own_row + 1, count) * (
+                    timing.pass_seconds or 0
+                )
                 sent[row] += own_sent[own_row]

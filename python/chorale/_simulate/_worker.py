@@ -1,4 +1,5 @@
 """One simulated worker: a forked process that runs the script as torchrun would, and records what takes time."""
+
 import atexit
 import contextlib
 import ctypes
@@ -20,10 +21,10 @@ from torch import Tensor
 
 from .. import Error, PeerLost
 from .._training import _collectives, _dcp, _job, _sharded, _takeover
-from ..results import _record
-from ._jobs import ENDING_SIGNALS
 from .._training._patch import around
 from .._training._replica import Replica
+from ..results import _record
+from ._jobs import ENDING_SIGNALS
 
 _PR_SET_PDEATHSIG = 1
 
@@ -40,10 +41,24 @@ def prepare() -> None:
 def _variables(rank: int, size: int, port: int) -> Dict[str, Any]:
     """Workers that outnumber the GPUs share them, as if they were on several hosts."""
     local = min(size, torch.cuda.device_count() or size)
-    return dict(RANK=rank, WORLD_SIZE=size, LOCAL_RANK=rank % local, LOCAL_WORLD_SIZE=local, GROUP_RANK=rank // local,
-                GROUP_WORLD_SIZE=-(-size // local), ROLE_RANK=rank, ROLE_WORLD_SIZE=size, ROLE_NAME="default",
-                MASTER_ADDR="127.0.0.1", MASTER_PORT=port, GLOO_SOCKET_IFNAME="lo", TORCHELASTIC_RUN_ID=f"chorale-{port}",
-                TORCHELASTIC_RESTART_COUNT=0, TORCHELASTIC_MAX_RESTARTS=0, TORCHELASTIC_USE_AGENT_STORE=False)
+    return dict(
+        RANK=rank,
+        WORLD_SIZE=size,
+        LOCAL_RANK=rank % local,
+        LOCAL_WORLD_SIZE=local,
+        GROUP_RANK=rank // local,
+        GROUP_WORLD_SIZE=-(-size // local),
+        ROLE_RANK=rank,
+        ROLE_WORLD_SIZE=size,
+        ROLE_NAME="default",
+        MASTER_ADDR="127.0.0.1",
+        MASTER_PORT=port,
+        GLOO_SOCKET_IFNAME="lo",
+        TORCHELASTIC_RUN_ID=f"chorale-{port}",
+        TORCHELASTIC_RESTART_COUNT=0,
+        TORCHELASTIC_MAX_RESTARTS=0,
+        TORCHELASTIC_USE_AGENT_STORE=False,
+    )
 
 
 def _isolate(launcher: int, output: Optional[int], errors: Optional[Path]) -> None:
@@ -64,7 +79,9 @@ def _isolate(launcher: int, output: Optional[int], errors: Optional[Path]) -> No
     os.dup2(os.open(os.devnull, os.O_WRONLY) if output is None else output, 1)
     if errors:
         os.dup2(os.open(errors, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), 2)
-    sys.stdout, sys.stderr = (open(number, "w", 1, errors="backslashreplace", closefd=False) for number in (1, 2))
+    sys.stdout, sys.stderr = (
+        open(number, "w", 1, errors="backslashreplace", closefd=False) for number in (1, 2)
+    )
 
 
 def _watch_passes(record: _record.Record) -> None:
@@ -75,7 +92,9 @@ def _watch_passes(record: _record.Record) -> None:
         nonlocal weight
         original(module, factor)
         state = module._get_fsdp_state()
-        for group in filter(None, getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]):
+        for group in filter(
+            None, getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]
+        ):
             weight = group.mesh_info.mesh.size() / factor
 
     modules = getattr(sys.modules.get("torch.distributed.fsdp"), "FSDPModule", None)
@@ -92,8 +111,14 @@ def _watch_passes(record: _record.Record) -> None:
     @around(Tensor, "backward")
     def backward(original: Callable, loss: Tensor, *arguments: Any, **named: Any) -> Any:
         if loss.numel() == 1:
-            record.losses.append(weight * (scaled["loss"].detach() if loss is scaled.get("result") else
-                                           loss.detach() / scaled.get("factor", 1)))
+            record.losses.append(
+                weight
+                * (
+                    scaled["loss"].detach()
+                    if loss is scaled.get("result")
+                    else loss.detach() / scaled.get("factor", 1)
+                )
+            )
         scaled.clear()
         record.begin_backward()
         return original(loss, *arguments, **named)
@@ -106,12 +131,21 @@ def _watch_passes(record: _record.Record) -> None:
 
 def _watch_groups(purpose: str) -> None:
     """NCCL cannot put two workers on one GPU. The worker that measures the memory has no peers to wait for."""
+
     @around(dist, "init_process_group")
-    def init(original: Callable, backend: Optional[str] = None, *arguments: Any, **named: Any) -> Any:
-        if purpose == "memory" and named.get("world_size", arguments[2] if len(arguments) > 2 else 1) > 1:
+    def init(
+        original: Callable, backend: Optional[str] = None, *arguments: Any, **named: Any
+    ) -> Any:
+        if (
+            purpose == "memory"
+            and named.get("world_size", arguments[2] if len(arguments) > 2 else 1) > 1
+        ):
             os._exit(1)
         if "nccl" in str(backend).lower() or (backend is None and torch.cuda.device_count()):
-            backend, named = "gloo", {key: named[key] for key in named if key not in ("pg_options", "device_id")}
+            backend, named = (
+                "gloo",
+                {key: named[key] for key in named if key not in ("pg_options", "device_id")},
+            )
         return original(backend, *arguments, **named)
 
 
@@ -129,15 +163,23 @@ def _explain(error: BaseException, rank: int) -> str:
     if isinstance(error, SystemExit):
         return f"the script called sys.exit({error.code!r})"
     frames = error.__traceback__
-    while frames and frames.tb_next and frames.tb_frame.f_globals.get("__name__") in (__name__, _takeover.__name__, "runpy"):
+    while (
+        frames
+        and frames.tb_next
+        and frames.tb_frame.f_globals.get("__name__") in (__name__, _takeover.__name__, "runpy")
+    ):
         frames = frames.tb_next
-    return f"worker {rank} raised an exception\n" + "".join(traceback.format_exception(type(error), error, frames)).rstrip()
+    return (
+        f"worker {rank} raised an exception\n"
+        + "".join(traceback.format_exception(type(error), error, frames)).rstrip()
+    )
 
 
 def _is_symptom(error: BaseException) -> bool:
     """Return whether another worker's failure may have caused this one."""
     return isinstance(error, PeerLost) or any(
-        words in str(error) for words in ("closed by peer", "reset by peer", "Broken pipe"))
+        words in str(error) for words in ("closed by peer", "reset by peer", "Broken pipe")
+    )
 
 
 def _flush_files() -> None:
@@ -148,8 +190,18 @@ def _flush_files() -> None:
                 found.flush()
 
 
-def main(settings: _job.Settings, command: Sequence[str], module: bool, purpose: str, rank: int, size: int, port: int,
-         launcher: int, output: int, places: Any) -> None:
+def main(
+    settings: _job.Settings,
+    command: Sequence[str],
+    module: bool,
+    purpose: str,
+    rank: int,
+    size: int,
+    port: int,
+    launcher: int,
+    output: int,
+    places: Any,
+) -> None:
     """Only rank 0 of a training writes to the launcher's `output` and to the standard error."""
     assert settings.folder
     folder, shown = Path(settings.folder), rank == 0 and purpose == "training"
@@ -166,7 +218,13 @@ def main(settings: _job.Settings, command: Sequence[str], module: bool, purpose:
         _takeover.run(command, module)
         record.write("ended")
     except BaseException as error:
-        record.write("failure", _is_symptom(error), time.monotonic(), getattr(error, "status", None), _explain(error, rank))
+        record.write(
+            "failure",
+            _is_symptom(error),
+            time.monotonic(),
+            getattr(error, "status", None),
+            _explain(error, rank),
+        )
         record.flush()
         _flush_files()
         os._exit(1)

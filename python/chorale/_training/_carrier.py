@@ -1,4 +1,5 @@
 """Carries a method's exchanges by the script's own backend of torch.distributed, where the tensors are."""
+
 import functools
 import itertools
 from typing import Any, Callable, Dict, List, Optional, Tuple
@@ -8,9 +9,9 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .. import Error
-from . import _job
-from ..results import _record
 from .._bindings import _turns
+from ..results import _record
+from . import _job
 
 End = Callable[[], None]  # waits for an exchange, and completes its result
 WIRES = {"f32": torch.float32, "bf16": torch.bfloat16}
@@ -20,18 +21,30 @@ def is_torch(device: torch.device, default: Optional[str]) -> bool:
     """gloo and chorale's own backend would send other devices' tensors through the host too, or not at all."""
     name = _job.chosen_carrier(default)
     if name == "auto":
-        return device.type != "cpu" and dist.is_initialized() and dist.get_backend() not in ("gloo", "chorale")
+        return (
+            device.type != "cpu"
+            and dist.is_initialized()
+            and dist.get_backend() not in ("gloo", "chorale")
+        )
     if name == "torch" and not dist.is_initialized():
-        raise Error("carrier=torch: the script has no process group: call init_process_group() before the first step")
+        raise Error(
+            "carrier=torch: the script has no process group: call init_process_group() before the first step"
+        )
     if name == "torch" and device.type != "cpu" and dist.get_backend() == "gloo":
-        raise Error(f"carrier=torch: gloo cannot send tensors on {device.type}: use the backend nccl, or carrier=chorale")
+        raise Error(
+            f"carrier=torch: gloo cannot send tensors on {device.type}: use the backend nccl, or carrier=chorale"
+        )
     return name == "torch"
 
 
 def _timeout(world: Any, device: torch.device) -> Dict[str, Any]:
     """A new group would get torch's default timeout, although the script may have raised its own for long evaluations."""
     try:
-        return {"timeout": (world._get_backend(device) if hasattr(world, "_get_backend") else world).options._timeout}
+        return {
+            "timeout": (
+                world._get_backend(device) if hasattr(world, "_get_backend") else world
+            ).options._timeout
+        }
     except (AttributeError, RuntimeError):  # Not all backends have options.
         return {}
 
@@ -41,9 +54,15 @@ def _team(world: Any, ranks: _job.Ranks, device: torch.device) -> Any:
     """The exchanges get their own group, so they do not queue behind the script's calls. All ranks create all groups."""
     size = world.size()
     firsts = _job.gather(_job.group(), ranks[0])[0] if len(ranks) < size else [0] * size
-    teams = {first: dist.new_group([r for r in range(size) if firsts[r] == first], **_timeout(world, device))
-             for first in sorted(set(firsts))}
-    dist.all_reduce(torch.zeros(1, device=device), group=teams[ranks[0]])  # NCCL's first call needs all members.
+    teams = {
+        first: dist.new_group(
+            [r for r in range(size) if firsts[r] == first], **_timeout(world, device)
+        )
+        for first in sorted(set(firsts))
+    }
+    dist.all_reduce(
+        torch.zeros(1, device=device), group=teams[ranks[0]]
+    )  # NCCL's first call needs all members.
     return teams[ranks[0]]
 
 
@@ -71,6 +90,7 @@ class Backend:
         def end() -> None:
             work.wait()
             flat.div_(len(self.ranks))
+
         return end
 
     def run(self, flat: Tensor, messages: List[_turns.Message], wire: str) -> End:
@@ -85,7 +105,7 @@ class Backend:
         calls = []
         sums: List[Tuple[_turns.Message, Tensor, Tensor]] = []
         for message in messages:
-            part = flat[message.offset:message.offset + message.count]
+            part = flat[message.offset : message.offset + message.count]
             if message.sends:
                 packed = part.to(WIRES[wire])
                 part.copy_(packed)
@@ -93,7 +113,14 @@ class Backend:
                 packed = torch.empty_like(part, dtype=WIRES[wire])
                 sums.append((message, part, packed))
             if message.peer >= 0:
-                calls.append(dist.P2POp(dist.isend if message.sends else dist.irecv, packed, self.ranks[message.peer], self.team))
+                calls.append(
+                    dist.P2POp(
+                        dist.isend if message.sends else dist.irecv,
+                        packed,
+                        self.ranks[message.peer],
+                        self.team,
+                    )
+                )
         works = dist.batch_isend_irecv(calls) if calls else []
 
         def end() -> None:
@@ -101,6 +128,7 @@ class Backend:
                 work.wait()
             for message, part, packed in sums:
                 _receive(message, part, packed)
+
         return end
 
 

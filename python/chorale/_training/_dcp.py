@@ -3,6 +3,7 @@
 torch takes each tensor that several ranks offer from any of them. Under a method the ranks differ, so Adam's two moments
 would come from different workers. The lowest rank of every shard belongs to the first replica.
 """
+
 import dataclasses
 import functools
 import importlib
@@ -29,9 +30,13 @@ def _if_present(owner: Any, name: str) -> Callable[[Callable], Callable]:
 def _from_lowest_ranks(plans: List[Any]) -> List[Any]:
     if not isinstance(plans[0], module("planner").SavePlan):
         return plans
-    lowest = {item.index: rank for rank, plan in reversed(list(enumerate(plans))) for item in plan.items}
-    return [dataclasses.replace(plan, items=[item for item in plan.items if lowest[item.index] == rank])
-            for rank, plan in enumerate(plans)]
+    lowest = {
+        item.index: rank for rank, plan in reversed(list(enumerate(plans))) for item in plan.items
+    }
+    return [
+        dataclasses.replace(plan, items=[item for item in plan.items if lowest[item.index] == rank])
+        for rank, plan in enumerate(plans)
+    ]
 
 
 def _entries(state: dict) -> List[Any]:
@@ -45,7 +50,9 @@ def install() -> None:
         return
 
     @around(module("utils")._DistWrapper, "reduce_scatter")
-    def plan(original: Callable, wrapper: Any, step: str, map_fun: Callable, reduce_fun: Callable) -> Any:
+    def plan(
+        original: Callable, wrapper: Any, step: str, map_fun: Callable, reduce_fun: Callable
+    ) -> Any:
         """Any planner gets plans without duplicates."""
         return original(wrapper, step, map_fun, lambda plans: reduce_fun(_from_lowest_ranks(plans)))
 
@@ -54,8 +61,13 @@ def install() -> None:
         """The default planner may add plans from its cache."""
         return original(_from_lowest_ranks(plans), *arguments)
 
-    @_if_present(getattr(module("_async_process_executor"), "_ProcessBasedAsyncCheckpointExecutor", None), "execute_save")
-    def in_process(original: Callable, *arguments: Any, planner: Optional[Any] = None, **named: Any) -> Any:
+    @_if_present(
+        getattr(module("_async_process_executor"), "_ProcessBasedAsyncCheckpointExecutor", None),
+        "execute_save",
+    )
+    def in_process(
+        original: Callable, *arguments: Any, planner: Optional[Any] = None, **named: Any
+    ) -> Any:
         """The saving process has none of these changes, but it gets a copy of the planner."""
         chosen = planner or planners.DefaultSavePlanner()
         chosen.dedup_save_to_lowest_rank = True
@@ -64,10 +76,16 @@ def install() -> None:
     @around(planners, "create_default_local_load_plan")
     def load(original: Callable, state: dict, metadata: Any, *arguments: Any, **named: Any) -> Any:
         """A checkpoint without entries must load too. An empty entry tells the optimizer that it had none."""
-        missing = [] if _entries(metadata.state_dict_metadata) else [found[0] for found in _entries(state)]
+        missing = (
+            []
+            if _entries(metadata.state_dict_metadata)
+            else [found[0] for found in _entries(state)]
+        )
         for key in missing:
             state[key][0].clear()
-        return original({key: state[key] for key in state if key not in missing}, metadata, *arguments, **named)
+        return original(
+            {key: state[key] for key in state if key not in missing}, metadata, *arguments, **named
+        )
 
     @_if_present(states, "_flatten_optim_state_dict")
     def flatten(original: Callable, state: dict) -> dict:
@@ -85,5 +103,9 @@ def install() -> None:
         """torch looks only for the keys that the optimizer's groups have."""
         state = original(optimizer, flat, *arguments)
         group = state["param_groups"][0]
-        group.update((found[2], flat[found[0]]) for found in _entries(flat) if found[1].partition(".")[2] in group["params"])
+        group.update(
+            (found[2], flat[found[0]])
+            for found in _entries(flat)
+            if found[1].partition(".")[2] in group["params"]
+        )
         return state

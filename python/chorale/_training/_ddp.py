@@ -4,6 +4,7 @@ In synchronous training DDP stays in charge, and a hook averages its buckets by 
 method DDP behaves as if the script never left no_sync(), and the method exchanges in the optimizer's step.
 With --replica, DDP averages within each replica instead, and the method runs between equal places of the replicas.
 """
+
 import dataclasses
 import os
 import weakref
@@ -16,13 +17,17 @@ from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from .. import Error
-from . import _carrier, _job
 from .._bindings import _library
 from ..results import _record
+from . import _carrier, _job
 from ._patch import around
 
-_DTYPES = {torch.float32: _library.F32, torch.float64: _library.F64, torch.float16: _library.F16,
-           torch.bfloat16: _library.BF16}
+_DTYPES = {
+    torch.float32: _library.F32,
+    torch.float64: _library.F64,
+    torch.float16: _library.F16,
+    torch.bfloat16: _library.BF16,
+}
 
 
 @dataclasses.dataclass
@@ -43,8 +48,11 @@ on_creation: List[Callable[[DDP], None]] = []
 
 
 def parameters_of(model: DDP) -> Dict[int, Tensor]:
-    return {id(p): p for name, p in model.module.named_parameters()
-            if p.requires_grad and name not in model.parameters_to_ignore}
+    return {
+        id(p): p
+        for name, p in model.module.named_parameters()
+        if p.requires_grad and name not in model.parameters_to_ignore
+    }
 
 
 def claims(parameters: Iterable[Tensor]) -> List[Claim]:
@@ -65,20 +73,35 @@ class _Buckets:
         self.claim, self.allreduce, self.process_group = claim, allreduce, model.process_group
         self.group = _job.group(claim.ranks)
         self.running: List[tuple] = []
-        self.staging: Dict[int, Tensor] = {}  # Error feedback follows the address, so each GPU bucket keeps one.
-        self.overlaps = not getattr(model, "skip_all_reduce_unused_params", False)  # The last bucket may never come.
-        self.used_map = len(claim.parameters) if model.find_unused_parameters and not model.static_graph else 0
+        self.staging: Dict[
+            int, Tensor
+        ] = {}  # Error feedback follows the address, so each GPU bucket keeps one.
+        self.overlaps = not getattr(
+            model, "skip_all_reduce_unused_params", False
+        )  # The last bucket may never come.
+        self.used_map = (
+            len(claim.parameters) if model.find_unused_parameters and not model.static_graph else 0
+        )
 
     def _describe(self, spec: Optional[str], dtype: int, length: int) -> _record.Call:
-        return _record.Call(_record.ALLREDUCE, spec, dtype, length, self.group.size, _job.spacing(self.claim.ranks),
-                            compressed=spec is not None)
+        return _record.Call(
+            _record.ALLREDUCE,
+            spec,
+            dtype,
+            length,
+            self.group.size,
+            _job.spacing(self.claim.ranks),
+            compressed=spec is not None,
+        )
 
     def _on_host(self, index: int, gradients: Tensor) -> Tensor:
         if gradients.device.type == "cpu":
             return gradients
         host = self.staging.get(index)
         if host is None or (host.shape, host.dtype) != (gradients.shape, gradients.dtype):
-            host = self.staging[index] = torch.empty_like(gradients, device="cpu", pin_memory=gradients.is_cuda)
+            host = self.staging[index] = torch.empty_like(
+                gradients, device="cpu", pin_memory=gradients.is_cuda
+            )
         return host.copy_(gradients)
 
     def __call__(self, _: Any, bucket: dist.GradBucket) -> torch.futures.Future:
@@ -86,7 +109,9 @@ class _Buckets:
             with _record.current.bucket(bucket.is_last()):
                 return self.claim.hook[1](self.claim.hook[0], bucket)
         gradients, last = bucket.buffer().div_(self.group.size), bucket.is_last()
-        future: torch.futures.Future = torch.futures.Future(devices=[gradients.device] if gradients.is_cuda else [])
+        future: torch.futures.Future = torch.futures.Future(
+            devices=[gradients.device] if gradients.is_cuda else []
+        )
         waits = last or not self.overlaps
         if gradients.is_sparse or gradients.dtype not in _DTYPES:
             dist.all_reduce(gradients, group=self.process_group)
@@ -109,7 +134,9 @@ class _Buckets:
 
 
 def _has_hook(spec: str) -> Error:
-    return Error(f"{spec}: the script gives DDP a communication hook of its own: remove it, and compress with a wire format")
+    return Error(
+        f"{spec}: the script gives DDP a communication hook of its own: remove it, and compress with a wire format"
+    )
 
 
 def _syncs(model: DDP) -> bool:
@@ -125,20 +152,35 @@ def _form_replicas(model: DDP, claim: Claim, size: int) -> None:
     """DDP has already given all workers rank 0's model."""
     rank, workers = _job.place()
     if len(claim.ranks) != workers:
-        raise Error("--replica: DDP's group is not that of all workers: remove its process_group, or the option")
+        raise Error(
+            "--replica: DDP's group is not that of all workers: remove its process_group, or the option"
+        )
     if len(set(_job.gather(_job.group(), size)[0])) > 1:
-        raise Error("--replica: the replicas differ in size: start the same number of workers on each node")
-    model.process_group = [dist.new_group(list(range(first, first + size))) for first in range(0, workers, size)][rank // size]
-    if hasattr(model, "_update_process_group"):  # An older reducer looks for unused parameters among all workers.
+        raise Error(
+            "--replica: the replicas differ in size: start the same number of workers on each node"
+        )
+    model.process_group = [
+        dist.new_group(list(range(first, first + size))) for first in range(0, workers, size)
+    ][rank // size]
+    if hasattr(
+        model, "_update_process_group"
+    ):  # An older reducer looks for unused parameters among all workers.
         model._update_process_group(model.process_group)
-    claim.ranks, claim.averages, claim.hook = claim.ranks[rank % size::size], True, (model.process_group, allreduce_hook)
+    claim.ranks, claim.averages, claim.hook = (
+        claim.ranks[rank % size :: size],
+        True,
+        (model.process_group, allreduce_hook),
+    )
     dist._register_comm_hook(model.reducer, None, _Buckets(model, claim, ""))
 
 
 def _averages_itself(claim: Claim, carrier: Optional[str]) -> bool:
     """With the carrier torch, DDP needs no hook. The simulator needs one, to see the buckets."""
-    return (allows_own_exchange(claim.spec) and not _record.current.simulates and
-            _carrier.is_torch(next(iter(claim.parameters.values())).device, carrier))
+    return (
+        allows_own_exchange(claim.spec)
+        and not _record.current.simulates
+        and _carrier.is_torch(next(iter(claim.parameters.values())).device, carrier)
+    )
 
 
 def take_over(model: DDP, spec: str, carrier: Optional[str] = None) -> None:
@@ -146,11 +188,23 @@ def take_over(model: DDP, spec: str, carrier: Optional[str] = None) -> None:
     if models.get(model):
         return
     allreduce = _job.allreduce_of(spec)
-    if getattr(model, "_use_python_reducer", False) or getattr(model, "_delay_all_reduce_params", None):
-        raise Error(f"{spec}: DDP averages outside its reducer: turn off python_reducer and delay_all_reduce_named_params")
-    if getattr(model, "mixed_precision", None) or any(getattr(p, "_in_backward_optimizers", None) for p in model.parameters()):
+    if getattr(model, "_use_python_reducer", False) or getattr(
+        model, "_delay_all_reduce_params", None
+    ):
+        raise Error(
+            f"{spec}: DDP averages outside its reducer: turn off python_reducer and delay_all_reduce_named_params"
+        )
+    if getattr(model, "mixed_precision", None) or any(
+        getattr(p, "_in_backward_optimizers", None) for p in model.parameters()
+    ):
         raise _has_hook(spec)
-    claim = Claim(spec, model.module, parameters_of(model), _job.ranks_of(model.process_group), bool(allreduce))
+    claim = Claim(
+        spec,
+        model.module,
+        parameters_of(model),
+        _job.ranks_of(model.process_group),
+        bool(allreduce),
+    )
     if model._get_ddp_logging_data().get("comm_hook"):
         if not allows_own_exchange(spec):
             raise _has_hook(spec)
@@ -171,16 +225,22 @@ def take_over(model: DDP, spec: str, carrier: Optional[str] = None) -> None:
 def check_no_join() -> None:
     for model, claim in models.items():
         if claim and not _job.allreduce_of(claim.spec) and model._join_config.enable:
-            raise Error(f"{claim.spec}: DDP's join() lets workers make different numbers of steps: give all the same number")
+            raise Error(
+                f"{claim.spec}: DDP's join() lets workers make different numbers of steps: give all the same number"
+            )
 
 
 def _refuse_unused_variable(model: DDP) -> None:
     """Only the first backward shows that no Method follows."""
+
     def check(_: Tensor) -> None:
         handle.remove()
         if not any(models.values()):
-            raise Error(f"CHORALE_METHOD={spec}: nothing applies it, so DDP would train as usual: "
-                        "start the script with -m chorale.launch, or unset the variable")
+            raise Error(
+                f"CHORALE_METHOD={spec}: nothing applies it, so DDP would train as usual: "
+                "start the script with -m chorale.launch, or unset the variable"
+            )
+
     spec = os.environ["CHORALE_METHOD"]
     handle = next(iter(parameters_of(model).values())).register_hook(check)
 
@@ -192,7 +252,11 @@ def _created(original: Callable, model: DDP, *arguments: Any, **named: Any) -> N
     models[model] = None
     for function in on_creation:
         function(model)
-    if not models[model] and os.environ.get("CHORALE_METHOD", "synchronous") not in ("", "synchronous", "sync"):
+    if not models[model] and os.environ.get("CHORALE_METHOD", "synchronous") not in (
+        "",
+        "synchronous",
+        "sync",
+    ):
         _refuse_unused_variable(model)
 
 

@@ -1,4 +1,5 @@
 """The ways to make one step: by the optimizer alone, or by a method of the catalogue. _plugin.py has a third."""
+
 import contextlib
 import math
 import mmap
@@ -10,13 +11,13 @@ from torch import Tensor
 import chorale
 
 from .. import Error
-from . import _collectives, _job
-from ..results import _record
 from .._bindings import _turns
+from .._bindings._turns import GRADIENT, PARAMETERS, Act
+from ..results import _record
+from . import _collectives, _job
 from ._carrier import Backend
 from ._exchanges import Exchanges
 from ._replica import Replica, assign, checksum, flatten
-from .._bindings._turns import GRADIENT, PARAMETERS, Act
 from ._vectors import Vectors, members
 
 _SAMPLE = 64  # elements of each tensor
@@ -98,11 +99,26 @@ class _Watch:
         values, device = self._replica.values, self._replica.device
         if self._facts.push_sum:
             return flatten(values, torch.float32, device).view(torch.int32)
-        if self._addresses != (addresses := [value.data_ptr() for value in values]):  # New views would slow each step.
-            self._addresses, self._views = addresses, [
-                each.detach().as_strided((min(_SAMPLE, each.numel()),), (max(1, each.numel() // _SAMPLE),)) for each in values]
-            self._alike = all((each.device, each.dtype) == (device, values[0].dtype) for each in values)
-        sample = torch.cat(self._views).float() if self._alike else flatten(self._views, torch.float32, device)
+        if self._addresses != (
+            addresses := [value.data_ptr() for value in values]
+        ):  # New views would slow each step.
+            self._addresses, self._views = (
+                addresses,
+                [
+                    each.detach().as_strided(
+                        (min(_SAMPLE, each.numel()),), (max(1, each.numel() // _SAMPLE),)
+                    )
+                    for each in values
+                ],
+            )
+            self._alike = all(
+                (each.device, each.dtype) == (device, values[0].dtype) for each in values
+            )
+        sample = (
+            torch.cat(self._views).float()
+            if self._alike
+            else flatten(self._views, torch.float32, device)
+        )
         return sample.view(torch.int32)
 
     def remember(self) -> None:
@@ -122,15 +138,22 @@ class _Watch:
             return
         name = self._facts.method
         if self._facts.push_sum:
-            raise Error(f"{name}: push-sum would undo a change of the weights between steps: use gossip", "refused")
+            raise Error(
+                f"{name}: push-sum would undo a change of the weights between steps: use gossip",
+                "refused",
+            )
         self._watches, self._left = False, None
-        _job.warn(f"the script changes its weights between steps: {name} counts that as progress of the "
-                  "training: its momentum or corrections can carry a large change further")
+        _job.warn(
+            f"the script changes its weights between steps: {name} counts that as progress of the "
+            "training: its momentum or corrections can carry a large change further"
+        )
 
 
 def _reads_gradient(acts: List[Act]) -> bool:
     """Return whether the acts read GRADIENT before they overwrite it."""
-    return next((GRADIENT in act.reads for act in acts if GRADIENT in (act.vector, *act.reads)), False)
+    return next(
+        (GRADIENT in act.reads for act in acts if GRADIENT in (act.vector, *act.reads)), False
+    )
 
 
 def _blank(size: int) -> Tensor:
@@ -143,10 +166,14 @@ def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
     with _turns.Loop(group, replica.sizes, method=spec, wire=_job.chosen_wire()) as loop:
         facts = loop.facts
     if facts.needs_sgd and not isinstance(replica.optimizer, torch.optim.SGD):
-        raise Error(f"{facts.method}: {type(replica.optimizer).__name__} has no SGD momentum: use torch.optim.SGD")
+        raise Error(
+            f"{facts.method}: {type(replica.optimizer).__name__} has no SGD momentum: use torch.optim.SGD"
+        )
     if facts.asynchronous and not _job.settings.clock and not _job.stored_meetings():
-        raise Error(f"{facts.method}: its partners meet by time: simulate it, "
-                    "and repeat the stored meetings with chorale.launch --meetings=FILE or CHORALE_MEETINGS")
+        raise Error(
+            f"{facts.method}: its partners meet by time: simulate it, "
+            "and repeat the stored meetings with chorale.launch --meetings=FILE or CHORALE_MEETINGS"
+        )
     return facts
 
 
@@ -157,26 +184,56 @@ class Catalogue(Engine):
     values are read at exchanges.
     """
 
-    def __init__(self, replica: Replica, group: chorale.Group, spec: str, length: Optional[int],
-                 step_ended: Callable[[int], None], backend: Optional[Backend] = None) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        group: chorale.Group,
+        spec: str,
+        length: Optional[int],
+        step_ended: Callable[[int], None],
+        backend: Optional[Backend] = None,
+    ) -> None:
         """An asynchronous run needs the `length` of the script's loop, and calls step_ended() after each of its steps."""
         super().__init__(replica, group)
         self._rank, self._length, self._step_ended, self._passes = group.rank, length, step_ended, 0
-        options: Dict[str, Any] = dict(method=spec, wire=_job.chosen_wire(), seed=_job.settings.seed)
+        options: Dict[str, Any] = dict(
+            method=spec, wire=_job.chosen_wire(), seed=_job.settings.seed
+        )
         self.asynchronous = bool(describe(replica, group, spec).asynchronous)
         if self.asynchronous and _job.settings.clock:
-            with _turns.Loop(None, replica.sizes, workers=group.size, steps=length, **_job.settings.clock, **options) as run:
+            with _turns.Loop(
+                None,
+                replica.sizes,
+                workers=group.size,
+                steps=length,
+                **_job.settings.clock,
+                **options,
+            ) as run:
                 self.meetings = run.facts.meetings
-        self.loop = _turns.Loop(group, replica.sizes, lists_acts=True, steps=length if self.asynchronous else 0,
-                                meetings=self.meetings or _job.stored_meetings(), **options)
+        self.loop = _turns.Loop(
+            group,
+            replica.sizes,
+            lists_acts=True,
+            steps=length if self.asynchronous else 0,
+            meetings=self.meetings or _job.stored_meetings(),
+            **options,
+        )
         self.backend = None if self.asynchronous else backend
         self._vectors = Vectors(replica, self.loop.facts)
         self._exchanges = Exchanges(self.loop, group, self.backend, self._vectors)
         self._turn: Optional[_turns.Turn] = None
-        self._loaded: Dict[int, Tensor] = {}  # the vectors of a state that belong to the model and the optimizer
+        self._loaded: Dict[
+            int, Tensor
+        ] = {}  # the vectors of a state that belong to the model and the optimizer
         self._kept: Set[int] = set()  # The last state shares the memory of these vectors.
-        self._equal = set(members(self.loop.facts.saved_vectors))  # These vectors are the same on all workers.
-        self._stable_rate = 0.0 if _job.place()[0] == 0 and isinstance(replica.optimizer, torch.optim.SGD) else math.inf
+        self._equal = set(
+            members(self.loop.facts.saved_vectors)
+        )  # These vectors are the same on all workers.
+        self._stable_rate = (
+            0.0
+            if _job.place()[0] == 0 and isinstance(replica.optimizer, torch.optim.SGD)
+            else math.inf
+        )
         self._read_facts()
         self._watch = _Watch(replica, self.loop.facts)
         with _record.current.waiting(_record.IN_METHOD):
@@ -188,23 +245,33 @@ class Catalogue(Engine):
     def _read_facts(self) -> None:
         facts = self.loop.facts
         self.name = self.clock = facts.method
-        self.wire, self.exact, self.replicated = facts.wire, bool(facts.exact), bool(facts.replicated)
+        self.wire, self.exact, self.replicated = (
+            facts.wire,
+            bool(facts.exact),
+            bool(facts.replicated),
+        )
         self.keeps_state = bool(facts.keeps_vectors)
         self.agrees = self.exact or PARAMETERS in self._equal
 
     def _wrong_length(self) -> Error:
         length = f"{self._length} steps" if self._length else "the steps of the stored meetings"
-        return Error(f"{self.name}: the loop of worker {self._rank} does not have {length}: "
-                     "pass its exact length as --steps or Method(steps=), and do not stop early")
+        return Error(
+            f"{self.name}: the loop of worker {self._rank} does not have {length}: "
+            "pass its exact length as --steps or Method(steps=), and do not stop early"
+        )
 
     def _check_stability(self) -> None:
         """Warn once. A warm-up is tested again whenever the rate has grown by a fifth."""
-        group = max(self.replica.optimizer.param_groups, key=lambda group: float(group.get("lr") or 0))
+        group = max(
+            self.replica.optimizer.param_groups, key=lambda group: float(group.get("lr") or 0)
+        )
         rate = float(group.get("lr") or 0) * (1 - group.get("dampening", 0))
         if rate > 1.2 * self._stable_rate:
             self._stable_rate = math.inf
             with contextlib.suppress(chorale.Error):  # A failed test must not end the training.
-                if warning := self.loop.instability(rate, float(group.get("momentum", 0)), group.get("nesterov", False)):
+                if warning := self.loop.instability(
+                    rate, float(group.get("momentum", 0)), group.get("nesterov", False)
+                ):
                     _job.warn(warning)
                 else:
                     self._stable_rate = rate
@@ -228,10 +295,15 @@ class Catalogue(Engine):
                     vectors.own[act.vector] = vectors.own.pop(act.term[0])
                 elif act.kind == _turns.ACT_COMBINE:
                     exchanges.wait({act.vector, *act.reads}, act)
-                    vectors.combine(act, parks=not self.asynchronous and vectors.can_park(act, acts[index + 1:]))
+                    vectors.combine(
+                        act,
+                        parks=not self.asynchronous and vectors.can_park(act, acts[index + 1 :]),
+                    )
                 else:
-                    exchanges.wait({act.vector, *act.reads, PARAMETERS, _turns.MOMENTUM, _turns.SQUARES})
-                    if act.term[0] == GRADIENT and _reads_gradient(acts[index + 1:]):
+                    exchanges.wait(
+                        {act.vector, *act.reads, PARAMETERS, _turns.MOMENTUM, _turns.SQUARES}
+                    )
+                    if act.term[0] == GRADIENT and _reads_gradient(acts[index + 1 :]):
                         vectors.flat(GRADIENT)  # The optimizer may change the one that it gets.
             if act.kind == _turns.ACT_UPDATE:
                 result = vectors.update(act)
@@ -277,7 +349,9 @@ class Catalogue(Engine):
         state = bytearray()
         if turn.donor == self._rank:
             copied = {PARAMETERS, GRADIENT, *self._vectors.own}
-            state += self.replica.export({vector: flatten(self._vectors.parts(vector), torch.float32) for vector in copied})
+            state += self.replica.export(
+                {vector: flatten(self._vectors.parts(vector), torch.float32) for vector in copied}
+            )
         length = _job.gather(self.group, len(state))[0][turn.donor]
         state = self.group.broadcast(state or bytearray(length), turn.donor)
         if turn.rank == self._rank:
@@ -298,8 +372,12 @@ class Catalogue(Engine):
         acts = self.loop.acts()
         for index, act in enumerate(acts):
             if act.kind == _turns.ACT_UPDATE:
-                return (act.vector, act.term[0]) == (PARAMETERS, GRADIENT) and not _reads_gradient(acts[index + 1:])
-            if GRADIENT in act.reads or not {act.vector, act.sent}.isdisjoint({PARAMETERS, GRADIENT}):
+                return (act.vector, act.term[0]) == (PARAMETERS, GRADIENT) and not _reads_gradient(
+                    acts[index + 1 :]
+                )
+            if GRADIENT in act.reads or not {act.vector, act.sent}.isdisjoint(
+                {PARAMETERS, GRADIENT}
+            ):
                 break
         return False
 
@@ -319,8 +397,12 @@ class Catalogue(Engine):
             with _record.current.waiting():
                 self._check_stability()
         rate = self.replica.read_rates()
-        if self.loop.facts.needs_sgd and any(each != self.replica.rates[0] for each in self.replica.rates):
-            raise Error(f"{self.name}: the parameter groups have different learning rates: use one rate")
+        if self.loop.facts.needs_sgd and any(
+            each != self.replica.rates[0] for each in self.replica.rates
+        ):
+            raise Error(
+                f"{self.name}: the parameter groups have different learning rates: use one rate"
+            )
         result = self._run(rate)
         self._watch.remember()
         return result
@@ -346,7 +428,9 @@ class Catalogue(Engine):
         return self._vectors.parts(vector) if vector >= 0 else None
 
     def average(self) -> Tensor:
-        flat = flatten(self.replica.values, torch.float32, self.replica.device if self.backend else "cpu")
+        flat = flatten(
+            self.replica.values, torch.float32, self.replica.device if self.backend else "cpu"
+        )
         with _record.current.waiting(_record.IN_METHOD):
             if self.backend and not self.exact:
                 self.backend.mean(flat)()
@@ -368,7 +452,10 @@ class Catalogue(Engine):
     def _gap(self) -> slice:
         """Return the place of the vectors in the library's state."""
         facts = self.loop.facts
-        return slice(_turns.STATE_VECTORS, _turns.STATE_VECTORS + 4 * facts.count * len(members(facts.saved_vectors)))
+        return slice(
+            _turns.STATE_VECTORS,
+            _turns.STATE_VECTORS + 4 * facts.count * len(members(facts.saved_vectors)),
+        )
 
     def _copy_of(self, vector: int) -> Tensor:
         flat = torch.empty(self.loop.facts.count, dtype=torch.float32, device="cpu")
@@ -388,31 +475,60 @@ class Catalogue(Engine):
         self.loop.save(self._rank, state.data_ptr())
         saved = set(members(facts.saved_vectors & ~facts.scratch_vectors))
         self._kept = saved & set(own) if last else set()
-        live = {vector: own[vector] if vector in self._kept else self._copy_of(vector)
-                for vector in sorted(saved - {PARAMETERS}) if vector < _turns.OWN or vector in own}  # The others are zero.
+        live = {
+            vector: own[vector] if vector in self._kept else self._copy_of(vector)
+            for vector in sorted(saved - {PARAMETERS})
+            if vector < _turns.OWN or vector in own
+        }  # The others are zero.
         shared = self.shared()
-        is_shared = shared and all(torch.equal(value, part.to(value)) for value, part in zip(self.replica.values, shared))
+        is_shared = shared and all(
+            torch.equal(value, part.to(value)) for value, part in zip(self.replica.values, shared)
+        )
         live[PARAMETERS] = live[facts.shared_vector] if is_shared else self._copy_of(PARAMETERS)
-        return {"vectors": torch.cat([state[:gap.start], state[gap.stop:]]), "live": live, "equal": sorted(self._equal),
-                "live_sum": checksum(*(live[vector] for vector in sorted(live)))}
+        return {
+            "vectors": torch.cat([state[: gap.start], state[gap.stop :]]),
+            "live": live,
+            "equal": sorted(self._equal),
+            "live_sum": checksum(*(live[vector] for vector in sorted(live))),
+        }
 
     def load(self, entry: Dict[str, Any], copy: bool) -> None:
         state, gap, live = entry["vectors"].cpu().contiguous(), self._gap(), entry.get("live", {})
         if "python" in entry:
             raise Error(f"load: the state is of {entry['method']}: resume with the same method")
         if live:
-            if len(state) < gap.start or checksum(*(live[vector] for vector in sorted(live))) != entry["live_sum"]:
+            if (
+                len(state) < gap.start
+                or checksum(*(live[vector] for vector in sorted(live))) != entry["live_sum"]
+            ):
                 raise Error("load: the state is truncated or damaged: use another checkpoint")
             cut, state = state, _blank(len(state) + gap.stop - gap.start)
-            state[:gap.start], state[gap.stop:] = cut[:gap.start], cut[gap.start:]
+            state[: gap.start], state[gap.stop :] = cut[: gap.start], cut[gap.start :]
         self._exchanges.wait_for_all()
         self._exchanges.drop_early()
         self.loop.load(self._rank, state.data_ptr(), len(state), copy)
         facts = self.loop.facts
-        stored = {**dict(zip(members(facts.saved_vectors), state[gap].view(torch.float32).split(facts.count))), **live}
-        self._loaded = {vector: stored.pop(vector) for vector in list(stored) if vector < _turns.OWN}
-        self._put({vector: flat for vector, flat in stored.items() if not facts.scratch_vectors >> vector & 1})
-        self._equal = {*self._loaded, *stored} if copy else set(entry.get("equal", stored if self.shared() else ()))
+        stored = {
+            **dict(
+                zip(members(facts.saved_vectors), state[gap].view(torch.float32).split(facts.count))
+            ),
+            **live,
+        }
+        self._loaded = {
+            vector: stored.pop(vector) for vector in list(stored) if vector < _turns.OWN
+        }
+        self._put(
+            {
+                vector: flat
+                for vector, flat in stored.items()
+                if not facts.scratch_vectors >> vector & 1
+            }
+        )
+        self._equal = (
+            {*self._loaded, *stored}
+            if copy
+            else set(entry.get("equal", stored if self.shared() else ()))
+        )
         self._watch.forget()
         self._read_facts()
 

@@ -1,4 +1,5 @@
 """A method's running exchanges. Each runs in the background until an act needs its vector."""
+
 import contextlib
 import dataclasses
 import functools
@@ -11,12 +12,12 @@ from torch import Tensor
 import chorale
 
 from .. import Error
+from .._backend._memory import is_direct
 from .._bindings import _exit, _turns
+from .._bindings._turns import PARAMETERS, Act
 from . import _job
 from ._carrier import WIRES, Backend, End
-from .._backend._memory import is_direct
 from ._replica import assign
-from .._bindings._turns import PARAMETERS, Act
 from ._vectors import Vectors
 
 
@@ -31,13 +32,17 @@ class _Running:
 class Exchanges:
     """The `backend` carries what it can, on the device. The library carries the rest, in host memory."""
 
-    def __init__(self, loop: _turns.Loop, group: chorale.Group, backend: Optional[Backend], vectors: Vectors) -> None:
+    def __init__(
+        self, loop: _turns.Loop, group: chorale.Group, backend: Optional[Backend], vectors: Vectors
+    ) -> None:
         self._loop, self._group, self._backend, self._vectors = loop, group, backend, vectors
         self._running: List[_Running] = []
         self._early: Optional[Tuple[End, Tensor, Tensor]] = None  # with its result and its input
         self._early_input: Optional[Tensor] = None  # Its memory serves all steps.
         self._staging: Dict[int, memoryview] = {}
-        self.close = multiprocessing.util.Finalize(self, _close, (loop, group, self._staging), exitpriority=101)
+        self.close = multiprocessing.util.Finalize(
+            self, _close, (loop, group, self._staging), exitpriority=101
+        )
 
     def broadcast(self, vector: int) -> None:
         flat = self._vectors.flat(vector)
@@ -48,7 +53,9 @@ class Exchanges:
             _job.broadcast(self._group, flat)
 
     def check_finite(self, tensors: Sequence[Tensor], name: str, step: int) -> None:
-        bounds = [bound.to(tensors[0].device) for each in tensors for bound in each.float().aminmax()]
+        bounds = [
+            bound.to(tensors[0].device) for each in tensors for bound in each.float().aminmax()
+        ]
         if not torch.stack(bounds).isfinite().all():
             text = f'step {step}: vector "{name}" of rank {self._group.rank} is not finite: lower the learning rate'
             self._group.abort(text)
@@ -73,11 +80,15 @@ class Exchanges:
         flat = self._buffer(act.vector, act)
         if flat is not self._vectors.flat(act.vector):
             assign(self._vectors.split(flat, act), self._vectors.parts(act.vector, act))
-        self.check_finite([flat[act.offset:act.offset + act.count]], act.name.decode(), step)
+        self.check_finite([flat[act.offset : act.offset + act.count]], act.name.decode(), step)
         return flat
 
     def _send(self, index: int, act: Act, flat: Tensor, sent: Optional[Tensor]) -> End:
-        backend, wire, part = self._by_backend(act), self._loop.facts.wire, slice(act.offset, act.offset + act.count)
+        backend, wire, part = (
+            self._by_backend(act),
+            self._loop.facts.wire,
+            slice(act.offset, act.offset + act.count),
+        )
         if backend is None:
             return functools.partial(self._loop.wait, self._loop.exchange(index, flat, sent))
         if sent is not None:
@@ -91,21 +102,35 @@ class Exchanges:
         if self._early:
             (end, mixed, old), self._early = self._early, None
             end()
-            for value, result, before in zip(vectors.parts(PARAMETERS), vectors.split(mixed), vectors.split(old)):
+            for value, result, before in zip(
+                vectors.parts(PARAMETERS), vectors.split(mixed), vectors.split(old)
+            ):
                 # The old model was sent, so the result takes what the script has changed since.
                 value.sub_(before.to(value.device)).add_(result.to(value.device))
             return
         written = {act.vector, act.sent} - {-1}
         self.wait(written, act)
-        flats = {act.vector: self._fill(act, step), **{sent: self._buffer(sent, act) for sent in written - {act.vector}}}
-        copies = [(vectors.parts(vector, act), vectors.split(flat, act))
-                  for vector, flat in flats.items() if flat is not vectors.flat(vector)]
-        self._running.append(_Running(act, written, self._send(index, act, flats[act.vector], flats.get(act.sent)), copies))
+        flats = {
+            act.vector: self._fill(act, step),
+            **{sent: self._buffer(sent, act) for sent in written - {act.vector}},
+        }
+        copies = [
+            (vectors.parts(vector, act), vectors.split(flat, act))
+            for vector, flat in flats.items()
+            if flat is not vectors.flat(vector)
+        ]
+        self._running.append(
+            _Running(
+                act, written, self._send(index, act, flats[act.vector], flats.get(act.sent)), copies
+            )
+        )
 
     def start_early(self, act: Act, step: int) -> None:
         """Gossip can send the model while the pass reads it. start() takes the result."""
         flat = self._fill(act, step)
-        old = self._early_input = flat.clone() if self._early_input is None else self._early_input.to(flat).copy_(flat)
+        old = self._early_input = (
+            flat.clone() if self._early_input is None else self._early_input.to(flat).copy_(flat)
+        )
         self._early = self._send(0, act, flat, None), flat, old
 
     def drop_early(self) -> None:
@@ -116,8 +141,14 @@ class Exchanges:
     def renames(self, act: Act) -> bool:
         """A step's last act may copy a scratch vector by renaming it. Its exchange then goes on under the new name."""
         facts, source = self._loop.facts, act.term[0]
-        if (act.kind != _turns.ACT_COMBINE or act.factor[:act.terms] != [1] or act.count < facts.count or
-                act.vector < _turns.OWN or not facts.scratch_vectors >> source & 1 or source not in self._vectors.own):
+        if (
+            act.kind != _turns.ACT_COMBINE
+            or act.factor[: act.terms] != [1]
+            or act.count < facts.count
+            or act.vector < _turns.OWN
+            or not facts.scratch_vectors >> source & 1
+            or source not in self._vectors.own
+        ):
             return False
         self.wait({act.vector})
         for running in self._running:
@@ -129,7 +160,9 @@ class Exchanges:
         """End the exchanges of these vectors, or of the part that an act covers."""
         for running in list(self._running):
             other = running.act
-            apart = act and (act.offset >= other.offset + other.count or other.offset >= act.offset + act.count)
+            apart = act and (
+                act.offset >= other.offset + other.count or other.offset >= act.offset + act.count
+            )
             if running.vectors & vectors and not apart:
                 self._running.remove(running)
                 running.end()

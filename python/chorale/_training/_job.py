@@ -1,4 +1,5 @@
 """This process's place in a training: the launcher's settings, the chosen method, and the groups of replicas."""
+
 import array
 import ctypes
 import dataclasses
@@ -15,9 +16,9 @@ from torch import Tensor
 import chorale
 
 from .. import Error
-from . import _command
-from .._bindings import _library, _turns
 from .._backend._calls import Options, Store
+from .._bindings import _library, _turns
+from . import _command
 
 Ranks = Tuple[int, ...]
 _DEADLINE = 1800  # This is torch's default. The workers wait while rank 0 evaluates or saves.
@@ -41,7 +42,9 @@ class Settings:
     node_workers: int = 0
     platform: Optional[str] = None  # It gives the workers their sites.
     length: Optional[int] = None  # the steps that an earlier training made
-    clock: Dict[str, Any] = dataclasses.field(default_factory=dict)  # the options that time an asynchronous run
+    clock: Dict[str, Any] = dataclasses.field(
+        default_factory=dict
+    )  # the options that time an asynchronous run
 
 
 settings = Settings()
@@ -67,7 +70,9 @@ def stored_meetings() -> Optional[str]:
     try:
         return Path(path).read_text(errors="replace") if path and not settings.folder else None
     except OSError as error:
-        raise Error(f"cannot read {path}: {error.strerror}: pass a list that chorale.simulate wrote") from None
+        raise Error(
+            f"cannot read {path}: {error.strerror}: pass a list that chorale.simulate wrote"
+        ) from None
 
 
 def python_file(spec: str) -> Optional[Tuple[str, str]]:
@@ -79,7 +84,7 @@ def python_file(spec: str) -> Optional[Tuple[str, str]]:
 def absolute(spec: str) -> str:
     """Scripts may change their folder."""
     file = python_file(spec)
-    return os.path.abspath(file[0]) + spec[len(file[0]):] if file else spec
+    return os.path.abspath(file[0]) + spec[len(file[0]) :] if file else spec
 
 
 def place() -> Tuple[int, int]:
@@ -87,18 +92,29 @@ def place() -> Tuple[int, int]:
     if dist.is_initialized():
         return dist.get_rank(), dist.get_world_size()
     group = _groups(os.getpid()).get(None)
-    return (group.rank, group.size) if group else (int(os.environ.get("RANK", 0)), int(os.environ.get("WORLD_SIZE", 1)))
+    return (
+        (group.rank, group.size)
+        if group
+        else (int(os.environ.get("RANK", 0)), int(os.environ.get("WORLD_SIZE", 1)))
+    )
 
 
 @functools.lru_cache(maxsize=None)
 def allreduce_of(spec: str) -> Optional[str]:
     """Return the schedule if the method is plain synchronous training. An invalid spec raises Error."""
     errors = []
-    for workers in () if python_file(spec) else (place()[1], 2):  # The replicas may be fewer than the workers.
+    for workers in (
+        () if python_file(spec) else (place()[1], 2)
+    ):  # The replicas may be fewer than the workers.
         try:
             with _turns.Loop(None, [1] * 64, method=spec, workers=workers) as loop:
-                return loop.facts.allreduce if loop.facts.allreduce and loop.facts.exact and (
-                    loop.facts.allreduce != "none") else None
+                return (
+                    loop.facts.allreduce
+                    if loop.facts.allreduce
+                    and loop.facts.exact
+                    and (loop.facts.allreduce != "none")
+                    else None
+                )
         except Error as error:
             errors.append(error)
     if errors:
@@ -112,7 +128,9 @@ def replica_size() -> int:
         return 1
     node = str(settings.node_workers or os.environ.get("LOCAL_WORLD_SIZE", ""))
     if settings.replica == "node" and not node.isdecimal():
-        raise Error("--replica=node: LOCAL_WORLD_SIZE is not set: start the workers by torchrun, or pass a number of ranks")
+        raise Error(
+            "--replica=node: LOCAL_WORLD_SIZE is not set: start the workers by torchrun, or pass a number of ranks"
+        )
     return _command.replica_size(settings.replica, int(node or 1), place()[1])
 
 
@@ -138,13 +156,19 @@ def group(ranks: Optional[Sequence[int]] = None) -> chorale.Group:
         if settings.folder:
             store = chorale._Folder(f"{settings.folder}/{name}.")
         elif dist.is_initialized():
-            store = Store(dist.PrefixStore(name, dist.distributed_c10d._get_default_store()), rank, size)
+            store = Store(
+                dist.PrefixStore(name, dist.distributed_c10d._get_default_store()), rank, size
+            )
         if settings.platform:
             os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
         options = Options()
-        groups[key] = chorale.open(*((store, rank, size) if store else ()), transport=options.transport,
-                                   interface=options.interface, wire=chosen_wire(),
-                                   deadline=0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE)
+        groups[key] = chorale.open(
+            *((store, rank, size) if store else ()),
+            transport=options.transport,
+            interface=options.interface,
+            wire=chosen_wire(),
+            deadline=0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE,
+        )
         if settings.node_workers:
             _turns.place(groups[key], max(1, settings.node_workers // spacing(key or (0,))))
     return groups[key]
@@ -164,14 +188,19 @@ def ranks_of(process_group: Any) -> Ranks:
 
 # ---- calls that keep the workers in step; they take no simulated time ----
 
+
 def memory(tensor: Tensor) -> memoryview:
-    return memoryview((ctypes.c_char * (tensor.numel() * tensor.element_size())).from_address(tensor.data_ptr()))
+    return memoryview(
+        (ctypes.c_char * (tensor.numel() * tensor.element_size())).from_address(tensor.data_ptr())
+    )
 
 
 def gather(team: chorale.Group, *numbers: int) -> List[Sequence[int]]:
     """Return, for each of the numbers, its values on all workers."""
-    values = team.allgather(array.array("q", numbers), array.array("q", [0] * len(numbers) * team.size))
-    return [values[k::len(numbers)] for k in range(len(numbers))]
+    values = team.allgather(
+        array.array("q", numbers), array.array("q", [0] * len(numbers) * team.size)
+    )
+    return [values[k :: len(numbers)] for k in range(len(numbers))]
 
 
 def broadcast(team: chorale.Group, tensor: Tensor) -> None:
@@ -184,6 +213,15 @@ def broadcast(team: chorale.Group, tensor: Tensor) -> None:
         tensor.data.copy_(host)
 
 
-def allreduce(team: chorale.Group, spec: str, host: Tensor, dtype: int, op: str, wait: bool = True) -> Any:
-    arguments = (spec.encode(), host.data_ptr(), host.data_ptr(), host.numel(), dtype, _library.OPS[op])
+def allreduce(
+    team: chorale.Group, spec: str, host: Tensor, dtype: int, op: str, wait: bool = True
+) -> Any:
+    arguments = (
+        spec.encode(),
+        host.data_ptr(),
+        host.data_ptr(),
+        host.numel(),
+        dtype,
+        _library.OPS[op],
+    )
     return team._call("allreduce", arguments, lambda: host, wait)

@@ -1,4 +1,5 @@
 """chorale.torch.Method, which gives any script a training method. _takeover.py does so for unchanged DDP scripts."""
+
 import array
 import inspect
 import weakref
@@ -13,13 +14,20 @@ from . import _checkpoint, _ddp, _engines, _job, _plugin, _sharded, _training
 from ._replica import Replica, checksum, optimized
 from ._training import Training
 
-_SEED_STRIDE = 1000003  # With a stride of 1, runs with seeds 1 and 2 would share almost all their batches.
+_SEED_STRIDE = (
+    1000003  # With a stride of 1, runs with seeds 1 and 2 would share almost all their batches.
+)
 _methods: "weakref.WeakSet[Method]" = weakref.WeakSet()
-_first_inputs: "weakref.WeakKeyDictionary[torch.nn.Module, Optional[int]]" = weakref.WeakKeyDictionary()
+_first_inputs: "weakref.WeakKeyDictionary[torch.nn.Module, Optional[int]]" = (
+    weakref.WeakKeyDictionary()
+)
 
 
 def _wrapped(name: str) -> property:
-    return property(lambda self: getattr(self.optimizer, name), lambda self, value: setattr(self.optimizer, name, value))
+    return property(
+        lambda self: getattr(self.optimizer, name),
+        lambda self, value: setattr(self.optimizer, name, value),
+    )
 
 
 class Method(torch.optim.Optimizer):
@@ -48,14 +56,35 @@ class Method(torch.optim.Optimizer):
     """
 
     # Optimizer.__init__() is not called, because all its attributes belong to the wrapped optimizer.
-    param_groups, defaults, state = _wrapped("param_groups"), _wrapped("defaults"), _wrapped("state")
+    param_groups, defaults, state = (
+        _wrapped("param_groups"),
+        _wrapped("defaults"),
+        _wrapped("state"),
+    )
 
-    def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, method: Optional[str] = None, *,
-                 clip: Optional[float] = None, evaluate: Optional[Callable[[], Any]] = None, every: int = 50,
-                 steps: Optional[int] = None, carrier: Optional[str] = None) -> None:
-        if not isinstance(model, torch.nn.Module) or not isinstance(optimizer, torch.optim.Optimizer):
-            raise Error("Method: the arguments have the wrong types: pass a torch.nn.Module, then its optimizer")
-        for name, value, least in ("clip", clip or 0, 0), ("every", every, 1), ("steps", steps or 0, 0):
+    def __init__(
+        self,
+        model: torch.nn.Module,
+        optimizer: torch.optim.Optimizer,
+        method: Optional[str] = None,
+        *,
+        clip: Optional[float] = None,
+        evaluate: Optional[Callable[[], Any]] = None,
+        every: int = 50,
+        steps: Optional[int] = None,
+        carrier: Optional[str] = None,
+    ) -> None:
+        if not isinstance(model, torch.nn.Module) or not isinstance(
+            optimizer, torch.optim.Optimizer
+        ):
+            raise Error(
+                "Method: the arguments have the wrong types: pass a torch.nn.Module, then its optimizer"
+            )
+        for name, value, least in (
+            ("clip", clip or 0, 0),
+            ("every", every, 1),
+            ("steps", steps or 0, 0),
+        ):
             if not value >= least:
                 raise Error(f"Method: {name}={value} is too small: use at least {least}")
         self.optimizer = optimizer
@@ -64,13 +93,23 @@ class Method(torch.optim.Optimizer):
         self.size: int = world.size
         spec = _job.absolute(spec) if spec else "synchronous" if self.size > 1 else None
         replica = Replica(model.module if isinstance(model, DDP) else model, optimizer, clip)
-        self._training = Training(replica, spec, self._replicas(replica, spec, evaluate), steps or _job.settings.steps,
-                                  evaluate, every)
+        self._training = Training(
+            replica,
+            spec,
+            self._replicas(replica, spec, evaluate),
+            steps or _job.settings.steps,
+            evaluate,
+            every,
+        )
         self._training.carrier = _job.chosen_carrier(carrier)
         self.evaluations: Dict[int, float] = self._training.evaluations
         self._entry: Optional[_checkpoint.Entry] = None
         if spec:
-            self._join(spec, _checkpoint.extract(optimizer.param_groups) or _checkpoint.loaded.pop(optimizer, None))
+            self._join(
+                spec,
+                _checkpoint.extract(optimizer.param_groups)
+                or _checkpoint.loaded.pop(optimizer, None),
+            )
         _methods.add(self)
         for other in [model] if isinstance(model, DDP) else list(_ddp.models):
             self._take_over(other)
@@ -78,10 +117,14 @@ class Method(torch.optim.Optimizer):
     def _replicas(self, replica: Replica, spec: Optional[str], evaluate: Any) -> _job.Ranks:
         if spec is None or not any(map(_sharded.is_sharded, replica.trained)):
             if _job.replica_size() > 1:
-                raise Error("Method: --replica needs DDP's own training loop: remove Method, and wrap the model in DDP")
+                raise Error(
+                    "Method: --replica needs DDP's own training loop: remove Method, and wrap the model in DDP"
+                )
             return tuple(range(self.size))
         if evaluate:
-            raise Error("Method: rank 0 cannot evaluate a sharded model alone: remove evaluate=, and use chorale.log()")
+            raise Error(
+                "Method: rank 0 cannot evaluate a sharded model alone: remove evaluate=, and use chorale.log()"
+            )
         return _sharded.join(spec, replica.trained, any_mesh=True)
 
     def _join(self, spec: str, entry: Optional[_checkpoint.Entry]) -> None:
@@ -93,27 +136,42 @@ class Method(torch.optim.Optimizer):
             _plugin.read(spec)
         else:
             _engines.describe(replica, group, spec)
-        signatures, = _job.gather(group, replica.signature())
+        (signatures,) = _job.gather(group, replica.signature())
         for rank, signature in enumerate(signatures):
             if signature != signatures[0]:
-                raise Error(f"Method: the tensors of workers 0 and {rank} differ in shape: build the same model on all")
+                raise Error(
+                    f"Method: the tensors of workers 0 and {rank} differ in shape: build the same model on all"
+                )
         _training.watch_scalers()
         if not _job.allreduce_of(spec):
             _training.watch_script()
-        seed, every = _job.group().broadcast(array.array("q", [torch.initial_seed() % (1 << 62), int(training.every)]))
+        seed, every = _job.group().broadcast(
+            array.array("q", [torch.initial_seed() % (1 << 62), int(training.every)])
+        )
         training.every, training.function = every, training.function or (float if every else None)
-        others = {id(p) for method in _methods for p in optimized(method.optimizer) if method._training.steps}
+        others = {
+            id(p)
+            for method in _methods
+            for p in optimized(method.optimizer)
+            if method._training.steps
+        }
         if entry and entry["steps"]:
             self._resume(entry, strict=False)
         else:
             for tensor in filter(torch.numel, replica.values + replica.untrained()):
                 if id(tensor) not in others:
                     _job.broadcast(group, tensor)
-            if any(state.get("step") or state.get("momentum_buffer") is not None for state in self.state.values()):
+            if any(
+                state.get("step") or state.get("momentum_buffer") is not None
+                for state in self.state.values()
+            ):
                 _checkpoint.expect_loss(training)
         training.remember_start()
         # A resumed worker keeps a random state of its own.
-        keeps = training.steps and len(set(_job.gather(_job.group(), checksum(torch.get_rng_state()))[0])) == self.size
+        keeps = (
+            training.steps
+            and len(set(_job.gather(_job.group(), checksum(torch.get_rng_state()))[0])) == self.size
+        )
         if self.rank and not keeps:
             torch.manual_seed(seed + _SEED_STRIDE * self.rank + training.steps)
         _first_inputs[replica.model] = None
@@ -126,12 +184,20 @@ class Method(torch.optim.Optimizer):
 
     def _take_over(self, model: DDP) -> None:
         training = self._training
-        if not training.spec or training.finished or {*map(id, training.replica.trained)}.isdisjoint(_ddp.parameters_of(model)):
+        if (
+            not training.spec
+            or training.finished
+            or {*map(id, training.replica.trained)}.isdisjoint(_ddp.parameters_of(model))
+        ):
             return
         if _job.ranks_of(model.process_group) != training.ranks:
-            raise Error("Method: DDP's group is not that of all workers: remove Method, and use chorale.launch")
+            raise Error(
+                "Method: DDP's group is not that of all workers: remove Method, and use chorale.launch"
+            )
         _ddp.take_over(model, training.spec, training.carrier)
-        if training.engine and not training.is_averaged():  # DDP has just given all workers rank 0's model.
+        if (
+            training.engine and not training.is_averaged()
+        ):  # DDP has just given all workers rank 0's model.
             _checkpoint.show(training, self._entry or {})
 
     def __getattr__(self, name: str) -> Any:
@@ -177,14 +243,21 @@ class Method(torch.optim.Optimizer):
         """
         entry = _checkpoint.entry_of(self._training, self.optimizer)
         state = self.optimizer.state_dict()
-        return {**(_checkpoint.insert(state, entry) if self._training.spec else state), "chorale": entry}
+        return {
+            **(_checkpoint.insert(state, entry) if self._training.spec else state),
+            "chorale": entry,
+        }
 
     def load_state_dict(self, state_dict: dict) -> None:
         """Resume on all workers. A state from plain or asynchronous training restores only the wrapped optimizer."""
         groups = [dict(group) for group in state_dict["param_groups"]]
         entry = _checkpoint.extract(groups) or state_dict.get("chorale")
-        self.optimizer.load_state_dict({**{key: state_dict[key] for key in state_dict if key != "chorale"},
-                                        "param_groups": groups})
+        self.optimizer.load_state_dict(
+            {
+                **{key: state_dict[key] for key in state_dict if key != "chorale"},
+                "param_groups": groups,
+            }
+        )
         if entry:
             self._resume(entry, strict=True)
         elif self._training.spec:
@@ -194,14 +267,23 @@ class Method(torch.optim.Optimizer):
 def _tensors(value: Any) -> List[Tensor]:
     if isinstance(value, Tensor):
         return [value] if type(value) is Tensor and value.layout == torch.strided else []
-    return [tensor for part in value for tensor in _tensors(part)] if isinstance(value, (list, tuple)) else []
+    return (
+        [tensor for part in value for tensor in _tensors(part)]
+        if isinstance(value, (list, tuple))
+        else []
+    )
 
 
 def _note_inputs(model: torch.nn.Module, inputs: tuple) -> None:
     """Dropout makes gradients differ, so only the inputs reveal equal batches."""
     if hasattr(torch, "compiler") and getattr(torch.compiler, "is_compiling", lambda: True)():
         return
-    if _first_inputs.get(model, 0) is None and model.training and torch.is_grad_enabled() and _tensors(inputs):
+    if (
+        _first_inputs.get(model, 0) is None
+        and model.training
+        and torch.is_grad_enabled()
+        and _tensors(inputs)
+    ):
         try:
             _first_inputs[model] = checksum(*_tensors(inputs))
         except RuntimeError:  # Inside torch.func, a tensor has no memory.
@@ -213,15 +295,22 @@ def _check_first_pass(training: Training) -> None:
     stepped = {id(p) for method in _methods for p in optimized(method.optimizer)}
     for p in replica.model.parameters():
         if p.requires_grad and p.numel() and id(p) not in stepped and not _sharded.is_sharded(p):
-            raise Error(f"Method: the optimizer lacks {replica.name(p)}: "
-                        "add it, give its optimizer a Method too, or call requires_grad_(False) on it")
+            raise Error(
+                f"Method: the optimizer lacks {replica.name(p)}: "
+                "add it, give its optimizer a Method too, or call requires_grad_(False) on it"
+            )
     inputs = _first_inputs.pop(replica.model, None)
-    found = _job.gather(training.group, -1 - rank if inputs is None else inputs,
-                        rank if training.is_averaged() else replica.gradient_checksum())
+    found = _job.gather(
+        training.group,
+        -1 - rank if inputs is None else inputs,
+        rank if training.is_averaged() else replica.gradient_checksum(),
+    )
     for what, sums in reversed(list(zip(("had equal inputs", "computed equal gradients"), found))):
         if len(set(sums)) < len(sums):
-            _job.warn(f"workers {what}: they probably read the same batches: "
-                      "use optimizer.rank in the sampler or in NumPy's seed")
+            _job.warn(
+                f"workers {what}: they probably read the same batches: "
+                "use optimizer.rank in the sampler or in NumPy's seed"
+            )
             break
 
 
@@ -231,4 +320,6 @@ def _created(model: DDP) -> None:
 
 
 _ddp.on_creation.append(_created)
-_training.finders.append(lambda optimizer: optimizer._training if isinstance(optimizer, Method) else None)
+_training.finders.append(
+    lambda optimizer: optimizer._training if isinstance(optimizer, Method) else None
+)

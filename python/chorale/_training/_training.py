@@ -1,4 +1,5 @@
 """One optimizer's training by a method, on one worker. chorale.torch.Method and the take-over of DDP both use it."""
+
 import array
 import contextlib
 import functools
@@ -16,15 +17,17 @@ from torch import Tensor
 import chorale
 
 from .. import Error, Mismatch, Timeout
-from . import _carrier, _collectives, _dcp, _ddp, _job, _outputs, _plugin, _sharded
 from .._bindings import _exit, _library, _turns
 from ..results import _record
+from . import _carrier, _collectives, _dcp, _ddp, _job, _outputs, _plugin, _sharded
 from ._engines import Catalogue, Engine
 from ._patch import around
 from ._replica import Replica, checksum, clones, flatten, unflatten
 from ._update import Closure, Update
 
-by_optimizer: "weakref.WeakValueDictionary[int, Training]" = weakref.WeakValueDictionary()  # by id()
+by_optimizer: "weakref.WeakValueDictionary[int, Training]" = (
+    weakref.WeakValueDictionary()
+)  # by id()
 unfinished: List["Training"] = []
 begun = 0  # the trainings that have made a step
 _numbers = itertools.count()
@@ -34,8 +37,15 @@ _AUDIT_STEPS = 64  # Audits come after steps 1, 2, 4 and so on, and then at this
 class Training:
     """`ranks` are the workers that hold replicas. Without a `spec`, the optimizer trains alone."""
 
-    def __init__(self, replica: Replica, spec: Optional[str], ranks: _job.Ranks, length: Optional[int] = None,
-                 evaluate: Optional[Callable[[], Any]] = None, every: int = 0) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        spec: Optional[str],
+        ranks: _job.Ranks,
+        length: Optional[int] = None,
+        evaluate: Optional[Callable[[], Any]] = None,
+        every: int = 0,
+    ) -> None:
         self.replica, self.spec, self.ranks, self.length = replica, spec, ranks, length
         self.function, self.every = evaluate, every if evaluate else 0
         self.steps, self.finished, self.failed, self.began = 0, False, False, False
@@ -79,16 +89,28 @@ class Training:
                 self.engine = Engine(self.replica)
             elif _job.python_file(self.spec):
                 self.replica.check(self.spec)
-                self.engine = _plugin.Plugin(self.replica, self.group, self.spec, _job.spacing(self.ranks), self._backend())
+                self.engine = _plugin.Plugin(
+                    self.replica, self.group, self.spec, _job.spacing(self.ranks), self._backend()
+                )
             else:
                 self.replica.check(self.spec)
-                self.engine = Catalogue(self.replica, self.group, self.spec, self.length or _job.settings.length,
-                                        self._step_ended, self._backend())
+                self.engine = Catalogue(
+                    self.replica,
+                    self.group,
+                    self.spec,
+                    self.length or _job.settings.length,
+                    self._step_ended,
+                    self._backend(),
+                )
         return self.engine
 
     def _backend(self) -> Optional[_carrier.Backend]:
         device = self.replica.device
-        return _carrier.Backend(self.ranks, device) if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier) else None
+        return (
+            _carrier.Backend(self.ranks, device)
+            if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier)
+            else None
+        )
 
     def close(self) -> None:
         if self.engine:
@@ -103,53 +125,84 @@ class Training:
         engine = self.open()
         others = [other.engine for other in unfinished if other.engine]
         if others and any(each.asynchronous for each in (engine, *others)):
-            raise Error(f"{engine.name}: the meetings of two optimizers would wait for each other: use one, or fixed partners")
+            raise Error(
+                f"{engine.name}: the meetings of two optimizers would wait for each other: use one, or fixed partners"
+            )
         if self.spec or self.every:
             unfinished.append(self)
-            self._at_exit = multiprocessing.util.Finalize(None, self._finish_at_exit, exitpriority=102)  # Loops: 101.
+            self._at_exit = multiprocessing.util.Finalize(
+                None, self._finish_at_exit, exitpriority=102
+            )  # Loops: 101.
         if self.spec:
             self._announce(engine, self.spec)
         statistics, self._first_statistics = self._first_statistics, None
-        if statistics is not None and self.steps == 0:  # The function may use names that the script defines late.
+        if (
+            statistics is not None and self.steps == 0
+        ):  # The function may use names that the script defines late.
             self._evaluate(0, self.replica.values + statistics)
 
     def _announce(self, engine: Engine, spec: str) -> None:
         if engine.is_plain:
-            with _turns.Loop(None, [1], method=spec, wire=_job.chosen_wire(), workers=len(self.ranks)) as loop:
+            with _turns.Loop(
+                None, [1], method=spec, wire=_job.chosen_wire(), workers=len(self.ranks)
+            ) as loop:
                 engine.name, engine.wire = loop.facts.method, loop.facts.wire
         start = checksum(*self.replica.values) if _record.current.simulates else 0
-        _record.current.opened(self.number, name=engine.name, wire=engine.wire, clock=engine.clock, start=start,
-                               sizes=self.replica.sizes, replicas=len(self.ranks), spacing=_job.spacing(self.ranks),
-                               meetings=engine.meetings, declared=self.length, first_step=self.steps - self.inherited,
-                               trained=self.replica.trained, model=self.replica.model)
+        _record.current.opened(
+            self.number,
+            name=engine.name,
+            wire=engine.wire,
+            clock=engine.clock,
+            start=start,
+            sizes=self.replica.sizes,
+            replicas=len(self.ranks),
+            spacing=_job.spacing(self.ranks),
+            meetings=engine.meetings,
+            declared=self.length,
+            first_step=self.steps - self.inherited,
+            trained=self.replica.trained,
+            model=self.replica.model,
+        )
         if len(unfinished) > 1 or self.inherited:
             return
         size = _job.replica_size()
         if size > 1 and _ddp.claims(self.replica.trained):
-            _job.warn(f"--replica: all {size} ranks of a replica exchange the whole model, so {engine.name} sends {size} "
-                      "times the bytes that it needs: to send each part once, use FSDP2 with a mesh of replicas x shards")
+            _job.warn(
+                f"--replica: all {size} ranks of a replica exchange the whole model, so {engine.name} sends {size} "
+                "times the bytes that it needs: to send each part once, use FSDP2 with a mesh of replicas x shards"
+            )
         if any(p.is_cuda for p in self.replica.trained):
-            _job.warn("methods have never been tested with CUDA parameters: " +
-                      "each exchange copies them through host memory: " * bool(engine.group and not engine.backend) +
-                      "compare a short run with the CPU" + ", and give --pass" * _record.current.simulates)
+            _job.warn(
+                "methods have never been tested with CUDA parameters: "
+                + "each exchange copies them through host memory: "
+                * bool(engine.group and not engine.backend)
+                + "compare a short run with the CPU"
+                + ", and give --pass" * _record.current.simulates
+            )
         if _job.place()[0] == 0 and not _record.current.simulates:
             transport = f", {self.group.description}" if engine.group else ""
             transport = ", carrier=torch" * bool(engine.backend) + transport
             each = f" replicas of {size}" * (size > 1)
-            sys.stderr.write(f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n")
+            sys.stderr.write(
+                f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n"
+            )
 
     # ---- steps ----
 
     @contextlib.contextmanager
     def _guarded(self) -> Iterator[None]:
         if self.failed:
-            raise Error("cannot continue the training: an earlier step failed: restart from a checkpoint")
+            raise Error(
+                "cannot continue the training: an earlier step failed: restart from a checkpoint"
+            )
         try:
             yield
         except BaseException as error:
             self.failed = self.engine is None or not self.engine.is_plain
             if isinstance(error, (Mismatch, Timeout)):
-                raise type(error)(f"{error}: give all workers the same number of batches and steps", error.status) from None
+                raise type(error)(
+                    f"{error}: give all workers the same number of batches and steps", error.status
+                ) from None
             raise
 
     def plain_update(self) -> Any:
@@ -160,13 +213,20 @@ class Training:
             self.after_next_pass.pop(0)()
         _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
 
-    def step(self, skips: bool = False, call: Optional[Callable[..., Any]] = None, closure: Optional[Closure] = None) -> Any:
+    def step(
+        self,
+        skips: bool = False,
+        call: Optional[Callable[..., Any]] = None,
+        closure: Optional[Closure] = None,
+    ) -> Any:
         """If it `skips`, the worker takes part in the exchanges, but makes no update of its own.
 
         `call` is the script's call of the optimizer. It takes a closure if the script has passed one.
         """
         if self.finished and self.steps == _job.settings.steps:
-            raise Error(f"step: the script goes on after --steps={self.steps}: pass the exact length of its loop")
+            raise Error(
+                f"step: the script goes on after --steps={self.steps}: pass the exact length of its loop"
+            )
         if self.finished:
             raise Error("step: finish() has ended the training: call finish() after the last step")
         with self._guarded():
@@ -188,7 +248,13 @@ class Training:
             self.finish(extensible=True)
         return result
 
-    def _act(self, engine: Engine, skips: bool, call: Optional[Callable[..., Any]], closure: Optional[Closure]) -> Any:
+    def _act(
+        self,
+        engine: Engine,
+        skips: bool,
+        call: Optional[Callable[..., Any]],
+        closure: Optional[Closure],
+    ) -> Any:
         untouched = not skips and not engine.asynchronous and engine.updates_first(self.steps)
         self.update.prepare(call, closure, passes_inside=untouched)
         if not (closure and untouched):
@@ -215,20 +281,31 @@ class Training:
         if not audits and not self._followed:
             return
         assert self.spec
-        norms = torch.nn.modules.batchnorm._NormBase  # No pass of the training reads their statistics.
-        buffers = [buffer for module, buffer in self.replica.saved_buffers()
-                   if not isinstance(module, norms) and _job.allreduce_of(self.spec)]
+        norms = (
+            torch.nn.modules.batchnorm._NormBase
+        )  # No pass of the training reads their statistics.
+        buffers = [
+            buffer
+            for module, buffer in self.replica.saved_buffers()
+            if not isinstance(module, norms) and _job.allreduce_of(self.spec)
+        ]
         with _record.current.waiting():
             if audits:
                 rates, *sums = _job.gather(self.group, self._rates, *map(checksum, buffers))
                 if len(set(rates)) > 1:
-                    raise Error(f"{self.open().name}: the workers' learning rates differ: use the same schedule on all")
-                self._followed = [k for k, each in enumerate(sums) if k in self._followed or len(set(each)) > 1]
+                    raise Error(
+                        f"{self.open().name}: the workers' learning rates differ: use the same schedule on all"
+                    )
+                self._followed = [
+                    k for k, each in enumerate(sums) if k in self._followed or len(set(each)) > 1
+                ]
             for k in self._followed:
                 _job.broadcast(self.group, buffers[k])
         size = sum(buffers[k].numel() * buffers[k].element_size() for k in self._followed)
         if size:
-            _record.current.call(_record.Call(_record.BROADCAST, None, _library.F32, size, len(self.ranks)))
+            _record.current.call(
+                _record.Call(_record.BROADCAST, None, _library.F32, size, len(self.ranks))
+            )
 
     # ---- the average model ----
 
@@ -236,11 +313,17 @@ class Training:
         engine, statistics = self.open(), self.replica.statistics()
         if len(self.ranks) == 1 and engine.is_plain:
             return []
-        total = torch.cat([flatten(statistics, torch.float64), torch.ones(1, dtype=torch.float64, device="cpu")])
+        total = torch.cat(
+            [flatten(statistics, torch.float64), torch.ones(1, dtype=torch.float64, device="cpu")]
+        )
         if statistics:
-            total = _job.allreduce(self.group, "ring", total * engine.is_alive(), _library.F64, "sum")
+            total = _job.allreduce(
+                self.group, "ring", total * engine.is_alive(), _library.F64, "sum"
+            )
         parameters = unflatten(engine.average(), self.replica.shapes)
-        return parameters + unflatten(total[:-1] / total[-1], [buffer.shape for buffer in statistics])
+        return parameters + unflatten(
+            total[:-1] / total[-1], [buffer.shape for buffer in statistics]
+        )
 
     def _evaluate(self, steps: int, average: List[Tensor]) -> None:
         assert self.function
@@ -252,7 +335,9 @@ class Training:
                 _record.current.write("evaluation", steps, value)
             elif value != self.evaluations.get(steps):
                 sys.stderr.write(f"chorale: step {steps}: evaluation {value:.9g}\n")
-        self.evaluations[steps], = self.group.broadcast(array.array("d", [value])) if self.spec else (value,)
+        (self.evaluations[steps],) = (
+            self.group.broadcast(array.array("d", [value])) if self.spec else (value,)
+        )
 
     # ---- the end ----
 
@@ -269,7 +354,10 @@ class Training:
         with self._guarded(), _record.current.waiting(_record.IN_METHOD):
             steps, models = _job.gather(self.group, self.steps, own)
             if len(set(steps)) > 1:
-                raise Mismatch(f"the workers left their loops after {min(steps)} to {max(steps)} steps", "mismatch")
+                raise Mismatch(
+                    f"the workers left their loops after {min(steps)} to {max(steps)} steps",
+                    "mismatch",
+                )
         return len(set(models)) > 1
 
     def leave(self) -> None:
@@ -313,6 +401,7 @@ class Training:
 
 # ---- calls of torch that are no steps, and steps that torch leaves out ----
 
+
 def only_initialises(optimizer: torch.optim.Optimizer) -> bool:
     """torch.distributed.checkpoint calls step() at the rate 0, to create the optimizer's state."""
     if any(group.get("lr") for group in optimizer.param_groups):
@@ -337,17 +426,25 @@ def watch_scalers() -> None:
 
     @around(scalers, "step")
     def step(original: Callable, scaler: Any, optimizer: Any, *arguments: Any, **named: Any) -> Any:
-        training = next(filter(None, (find(optimizer) for find in finders)), None) if scaler.is_enabled() else None
+        training = (
+            next(filter(None, (find(optimizer) for find in finders)), None)
+            if scaler.is_enabled()
+            else None
+        )
         state = scaler._per_optimizer_states[id(optimizer)] if training else {}
         if training is None or training.spec is None or state["stage"].name == "STEPPED":
             return original(scaler, optimizer, *arguments, **named)
         if training.is_averaged() and getattr(optimizer, "_step_supports_amp_scaling", False):
-            return original(scaler, optimizer, *arguments, **named)  # A fused optimizer is called in any case.
+            return original(
+                scaler, optimizer, *arguments, **named
+            )  # A fused optimizer is called in any case.
         if state["stage"].name == "READY":
             scaler.unscale_(optimizer)
         flags = state["found_inf_per_device"].values()
         overflows = any(flag.item() for flag in flags)
-        if not training.is_averaged() and training.open().replicated:  # As under DDP, all skip and lower their scale.
+        if (
+            not training.is_averaged() and training.open().replicated
+        ):  # As under DDP, all skip and lower their scale.
             with _record.current.waiting():
                 overflows = any(_job.gather(training.group, overflows)[0])
         if not overflows:
@@ -359,4 +456,6 @@ def watch_scalers() -> None:
         return None
 
 
-finders: List[Callable[[Any], Optional[Training]]] = []  # Each maps some kind of optimizer to its training.
+finders: List[
+    Callable[[Any], Optional[Training]]
+] = []  # Each maps some kind of optimizer to its training.

@@ -6,6 +6,7 @@ GRADIENT until an act other than an update needs it. All other vectors are flat 
 An outer step overwrites the model with the shared model. So from the outer gradient until then, the shared model is parked
 in the model's tensors, and the outer gradient uses its flat tensor. This saves one vector.
 """
+
 import itertools
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
@@ -13,14 +14,26 @@ import torch
 from torch import Tensor
 
 from .. import Error
+from .._bindings._turns import (
+    ACT_COMBINE,
+    ACT_UPDATE,
+    GRADIENT,
+    MOMENTUM,
+    OWN,
+    PARAMETERS,
+    SQUARES,
+    Act,
+)
 from ._replica import Replica, assign, clones, unflatten
 from ._sharded import local
-from .._bindings._turns import ACT_COMBINE, ACT_UPDATE, GRADIENT, MOMENTUM, OWN, PARAMETERS, SQUARES, Act
 
 # torch's optimizers have these names for the vectors.
 _MOMENTS = {MOMENTUM: ("momentum_buffer", "exp_avg"), SQUARES: ("exp_avg_sq", "square_avg")}
 _NEGATIVE_ZERO = -1 << 31
-_PIECES, _SMALLEST_PIECE = 128, 1 << 16  # A sum works piece by piece, so its products need little memory.
+_PIECES, _SMALLEST_PIECE = (
+    128,
+    1 << 16,
+)  # A sum works piece by piece, so its products need little memory.
 
 
 def members(vectors: int) -> List[int]:
@@ -29,7 +42,9 @@ def members(vectors: int) -> List[int]:
 
 
 def _storage(tensor: Any) -> int:
-    return (tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage())._cdata
+    return (
+        tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage()
+    )._cdata
 
 
 class Vectors:
@@ -38,17 +53,25 @@ class Vectors:
     def __init__(self, replica: Replica, facts: Any) -> None:
         self.replica, self.facts = replica, facts
         self.own: Dict[int, Tensor] = {}
-        self.parked: Tuple[int, ...] = ()  # the vector that is in the model's tensors, and the one that has its memory
+        self.parked: Tuple[
+            int, ...
+        ] = ()  # the vector that is in the model's tensors, and the one that has its memory
         self._starts = [0, *itertools.accumulate(replica.sizes)]
         self._tensor_at = {start: k for k, start in enumerate(self._starts)}
-        self._absent: Dict[tuple, Tensor] = {}  # stands in for state that the optimizer has not created yet
+        self._absent: Dict[
+            tuple, Tensor
+        ] = {}  # stands in for state that the optimizer has not created yet
 
     def new(self) -> Tensor:
         return torch.empty(self.facts.count, dtype=torch.float32, device=self.replica.device)
 
     def flat(self, vector: int) -> Optional[Tensor]:
         """Return None for the vectors of the model and the optimizer. The others get their memory here."""
-        if vector not in self.own and vector not in self.parked and (vector == GRADIENT or vector >= OWN):
+        if (
+            vector not in self.own
+            and vector not in self.parked
+            and (vector == GRADIENT or vector >= OWN)
+        ):
             self.own[vector] = self.new()
             if vector == GRADIENT:
                 self._take_gradients(self.own[vector])
@@ -70,15 +93,28 @@ class Vectors:
         flat = self.flat(vector)
         if flat is not None:
             return self.split(flat, act)
-        values = self.replica.values if vector == PARAMETERS or vector in self.parked else self._moments(vector)
+        values = (
+            self.replica.values
+            if vector == PARAMETERS or vector in self.parked
+            else self._moments(vector)
+        )
         return [value.detach() for value in self._covered(values, act)]
 
     def _covered(self, parts: List[Tensor], act: Optional[Act]) -> List[Tensor]:
-        return parts[self._tensor_at[act.offset]:self._tensor_at[act.offset + act.count]] if act else parts
+        return (
+            parts[self._tensor_at[act.offset] : self._tensor_at[act.offset + act.count]]
+            if act
+            else parts
+        )
 
     def _states(self, vector: int) -> List[Optional[Tensor]]:
         states = [self.replica.optimizer.state.get(p, {}) for p in self.replica.trained]
-        return [next((local(state[key]) for key in _MOMENTS[vector] if state.get(key) is not None), None) for state in states]
+        return [
+            next(
+                (local(state[key]) for key in _MOMENTS[vector] if state.get(key) is not None), None
+            )
+            for state in states
+        ]
 
     def _moments(self, vector: int) -> List[Tensor]:
         found = []
@@ -98,11 +134,20 @@ class Vectors:
         if not later or set(act.reads) != {shared, PARAMETERS} or act.vector in self.own:
             return False
         *between, last = later
-        return (act.vector in members(self.facts.scratch_vectors) and act.count == last.count == self.facts.count and
-                (last.kind, last.vector, last.reads, last.factor[0]) == (ACT_COMBINE, PARAMETERS, [shared], 1) and
-                all(each.kind != ACT_UPDATE and PARAMETERS not in (each.vector, each.sent, *each.reads) and
-                    (each.kind == ACT_COMBINE or shared not in (each.vector, each.sent)) for each in between) and
-                all(value.dtype == torch.float32 for value in values) and len(set(map(_storage, values))) == len(values))
+        return (
+            act.vector in members(self.facts.scratch_vectors)
+            and act.count == last.count == self.facts.count
+            and (last.kind, last.vector, last.reads, last.factor[0])
+            == (ACT_COMBINE, PARAMETERS, [shared], 1)
+            and all(
+                each.kind != ACT_UPDATE
+                and PARAMETERS not in (each.vector, each.sent, *each.reads)
+                and (each.kind == ACT_COMBINE or shared not in (each.vector, each.sent))
+                for each in between
+            )
+            and all(value.dtype == torch.float32 for value in values)
+            and len(set(map(_storage, values))) == len(values)
+        )
 
     def unpark(self) -> None:
         """This stands for the last act, because the model has its values already."""
@@ -112,7 +157,7 @@ class Vectors:
 
     def combine(self, act: Act, parks: bool) -> None:
         """Separate products and sums give the bits of comm/kernels/combine.c."""
-        factors = act.factor[:act.terms]
+        factors = act.factor[: act.terms]
         terms = [self.parts(vector, act) for vector in act.reads]
         if factors == [1]:
             assign(self.parts(act.vector, act), terms[0])
@@ -147,7 +192,9 @@ class Vectors:
         firsts = torch.cat([part.view(-1)[:1] for part in parts]).view(torch.int32).tolist()
         for p, part, first in zip(self.replica.trained, parts, firsts):
             # Replicated workers must all decide alike, so they rely on the mark alone.
-            missing = (first == _NEGATIVE_ZERO or (p.grad is None and not self.facts.replicated)) and not part.any()
+            missing = (
+                first == _NEGATIVE_ZERO or (p.grad is None and not self.facts.replicated)
+            ) and not part.any()
             p.grad = None if missing else torch.empty_like(p)
             if not missing:
                 local(p.grad).copy_(part)
@@ -169,7 +216,11 @@ class Vectors:
         for p, earlier in zip(replica.trained, gradients):
             p.grad = earlier
         for vector, name in (MOMENTUM, "momentum"), (SQUARES, "squares"):
-            if self.facts.saved_vectors >> vector & 1 and all(state is None for state in self._states(vector)):
-                raise Error(f"{self.facts.method}: the optimizer keeps no {' or '.join(_MOMENTS[vector])}: "
-                            f"use one with {name}")
+            if self.facts.saved_vectors >> vector & 1 and all(
+                state is None for state in self._states(vector)
+            ):
+                raise Error(
+                    f"{self.facts.method}: the optimizer keeps no {' or '.join(_MOMENTS[vector])}: "
+                    f"use one with {name}"
+                )
         return result

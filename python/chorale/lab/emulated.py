@@ -18,7 +18,9 @@ UNLIMITED = 1e12  # bit/s
 EXPOSED = 0.05  # Communication that adds less than this share to a step is hidden.
 EXPLAINED = 1.10  # The link explains a step time up to this multiple of the prediction.
 PROCESSOR_SHARE = 0.70  # The processors are the limit if this share of the exposed time remains without limited links.
-Link = Union[float, Tuple[float, ...]]  # bit/s of all hosts, or of each; the last rate then holds for all further hosts
+Link = Union[
+    float, Tuple[float, ...]
+]  # bit/s of all hosts, or of each; the last rate then holds for all further hosts
 UNITS = {"Tbit/s": 1e12, "Gbit/s": 1e9, "Mbit/s": 1e6, "kbit/s": 1e3, "bit/s": 1.0}
 
 # Only the bandwidth between hosts is calculated. The rest is assumed for a processor of today, and matters little
@@ -40,13 +42,17 @@ def link_name(bits_per_s: Link) -> str:
     return f"{bits_per_s / UNITS[unit]:.12g}{unit}"
 
 
-def processor_limit(step_ms: float, base_ms: float, predicted_ms: float | None, unlimited_ms: Callable[[], float]) -> str:
+def processor_limit(
+    step_ms: float, base_ms: float, predicted_ms: float | None, unlimited_ms: Callable[[], float]
+) -> str:
     """Return why the processors rather than the network set a step time, or an empty string.
 
     `base_ms` is the step time of one worker. `unlimited_ms` makes a control run without limits on the links, if needed.
     Processor load would not tell the two apart, because waiting workers poll.
     """
-    if step_ms - base_ms < EXPOSED * step_ms or (predicted_ms is not None and step_ms <= EXPLAINED * predicted_ms):
+    if step_ms - base_ms < EXPOSED * step_ms or (
+        predicted_ms is not None and step_ms <= EXPLAINED * predicted_ms
+    ):
         return ""
     free_ms = unlimited_ms()
     if free_ms - base_ms < PROCESSOR_SHARE * (step_ms - base_ms):
@@ -80,7 +86,10 @@ class Hosts:
         *own, usual = (rate / 8e9 * self.payload_share for rate in self.rates())
         with open(path, "w", encoding="ascii") as file:
             file.write(PLATFORM.format(payload=usual))
-            file.writelines(f"link inter node={node} bandwidth={rate:.9f}GB/s\n" for node, rate in enumerate(own))
+            file.writelines(
+                f"link inter node={node} bandwidth={rate:.9f}GB/s\n"
+                for node, rate in enumerate(own)
+            )
         return path
 
 
@@ -88,14 +97,31 @@ class Namespaces(Hosts):
     """Each host is a network namespace. The kernel limits the links."""
 
     name = "namespaces"
-    payload_share = 1448 / 1514  # The kernel counts 66 bytes of Ethernet, IP and TCP headers in each packet.
+    payload_share = (
+        1448 / 1514
+    )  # The kernel counts 66 bytes of Ethernet, IP and TCP headers in each packet.
 
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         nodes = self.nodes(workers)
         rates = self.rates(len(nodes) if isinstance(self.bits_per_s, tuple) else 1)
-        options = ["--rate=" + ",".join(f"{rate:.0f}bit" for rate in rates), "--workers=" + ",".join(map(str, nodes))]
-        link = ["--interface=eth0"]  # `auto` would otherwise take an RDMA adapter, which has no rate limit.
-        return ["bash", HOSTS_SCRIPT, "once", str(len(nodes)), *options, "--", program, *words, *link]
+        options = [
+            "--rate=" + ",".join(f"{rate:.0f}bit" for rate in rates),
+            "--workers=" + ",".join(map(str, nodes)),
+        ]
+        link = [
+            "--interface=eth0"
+        ]  # `auto` would otherwise take an RDMA adapter, which has no rate limit.
+        return [
+            "bash",
+            HOSTS_SCRIPT,
+            "once",
+            str(len(nodes)),
+            *options,
+            "--",
+            program,
+            *words,
+            *link,
+        ]
 
 
 class Loopback(Hosts):
@@ -121,7 +147,12 @@ def choose(wanted: str) -> tuple[type[Namespaces] | type[Loopback], str]:
     if wanted == Loopback.name:
         return Loopback, ""
     try:
-        done = subprocess.run(Namespaces(1e9, 1).command("true", [], 2), stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        done = subprocess.run(
+            Namespaces(1e9, 1).command("true", [], 2),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+        )
         code, error = done.returncode, done.stderr.strip()
     except OSError as failure:
         code, error = 1, f"bash: {failure.strerror}"

@@ -39,7 +39,9 @@ def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]
     """Yield (round, turn) for each turn of each group. Each round starts every group one turn later, which cancels drift."""
     for done in range(rounds):
         for turns in groups:
-            yield from ((done + 1, turns[(index + done) % len(turns)]) for index in range(len(turns)))
+            yield from (
+                (done + 1, turns[(index + done) % len(turns)]) for index in range(len(turns))
+            )
 
 
 def digest(*parts: Any) -> str:
@@ -58,7 +60,9 @@ class Experiment:
     folder = ""  # below results/; the default is the file's name
     page = recorded.RESULTS  # It has the experiment's section.
     rows_file, table_file = "runs.csv", "table.md"
-    pictures: dict[str, str] = {}  # --record copies each picture of the output folder to this path in the checkout
+    pictures: dict[
+        str, str
+    ] = {}  # --record copies each picture of the output folder to this path in the checkout
     patience_s = 86400  # the time limit of one command
 
     def prepare(self) -> None:
@@ -69,7 +73,9 @@ class Experiment:
         return [{}]
 
     measure: Callable[..., Row | Iterable[Row]]  # It takes a case, and returns one row or several.
-    table: Callable[[Rows], str]  # This static method returns Markdown that depends on nothing but the rows.
+    table: Callable[
+        [Rows], str
+    ]  # This static method returns Markdown that depends on nothing but the rows.
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
@@ -83,7 +89,10 @@ class Experiment:
 
     def place(self) -> pathlib.Path:
         """Return the output folder."""
-        return pathlib.Path(self.args.out or pathlib.Path("" if INSTALLED else ROOT, "results", self.folder or self.path.stem))
+        return pathlib.Path(
+            self.args.out
+            or pathlib.Path("" if INSTALLED else ROOT, "results", self.folder or self.path.stem)
+        )
 
     def show(self, rows: Rows, table: str) -> None:
         print(table, end="", flush=True)
@@ -101,12 +110,23 @@ class Experiment:
         command = list(map(str, words))
         environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
         if not INSTALLED:
-            path = os.pathsep.join(filter(None, [str(PACKAGE.parent), os.environ.get("PYTHONPATH")]))
-            environment.update(PYTHONPATH=path, CHORALE_LIBRARY=str(self.program.with_name("libchorale.so.0")))
+            path = os.pathsep.join(
+                filter(None, [str(PACKAGE.parent), os.environ.get("PYTHONPATH")])
+            )
+            environment.update(
+                PYTHONPATH=path, CHORALE_LIBRARY=str(self.program.with_name("libchorale.so.0"))
+            )
         environment.update((key, str(value)) for key, value in variables.items())
-        done = subprocess.run(["timeout", "--foreground", "--kill-after=10", str(self.patience_s), *command], env=environment,
-                              stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False,
-                              preexec_fn=END_WITH_PARENT)  # fmt: skip
+        done = subprocess.run(
+            ["timeout", "--foreground", "--kill-after=10", str(self.patience_s), *command],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+            preexec_fn=END_WITH_PARENT,
+        )
         with open(self.log, "a", encoding="utf-8") as log:
             log.write(f"+ {shlex.join(command)}\n{done.stderr}")
         return done
@@ -115,9 +135,15 @@ class Experiment:
         """Return the output of a command that must succeed."""
         done = self.attempt(*words, **variables)
         if done.returncode != 0:
-            why = f"no end within {self.patience_s} s" if done.returncode == 124 else done.stderr.strip().rpartition("\n")[2]
-            raise Failure(f"{why or f'exit code {done.returncode}'}: the command is at the end of {self.log}",
-                          *[SKIPPED] * (done.returncode == SKIPPED))  # fmt: skip
+            why = (
+                f"no end within {self.patience_s} s"
+                if done.returncode == 124
+                else done.stderr.strip().rpartition("\n")[2]
+            )
+            raise Failure(
+                f"{why or f'exit code {done.returncode}'}: the command is at the end of {self.log}",
+                *[SKIPPED] * (done.returncode == SKIPPED),
+            )
         return done.stdout
 
     def chorale(self, *words: Any) -> Any:
@@ -129,10 +155,14 @@ class Experiment:
         named = self.args.get("python") or os.environ.get("PYTHON", "")
         done = self.attempt(EXPERIMENTS / "python.sh", *modules, PYTHON=named)
         if done.returncode != 0:
-            raise Failure(f"{done.stdout.strip()} lacks {' or '.join(modules)}: install that, or set PYTHON")
+            raise Failure(
+                f"{done.stdout.strip()} lacks {' or '.join(modules)}: install that, or set PYTHON"
+            )
         return named or done.stdout.strip()
 
-    def cached(self, key: Any, compute: Callable[[pathlib.Path], Any], shelf: str = "runs") -> tuple[Any, pathlib.Path]:
+    def cached(
+        self, key: Any, compute: Callable[[pathlib.Path], Any], shelf: str = "runs"
+    ) -> tuple[Any, pathlib.Path]:
         """Return compute(folder) and its new folder, or the JSON value that it gave earlier for this key and program.
         Several threads may call this."""
         folder = self.out / shelf / digest(self.build, key)
@@ -147,9 +177,16 @@ class Experiment:
     @functools.cached_property
     def commit(self) -> str:
         """The program's commit. It is marked if the checkout's code has uncommitted changes."""
-        found = re.search(r'"value": "[\d.]+, (\w{7})', self.attempt(self.program, "doctor", "--local", "--json").stdout)
+        found = re.search(
+            r'"value": "[\d.]+, (\w{7})',
+            self.attempt(self.program, "doctor", "--local", "--json").stdout,
+        )
         code = ".", ":!*.md", ":!*.png", ":!experiments/recorded"
-        dirty = not INSTALLED and self.attempt("git", "-C", ROOT, "diff", "--quiet", "HEAD", "--", *code).returncode == 1
+        dirty = (
+            not INSTALLED
+            and self.attempt("git", "-C", ROOT, "diff", "--quiet", "HEAD", "--", *code).returncode
+            == 1
+        )
         return (found[1] if found else "unknown") + "-dirty" * dirty
 
     @property
@@ -161,16 +198,35 @@ class Experiment:
 
     def __init__(self, arguments: Sequence[str]) -> None:
         self.path, self.name = self.source(), self.name or self.source().name
-        self.typed = [word for at, word in enumerate(arguments) if "--" in arguments[:at] or not re.fullmatch(r"--[\w-]+=", word)]
+        self.typed = [
+            word
+            for at, word in enumerate(arguments)
+            if "--" in arguments[:at] or not re.fullmatch(r"--[\w-]+=", word)
+        ]
         self.locks: dict[pathlib.Path, threading.Lock] = {}
         folder = pathlib.Path("results", self.folder or self.path.stem)
-        shared = [Option("out", None, f"folder for the rows and the table (default {folder})"),
-                  Option("program", None, "chorale to run (default: builds build/release/chorale)"),
-                  Option("record", None, "keep the rows in experiments/recorded, and write docs/results.md", FLAG)]  # fmt: skip
+        shared = [
+            Option("out", None, f"folder for the rows and the table (default {folder})"),
+            Option("program", None, "chorale to run (default: builds build/release/chorale)"),
+            Option(
+                "record",
+                None,
+                "keep the rows in experiments/recorded, and write docs/results.md",
+                FLAG,
+            ),
+        ]
         own = {option.key for option in self.options} | (set() if self.recordable else {"record"})
-        usage = f"usage: {self.name} [options] {self.arguments}".strip() + f"\n{sys.modules[self.__module__].__doc__}"
-        self.command = options.Command(self.name, usage, [*self.options, *(o for o in shared if o.key not in own)],
-                                       words=bool(self.arguments), prefixes=True)  # fmt: skip
+        usage = (
+            f"usage: {self.name} [options] {self.arguments}".strip()
+            + f"\n{sys.modules[self.__module__].__doc__}"
+        )
+        self.command = options.Command(
+            self.name,
+            usage,
+            [*self.options, *(o for o in shared if o.key not in own)],
+            words=bool(self.arguments),
+            prefixes=True,
+        )
         self.args = self.command.parse(self.typed, lenient=True)
         if INSTALLED and self.args.get("record") is True:
             self.command.refuse("--record writes into a checkout: leave it out")
@@ -185,26 +241,45 @@ class Experiment:
 
     def find_program(self) -> pathlib.Path:
         named = self.args.program or os.environ.get("CHORALE_PROGRAM")
-        if not named and not INSTALLED and subprocess.run([EXPERIMENTS / "setup.sh"], check=False).returncode != 0:
+        if (
+            not named
+            and not INSTALLED
+            and subprocess.run([EXPERIMENTS / "setup.sh"], check=False).returncode != 0
+        ):
             sys.exit(1)
         program = pathlib.Path(named or PROGRAM)
-        found = program if program.is_file() and os.access(program, os.X_OK) else shutil.which(named or PROGRAM)
+        found = (
+            program
+            if program.is_file() and os.access(program, os.X_OK)
+            else shutil.which(named or PROGRAM)
+        )
         if not found:
-            self.command.refuse(f"{program}: no such program: build it with experiments/setup.sh, or leave --program out")
+            self.command.refuse(
+                f"{program}: no such program: build it with experiments/setup.sh, or leave --program out"
+            )
         return pathlib.Path(found).resolve()
 
     def measure_one(self, case: Row, _folder: pathlib.Path) -> Rows:
         found = self.measure(**case)
         rows = [found] if isinstance(found, dict) else found
-        return [{**{key: value for key, value in case.items() if key not in row}, **row} for row in rows]
+        return [
+            {**{key: value for key, value in case.items() if key not in row}, **row} for row in rows
+        ]
 
     def measure_all(self) -> Rows:
         """Finished cases stay in unfinished/ until the last one ends, so that the same command resumes."""
         cases, shelf, rows = list(self.cases()), f"unfinished-{self.path.stem}", []
-        settings = {key: value for key, value in self.args.items() if key not in ("record", "out", "program")}
+        settings = {
+            key: value
+            for key, value in self.args.items()
+            if key not in ("record", "out", "program")
+        }
         for number, case in enumerate(cases, 1):
             if case:
-                self.note(f"{number} of {len(cases)}: " + ", ".join(f"{key}={value}" for key, value in case.items()))
+                self.note(
+                    f"{number} of {len(cases)}: "
+                    + ", ".join(f"{key}={value}" for key, value in case.items())
+                )
             key = self.path.read_bytes(), settings, self.args.words, number, case
             rows += self.cached(key, functools.partial(self.measure_one, case), shelf)[0]
         shutil.rmtree(self.out / shelf, ignore_errors=True)
@@ -215,9 +290,13 @@ class Experiment:
         if self.args.get("record") is True:
             pages.need(self.page, self.section)
         if self.timed and os.getloadavg()[0] > 0.5:
-            self.note(f"the load is {os.getloadavg()[0]:.2f} before the first run: other programs may distort times")
+            self.note(
+                f"the load is {os.getloadavg()[0]:.2f} before the first run: other programs may distort times"
+            )
         text = tables.to_csv(self.measure_all())
-        rows = tables.from_csv(text)  # A table must see what it will later read from the recorded file.
+        rows = tables.from_csv(
+            text
+        )  # A table must see what it will later read from the recorded file.
         if not rows:
             raise Failure("nothing was measured: see --help")
         tables.write(self.out / self.rows_file, text)
@@ -231,7 +310,11 @@ class Experiment:
 
     def record(self, rows: Rows) -> None:
         command = shlex.join([os.path.relpath(self.path, ROOT), *self.typed])
-        origin = {"date": time.strftime("%Y-%m-%d"), "commit": self.commit, "machine": machine.describe()}
+        origin = {
+            "date": time.strftime("%Y-%m-%d"),
+            "commit": self.commit,
+            "machine": machine.describe(),
+        }
         recorded.store(self.section, [{**origin, **row} for row in rows], self.path.stem, command)
         for name, target in self.pictures.items():
             shutil.copyfile(self.out / name, ROOT / target)

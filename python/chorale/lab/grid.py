@@ -15,7 +15,9 @@ from . import options
 from .options import COUNTS, FLAG, REAL, Option, Type, Values, plain, whole
 from .tuning import DECAYS, Search
 
-PLACEHOLDER = re.compile(r"(?<!\$)\{([A-Za-z][\w-]*)(?:/([1-9]\d*))?\}")  # Hydra and shells keep their ${name}.
+PLACEHOLDER = re.compile(
+    r"(?<!\$)\{([A-Za-z][\w-]*)(?:/([1-9]\d*))?\}"
+)  # Hydra and shells keep their ${name}.
 SUPPLIED = ("steps", "seed", "out")  # The study fills these placeholders itself.
 
 
@@ -43,7 +45,11 @@ def filled(word: str, values: Mapping[str, Any]) -> str:
         if not found[2] or not re.fullmatch(r"[\d.]+(e[-+]?\d+)?", str(value)):
             return found[0] if found[2] else str(value)
         quotient = float(value) / int(found[2])
-        return str(math.ceil(quotient)) if str(value).isdecimal() and found[1] != "lr" else f"{quotient:g}"
+        return (
+            str(math.ceil(quotient))
+            if str(value).isdecimal() and found[1] != "lr"
+            else f"{quotient:g}"
+        )
 
     return PLACEHOLDER.sub(text, word)
 
@@ -58,8 +64,13 @@ def in_python(spec: str) -> bool:
 @functools.lru_cache(maxsize=None)
 def catalogue() -> dict[str, dict[str, Any]]:
     """Return the options of each algorithm and method."""
-    listed = subprocess.run([options.PROGRAM, "list", "--json"], capture_output=True, check=True).stdout
-    return {entry["name"]: {option["key"]: option for option in entry["options"]} for entry in json.loads(listed)["algorithms"]}
+    listed = subprocess.run(
+        [options.PROGRAM, "list", "--json"], capture_output=True, check=True
+    ).stdout
+    return {
+        entry["name"]: {option["key"]: option for option in entry["options"]}
+        for entry in json.loads(listed)["algorithms"]
+    }
 
 
 def open_options(spec: str) -> dict[str, Any]:
@@ -88,12 +99,16 @@ def methods(text: str) -> dict[str, str]:
         if in_python(name) or placeholders(head):
             found[name] = name
             continue
-        if placeholders(rest):  # The program reads only the name, which may be an alias or a preset.
+        if placeholders(
+            rest
+        ):  # The program reads only the name, which may be an alias or a preset.
             spec = plain("specs", head)[0]
             found[name] = f"{spec}{',' if ':' in spec else ':'}{rest}"
             continue
         specs = plain("specs", name)
-        if len(specs) == 1:  # An option that has its default value is spelled out too, although the plain form omits it.
+        if (
+            len(specs) == 1
+        ):  # An option that has its default value is spelled out too, although the plain form omits it.
             spelled = [piece.partition("=") for piece in pieces(rest)]
             for key, _, value in spelled:
                 if key.strip().lower() in open_options(specs[0]):
@@ -116,9 +131,15 @@ def varied(text: str) -> dict[str, list[str]]:
     for line in text.splitlines():
         key, equals, values = line.partition("=")
         if not equals or key_of(key) in (*found, *SUPPLIED):
-            raise ValueError("name each key once, with its values, as in shard=global,dirichlet:0.1")
-        found[key_of(key)] = list(dict.fromkeys("" if (key_of(key), value) == ("inject", "none") else value
-                                                for value in pieces(values)))  # fmt: skip
+            raise ValueError(
+                "name each key once, with its values, as in shard=global,dirichlet:0.1"
+            )
+        found[key_of(key)] = list(
+            dict.fromkeys(
+                "" if (key_of(key), value) == ("inject", "none") else value
+                for value in pieces(values)
+            )
+        )
     return found
 
 
@@ -136,7 +157,10 @@ def tuned(text: str) -> dict[str, list[str]]:
         if value:
             key = list(found)[-1]
             if not (0 <= REAL(value) < 1 if key in DECAYS else REAL(value) > 0):
-                raise ValueError(f"{key}={value}: use a number " + ("from 0 to below 1" if key in DECAYS else "above 0"))
+                raise ValueError(
+                    f"{key}={value}: use a number "
+                    + ("from 0 to below 1" if key in DECAYS else "above 0")
+                )
             found[key].append(value)
     return found
 
@@ -160,29 +184,69 @@ def several(key: str, default: str | None, text: str, kind: Any) -> Option:
 
 
 OPTIONS = [
-    several("allreduce", "synchronous,gossip,diloco", "methods to compare (see chorale list)", Type("spec", methods)),
+    several(
+        "allreduce",
+        "synchronous,gossip,diloco",
+        "methods to compare (see chorale list)",
+        Type("spec", methods),
+    ),
     Option("workers", "8", "simulated workers, or a list of counts", COUNTS, letter="n"),
     several("platform", "ethernet-10g", "networks to simulate, as files or names", platforms),
     Option("budget", None, "simulated time of each training, such as 60s or 30s,5min", times),
-    Option("steps", None, "give all methods these steps instead of equal time", whole(1, 2**31 - 1)),
+    Option(
+        "steps", None, "give all methods these steps instead of equal time", whole(1, 2**31 - 1)
+    ),
     Option("seeds", "3", "reported trainings of each method", whole(1, 999)),
-    several("vary", None, "compare again for each value, as in shard=global,dirichlet:0.1; the key is an option of "
-            "chorale train or of the methods, or a placeholder", varied),
-    several("tune", None, "what is tuned, as in lr,period or lr=0.01,0.1; none turns tuning off (default lr)", tuned),
+    several(
+        "vary",
+        None,
+        "compare again for each value, as in shard=global,dirichlet:0.1; the key is an option of "
+        "chorale train or of the methods, or a placeholder",
+        varied,
+    ),
+    several(
+        "tune",
+        None,
+        "what is tuned, as in lr,period or lr=0.01,0.1; none turns tuning off (default lr)",
+        tuned,
+    ),
     Option("trials", "0", "least number of tuning runs per method", whole(0, 10000)),
-    Option("recheck", None, "then tune twice as long, add as many new seeds, and rank by all of them", FLAG),
-    Option("score", None, "value to compare (default top1; for a script its evaluation, or else training_loss); "
-           "the prefix max: or min: says what is better"),
-    Option("tune-by", None, "value that tuning optimises (default: --score on held-out training images; "
-           "for a script training_loss)"),
-    Option("profile", None, "compute times and size of the timed model, such as p100-fp32 (default: measure --model once)"),
-    Option("pass", None, "a script's time per step without communication, such as 15ms (default: measure it once)"),
-    Option("wire", None, "wire format of all methods, such as f16 (default f32, or the method's own)"),
+    Option(
+        "recheck",
+        None,
+        "then tune twice as long, add as many new seeds, and rank by all of them",
+        FLAG,
+    ),
+    Option(
+        "score",
+        None,
+        "value to compare (default top1; for a script its evaluation, or else training_loss); "
+        "the prefix max: or min: says what is better",
+    ),
+    Option(
+        "tune-by",
+        None,
+        "value that tuning optimises (default: --score on held-out training images; "
+        "for a script training_loss)",
+    ),
+    Option(
+        "profile",
+        None,
+        "compute times and size of the timed model, such as p100-fp32 (default: measure --model once)",
+    ),
+    Option(
+        "pass",
+        None,
+        "a script's time per step without communication, such as 15ms (default: measure it once)",
+    ),
+    Option(
+        "wire", None, "wire format of all methods, such as f16 (default f32, or the method's own)"
+    ),
     Option("inject", None, "stragglers and failures for all methods, as in chorale train"),
     Option("jobs", None, "most trainings at once (default: fill the cores)", whole(1, 4096)),
     Option("dry-run", None, "print each method's steps and the study's cost, and stop", FLAG),
     Option("json", None, "print the table as JSON", FLAG),
-]  # fmt: skip
+]
 
 
 # ---- cells ----
@@ -208,18 +272,38 @@ class Cell:
     def panel(self) -> str:
         """The conditions, as a title. Cells with equal conditions are compared."""
         length = f"{self.budget_s:g} s" if self.budget_s else f"equal steps ({self.args.steps})"
-        return ", ".join([self.platform, length, *(f"{key}={value or 'none'}" for key, value in self.varied.items())])
+        return ", ".join(
+            [
+                self.platform,
+                length,
+                *(f"{key}={value or 'none'}" for key, value in self.varied.items()),
+            ]
+        )
 
 
 def cells_of(args: Values, name: str = "") -> Iterator[Cell]:
     """Raises ValueError. `name` replaces the methods' names."""
     if bool(args.budget) == bool(args.steps):
-        raise ValueError("choose the length of a training: --budget=60s for equal simulated time, or --steps=N for equal steps")
-    lists: dict[str, Sequence[str]] = {"workers": list(map(str, args.workers))} if args.workers[1:] else {}
+        raise ValueError(
+            "choose the length of a training: --budget=60s for equal simulated time, or --steps=N for equal steps"
+        )
+    lists: dict[str, Sequence[str]] = (
+        {"workers": list(map(str, args.workers))} if args.workers[1:] else {}
+    )
     lists.update(args.vary or {})
     for key in set(lists) & set(args.tune or ()):
         raise ValueError(f"{key} is both varied and tuned: remove it from --vary or from --tune")
-    for values, budget_s, platform in itertools.product(itertools.product(*lists.values()), args.budget or [None], args.platform):
+    for values, budget_s, platform in itertools.product(
+        itertools.product(*lists.values()), args.budget or [None], args.platform
+    ):
         own = dict(zip(lists, values))
         for typed, spec in args.allreduce.items():
-            yield Cell(name or typed, spec, whole(1)(own.get("workers", str(args.workers[0]))), platform, budget_s, own, args)
+            yield Cell(
+                name or typed,
+                spec,
+                whole(1)(own.get("workers", str(args.workers[0]))),
+                platform,
+                budget_s,
+                own,
+                args,
+            )

@@ -31,7 +31,12 @@ def names_table(platform: str) -> bool:
 def plain(kind: str, *text: str) -> list[str]:
     """Return the lines of `chorale parse KIND TEXT`, so that values are spelt here as in every command."""
     try:
-        done = subprocess.run([PROGRAM, "parse", kind, *text], stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        done = subprocess.run(
+            [PROGRAM, "parse", kind, *text],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+        )
     except OSError:
         raise NotBuilt from None
     if "unknown command" in done.stderr:
@@ -54,12 +59,22 @@ class Type:
 
 
 def numbers(kind: str, text: str) -> list[int]:
-    return list(map(int, text.split(",") if re.fullmatch(r"[1-9]\d{0,8}(,[1-9]\d{0,8})*", text) else plain(kind, text)))
+    return list(
+        map(
+            int,
+            text.split(",")
+            if re.fullmatch(r"[1-9]\d{0,8}(,[1-9]\d{0,8})*", text)
+            else plain(kind, text),
+        )
+    )
 
 
 FLAG = Type("flag", bool)
 FILE = Type("file", os.path.expanduser)
-REAL = Type("real", lambda text: float(text if re.fullmatch(r"\d+\.?\d*", text) else plain("number", text)[0]))
+REAL = Type(
+    "real",
+    lambda text: float(text if re.fullmatch(r"\d+\.?\d*", text) else plain("number", text)[0]),
+)
 COUNTS = Type("string", lambda text: numbers("counts", text))  # such as "4, 8" or 1..128:x2
 SIZES = Type("string", lambda text: numbers("sizes", text))  # in bytes, such as 1K..1M
 
@@ -98,16 +113,36 @@ class Option(NamedTuple):
 
     def described(self) -> dict[str, Any]:
         kind = self.type if isinstance(self.type, Type) else Type("string", self.type)
-        return {"key": self.key, "letter": self.letter, "type": kind.name, "group": self.group, "default": self.default,
-                "bare": None, "choices": kind.choices, "help": self.help}  # fmt: skip
+        return {
+            "key": self.key,
+            "letter": self.letter,
+            "type": kind.name,
+            "group": self.group,
+            "default": self.default,
+            "bare": None,
+            "choices": kind.choices,
+            "help": self.help,
+        }
 
     def lines(self) -> list[str]:
         entry = self.described()
         value = entry["choices"] or PLACEHOLDERS.get(entry["type"], entry["type"].upper())
-        head = "  " + (f"-{self.letter}, " if self.letter else "") + f"--{self.key}" + ("" if self.type is FLAG else f"={value}")
+        head = (
+            "  "
+            + (f"-{self.letter}, " if self.letter else "")
+            + f"--{self.key}"
+            + ("" if self.type is FLAG else f"={value}")
+        )
         text = self.help + (f" (default {self.default})" if self.default else "")
-        lines = [" " * HELP_COLUMN + line for line in textwrap.wrap(text, COLUMNS - HELP_COLUMN, break_on_hyphens=False)]
-        return [head + lines[0][len(head) :], *lines[1:]] if lines and len(head) + 2 <= HELP_COLUMN else [head, *lines]
+        lines = [
+            " " * HELP_COLUMN + line
+            for line in textwrap.wrap(text, COLUMNS - HELP_COLUMN, break_on_hyphens=False)
+        ]
+        return (
+            [head + lines[0][len(head) :], *lines[1:]]
+            if lines and len(head) + 2 <= HELP_COLUMN
+            else [head, *lines]
+        )
 
 
 class Values(Dict[str, Any]):
@@ -126,8 +161,20 @@ class Command:
     """`name` starts each message, and `usage` each help. With `words`, arguments other than options are allowed.
     With `prefixes`, the start of a key is enough if it is unique, as in argparse."""
 
-    def __init__(self, name: str, usage: str, options: Sequence[Option], words: bool = False, prefixes: bool = False) -> None:
-        self.name, self.usage, self.takes_words, self.prefixes = name, usage.strip("\n") + "\n", words, prefixes
+    def __init__(
+        self,
+        name: str,
+        usage: str,
+        options: Sequence[Option],
+        words: bool = False,
+        prefixes: bool = False,
+    ) -> None:
+        self.name, self.usage, self.takes_words, self.prefixes = (
+            name,
+            usage.strip("\n") + "\n",
+            words,
+            prefixes,
+        )
         self.options = {option.key: option for option in options}
 
     def refuse(self, text: str) -> NoReturn:
@@ -139,31 +186,51 @@ class Command:
         """Return the text of --help=TOPIC, which is a group, all or json."""
         options = self.options.values()
         if topic == "json":
-            return json.dumps({"usage": self.usage, "options": [option.described() for option in options]}, indent=2)
+            return json.dumps(
+                {"usage": self.usage, "options": [option.described() for option in options]},
+                indent=2,
+            )
         groups = list(dict.fromkeys(option.group for option in options))
         if topic not in ("", "all", *groups):
             self.refuse(f"--help={topic}: unknown group: use {'|'.join([*groups, 'all'])}")
         shown = groups if topic == "all" else [topic] if topic else groups[:1]
         lines = self.usage.splitlines()
         for group in shown:
-            lines += ["", f"{group}:", *(line for option in options if option.group == group for line in option.lines())]
+            lines += [
+                "",
+                f"{group}:",
+                *(line for option in options if option.group == group for line in option.lines()),
+            ]
         others = [group for group in groups if group not in shown]
-        return "\n".join(lines + (["", f"more options: --help={'|'.join(others)}|all"] if others else []))
+        return "\n".join(
+            lines + (["", f"more options: --help={'|'.join(others)}|all"] if others else [])
+        )
 
     def key_of(self, word: str) -> tuple[str, str | None]:
         """Return the key in --key, --key=value, -k, -k=value or -kvalue, and the value if there is one."""
         head, equals, value = word.partition("=")
         key, keys = head.lstrip("-").lower().replace("_", "-"), [*self.options, "help"]
-        letters = {"-h": "help", **{f"-{option.letter}": option.key for option in self.options.values() if option.letter}}
+        letters = {
+            "-h": "help",
+            **{
+                f"-{option.letter}": option.key for option in self.options.values() if option.letter
+            },
+        }
         if head in letters:
             return letters[head], value if equals else None
         if word[:2] in letters and key not in keys:
             return letters[word[:2]], word[2:]
-        found = [key] if key in keys else [other for other in keys if self.prefixes and other.startswith(key)]
+        found = (
+            [key]
+            if key in keys
+            else [other for other in keys if self.prefixes and other.startswith(key)]
+        )
         if head.startswith("--") and len(found) == 1:
             return found[0], value if equals else None
         near = difflib.get_close_matches(key, keys, n=1, cutoff=0.5)
-        self.refuse(f"{head}: unknown option: " + (f"did you mean --{near[0]}?" if near else "see --help"))
+        self.refuse(
+            f"{head}: unknown option: " + (f"did you mean --{near[0]}?" if near else "see --help")
+        )
 
     def pairs(self, arguments: Sequence[str]) -> Iterator[tuple[str | None, str]]:
         """Yield (key, text) for each option, and (None, word) for the other arguments. Exits after printing a help."""
@@ -178,7 +245,9 @@ class Command:
                 continue
             key, text = self.key_of(word)
             if key == "help":
-                sys.stdout.write(self.help(text or "") + "\n")  # One write, because `head` may close the pipe.
+                sys.stdout.write(
+                    self.help(text or "") + "\n"
+                )  # One write, because `head` may close the pipe.
                 sys.exit(0)
             if self.options[key].type is FLAG:
                 yield key, "yes" if text is None else self.refuse(f"--{key} takes no value")
@@ -207,6 +276,8 @@ class Command:
                 self.refuse(f"--{key}={','.join(str(wanted).splitlines())}: {error}")
             except NotBuilt:
                 if not lenient:
-                    sys.exit(f"{self.name}: {os.path.relpath(PROGRAM)} is missing or out of date: run experiments/setup.sh")
+                    sys.exit(
+                        f"{self.name}: {os.path.relpath(PROGRAM)} is missing or out of date: run experiments/setup.sh"
+                    )
                 values[key] = None
         return values

@@ -18,13 +18,20 @@ class NoSection(Exception):
 
 def filled(text: str, bodies: dict[str, str]) -> str:
     """Return a page with these sections replaced."""
-    return SECTION.sub(lambda found: found[1] + bodies[found[2]] + found[3] if found[2] in bodies else found[0], text)
+    return SECTION.sub(
+        lambda found: found[1] + bodies[found[2]] + found[3] if found[2] in bodies else found[0],
+        text,
+    )
 
 
 def wrapped(text: str) -> str:
     """Return a section's body: its lines at most 100 columns wide, unless they belong to a table."""
-    lines = (line if line.startswith("|") else textwrap.fill(line, 100, break_on_hyphens=False, break_long_words=False)
-             for line in text.splitlines())  # fmt: skip
+    lines = (
+        line
+        if line.startswith("|")
+        else textwrap.fill(line, 100, break_on_hyphens=False, break_long_words=False)
+        for line in text.splitlines()
+    )
     return "\n".join(lines) + "\n\n"
 
 
@@ -46,10 +53,16 @@ def record(page: pathlib.Path, name: str, body: str) -> None:
 def stale(pages: Iterable[pathlib.Path], bodies: dict[str, str]) -> dict[pathlib.Path, str]:
     """Return the right text of each page in which one of these sections differs."""
     texts = {page: page.read_text(encoding="utf-8") for page in pages}
-    return {page: filled(text, bodies) for page, text in texts.items() if filled(text, bodies) != text}
+    return {
+        page: filled(text, bodies) for page, text in texts.items() if filled(text, bodies) != text
+    }
 
 
 def without_paths(command: str) -> str:
     """Hide the paths of this machine in a command."""
     command = re.sub(r" --program[= ]\S+", "", command)
-    return re.sub(r"(?<=[ =])[/~]\S*", "PATH", re.sub(r"--(data|python|out|openmpi|mpich)[= ]\S+", r"--\1=PATH", command))
+    return re.sub(
+        r"(?<=[ =])[/~]\S*",
+        "PATH",
+        re.sub(r"--(data|python|out|openmpi|mpich)[= ]\S+", r"--\1=PATH", command),
+    )

@@ -22,14 +22,28 @@ RELAY_WORKERS = 6, 12, 24, 48, 96
 RELAY = {
     ("synchronous", 0.01): ((9, 7, 7, 6, 6), (0.78125,) * 5),
     ("synchronous", 1): ((9, 7, 7, 6, 6), (0.78125,) * 5),
-    ("relay-sum:missing=initial", 0.01): ((23, 38, 69, 127, 238), (0.78125, 0.83984375, 0.8984375, 0.83984375, 0.869140625)),
-    ("relay-sum:missing=initial", 1): ((23, 38, 69, 127, 238), (0.78125, 0.83984375, 0.8984375, 0.83984375, 0.869140625)),
-    ("d2:gamma=1,graph=ring", 0.01): ((19, 46, 56, 207, 195),
-                                      (0.56640625, 0.18798828125, 0.1953125, 0.0481414794921875, 0.048828125)),
-    ("d2:gamma=1,graph=ring", 1): ((19, 46, 57, 146, 195), (0.56640625, 0.18798828125, 0.1953125, 0.15625, 0.048828125)),
-    ("gradient-tracking:graph=ring", 0.01): ((51, 211, 558), (0.3125, 0.048828125, 0.01861572265625)),
+    ("relay-sum:missing=initial", 0.01): (
+        (23, 38, 69, 127, 238),
+        (0.78125, 0.83984375, 0.8984375, 0.83984375, 0.869140625),
+    ),
+    ("relay-sum:missing=initial", 1): (
+        (23, 38, 69, 127, 238),
+        (0.78125, 0.83984375, 0.8984375, 0.83984375, 0.869140625),
+    ),
+    ("d2:gamma=1,graph=ring", 0.01): (
+        (19, 46, 56, 207, 195),
+        (0.56640625, 0.18798828125, 0.1953125, 0.0481414794921875, 0.048828125),
+    ),
+    ("d2:gamma=1,graph=ring", 1): (
+        (19, 46, 57, 146, 195),
+        (0.56640625, 0.18798828125, 0.1953125, 0.15625, 0.048828125),
+    ),
+    ("gradient-tracking:graph=ring", 0.01): (
+        (51, 211, 558),
+        (0.3125, 0.048828125, 0.01861572265625),
+    ),
     ("gradient-tracking:graph=ring", 1): ((51, 211, 575), (0.3125, 0.048828125, 0.01953125)),
-}  # fmt: skip
+}
 TESTED_STEPS = frozenset(numpy.geomspace(1, 20000, 1000).round().astype(int).tolist())
 
 
@@ -72,7 +86,9 @@ class Quadratics:
         self.hessians = matrices.swapaxes(1, 2) @ matrices
         pulls = numpy.einsum("ijk,ik->ij", self.hessians, normals.draw(workers, 10))
         pulls -= self.hessians @ numpy.linalg.solve(self.hessians.sum(0), pulls.sum(0))
-        self.pulls = pulls * math.sqrt(heterogeneity * workers / (pulls**2).sum())  # the negative gradients at the optimum
+        self.pulls = pulls * math.sqrt(
+            heterogeneity * workers / (pulls**2).sum()
+        )  # the negative gradients at the optimum
         direction = normals.draw(10)
         self.optimum = 100 * direction / numpy.linalg.norm(direction)
 
@@ -92,7 +108,9 @@ class Quadratics:
 def relay_steps(spec: str, workers: int, heterogeneity: float, printed_rate: float) -> int:
     """The authors' tuner halves a successful rate before it stores it."""
     problem = Quadratics(workers, heterogeneity)
-    return problem.steps(iterates(spec, workers, numpy.zeros(10), problem.gradient, 2 * printed_rate))
+    return problem.steps(
+        iterates(spec, workers, numpy.zeros(10), problem.gradient, 2 * printed_rate)
+    )
 
 
 # ---- Vogels et al. 2022 ----
@@ -107,12 +125,19 @@ EIGENVALUES = {
 
 def predicted_shrinking(graph: str, rate: float) -> float:
     """Solve the paper's equation for r by bisection."""
-    squares, kept, low, high = numpy.square(EIGENVALUES[graph]), (1 - rate) ** 2, 0.0, rate * (2 - rate)
+    squares, kept, low, high = (
+        numpy.square(EIGENVALUES[graph]),
+        (1 - rate) ** 2,
+        0.0,
+        rate * (2 - rate),
+    )
     for _ in range(40):
         r = (low + high) / 2
         decay = kept / (1 - r)
         neighbours = 1 / (1 - decay) / numpy.mean(squares / (1 - decay * squares))
-        low, high = (r, high) if r < 1 - kept - (NOISY_DIMENSIONS + 1) * rate**2 / neighbours else (low, r)
+        low, high = (
+            (r, high) if r < 1 - kept - (NOISY_DIMENSIONS + 1) * rate**2 / neighbours else (low, r)
+        )
     return low
 
 
@@ -124,8 +149,12 @@ def measured_shrinking(graph: str, rate: float, seed: int) -> float:
         sample = random.standard_normal(NOISY_DIMENSIONS)
         return sample * (sample @ x)
 
-    run = iterates(f"gossip:graph={graph}", NOISY_WORKERS, numpy.ones(NOISY_DIMENSIONS), gradient, rate)
-    sums = numpy.array([numpy.square(models, dtype=float).sum() for models in itertools.islice(run, 49, 250)])
+    run = iterates(
+        f"gossip:graph={graph}", NOISY_WORKERS, numpy.ones(NOISY_DIMENSIONS), gradient, rate
+    )
+    sums = numpy.array(
+        [numpy.square(models, dtype=float).sum() for models in itertools.islice(run, 49, 250)]
+    )
     return float(1 - numpy.mean(sums[1:] / sums[:-1]))
 
 
@@ -159,23 +188,45 @@ def relay_rows(most_workers: int) -> Iterator[dict[str, Any]]:
     for (spec, heterogeneity), published in RELAY.items():
         for workers, steps, rate in zip(RELAY_WORKERS, *published):
             if workers <= most_workers:
-                yield {"spec": spec, "workers": workers, "setting": heterogeneity, "theirs": steps,
-                       "ours": relay_steps(spec, workers, heterogeneity, rate)}  # fmt: skip
+                yield {
+                    "spec": spec,
+                    "workers": workers,
+                    "setting": heterogeneity,
+                    "theirs": steps,
+                    "ours": relay_steps(spec, workers, heterogeneity, rate),
+                }
 
 
 def shrinking_rows(seeds: int) -> Iterator[dict[str, Any]]:
     for rate, graph, seed in itertools.product((0.05, 0.1), EIGENVALUES, range(1, seeds + 1)):
-        yield {"spec": graph, "workers": NOISY_WORKERS, "setting": rate, "seed": seed,
-               "theirs": round(predicted_shrinking(graph, rate), 5),
-               "ours": round(measured_shrinking(graph, rate, seed), 5)}  # fmt: skip
+        yield {
+            "spec": graph,
+            "workers": NOISY_WORKERS,
+            "setting": rate,
+            "seed": seed,
+            "theirs": round(predicted_shrinking(graph, rate), 5),
+            "ours": round(measured_shrinking(graph, rate, seed), 5),
+        }
 
 
 def choco_rows() -> Iterator[dict[str, Any]]:
     for ((kept, gamma), loss), order in itertools.product(CHOCO.items(), (",order=overlapped", "")):
         spec = f"choco:gamma={gamma}{order}"
-        yield {"spec": spec, "workers": 9, "setting": kept, "theirs": loss, "ours": round(choco_loss(spec, kept), 9)}
+        yield {
+            "spec": spec,
+            "workers": 9,
+            "setting": kept,
+            "theirs": loss,
+            "ours": round(choco_loss(spec, kept), 9),
+        }
 
 
-if __name__ == "__main__":  # experiments/published.py runs this module with an interpreter that has NumPy.
-    MAKERS: dict[str, Any] = {"relay-sum": relay_rows, "beyond-gap": shrinking_rows, "choco": choco_rows}
+if (
+    __name__ == "__main__"
+):  # experiments/published.py runs this module with an interpreter that has NumPy.
+    MAKERS: dict[str, Any] = {
+        "relay-sum": relay_rows,
+        "beyond-gap": shrinking_rows,
+        "choco": choco_rows,
+    }
     print(json.dumps(list(MAKERS[sys.argv[1]](*map(int, sys.argv[2:])))))

@@ -24,7 +24,11 @@ def experiment(name: str) -> Any:
     assert spec and spec.loader
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    return next(value for value in vars(module).values() if hasattr(value, "headline") and value.__module__ == spec.name)
+    return next(
+        value
+        for value in vars(module).values()
+        if hasattr(value, "headline") and value.__module__ == spec.name
+    )
 
 
 def bodies() -> dict[str, str]:
@@ -39,10 +43,17 @@ def bodies() -> dict[str, str]:
         first, made_by = rows[0], experiment(rows[0]["experiment"])
         place = "" if made_by.kind == "Simulated" else f" on {first['machine']}"
         origin = f"**{made_by.kind}** {first['date']} at commit {first['commit']}{place}, by `{first['command']}`."
-        sections[name] = pages.wrapped(f"{origin} [Rows](../experiments/recorded/{path.name}).\n\n{made_by.table(rows)}")
-        sections.update((f"{name}-{part}", pages.wrapped(text)) for part, text in made_by.details(rows).items())
+        sections[name] = pages.wrapped(
+            f"{origin} [Rows](../experiments/recorded/{path.name}).\n\n{made_by.table(rows)}"
+        )
+        sections.update(
+            (f"{name}-{part}", pages.wrapped(text)) for part, text in made_by.details(rows).items()
+        )
         headlines += made_by.headline(rows)
-    return {**sections, "headlines": tables.markdown(["comparison", "result", "limits"], headlines, texts=3)}
+    return {
+        **sections,
+        "headlines": tables.markdown(["comparison", "result", "limits"], headlines, texts=3),
+    }
 
 
 def stale(**others: str) -> dict[pathlib.Path, str]:
@@ -53,6 +64,8 @@ def stale(**others: str) -> dict[pathlib.Path, str]:
 def store(section: str, rows: Rows, name: str, command: str) -> None:
     """Keep the rows of the experiment `name`, and write the pages again."""
     origin = {"experiment": name, "command": pages.without_paths(command)}
-    tables.write(FOLDER / f"{section}.csv", tables.to_csv([{**origin, **row} for row in rows], compact=True))
+    tables.write(
+        FOLDER / f"{section}.csv", tables.to_csv([{**origin, **row} for row in rows], compact=True)
+    )
     for page, text in stale().items():
         tables.write(page, text)

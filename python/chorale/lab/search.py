@@ -15,7 +15,14 @@ def climb(score: Callable[[Point], float | None], axes: int) -> tuple[Point, dic
     best: Point = (0,) * axes
     scores: dict[Point, float] = {}
     while True:
-        around = [best, *((*best[:axis], best[axis] + step, *best[axis + 1:]) for axis in range(axes) for step in (-1, 1))]
+        around = [
+            best,
+            *(
+                (*best[:axis], best[axis] + step, *best[axis + 1 :])
+                for axis in range(axes)
+                for step in (-1, 1)
+            ),
+        ]
         for point in around:
             if point not in scores and (value := score(point)) is not None:
                 scores[point] = value

@@ -20,7 +20,9 @@ def number(value: float, form: str = "") -> str:
 
 def spread(values: Sequence[float], form: str = "") -> str:
     """Format the median and the range, as in 2.50 (1.00..3.00)."""
-    return f"{number(median(values), form)} ({number(min(values), form)}..{number(max(values), form)})"
+    return (
+        f"{number(median(values), form)} ({number(min(values), form)}..{number(max(values), form)})"
+    )
 
 
 def errors(pairs: Iterable[tuple[float, float]]) -> tuple[str, str]:

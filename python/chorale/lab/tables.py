@@ -36,19 +36,42 @@ def from_csv(text: str) -> Rows:
         key, _, value = lines.pop(0)[1:].partition(":")
         shared[key.strip()] = value.strip()
     rows = csv.DictReader(lines, restval="")
-    return [{key: value_of(value) for key, value in {**shared, **row}.items() if key is not None} for row in rows]
+    return [
+        {key: value_of(value) for key, value in {**shared, **row}.items() if key is not None}
+        for row in rows
+    ]
 
 
 def to_csv(rows: Rows, compact: bool = False) -> str:
     """Format rows. In the compact form, a column that never changes becomes a leading line."""
-    rows = [{key: spreadsheet.protect(value) if isinstance(value, str) and value_of(value) == spreadsheet.unprotect(value)
-             else value for key, value in row.items()} for row in rows]  # fmt: skip
+    rows = [
+        {
+            key: spreadsheet.protect(value)
+            if isinstance(value, str) and value_of(value) == spreadsheet.unprotect(value)
+            else value
+            for key, value in row.items()
+        }
+        for row in rows
+    ]
     names = list(dict.fromkeys(key for row in rows for key in row))
-    texts = {key: {str(row.get(key, "")) for row in rows} for key in names[:-1] if compact}  # The last column always stays.
-    shared = {key: text for key, (text, *others) in texts.items() if not others and text == " ".join(text.split())}
-    text = io.StringIO("".join(f"# {key}: {value}".rstrip() + "\n" for key, value in shared.items()))
+    texts = {
+        key: {str(row.get(key, "")) for row in rows} for key in names[:-1] if compact
+    }  # The last column always stays.
+    shared = {
+        key: text
+        for key, (text, *others) in texts.items()
+        if not others and text == " ".join(text.split())
+    }
+    text = io.StringIO(
+        "".join(f"# {key}: {value}".rstrip() + "\n" for key, value in shared.items())
+    )
     text.seek(0, io.SEEK_END)
-    writer = csv.DictWriter(text, [key for key in names if key not in shared], extrasaction="ignore", lineterminator="\n")
+    writer = csv.DictWriter(
+        text,
+        [key for key in names if key not in shared],
+        extrasaction="ignore",
+        lineterminator="\n",
+    )
     writer.writeheader()
     writer.writerows(rows)
     return text.getvalue()
@@ -66,21 +89,40 @@ def groups(rows: Rows, *keys: str) -> dict[Any, Rows]:
     """Split rows by a column's value, or by the tuple of several, in the order of their first appearance."""
     found: dict[Any, Rows] = {}
     for row in rows:
-        found.setdefault(tuple(row[key] for key in keys) if keys[1:] else row[keys[0]], []).append(row)
+        found.setdefault(tuple(row[key] for key in keys) if keys[1:] else row[keys[0]], []).append(
+            row
+        )
     return found
 
 
 def size_name(size: int) -> str:
     """Spell bytes as options do, as in 8, 64K or 16M."""
-    return next((f"{size >> shift}{unit}" for shift, unit in ((20, "M"), (10, "K")) if size % (1 << shift) == 0), str(size))
+    return next(
+        (
+            f"{size >> shift}{unit}"
+            for shift, unit in ((20, "M"), (10, "K"))
+            if size % (1 << shift) == 0
+        ),
+        str(size),
+    )
 
 
-def markdown(head: Sequence[Any], rows: Iterable[Sequence[Any]], texts: int = 1, padded: bool = False) -> str:
+def markdown(
+    head: Sequence[Any], rows: Iterable[Sequence[Any]], texts: int = 1, padded: bool = False
+) -> str:
     """Format a table. Its first `texts` columns are aligned left, and the others right. A padded one suits a terminal."""
     sides = ["---" if index < texts else "---:" for index in range(len(head))]
-    lines = [[" ".join(str(cell).replace("|", r"\|").splitlines()) for cell in row] for row in [head, sides, *rows]]
+    lines = [
+        [" ".join(str(cell).replace("|", r"\|").splitlines()) for cell in row]
+        for row in [head, sides, *rows]
+    ]
     if padded:
         widths = [max(map(len, cells)) for cells in zip(*lines)]
-        lines = [[f"{cell:{'-' * (line is lines[1])}{'<>'[index >= texts]}{widths[index]}}" for index, cell in enumerate(line)]
-                 for line in lines]  # fmt: skip
+        lines = [
+            [
+                f"{cell:{'-' * (line is lines[1])}{'<>'[index >= texts]}{widths[index]}}"
+                for index, cell in enumerate(line)
+            ]
+            for line in lines
+        ]
     return "".join("| " + " | ".join(line) + " |\n" for line in lines)

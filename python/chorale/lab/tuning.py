@@ -16,12 +16,28 @@ Setting = Tuple[Tuple[str, float], ...]  # a value for each tuned key
 STEP = 4  # The distance of two neighbours. Without a list of values, it is a factor of 2.
 FAR = 3 * STEP  # the first distance on an axis whose start is only a guess
 # The order in which spare trials try other distances. A move on two axes counts with the sum of both ranks.
-FINER = {STEP: 1, STEP // 2: 1.5, 2 * STEP: 2.5, 1: 3, 3: 3.5, 6: 3.5, FAR: 4.5, 5: 5, 7: 5, 10: 5, 4 * STEP: 6}
+FINER = {
+    STEP: 1,
+    STEP // 2: 1.5,
+    2 * STEP: 2.5,
+    1: 3,
+    3: 3.5,
+    6: 3.5,
+    FAR: 4.5,
+    5: 5,
+    7: 5,
+    10: 5,
+    4 * STEP: 6,
+}
 DISTANCES = {**FINER, **{far: 12 + far for far in range(1, 12 * STEP) if far not in FINER}}
 MOST_TRIALS = 40  # The grid stops widening here, unless the caller asks for more trials.
 DIVERGED = -math.inf
 TIE = 0.005  # Scores that differ by this share count as equal. One standard error of 87 % on 5,000 images is about that.
-DECAYS = ("momentum", "beta1", "beta2")  # These lie below 1, and their axis doubles 1 / (1 - value).
+DECAYS = (
+    "momentum",
+    "beta1",
+    "beta2",
+)  # These lie below 1, and their axis doubles 1 / (1 - value).
 
 
 class Axis(NamedTuple):
@@ -32,7 +48,9 @@ class Axis(NamedTuple):
 
     def at(self, position: int) -> float:
         """Interpolate the values on a logarithmic scale, and continue them with the ratio at their ends."""
-        logs = [-math.log(1 - value) if self.key in DECAYS else math.log(value) for value in self.values]
+        logs = [
+            -math.log(1 - value) if self.key in DECAYS else math.log(value) for value in self.values
+        ]
         place = (len(logs) - 1) // 2 + position / STEP
         logs += [logs[0] + math.log(2)] * (len(logs) == 1)
         index = min(max(math.floor(place), 0), len(logs) - 2)
@@ -61,8 +79,15 @@ class Search:
         for axis in self.axes:
             if axis.key == "momentum" and "lr" in values:
                 values["lr"] *= (1 - values["momentum"]) / (1 - axis.at(0))
-        return tuple((axis.key, values[axis.key] if axis.whole or axis.key in DECAYS else float(f"{values[axis.key]:.3g}"))
-                     for axis in self.axes)  # fmt: skip
+        return tuple(
+            (
+                axis.key,
+                values[axis.key]
+                if axis.whole or axis.key in DECAYS
+                else float(f"{values[axis.key]:.3g}"),
+            )
+            for axis in self.axes
+        )
 
     @property
     def trials(self) -> int:
@@ -71,16 +96,27 @@ class Search:
     @property
     def best(self) -> Setting:
         """The earliest trial wins a tie. If all have diverged, the lowest rate wins."""
-        ranks = {setting: (score, -dict(setting).get("lr", 0) * (score == DIVERGED))
-                 for setting, score in self.scores.items() if score is not None}  # fmt: skip
+        ranks = {
+            setting: (score, -dict(setting).get("lr", 0) * (score == DIVERGED))
+            for setting, score in self.scores.items()
+            if score is not None
+        }
         return max(ranks, key=ranks.__getitem__, default=self.setting(self.origin))
 
     @property
     def chosen(self) -> Setting:
         """The lowest rate that ties with the best. The very best is often so near a divergence that another seed fails."""
         top = max((score for score in self.scores.values() if score is not None), default=0)
-        tied = [setting for setting, score in self.scores.items() if score is not None and score >= top - TIE * abs(top)]
-        return min(tied, key=lambda setting: (dict(setting).get("lr", 0), -(self.scores[setting] or 0)), default=self.best)
+        tied = [
+            setting
+            for setting, score in self.scores.items()
+            if score is not None and score >= top - TIE * abs(top)
+        ]
+        return min(
+            tied,
+            key=lambda setting: (dict(setting).get("lr", 0), -(self.scores[setting] or 0)),
+            default=self.best,
+        )
 
     def untried(self, points: Iterable[Point]) -> dict[Setting, Point]:
         found: dict[Setting, Point] = {}
@@ -96,15 +132,26 @@ class Search:
     def beyond_edge(self) -> dict[Setting, Point]:
         """Return the best point's neighbours on those sides on which nothing has been tried."""
         best = self.points.get(self.best, self.origin)
-        return self.untried(self.moved(best, index, sign * STEP) for index in range(len(best)) for sign in (-1, 1)
-                            if not any(sign * (point[index] - best[index]) > 0 for point in self.points.values()))  # fmt: skip
+        return self.untried(
+            self.moved(best, index, sign * STEP)
+            for index in range(len(best))
+            for sign in (-1, 1)
+            if not any(sign * (point[index] - best[index]) > 0 for point in self.points.values())
+        )
 
     def widening(self) -> dict[Setting, Point]:
         best = self.points.get(self.best, self.origin)
-        first = [self.moved(self.origin, index, position) for index, axis in enumerate(self.axes) for position in axis.listed()]
+        first = [
+            self.moved(self.origin, index, position)
+            for index, axis in enumerate(self.axes)
+            for position in axis.listed()
+        ]
         while self.strides:
-            around = (self.moved(best, index, sign * (self.strides[0] if axis.guessed else STEP))
-                      for index, axis in enumerate(self.axes) for sign in (-1, 1))  # fmt: skip
+            around = (
+                self.moved(best, index, sign * (self.strides[0] if axis.guessed else STEP))
+                for index, axis in enumerate(self.axes)
+                for sign in (-1, 1)
+            )
             if found := self.untried([best, *first, *around]):
                 return found
             self.strides.pop(0)
@@ -113,11 +160,21 @@ class Search:
     def refining(self, count: int) -> dict[Setting, Point]:
         """Return the nearest untried points that differ from the best one on one or two axes."""
         best = self.points[self.best]
-        moves = [(index, sign * far) for far in DISTANCES for index in range(len(best)) for sign in (-1, 1)]
+        moves = [
+            (index, sign * far)
+            for far in DISTANCES
+            for index in range(len(best))
+            for sign in (-1, 1)
+        ]
         pairs = itertools.combinations((move for move in moves if abs(move[1]) in FINER), 2)
-        routes = [[move] for move in moves] + [[one, other] for one, other in pairs if one[0] != other[0]]
+        routes = [[move] for move in moves] + [
+            [one, other] for one, other in pairs if one[0] != other[0]
+        ]
         routes.sort(key=lambda route: sum(DISTANCES[abs(far)] for _, far in route))
-        points = (tuple(position + dict(route).get(index, 0) for index, position in enumerate(best)) for route in routes)
+        points = (
+            tuple(position + dict(route).get(index, 0) for index, position in enumerate(best))
+            for route in routes
+        )
         return dict(itertools.islice(self.untried(points).items(), count))
 
     def wanted(self, trials: int) -> list[Setting]:

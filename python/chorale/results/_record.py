@@ -2,6 +2,7 @@
 
 The training reports to `current`, which ignores everything on a real worker. _run.py reads the events.
 """
+
 import contextlib
 import functools
 import os
@@ -71,11 +72,17 @@ class Silence:
 
 def private_bytes() -> int:
     """Return the peak of the memory that this process shares with no other."""
+
     def field(file: str, name: str) -> int:
         found = re.search(rf"^{name}: *\t? *(\d+)", Path("/proc/self", file).read_text(), re.M)
         return 1024 * int(found[1]) if found else 0
+
     try:
-        return field("smaps_rollup", "Private_Dirty") + field("status", "VmHWM") - field("status", "VmRSS")
+        return (
+            field("smaps_rollup", "Private_Dirty")
+            + field("status", "VmHWM")
+            - field("status", "VmRSS")
+        )
     except OSError:
         return 0
 
@@ -124,7 +131,11 @@ class Record(Silence):
             return 0.0
         queued = 0
         with contextlib.suppress(OSError, IndexError, ValueError):
-            queued = int(os.pread(self._schedstat, 80, 0).split()[1]) if self._schedstat is not None else 0
+            queued = (
+                int(os.pread(self._schedstat, 80, 0).split()[1])
+                if self._schedstat is not None
+                else 0
+            )
         return time.perf_counter() - queued / 1e9 - self._waited
 
     @contextlib.contextmanager
@@ -148,7 +159,11 @@ class Record(Silence):
         if self.rank == 0:
             names = {id(p): name for name, p in model.named_parameters()}
             tensors = {id(p): (names.get(id(p), "unnamed"), p.numel()) for p in trained}
-            self.write("opened", training, {**facts, "tensors": tensors, "device": trained[0].device.type if trained else ""})
+            self.write(
+                "opened",
+                training,
+                {**facts, "tensors": tensors, "device": trained[0].device.type if trained else ""},
+            )
             for p in (p for p in trained if self.times_gradients and p.requires_grad):
                 p.register_hook(functools.partial(self._gradient, id(p)))
 
@@ -202,7 +217,12 @@ class Record(Silence):
         if lane in self._stepped or not self._stepped:
             now = self._busy()
             if self.rank == 0 and self._own_steps <= TIMED_STEPS:
-                self.write("pass", now - self._began, [self._buckets[-1][1] - at for _, at in self._buckets], self._gradients)
+                self.write(
+                    "pass",
+                    now - self._began,
+                    [self._buckets[-1][1] - at for _, at in self._buckets],
+                    self._gradients,
+                )
             self._gradients = {}
             self.steps = (self.steps if self._stepped else steps) + (not asynchronous)
             self._began, self._stepped, self._own_steps = now, set(), self._own_steps + 1
@@ -218,7 +238,9 @@ class Record(Silence):
 
     def end_step(self, steps: Optional[int] = None) -> None:
         self.steps = steps or self.steps
-        enough = self.purpose == "memory" or (self.purpose == "trial" and self.declared and self._own_steps >= TRIAL_STEPS)
+        enough = self.purpose == "memory" or (
+            self.purpose == "trial" and self.declared and self._own_steps >= TRIAL_STEPS
+        )
         with self.waiting():
             if self.rank == 0:
                 self.write("step", self.steps)
@@ -245,4 +267,6 @@ def log(**values: Any) -> None:
         try:
             current.log(name, float(value.detach() if hasattr(value, "detach") else value))
         except (TypeError, ValueError, RuntimeError):
-            raise TypeError(f"chorale.log: {name} is a {type(value).__name__}: pass one number") from None
+            raise TypeError(
+                f"chorale.log: {name} is a {type(value).__name__}: pass one number"
+            ) from None

@@ -12,8 +12,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Dict, Iterable, NamedTuple
 
-from chorale._common.text import plural
 from chorale._common.errors import Failure
+from chorale._common.text import plural
 from chorale.results import released, runs
 
 Row = Dict[str, str]
@@ -24,7 +24,18 @@ CONTROL = "none"
 RESOLUTION = 0.01
 UNFITTED_ERROR = 0.5  # of a simulated time of communication, for rows that do not record it; see sim/advice/trust.c
 # These words of a row's key make rows incomparable if they differ. Unlike columns, failed rows have them too.
-KEY_SETTINGS = ("model", "image-size", "precision", "loss-scaling", "transport", "inject", "wire", "overlap", "bucket", "emulate")
+KEY_SETTINGS = (
+    "model",
+    "image-size",
+    "precision",
+    "loss-scaling",
+    "transport",
+    "inject",
+    "wire",
+    "overlap",
+    "bucket",
+    "emulate",
+)
 MARKS = {
     "*": "changes what is learnt (stale or inexact averages): it may need more steps for the same accuracy",
     "?": "uncertain: the column 'doubt' of runs.csv has the reason",
@@ -61,7 +72,10 @@ class Cell:
     @property
     def inexact(self) -> bool:
         """True if the updates are not those of synchronous SGD, apart from the order of additions."""
-        method = self.row["kind"] in ("method", "strategy") and self.spec.partition(":")[0] != "synchronous"
+        method = (
+            self.row["kind"] in ("method", "strategy")
+            and self.spec.partition(":")[0] != "synchronous"
+        )
         skips = re.search(r"\b(inter|intra)=\[?none\b", self.spec) is not None
         return not self.control and (method or skips or self.row["wire"] not in ("", "f32"))
 
@@ -73,8 +87,16 @@ class Cell:
     def form(self) -> list[str]:
         """Say how a method exchanged, where its spec does not."""
         row, over = self.row, self.row["gossip_over"]
-        found = [f"allreduce by {row['schedule']}"] if row["schedule"] and "inner=" not in self.spec else []
-        found += [f"between {over}" + ", after an exact mean in each" * (over != "workers")] if over else []
+        found = (
+            [f"allreduce by {row['schedule']}"]
+            if row["schedule"] and "inner=" not in self.spec
+            else []
+        )
+        found += (
+            [f"between {over}" + ", after an exact mean in each" * (over != "workers")]
+            if over
+            else []
+        )
         return found + ["one exchange gives the exact mean"] * (row["gossip_exact"] == "yes")
 
     @property
@@ -85,8 +107,14 @@ class Cell:
     @property
     def run(self) -> tuple[str, ...]:
         """Identify the run. Algorithms with identical schedules share one, so all their times are equal."""
-        times = tuple(self.row[name] for name in ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms"))
-        return (self.spec,) if self.simulated or self.control or self.workers == 1 or not all(times) else times
+        times = tuple(
+            self.row[name] for name in ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
+        )
+        return (
+            (self.spec,)
+            if self.simulated or self.control or self.workers == 1 or not all(times)
+            else times
+        )
 
     def percent(self, decimals: int = 1) -> str:
         """Format the efficiency and its interval in percent, without the unit. The interval is rounded up."""
@@ -108,14 +136,23 @@ class Place(NamedTuple):
 
     @property
     def text(self) -> str:
-        return "" if not self.best else str(self.best) if self.best == self.worst else f"{self.best}-{self.worst}"
+        return (
+            ""
+            if not self.best
+            else str(self.best)
+            if self.best == self.worst
+            else f"{self.best}-{self.worst}"
+        )
 
 
 def ranked(cells: list[Cell]) -> list[Place]:
     """Rank cells of one worker count. The control and the cells without a result come last, without a place."""
     rivals = [cell for cell in cells if cell.ok and not cell.control]
     # Training over limited links shares one baseline, whose error cannot change the order. A failed one gives no efficiency.
-    by_time = any(math.isnan(cell.efficiency) or (cell.row["link"] and cell.row["mode"] == "measured") for cell in rivals)
+    by_time = any(
+        math.isnan(cell.efficiency) or (cell.row["link"] and cell.row["mode"] == "measured")
+        for cell in rivals
+    )
     quickest = min((cell.step for cell in rivals), default=math.nan)
 
     def score(cell: Cell) -> float:
@@ -124,8 +161,15 @@ def ranked(cells: list[Cell]) -> list[Place]:
     def span(cell: Cell) -> tuple[float, float]:
         middle = score(cell)
         if cell.simulated:
-            share = min(0.99, cell.prediction_error * cell.number("exposed_ms") / cell.step if cell.row["exposed_ms"] else 0)
-            return min(middle / (1 + share), middle - RESOLUTION / 2), max(middle / (1 - share), middle + RESOLUTION / 2)
+            share = min(
+                0.99,
+                cell.prediction_error * cell.number("exposed_ms") / cell.step
+                if cell.row["exposed_ms"]
+                else 0,
+            )
+            return min(middle / (1 + share), middle - RESOLUTION / 2), max(
+                middle / (1 - share), middle + RESOLUTION / 2
+            )
         error = middle * cell.step_error / cell.step if by_time else cell.error
         return (-math.inf, math.inf) if math.isnan(error) else (middle - error, middle + error)
 
@@ -134,9 +178,15 @@ def ranked(cells: list[Cell]) -> list[Place]:
     places = []
     for cell, (low, high) in zip(rivals, spans):
         best = 1 + sum(bottom > high for bottom, _ in spans)
-        ties = [other for other, ends in zip(rivals, spans) if other is not cell and ends[0] <= high and ends[1] >= low]
+        ties = [
+            other
+            for other, ends in zip(rivals, spans)
+            if other is not cell and ends[0] <= high and ends[1] >= low
+        ]
         places.append(Place(cell, best, best + len(ties), tuple(ties)))
-    others = sorted((cell for cell in cells if cell.control or not cell.ok), key=lambda cell: not cell.ok)
+    others = sorted(
+        (cell for cell in cells if cell.control or not cell.ok), key=lambda cell: not cell.ok
+    )
     return places + [Place(cell) for cell in others]
 
 
@@ -157,7 +207,10 @@ class Network:
     def rankings(self) -> dict[int, list[Place]]:
         """The ranking for each worker count, in ascending order."""
         counts = sorted({cell.workers for cell in self.cells})
-        return {count: ranked([cell for cell in self.cells if cell.workers == count]) for count in counts}
+        return {
+            count: ranked([cell for cell in self.cells if cell.workers == count])
+            for count in counts
+        }
 
     @property
     def labels(self) -> dict[str, str]:
@@ -180,7 +233,10 @@ class Network:
 
     @property
     def title(self) -> str:
-        link, platform = re.sub(r"^([\d.]+)(?=[A-Za-z])", r"\1 ", self.field("link")), self.field("platform")
+        link, platform = (
+            re.sub(r"^([\d.]+)(?=[A-Za-z])", r"\1 ", self.field("link")),
+            self.field("platform"),
+        )
         where = f"{link} links" if link else platform if self.mode == "simulated" else ""
         parts = (self.name, self.mode, where, "strong scaling" if self.strong else "")
         return ", ".join(part for part in parts if part)
@@ -194,16 +250,27 @@ class Network:
         provider, transport = self.field("provider"), self.field("transport")
         parts = [
             self.field("model") + (f" at {size} px" if size else ""),
-            f"{os.path.basename(data.rstrip('/'))} data" if data and self.mode == "measured" else "",
+            f"{os.path.basename(data.rstrip('/'))} data"
+            if data and self.mode == "measured"
+            else "",
             f"global batch {batch * first.workers}" if self.strong else f"batch {batch} per worker",
-            device + (f", {threads} thread{'s' * (threads != '1')} per worker" if device == "cpu" and threads else ""),
-            f"libfabric {provider}" if provider and provider != "shm" else transport and f"transport {transport}",
+            device
+            + (
+                f", {threads} thread{'s' * (threads != '1')} per worker"
+                if device == "cpu" and threads
+                else ""
+            ),
+            f"libfabric {provider}"
+            if provider and provider != "shm"
+            else transport and f"transport {transport}",
         ]
         settings, shown = settings_of(first.row), ("model", "image-size", "transport", "emulate")
         parts += [self.field("precision")] * ("precision" not in settings)
         parts += ["on loopback, without namespaces"] * (settings.get("emulate") == "loopback")
         parts += [f"{name}={value}" for name, value in settings.items() if name not in shown]
-        meaning = MEANINGS[self.mode] + " between emulated hosts" * (self.mode == "measured" and bool(self.field("link")))
+        meaning = MEANINGS[self.mode] + " between emulated hosts" * (
+            self.mode == "measured" and bool(self.field("link"))
+        )
         return f"{meaning}; " + ", ".join(part for part in parts if part)
 
     @property
@@ -238,12 +305,23 @@ def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Networ
     """Return the networks of the rows. One-worker rows are baselines, and count only if a mode has nothing else."""
     cells = [Cell(row) for row in rows]
     several = {cell.row["mode"] for cell in cells if cell.workers > 1}
-    kept = [cell for cell in cells if cell.workers > 1 or not (cell.control or cell.row["mode"] in several)]
+    kept = [
+        cell
+        for cell in cells
+        if cell.workers > 1 or not (cell.control or cell.row["mode"] in several)
+    ]
     found: dict[tuple[object, ...], Network] = {}
     for cell in kept or cells:
         row, strong = cell.row, cell.row["scaling"] == "strong"
-        key = (row["mode"], row["link"], row["platform"] if cell.simulated else "", row["device"], strong,
-               "" if strong else row["batch"], *sorted(settings_of(row).items()))  # fmt: skip
+        key = (
+            row["mode"],
+            row["link"],
+            row["platform"] if cell.simulated else "",
+            row["device"],
+            strong,
+            "" if strong else row["batch"],
+            *sorted(settings_of(row).items()),
+        )
         found.setdefault(key, Network(row["mode"], folder, name)).cells.append(cell)
     return sorted(found.values(), key=lambda network: ORDER.index(network.mode))
 
@@ -258,8 +336,17 @@ def rows_of(table: str) -> list[Row]:
 
 def error_note(networks: Iterable[Network]) -> str:
     """Return the simulator's expected error in words, or an empty string if nothing is simulated."""
-    errors = [cell.prediction_error for network in networks for cell in network.cells if cell.simulated and cell.ok]
-    return f"Simulated times of communication may be wrong by about {100 * max(errors):.0f} %." if errors else ""
+    errors = [
+        cell.prediction_error
+        for network in networks
+        for cell in network.cells
+        if cell.simulated and cell.ok
+    ]
+    return (
+        f"Simulated times of communication may be wrong by about {100 * max(errors):.0f} %."
+        if errors
+        else ""
+    )
 
 
 def marks_of(networks: Iterable[Network]) -> dict[str, str]:

@@ -98,8 +98,15 @@ def upgrade(spec: str, layout: int, depth: int = 0, graph: bool = False) -> str:
 
 def settings_of(key: str) -> dict[str, str]:
     """Split a key into its spec, mode and named settings."""
-    spec, mode, *rest = (*re.split(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )", key), "")
-    return {**{name: value for name, _, value in (word.partition("=") for word in rest if word)}, "spec": spec, "mode": mode}
+    spec, mode, *rest = (
+        *re.split(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )", key),
+        "",
+    )
+    return {
+        **{name: value for name, _, value in (word.partition("=") for word in rest if word)},
+        "spec": spec,
+        "mode": mode,
+    }
 
 
 def digits(value: float) -> str:
@@ -114,7 +121,9 @@ def spread(row: Mapping[str, str]) -> float:
 
 def provider_of(transport: str) -> str:
     """Return the libfabric provider of a transport such as `shm+tcp`. Shared memory needs none."""
-    return "+".join(part for part in transport.split("+") if part not in ("shm", "auto", "none", "self"))
+    return "+".join(
+        part for part in transport.split("+") if part not in ("shm", "auto", "none", "self")
+    )
 
 
 def add_columns_of_layout_2(row: dict[str, str], baseline: Mapping[str, str] | None) -> None:
@@ -125,15 +134,26 @@ def add_columns_of_layout_2(row: dict[str, str], baseline: Mapping[str, str] | N
     if baseline is not None and row["workers"] != "1":
         error = math.hypot(error, spread(baseline))
     row["efficiency_ci95"] = digits(efficiency * error)
-    row["baseline_images_per_s"] = digits(float(row["images_per_s"]) / int(row["workers"]) / efficiency)
+    row["baseline_images_per_s"] = digits(
+        float(row["images_per_s"]) / int(row["workers"]) / efficiency
+    )
     if row["mode"] != "simulated" and not spread(row) <= WIDE:
-        row["doubt"] = f"95 % interval of ± {100 * spread(row):.0f} %" if spread(row) < 10 else "no 95 % interval"
+        row["doubt"] = (
+            f"95 % interval of ± {100 * spread(row):.0f} %"
+            if spread(row) < 10
+            else "no 95 % interval"
+        )
 
 
 def add_columns_of_layout_3(row: dict[str, str]) -> None:
-    derived = {"scaling": "weak", "data": re.sub("@[0-9a-f]+$", "", settings_of(row["key"]).get("data", ""))}
+    derived = {
+        "scaling": "weak",
+        "data": re.sub("@[0-9a-f]+$", "", settings_of(row["key"]).get("data", "")),
+    }
     if row["status"] == "ok":
-        derived["step_ms"] = digits(1e3 * float(row["workers"]) * float(row["batch"]) / float(row["images_per_s"]))
+        derived["step_ms"] = digits(
+            1e3 * float(row["workers"]) * float(row["batch"]) / float(row["images_per_s"])
+        )
     if row["mode"] != "simulated":
         derived.update(launcher="local", hosts=row["host"], provider=provider_of(row["transport"]))
     row.update({name: value for name, value in derived.items() if not row[name]})
@@ -141,10 +161,16 @@ def add_columns_of_layout_3(row: dict[str, str]) -> None:
 
 def add_columns_of_layout_4(row: dict[str, str]) -> None:
     name, _, rest = row["allreduce"].partition(":")
-    default = "ring" if name in ("synchronous", "double-buffered", "local", "slowmo", "diloco") else ""
-    if row["status"] == "ok" and row["workers"] != "1" and not row["schedule"]:  # The user may have had such a column.
+    default = (
+        "ring" if name in ("synchronous", "double-buffered", "local", "slowmo", "diloco") else ""
+    )
+    if (
+        row["status"] == "ok" and row["workers"] != "1" and not row["schedule"]
+    ):  # The user may have had such a column.
         row["schedule"] = re.sub(r"^\[(.*)\]$", r"\1", options_of(rest).get("inner", default))
-    row.update(precision=row["precision"] or settings_of(row["key"]).get("precision", ""), defaults="0.3.0")
+    row.update(
+        precision=row["precision"] or settings_of(row["key"]).get("precision", ""), defaults="0.3.0"
+    )
 
 
 def rename(row: dict[str, str], layout: int) -> None:
@@ -179,13 +205,20 @@ def migrate(rows: list[dict[str, str]], layout: int) -> None:
 
 def values_checksum(data: bytes) -> int:
     """Return the checksum of a platform or profile without its comments and layout."""
-    return zlib.crc32(b" ".join(word for line in data.splitlines() for word in line.split(b"#")[0].split()))
+    return zlib.crc32(
+        b" ".join(word for line in data.splitlines() for word in line.split(b"#")[0].split())
+    )
 
 
 def aliases(files: Mapping[str, bytes]) -> dict[str, str]:
     """`files` maps the fingerprints of a sweep's input files to their contents. Return {old fingerprint: fingerprint}
     for the bundled files of the releases that hold the same values."""
-    return {old: new for new, data in files.items() for old, values in BUNDLED.items() if values == values_checksum(data)}
+    return {
+        old: new
+        for new, data in files.items()
+        for old, values in BUNDLED.items()
+        if values == values_checksum(data)
+    }
 
 
 def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
@@ -193,15 +226,24 @@ def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> d
     old = settings_of(row["key"])
     if "warmup-steps" in old:
         old["timing-skip"] = old.pop("warmup-steps")
-    unrecorded = {"seed": "1", "wire": "f32", "host": row["host"], "processor": wanted.get("processor", "")}
+    unrecorded = {
+        "seed": "1",
+        "wire": "f32",
+        "host": row["host"],
+        "processor": wanted.get("processor", ""),
+    }
     old = {**{name: value for name, value in unrecorded.items() if name in wanted}, **old}
-    data = os.path.splitext(os.path.basename(old.get("data", "fashion-mnist").rstrip("/")))[0]  # It recorded the path.
+    data = os.path.splitext(os.path.basename(old.get("data", "fashion-mnist").rstrip("/")))[
+        0
+    ]  # It recorded the path.
     if wanted.get("data", "").rpartition("@")[0] == data:
         old["data"] = wanted["data"]
     for name, default in (("segment", "262144"), ("window", "4")):
         if old.get(name) == default and wanted.get(name) == "auto":
             old[name] = "auto"
-    if old["spec"].startswith("gossip") and old.get("overlap") == "auto":  # Its gossip did not overlap by default.
+    if (
+        old["spec"].startswith("gossip") and old.get("overlap") == "auto"
+    ):  # Its gossip did not overlap by default.
         old["overlap"] = row["overlap"]
     return old
 

@@ -50,7 +50,9 @@ def read(path: str) -> bytes:
     with open(path, "rb") as file:
         data = file.read(MOST_BYTES + 1)
     if len(data) > MOST_BYTES:
-        raise Failure(f"larger than {MOST_BYTES >> 20} MiB, the limit for a table: check the name, or split the table")
+        raise Failure(
+            f"larger than {MOST_BYTES >> 20} MiB, the limit for a table: check the name, or split the table"
+        )
     return data
 
 
@@ -75,7 +77,12 @@ def lines_of(data: bytes) -> list[str]:
 
 def split(lines: Iterable[str], separator: str) -> tuple[list[str] | None, int]:
     """Return the fields of the first row, and the number of lines that it spans."""
-    reader = csv.reader((text.rstrip(" ") + "\n" for text in lines), delimiter=separator, skipinitialspace=True, strict=True)
+    reader = csv.reader(
+        (text.rstrip(" ") + "\n" for text in lines),
+        delimiter=separator,
+        skipinitialspace=True,
+        strict=True,
+    )
     try:
         return [field.strip() for field in next(reader)], reader.line_num
     except csv.Error:
@@ -94,15 +101,19 @@ def parse(data: bytes, known: Collection[str]) -> Sheet:
     lines = lines_of(data)
     best, start, separator = 1, -1, ""
     for index, mark in itertools.product(range(min(len(lines), MOST_TITLE_LINES)), SEPARATORS):
-        names = {column_name(name) for name in split([lines[index][:1 << 16]], mark)[0] or ()}
+        names = {column_name(name) for name in split([lines[index][: 1 << 16]], mark)[0] or ()}
         if (count := len(names.intersection(known))) > best:
             best, start, separator = count, index, mark
     if start < 0:
-        raise Failure("no header with the columns of a sweep, separated by commas, semicolons or tabs: pass a runs.csv")
+        raise Failure(
+            "no header with the columns of a sweep, separated by commas, semicolons or tabs: pass a runs.csv"
+        )
     header = split([lines[start]], separator)[0] or []
     records, index = [], start + 1
     while index < len(lines):
-        fields, spanned = split(lines[index : index + MOST_LINES_PER_ROW], separator) if lines[index] else ([], 1)
+        fields, spanned = (
+            split(lines[index : index + MOST_LINES_PER_ROW], separator) if lines[index] else ([], 1)
+        )
         if spanned > 1 and len(fields or ()) != len(header):
             fields, spanned = None, 1  # An unclosed quote must not swallow the following rows.
         if fields is None or (any(fields) and fields != header):
@@ -118,7 +129,9 @@ def plain(text: str, mark: str) -> str | None:
     """Return a number as Python spells it, or None if `text` is no number with `mark` as its decimal mark."""
     other = "," if mark == "." else "."
     whole = rf"[0-9]*|[1-9][0-9]{{0,2}}(?:[{other} \u00a0\u202f'’][0-9]{{3}})+"
-    match = re.fullmatch(rf"([-+−]?)({whole})(?:[{mark}]([0-9]*))?([eE][-+]?[0-9]{{1,3}})?\s?(%?)", text)
+    match = re.fullmatch(
+        rf"([-+−]?)({whole})(?:[{mark}]([0-9]*))?([eE][-+]?[0-9]{{1,3}})?\s?(%?)", text
+    )
     if not match or not (match[2] or match[3]):
         return None
     number = ("-" if match[1] in ("-", "−") else "") + (re.sub("[^0-9]", "", match[2]) or "0")
@@ -128,7 +141,11 @@ def plain(text: str, mark: str) -> str | None:
 
 def decimal_mark(texts: Iterable[str], separator: str) -> str:
     """Return the decimal mark that most numbers prove, or an empty string if the numbers leave it open."""
-    lead = sum((plain(text, ".") is not None) - (plain(text, ",") is not None) for text in texts if "." in text or "," in text)
+    lead = sum(
+        (plain(text, ".") is not None) - (plain(text, ",") is not None)
+        for text in texts
+        if "." in text or "," in text
+    )
     return "," if lead < 0 else "." if lead > 0 or separator == "," else ""
 
 
@@ -138,7 +155,9 @@ def real(text: str, mark: str) -> str:
     if point is None and comma is None:
         raise ValueError("not a valid number")
     if not mark and point != comma:
-        raise ValueError(f"it can mean {point} or {comma}: save the table without thousands separators, or with more decimals")
+        raise ValueError(
+            f"it can mean {point} or {comma}: save the table without thousands separators, or with more decimals"
+        )
     number = comma if mark == "," else point
     if number is None:
         raise ValueError(f"the other numbers have a decimal {'comma' if mark == ',' else 'point'}")

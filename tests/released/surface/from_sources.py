@@ -1,4 +1,5 @@
 """The part of the public surface that is read from files: paths, scripts' flags, variables, targets, C and Python."""
+
 import ast
 import json
 import os
@@ -9,26 +10,55 @@ import sys
 from from_program import columns, flags, json_options
 
 SCRIPTS = ("experiments/**/*.sh", "tests/*.sh", "tests/system/*.sh", ".ci/run")
-PROGRAMS = ("experiments/*.py", "experiments/*/*.py", "plots/*.py", "tests/system/*.py", "comm/python/chorale/[a-z]*.py",
-            "comm/python/chorale/__main__.py")
-BUNDLED = ("experiments/platforms/*.txt", "experiments/profiles/*.txt", "experiments/recipes/*.txt", "experiments/peers/*.csv",
-           "experiments/peers/*.c", "experiments/pytorch/*.py")
-HEADERS = ("algos/algorithms/*.h", "algos/methods/common.h", "nn/model.h", "nn/models/build.h", "comm/library/chorale.h",
-           *(f"algos/{name}.h"
-             for name in "schedule blocks radix spec method graph gathering codec costs verify msccl_plan".split()))
+PROGRAMS = (
+    "experiments/*.py",
+    "experiments/*/*.py",
+    "plots/*.py",
+    "tests/system/*.py",
+    "comm/python/chorale/[a-z]*.py",
+    "comm/python/chorale/__main__.py",
+)
+BUNDLED = (
+    "experiments/platforms/*.txt",
+    "experiments/profiles/*.txt",
+    "experiments/recipes/*.txt",
+    "experiments/peers/*.csv",
+    "experiments/peers/*.c",
+    "experiments/pytorch/*.py",
+)
+HEADERS = (
+    "algos/algorithms/*.h",
+    "algos/methods/common.h",
+    "nn/model.h",
+    "nn/models/build.h",
+    "comm/library/chorale.h",
+    *(
+        f"algos/{name}.h"
+        for name in "schedule blocks radix spec method graph gathering codec costs verify msccl_plan".split()
+    ),
+)
 INTERNAL = ("experiments/lab/*", "experiments/package/*.py", "chorale.py")
 LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
 # Each of these prints {table: columns}, or nothing in a release that lacks its function.
-TABLES = ("import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
-          "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
-          "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}",
-          "from chorale.results import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}")
+TABLES = (
+    "import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
+    "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
+    "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}",
+    "from chorale.results import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}",
+)
 
 
 def output(*words, **variables):
-    return subprocess.run(words, env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **variables}, stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True, timeout=600, check=False).stdout
+    return subprocess.run(
+        words,
+        env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **variables},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    ).stdout
 
 
 def matching(root, patterns):
@@ -48,25 +78,49 @@ def shell_flags(root, path):
 
 
 def texts_in(node):
-    return [inner for inner in ast.walk(node) if isinstance(inner, ast.Constant) and isinstance(inner.value, str)]
+    return [
+        inner
+        for inner in ast.walk(node)
+        if isinstance(inner, ast.Constant) and isinstance(inner.value, str)
+    ]
 
 
 def python_flags(path):
     tree = ast.parse(path.read_text())
     # Other lists and calls than these pass flags on to other programs.
-    passed_on = {text for node in ast.walk(tree) if isinstance(node, ast.List) for text in texts_in(node)}
-    passed_on |= {word for node in ast.walk(tree) if isinstance(node, ast.Call) for word in node.args
-                  if getattr(node.func, "attr", "") != "add_argument" and getattr(node.func, "id", "") != "add"}
-    yield from (text.value for text in texts_in(tree) if text not in passed_on and re.fullmatch(r"--[a-z][a-z-]*", text.value))
+    passed_on = {
+        text for node in ast.walk(tree) if isinstance(node, ast.List) for text in texts_in(node)
+    }
+    passed_on |= {
+        word
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call)
+        for word in node.args
+        if getattr(node.func, "attr", "") != "add_argument"
+        and getattr(node.func, "id", "") != "add"
+    }
+    yield from (
+        text.value
+        for text in texts_in(tree)
+        if text not in passed_on and re.fullmatch(r"--[a-z][a-z-]*", text.value)
+    )
     for loop in ast.walk(tree):  # for name in ...: parser.add_argument(f"--{name}")
-        if isinstance(loop, ast.For) and re.search(r"attr='add_argument'.*Constant\(value='--'", ast.dump(loop)):
-            yield from ("--" + text.value for text in texts_in(loop.iter) if re.fullmatch(r"[a-z][a-z-]*", text.value))
+        if isinstance(loop, ast.For) and re.search(
+            r"attr='add_argument'.*Constant\(value='--'", ast.dump(loop)
+        ):
+            yield from (
+                "--" + text.value
+                for text in texts_in(loop.iter)
+                if re.fullmatch(r"[a-z][a-z-]*", text.value)
+            )
 
 
 def is_experiment(root, path):
     """True for experiments/NAME.py, and for links to such a file or to the dispatcher."""
     target = path.resolve()
-    return target.parent == root.resolve() / "experiments" and (target.suffix == ".py" or path.name != target.name == "run.sh")
+    return target.parent == root.resolve() / "experiments" and (
+        target.suffix == ".py" or path.name != target.name == "run.sh"
+    )
 
 
 def script_flags(root, path):
@@ -76,17 +130,37 @@ def script_flags(root, path):
         if options is None:
             sys.exit(f"surface: {path} --help=json printed no JSON: run it to see why")
         return [flag for option in options for flag in flags(option)]
-    if path.parent.name == "chorale" and path.stem != "__main__":  # These commands share a part of their parser.
-        text = output(sys.executable, "-m", f"chorale.{path.stem}", "--help", PYTHONPATH=str(path.parent.parent))
-        return [flag for pair in re.findall(r"^  (?:(-[^h])[^,\n]*, )?(--[a-z-]+)", text, re.M) for flag in pair if flag]
+    if (
+        path.parent.name == "chorale" and path.stem != "__main__"
+    ):  # These commands share a part of their parser.
+        text = output(
+            sys.executable,
+            "-m",
+            f"chorale.{path.stem}",
+            "--help",
+            PYTHONPATH=str(path.parent.parent),
+        )
+        return [
+            flag
+            for pair in re.findall(r"^  (?:(-[^h])[^,\n]*, )?(--[a-z-]+)", text, re.M)
+            for flag in pair
+            if flag
+        ]
     return python_flags(path) if path.suffix == ".py" else shell_flags(root, path)
 
 
 def scripts(root):
-    programs = [path for path in matching(root, PROGRAMS)
-                if is_experiment(root, path) or re.search("__main__|argparse", path.read_text())]
+    programs = [
+        path
+        for path in matching(root, PROGRAMS)
+        if is_experiment(root, path) or re.search("__main__|argparse", path.read_text())
+    ]
     for path in matching(root, SCRIPTS) + programs:
-        yield from (f"flag {path.relative_to(root)} {flag}" for flag in script_flags(root, path) if flag != "--help")
+        yield from (
+            f"flag {path.relative_to(root)} {flag}"
+            for flag in script_flags(root, path)
+            if flag != "--help"
+        )
     for path in matching(root, SCRIPTS + BUNDLED + HEADERS) + programs:
         yield f"path {path.relative_to(root)}"
         if os.access(path, os.X_OK):
@@ -94,48 +168,76 @@ def scripts(root):
 
 
 def variables(root):
-    for path in matching(root, [f"{layer}/**/*.{ending}" for layer in LAYERS for ending in ("c", "h", "py")]):
-        yield from (f"variable {name}" for name in re.findall(r'"(CHORALE_[A-Z_]+[A-Z])"', path.read_text()))
+    for path in matching(
+        root, [f"{layer}/**/*.{ending}" for layer in LAYERS for ending in ("c", "h", "py")]
+    ):
+        yield from (
+            f"variable {name}" for name in re.findall(r'"(CHORALE_[A-Z_]+[A-Z])"', path.read_text())
+        )
 
 
 def cmake(root, build):
-    for name in re.findall(r"^(?:option|set)\((CHORALE_\w+)", (root / "CMakeLists.txt").read_text(), re.M):
+    for name in re.findall(
+        r"^(?:option|set)\((CHORALE_\w+)", (root / "CMakeLists.txt").read_text(), re.M
+    ):
         yield f"cmake option {name}"
     for preset in json.loads((root / "CMakePresets.json").read_text())["configurePresets"]:
         if not preset.get("hidden"):
             yield f"cmake preset {preset['name']}"
-    for name in re.findall(r"/(chorale|chorale_library|wheel|bench_\w+)\.dir$",
-                           (build / "CMakeFiles/TargetDirectories.txt").read_text(), re.M):
+    for name in re.findall(
+        r"/(chorale|chorale_library|wheel|bench_\w+)\.dir$",
+        (build / "CMakeFiles/TargetDirectories.txt").read_text(),
+        re.M,
+    ):
         yield f"cmake target {name}"
 
 
 def tables(root, build):
     folders = os.pathsep.join(str(root / name) for name in ("experiments/peers", "comm/python"))
     for code in TABLES:
-        text = output(sys.executable, "-c", code + "; import json; print(json.dumps(tables))", PYTHONPATH=folders,
-                      CHORALE_LIBRARY=str(build / "libchorale.so.0"))
+        text = output(
+            sys.executable,
+            "-c",
+            code + "; import json; print(json.dumps(tables))",
+            PYTHONPATH=folders,
+            CHORALE_LIBRARY=str(build / "libchorale.so.0"),
+        )
         for table, names in json.loads(text or "{}").items():
             yield from columns(table, names)
 
 
 def without_names(declaration):
     """Removes the names of parameters, which callers cannot depend on."""
-    return re.sub(r"(?<=[ *])\w+(?=,|\)$)", "", " ".join(declaration.split())).replace(" ,", ",").replace(" )", ")")
+    return (
+        re.sub(r"(?<=[ *])\w+(?=,|\)$)", "", " ".join(declaration.split()))
+        .replace(" ,", ",")
+        .replace(" )", ")")
+    )
 
 
 def c_library(root, build):
     header, library = root / "comm/library/chorale.h", build / "libchorale.so"
     if not header.exists():
         return
-    yield from (f"c symbol {name}" for name in re.findall(r" T (\S+)", output("nm", "-D", "--defined-only", library)))
-    yield from (f"c soname {name}" for name in re.findall(r"SONAME.*\[(.*)\]", output("readelf", "-d", library)))
+    yield from (
+        f"c symbol {name}"
+        for name in re.findall(r" T (\S+)", output("nm", "-D", "--defined-only", library))
+    )
+    yield from (
+        f"c soname {name}"
+        for name in re.findall(r"SONAME.*\[(.*)\]", output("readelf", "-d", library))
+    )
     text = re.sub(r"/\*.*?\*/", "", header.read_text(), flags=re.S)
     yield from (f"c macro {name}" for name in re.findall(r"^#define (\w+) ", text, re.M))
     for declaration in re.findall(r"^[a-z][\w *]+\([^;{]*\)(?=;)", text, re.M):
         yield f"c function {without_names(declaration)}"
-    for kind, body, name in re.findall(r"^typedef (enum|struct) \{(.*?)\} (\w+);", text, re.M | re.S):
+    for kind, body, name in re.findall(
+        r"^typedef (enum|struct) \{(.*?)\} (\w+);", text, re.M | re.S
+    ):
         value = -1
-        for position, member in enumerate(filter(str.strip, body.split("," if kind == "enum" else ";"))):
+        for position, member in enumerate(
+            filter(str.strip, body.split("," if kind == "enum" else ";"))
+        ):
             if kind == "enum":
                 constant, _, given = member.partition("=")
                 value = int(given) if given else value + 1
@@ -151,8 +253,14 @@ def signature(name, node):
     required = len(positional) - len(arguments.defaults) + arguments.kw_defaults.count(None)
     most = len(positional + arguments.kwonlyargs)
     yield from (f"python {name} accepts {count} arguments" for count in range(required, most + 1))
-    yield from (f"python {name} position {index} {argument.arg}" for index, argument in enumerate(positional))
-    yield from (f"python {name} keyword {argument.arg}" for argument in arguments.args + arguments.kwonlyargs)
+    yield from (
+        f"python {name} position {index} {argument.arg}"
+        for index, argument in enumerate(positional)
+    )
+    yield from (
+        f"python {name} keyword {argument.arg}"
+        for argument in arguments.args + arguments.kwonlyargs
+    )
     for stars, given in ("*args", arguments.vararg), ("**kwargs", arguments.kwarg):
         if given:
             yield f"python {name} {stars}"
@@ -174,9 +282,17 @@ def described(name, node):
     if isinstance(node, ast.FunctionDef):
         yield from signature(name, node)
     elif isinstance(node, ast.ClassDef):
-        yield from (f"python {name} derives from {base.id}" for base in node.bases if isinstance(base, ast.Name))
+        yield from (
+            f"python {name} derives from {base.id}"
+            for base in node.bases
+            if isinstance(base, ast.Name)
+        )
         for member in node.body:
-            title = member.target.id if isinstance(member, ast.AnnAssign) else getattr(member, "name", "_")
+            title = (
+                member.target.id
+                if isinstance(member, ast.AnnAssign)
+                else getattr(member, "name", "_")
+            )
             if not title.startswith("_") or title.endswith("__"):
                 yield from described(f"{name}.{title}", member)
 
@@ -191,5 +307,11 @@ def python_package(root):
 
 
 def surface(root, build):
-    return {*scripts(root), *variables(root), *cmake(root, build), *tables(root, build), *c_library(root, build),
-            *python_package(root)}
+    return {
+        *scripts(root),
+        *variables(root),
+        *cmake(root, build),
+        *tables(root, build),
+        *c_library(root, build),
+        *python_package(root),
+    }

@@ -65,10 +65,21 @@ EXPRESSIONS = {
     r"cvt\.sat\.f32\.f32": "{0} > 0 ? fminf({0}, 1) : 0",
     rf"setp\.nan\.{FLOAT}": "isunordered({0}, {1})",
     **{rf"setp\.{name}\.{INT}": f"{{0}} {sign} {{1}}" for name, sign in COMPARISONS.items()},
-    **{rf"setp\.{name}\.{FLOAT}": f"!isunordered({{0}}, {{1}}) && {{0}} {sign} {{1}}" for name, sign in COMPARISONS.items()},
-    **{rf"setp\.{name}u\.{FLOAT}": f"isunordered({{0}}, {{1}}) || {{0}} {sign} {{1}}" for name, sign in COMPARISONS.items()},
+    **{
+        rf"setp\.{name}\.{FLOAT}": f"!isunordered({{0}}, {{1}}) && {{0}} {sign} {{1}}"
+        for name, sign in COMPARISONS.items()
+    },
+    **{
+        rf"setp\.{name}u\.{FLOAT}": f"isunordered({{0}}, {{1}}) || {{0}} {sign} {{1}}"
+        for name, sign in COMPARISONS.items()
+    },
 }
-KEEP_BITS = ("mov", "selp", "abs", "neg")  # All other f32 results replace a NaN with the GPU's only one.
+KEEP_BITS = (
+    "mov",
+    "selp",
+    "abs",
+    "neg",
+)  # All other f32 results replace a NaN with the GPU's only one.
 
 
 class UnknownError(Exception):
@@ -105,7 +116,9 @@ class Kernel:
 
     def __init__(self, parameters: list[str], shared: list[str]) -> None:
         self.symbols = {name: f"(reg)thread->arguments[{k}]" for k, name in enumerate(parameters)}
-        self.symbols.update(dict.fromkeys(shared, "(reg)0"))  # Addresses in shared memory are offsets.
+        self.symbols.update(
+            dict.fromkeys(shared, "(reg)0")
+        )  # Addresses in shared memory are offsets.
         self.declared: set[str] = set()  # names of registers, without their numbers
         self.registers: set[str] = set()
 
@@ -115,7 +128,7 @@ class Kernel:
         if operand.rstrip("0123456789") in self.declared:
             self.registers.add(name := f"r_{operand[1:]}")
             return name
-        if (special := re.fullmatch(rf"%({'|'.join(SPECIAL_REGISTERS)})\.([xyz])", operand)):
+        if special := re.fullmatch(rf"%({'|'.join(SPECIAL_REGISTERS)})\.([xyz])", operand):
             return f"(reg)thread->index[{SPECIAL_REGISTERS.index(special[1])}][{'xyz'.index(special[2])}]"
         if re.fullmatch(r"0[fd][0-9A-Fa-f]+", operand):
             return f"(reg)0x{operand[2:]}U"
@@ -130,13 +143,20 @@ class Kernel:
     def address(self, operand: str, space: str, size: int) -> str:
         base, _, offset = operand.strip("[]").partition("+")
         address = f"{self.bits(base)} + {self.bits(offset or '0')}"
-        return f"ptx_shared(thread, {address}, {size})" if space == "shared" else f"ptx_global({address}, {size})"
+        return (
+            f"ptx_shared(thread, {address}, {size})"
+            if space == "shared"
+            else f"ptx_global({address}, {size})"
+        )
 
     def transfer(self, opcode: str, operands: list[str]) -> str:
         name, space, *_, kind = opcode.split(".")
         values, place = operands if name == "ld" else operands[::-1]
         registers = [self.bits(member) for member in members(values)]
-        moves = [f"{register} = at[{k}];" if name == "ld" else f"at[{k}] = {register};" for k, register in enumerate(registers)]
+        moves = [
+            f"{register} = at[{k}];" if name == "ld" else f"at[{k}] = {register};"
+            for k, register in enumerate(registers)
+        ]
         address = self.address(place, space, len(registers) * int(kind[1:]) // 8)
         return f"{{ {integer_type(kind)} *at = {address}; {' '.join(moves)} }}"
 
@@ -145,7 +165,9 @@ class Kernel:
         half = int(kind[1:]) // 2
         bits = [self.bits(source) for source in sources]
         if len(to) == 2:
-            return self.assign(to[0], f"b{half}", bits[0]) + self.assign(to[1], f"b{half}", f"{bits[0]} >> {half}")
+            return self.assign(to[0], f"b{half}", bits[0]) + self.assign(
+                to[1], f"b{half}", f"{bits[0]} >> {half}"
+            )
         return self.assign(to[0], kind, f"{typed(bits[0], f'b{half}')} | {bits[1]} << {half}")
 
     def instruction(self, opcode: str, operands: list[str], number: int) -> str:
@@ -156,11 +178,17 @@ class Kernel:
             return f"goto {operands[0].lstrip('$')};"
         if opcode == "bar.sync" and operands == ["0"]:
             return f"ptx_barrier(thread, {number});"
-        if re.fullmatch(rf"(?:ld|st)\.(?:global|shared|param)(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})", opcode):
+        if re.fullmatch(
+            rf"(?:ld|st)\.(?:global|shared|param)(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})", opcode
+        ):
             return self.transfer(opcode, operands)
         if opcode == "atom.global.or.b32":
             address = self.address(operands[1], "global", 4)
-            return self.assign(operands[0], kind, f"__sync_fetch_and_or((uint32_t *){address}, {self.bits(operands[2])})")
+            return self.assign(
+                operands[0],
+                kind,
+                f"__sync_fetch_and_or((uint32_t *){address}, {self.bits(operands[2])})",
+            )
         if opcode == "shfl.sync.bfly.b32" and "|" in operands[0]:
             result, valid = operands[0].split("|")
             call = f"ptx_butterfly(thread, {', '.join(map(self.bits, operands[1:]))}, {number})"
@@ -177,7 +205,7 @@ class Kernel:
     def statement(self, text: str, number: int) -> str:
         if text.endswith(":"):
             return f"{text.lstrip('$')};"
-        if (declaration := re.fullmatch(r"\.reg\s+\.\w+\s+(%[a-z]+)(?:<\d+>)?", text)):
+        if declaration := re.fullmatch(r"\.reg\s+\.\w+\s+(%[a-z]+)(?:<\d+>)?", text):
             self.declared.add(declaration[1])
         if declaration or text.startswith(".pragma"):
             return ""
@@ -192,7 +220,15 @@ class Kernel:
         texts = [text.lstrip("{} \t\n").rstrip() for text in body.replace(":\n", ":;").split(";")]
         statements = [self.statement(text, number) for number, text in enumerate(texts) if text]
         registers = [f"reg {register};" for register in sorted(self.registers)]
-        return "\n".join([f"static void {name}(const struct ptx_thread *thread)", "{", *registers, *statements, "}"])
+        return "\n".join(
+            [
+                f"static void {name}(const struct ptx_thread *thread)",
+                "{",
+                *registers,
+                *statements,
+                "}",
+            ]
+        )
 
 
 def translate(ptx: str) -> tuple[list[str], list[str]]:
@@ -211,7 +247,9 @@ def translate(ptx: str) -> tuple[list[str], list[str]]:
                 body = body[: brace.start()]
                 break
         bound = re.search(r"\.maxntid (\d+)", head)
-        functions.append(Kernel(re.findall(r"\w+_param_\d+", head), shared).function(f"kernel_{k}", body))
+        functions.append(
+            Kernel(re.findall(r"\w+_param_\d+", head), shared).function(f"kernel_{k}", body)
+        )
         calls.append(f'ptx_add("{name}", kernel_{k}, {bound[1] if bound else 1024});')
     return functions, calls
 
@@ -226,7 +264,18 @@ def c_source(contents: bytes) -> str:
     except UnknownError as error:
         functions, calls = [], [f'ptx_fault("translate.py", {json.dumps(f"unknown {error}")});']
     start = "__attribute__((constructor(101))) static void announce(void)"  # It runs before nvcc's constructors.
-    return "\n".join(["#include <math.h>", '#include "tests/nn/cuda/ptx/ptx.h"', *functions, start, "{", *calls, "}", ""])
+    return "\n".join(
+        [
+            "#include <math.h>",
+            '#include "tests/nn/cuda/ptx/ptx.h"',
+            *functions,
+            start,
+            "{",
+            *calls,
+            "}",
+            "",
+        ]
+    )
 
 
 if __name__ == "__main__":
