@@ -71,11 +71,12 @@ def main(words):
         return 77
     root = pathlib.Path(re.search(r"^CMAKE_HOME_DIRECTORY:\w+=(.*)", cache, re.M)[1])
     program = from_program.Program(root, build)
-    current = program.surface() | from_sources.surface(root, build)
     version = program.run("--version").stdout.split()[1]
     own = f"{version}.txt"
     releases = {name: entries_of(name) for name in SEALED if name != "overruled"}
-    new = current.difference(*releases.values())
+    released = set().union(*releases.values())
+    current = program.surface() | from_sources.surface(root, build, released)
+    new = current - released
     faults = [*program.failures, *broken_seals(own)]
     if words[0] == "record" and own not in SEALED and not faults:
         (HERE / own).write_text(

@@ -9,7 +9,7 @@ import sys
 
 from from_program import columns, flags, json_options
 
-SCRIPTS = ("experiments/**/*.sh", "tests/*.sh", "tests/system/*.sh", ".ci/run")
+SCRIPTS = ("experiments/*.sh", "experiments/*/*.sh", "tests/*.sh", "tests/system/*.sh", ".ci/run")
 PROGRAMS = (
     "experiments/*.py",
     "experiments/*/*.py",
@@ -37,7 +37,7 @@ HEADERS = (
         for name in "schedule blocks radix spec method graph gathering codec costs verify msccl_plan".split()
     ),
 )
-INTERNAL = ("experiments/lab/*", "experiments/package/*.py", "chorale.py")
+INTERNAL = ("experiments/package/*.py", "chorale.py")
 LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
 # Each of these prints {table: columns}, or nothing in a release that lacks its function.
@@ -149,19 +149,25 @@ def script_flags(root, path):
     return python_flags(path) if path.suffix == ".py" else shell_flags(root, path)
 
 
-def scripts(root):
-    programs = [
-        path
-        for path in matching(root, PROGRAMS)
-        if is_experiment(root, path) or re.search("__main__|argparse", path.read_text())
-    ]
-    for path in matching(root, SCRIPTS) + programs:
-        yield from (
-            f"flag {path.relative_to(root)} {flag}"
-            for flag in script_flags(root, path)
-            if flag != "--help"
-        )
-    for path in matching(root, SCRIPTS + BUNDLED + HEADERS) + programs:
+def promised_scripts(root, released):
+    """A script is promised if a release lists it, or if the manual offers it by its path."""
+    pages = [root / "README.md", *root.glob("docs/*.md")]
+    commands = "\n".join(re.sub(r"\]\([^)]*\)", "", page.read_text()) for page in pages)
+    for path in matching(root, SCRIPTS + PROGRAMS):
+        name = path.relative_to(root)
+        if f"path {name}" in released:
+            yield path
+        elif os.access(path, os.X_OK) and re.search(rf"(^|`){name}\b", commands, re.M):
+            yield path
+
+
+def scripts(root, released):
+    promised = list(promised_scripts(root, released))
+    for path in promised:
+        for flag in script_flags(root, path):
+            if flag != "--help":
+                yield f"flag {path.relative_to(root)} {flag}"
+    for path in promised + matching(root, BUNDLED + HEADERS):
         yield f"path {path.relative_to(root)}"
         if os.access(path, os.X_OK):
             yield f"executable {path.relative_to(root)}"
@@ -268,12 +274,14 @@ def signature(name, node):
 
 def definition(package, module, name):
     """Finds a class or function, and follows relative imports."""
-    for node in ast.parse((package / f"{module}.py").read_text()).body:
+    for node in ast.parse((package / f"{module.replace('.', '/')}.py").read_text()).body:
         if getattr(node, "name", None) == name:
             return node
         for alias in node.names if isinstance(node, ast.ImportFrom) and node.level == 1 else []:
             if (alias.asname or alias.name) == name:
-                return definition(package, node.module or "__init__", alias.name)
+                folder = module.split(".")[:-1]
+                source = ".".join([*folder, node.module or "__init__"])
+                return definition(package, source, alias.name)
     return None
 
 
@@ -306,9 +314,9 @@ def python_package(root):
             yield from described(f"{module}.{name}", definition(package, path.stem, name))
 
 
-def surface(root, build):
+def surface(root, build, released):
     return {
-        *scripts(root),
+        *scripts(root, released),
         *variables(root),
         *cmake(root, build),
         *tables(root, build),
