@@ -14,9 +14,9 @@ import pathlib
 import subprocess
 
 from chorale._places import EXPERIMENTS, PROGRAM
-from chorale.lab.tables import from_csv
 from chorale.results import runs
 from chorale.results.networks import Network
+from chorale.results.rows import from_csv
 
 HERE = pathlib.Path(__file__).resolve().parent
 PLATFORM, PROFILE, MODEL = "fdr-4gpu", "titanx-fp32", "resnet50"

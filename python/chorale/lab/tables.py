@@ -2,79 +2,20 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import os
-from typing import Any, Dict, Iterable, List, Sequence
+from typing import Any, Iterable, Sequence
 
-from chorale.results import runs, spreadsheet
-
-Row = Dict[str, Any]
-Rows = List[Row]
+from chorale.results import runs
+from chorale.results.rows import Row as Row
+from chorale.results.rows import Rows as Rows
+from chorale.results.rows import from_csv as from_csv
+from chorale.results.rows import to_csv as to_csv
+from chorale.results.rows import value_of as value_of
 
 
 def write(path: str | os.PathLike[str], text: str) -> None:
     """Replace a file in one step, so that an interruption leaves no partial one."""
     runs.write(path, text.encode())
-
-
-def value_of(text: str) -> Any:
-    """Return a number only if it prints as the same text, so that a hash such as 12e4567 stays text."""
-    for kind in int, float:
-        try:
-            if str(kind(text)) == text:
-                return kind(text)
-        except ValueError:
-            pass
-    return spreadsheet.unprotect(text)
-
-
-def from_csv(text: str) -> Rows:
-    """Parse rows. A leading line `# column: value` gives that value to all of them."""
-    lines, shared = text.splitlines(keepends=True), {}
-    while lines and lines[0].startswith("#"):
-        key, _, value = lines.pop(0)[1:].partition(":")
-        shared[key.strip()] = value.strip()
-    rows = csv.DictReader(lines, restval="")
-    return [
-        {key: value_of(value) for key, value in {**shared, **row}.items() if key is not None}
-        for row in rows
-    ]
-
-
-def to_csv(rows: Rows, compact: bool = False) -> str:
-    """Format rows. In the compact form, a column that never changes becomes a leading line."""
-    rows = [
-        {
-            key: spreadsheet.protect(value)
-            if isinstance(value, str) and value_of(value) == spreadsheet.unprotect(value)
-            else value
-            for key, value in row.items()
-        }
-        for row in rows
-    ]
-    names = list(dict.fromkeys(key for row in rows for key in row))
-    texts = {
-        key: {str(row.get(key, "")) for row in rows} for key in names[:-1] if compact
-    }  # The last column always stays.
-    shared = {
-        key: text
-        for key, (text, *others) in texts.items()
-        if not others and text == " ".join(text.split())
-    }
-    text = io.StringIO(
-        "".join(f"# {key}: {value}".rstrip() + "\n" for key, value in shared.items())
-    )
-    text.seek(0, io.SEEK_END)
-    writer = csv.DictWriter(
-        text,
-        [key for key in names if key not in shared],
-        extrasaction="ignore",
-        lineterminator="\n",
-    )
-    writer.writeheader()
-    writer.writerows(rows)
-    return text.getvalue()
 
 
 def where(rows: Rows, **wanted: Any) -> Rows:
