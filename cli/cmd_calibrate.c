@@ -21,7 +21,7 @@
 static const char head[] = "usage: chorale calibrate --from=FILE... [--node-rate=800Gbit/s] [--out=FILE]\n"
                            "       chorale calibrate --bench=FILE [--out=FILE]\n"
                            "       mpirun ... chorale calibrate [--out=FILE]\n"
-                           "Fits a platform file to measured allreduce times (see docs/planning.md).\n"
+                           "Fits a platform file to measured allreduce times (see docs/calibrate.md).\n"
                            "Under a launcher and without files, it measures the job's own network.\n";
 
 static const struct option options_table[] = {

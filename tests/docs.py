@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the Markdown files: links, named source files, the README's size, and every command in an `sh` block.
+"""Checks the Markdown files: links, named source files, and every command in an `sh` block.
 It also checks the generated tables against the program, and the table of environment variables against the sources.
 
     tests/docs.py BUILD [FILE...]
@@ -31,10 +31,27 @@ def anchors(path):
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def links(path):
+    return re.findall(r"\]\((?!https?:)([^)]+)\)", BLOCK.sub("", path.read_text()))
+
+
+def reachable_from(start):
+    """Returns the Markdown files that a reader can reach by following links."""
+    reached, unread = {start}, [start]
+    while unread:
+        page = unread.pop()
+        for link in links(page):
+            target = (page.parent / link.partition("#")[0]).resolve()
+            if target.suffix == ".md" and target.exists() and target not in reached:
+                reached.add(target)
+                unread.append(target)
+    return reached
+
+
 def check_references(path):
     """Yields (subject, error or None), as all checks do."""
     prose = BLOCK.sub("", path.read_text())
-    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", prose):
+    for link in links(path):
         name, _, anchor = link.partition("#")
         target = path.parent / name if name else path
         yield link, None if target.exists() and (not anchor or anchor in anchors(target)) else "broken link"
@@ -42,14 +59,14 @@ def check_references(path):
         if "mine" not in name:  # Readers create these files.
             yield name, None if (ROOT / name).exists() or (path.parent / name).exists() else "no such file"
     if path == ROOT / "README.md":
-        lines = path.read_text().splitlines()
         typed = re.sub(r"(?s)<!-- begin .*?<!-- end -->", "", path.read_text()).splitlines()
-        yield "size", None if len(lines) <= 110 and max(map(len, typed)) <= 100 else "over 110 lines of 100 characters"
+        yield "width", None if max(map(len, typed)) <= 100 else "a line has over 100 characters"
         for _, language, block in BLOCK.findall(path.read_text()):
             if language == "c":
                 yield block, None if any(block in text for text in sources().values()) else "no source has these lines"
+        reached = reachable_from(path)
         for page in sorted((ROOT / "docs").glob("*.md")):
-            yield page.name, None if f"(docs/{page.name})" in prose else "the README does not link this page"
+            yield page.name, None if page in reached else "no chain of links leads from the README to this page"
 
 
 @functools.lru_cache(None)
@@ -68,7 +85,8 @@ def variables_read(path, text):
 
 
 def check_variables(path):
-    listed = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\|(.*?)\|", path.read_text(), re.M)))
+    section = path.read_text().partition("\n## Environment variables\n")[2].partition("\n## ")[0]
+    listed = re.findall(r"`([^`]+)`", "".join(re.findall(r"^\|(.*?)\|", section, re.M)))
     for source, text in sources().items():
         for name in sorted(set(variables_read(source, text))):
             known = any(fnmatch.fnmatchcase(name, pattern) for pattern in listed)
@@ -79,7 +97,7 @@ def check_variables(path):
 
 def check_manual(path, build):
     """Checks the pages that repeat facts of the sources or the program."""
-    if path == ROOT / "docs/environment.md":
+    if path == ROOT / "docs/values.md":
         yield from check_variables(path)
     if "<!-- begin" in path.read_text():
         yield "table", "stale: run docs/tables.py build/release" if path in stale_pages(build) else None

@@ -44,7 +44,7 @@ struct launch_result {
  * SIGTSTP suspends the job.
  * Rank 0 inherits stdin unless that is a terminal; the other workers read /dev/null. Workers get RANK, WORLD_SIZE,
  * LOCAL_RANK, LOCAL_WORLD_SIZE, MASTER_ADDR, MASTER_PORT, CHORALE_CONTROL, CHORALE_TOKEN and CHORALE_DEADLINE.
- * Without `must_join`, they also get the other variables of torchrun (docs/environment.md).
+ * Without `must_join`, they also get the other variables of torchrun (docs/values.md).
  * Fails only if the job cannot start: STATUS_USAGE, STATUS_UNAVAILABLE (resource limit), STATUS_IO,
  * STATUS_NO_MEMORY. */
 enum status launch_local(const struct launch_request *request, struct launch_result *result) MUST_CHECK;

@@ -1,7 +1,7 @@
 /* measurements.h - reads the allreduce times in a benchmark's output.
  *
  * The readers know nccl-tests, rccl-tests, the OSU and Intel MPI benchmarks, all_reduce_bench.py, chorale bench, and
- * tables of sizes and times (docs/planning.md). They neither print nor keep state. */
+ * tables of sizes and times (docs/calibrate.md). They neither print nor keep state. */
 #ifndef CHORALE_SIM_LOGS_MEASUREMENTS_H
 #define CHORALE_SIM_LOGS_MEASUREMENTS_H
 

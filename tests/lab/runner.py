@@ -143,7 +143,7 @@ class Published(unittest.TestCase):
             self.assertEqual(typed, [], f"{page.name}: let an experiment print these figures")
 
     def test_every_experiment_has_a_short_help_and_a_row_in_the_manual(self):
-        manual = (ROOT / "docs/experiments.md").read_text(encoding="utf-8")
+        manual = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
         for path in set((ROOT / "experiments").glob("*.py")) - {ROOT / "experiments/chorale.py"}:
             self.assertIn(f"| `{path.name}` |", manual)
             text = subprocess.check_output(
@@ -178,7 +178,7 @@ class Runs(unittest.TestCase):
 
     def test_the_manual_has_a_whole_experiment_in_40_lines(self):
         source = re.search(
-            r"```python\n(.*?)```", (ROOT / "docs/experiments.md").read_text(encoding="utf-8"), re.S
+            r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(encoding="utf-8"), re.S
         )[1]
         self.assertLessEqual(len(source.splitlines()), 40)
         (self.root / "experiments/mine.py").write_text(source, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The runner of experiments. An experiment is one file with one subclass of Experiment; docs/experiments.md has an example.
+"""The runner of experiments. An experiment is one file with one subclass of Experiment; docs/testing.md has an example.
 
 The runner parses the options, builds the program, measures each case, resumes after an interruption, and writes the rows and
 their table. An experiment raises Failure for anything that the user must mend.
