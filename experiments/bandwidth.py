@@ -9,6 +9,7 @@ from __future__ import annotations
 import statistics
 from typing import Any, Iterator
 
+from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where, write
@@ -82,7 +83,7 @@ def models(text: str) -> list[str]:
 def closed_form(
     model: str, spec: str, bits: int, percent: int, strided: bool = False, by_layer: bool = False
 ) -> float:
-    """Return Gbit/s on 2 workers without the simulator. docs/results.md explains the formula."""
+    """Return Gbit/s on 2 workers without the simulator. docs/published.md explains the formula."""
     parameters, layers, step_s = MODELS[model]
     count, forward_s = layers // 3 if "fragments" in spec else 1, step_s / layers / 3
     fragments = [
@@ -126,6 +127,7 @@ def beside(ours: float, theirs: float) -> str:
 
 
 class Bandwidth(Experiment):
+    page = recorded.PUBLISHED
     options = (
         Option("models", "1B,10B,100B", "sizes of the model", models),
         Option("workers", "8", "workers in the third table", whole(2, 9999)),

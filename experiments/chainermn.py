@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Rows, markdown, write
 from chorale.plots import published
@@ -16,6 +17,7 @@ COLUMNS = {"fitted": "simulated, one point fitted", "unfitted": "simulated, with
 
 
 class Chainermn(Experiment):
+    page = recorded.PUBLISHED
     kind, timed = "Simulated", False
 
     def measure(self) -> Rows:

@@ -152,12 +152,13 @@ def draw(parts: dict[str, Rows], picture: str) -> None:
 
 
 class Clusters(Experiment):
+    page = recorded.PUBLISHED
     options = (
         Option("plot", None, "draw predicted against published times into this file"),
         Option(
             "record",
             None,
-            "write the table into this page; for docs/results.md, also keep the rows",
+            "write the table into this page; for docs/published.md, also keep the rows",
             pathlib.Path,
         ),
     )
@@ -262,7 +263,8 @@ class Clusters(Experiment):
             draw(groups(rows, "part"), self.args.plot)
 
     def record(self, rows: Rows) -> None:
-        if self.args.record.resolve() == recorded.RESULTS:
+        # Scripts that were written for release 0.4.0 name the results page.
+        if self.args.record.resolve() in (recorded.PUBLISHED, recorded.RESULTS):
             return super().record(rows)
         pages.record(self.args.record, self.section, f"\n{self.table(rows)}\n")
 

@@ -6,7 +6,7 @@
  *
  * B is the curve's best bus bandwidth among its three largest sizes. The overhead o(s) is the rest of the measured time,
  * and stands for protocols and channels. g(s) is the largest overhead up to min(s, 8 MiB). It grows with the depth of a
- * tree, or with p - 1 for nccl:algo=ring. The form and its constants were chosen on the public logs in docs/results.md.
+ * tree, or with p - 1 for nccl:algo=ring. The form and its constants were chosen on the logs in docs/published.md.
  *
  * With fewer workers per node than the curve has, NCCL's B and the nominal rate shrink in proportion, because each GPU
  * tends to have its own interface. They do not fall below 100 Gbit/s. All functions are pure. */

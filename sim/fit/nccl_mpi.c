@@ -10,7 +10,7 @@
 #define LEAST_RATE 1.0 /* bytes per second; a platform file cannot hold a lower one */
 
 #define APART 1.5       /* two times that differ by this factor disagree */
-#define FAR_APART 10.0  /* the public logs in docs/results.md have spikes of up to 7 times */
+#define FAR_APART 10.0  /* the public logs in docs/published.md have spikes of up to 7 times */
 #define IMPOSSIBLE 1e13 /* bytes per second; several times the rate of any link between GPUs */
 #define MISREAD "check the unit, whether a point marks thousands, and whether runs are mixed; or pass --force"
 enum { SIZES_APART = 3 }; /* in a row; fewer can be spikes */

@@ -125,10 +125,8 @@ class Published(unittest.TestCase):
 
     def test_each_section_stands_once_and_has_rows(self):
         files = sorted(path.stem for path in recorded.FOLDER.glob("*.csv"))
-        names = [*pages.names(recorded.RESULTS), recorded.PUBLISHED.stem]
-        self.assertEqual(
-            sorted(name for name in names if name != "train-cuda" or name in files), files
-        )
+        may_be_empty = {"train-cuda", "time-to-accuracy", "method-step", "small-gpt"} - set(files)
+        self.assertEqual(sorted(recorded.section_names()), sorted([*files, *may_be_empty]))
         self.assertEqual(pages.names(recorded.README), ["answer", "headlines"])
 
     def test_no_result_is_typed_by_hand(self):

@@ -31,10 +31,16 @@ def experiment(name: str) -> Any:
     )
 
 
+def section_names() -> list[str]:
+    """Return the sections that can have a file of rows. The papers' further tables have none."""
+    names = [*pages.names(RESULTS), *pages.names(PUBLISHED)]
+    return [name for name in names if not name.startswith(f"{PUBLISHED.stem}-")]
+
+
 def bodies() -> dict[str, str]:
     """Return each section of docs/results.md and docs/published.md, and the README's section `headlines`."""
     sections, headlines = {}, []
-    for name in [*pages.names(RESULTS), PUBLISHED.stem]:
+    for name in section_names():
         path = FOLDER / f"{name}.csv"
         if not path.exists():
             sections[name] = pages.wrapped("No rows have been recorded.")
