@@ -88,7 +88,8 @@ static enum status print_json(const struct report *report, bool ok)
         json_array_append_new(checks, json_pack("{ss ss ss ss ss?}", "group", f->group, "name", f->name, "verdict",
                                                 verdict_words[f->verdict], "value", f->value, "cure",
                                                 f->cure[0] != '\0' ? f->cure : NULL));
-    return program_print_json(json_pack("{sb so}", "ok", ok, "checks", checks));
+    return program_print_json(
+        json_pack("{sb ss ss so}", "ok", ok, "version", CHORALE_VERSION, "commit", CHORALE_COMMIT, "checks", checks));
 }
 
 int report_print(const struct report *report, bool json)

@@ -69,6 +69,23 @@ static void check_document(const json_t *document)
     cr_expect_eq(json_is_true(json_object_get(document, "ok")), bad == 0);
 }
 
+Test(doctor, has_fields_for_the_version_and_the_commit)
+{
+    char both[128];
+    struct outcome version;
+    json_t *document = doctor("exec \"$CHORALE\" doctor --local --json", 0);
+    const char *commit = string_of(document, "commit");
+    const bool is_hash = strlen(commit) >= 12 && strspn(commit, "0123456789abcdef") == strlen(commit);
+    cr_expect(is_hash || strcmp(commit, "unknown") == 0, "%s", commit);
+    (void)snprintf(both, sizeof both, "%s, %s", string_of(document, "version"), commit);
+    cr_expect_str_eq(string_of(finding_of(document, "build", "chorale"), "value"), both);
+    program_run("--version", &version);
+    (void)snprintf(both, sizeof both, "chorale %s\n", string_of(document, "version"));
+    cr_expect_str_eq(version.out, both);
+    outcome_release(&version);
+    json_decref(document);
+}
+
 Test(doctor, reports_every_check)
 {
     static const char *const lines[][2] = {{"build", "chorale"},    {"build", "libfabric"}, {"build", "oneDNN"},
