@@ -9,7 +9,6 @@
  *       exchanges_wait()                     exchange.c; the remaining buckets are processed as they arrive
  *     measure_step(), record()               metrics.c
  * On a GPU, backend->step() only enqueues work, and collect() comes later and returns the previous batch's result. */
-#include <limits.h>
 #include <math.h>
 
 #include "base/clock.h"
@@ -106,12 +105,7 @@ bool steps_diverged(const struct trainer *trainer)
 
 void steps_record_divergence(const struct trainer *trainer, uint64_t step)
 {
-    char path[PATH_MAX];
-    json_t *failure = json_pack("{sb sI}", "diverged", true, "step", (json_int_t)step);
-    (void)snprintf(path, sizeof path, "%s/failure.json", text_string(&trainer->folder));
-    if (failure != NULL && json_write(path, failure) < 0)
-        status_clear(); /* the caller reports the divergence, which matters more */
-    json_decref(failure);
+    run_folder_mark_diverged(text_string(&trainer->folder), step);
 }
 
 enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss)

@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
+#include "comm/kernels/combine.h"
 #include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
 #include "nn/train/files/checkpoint.h"
@@ -254,6 +255,9 @@ enum status trainer_save_weights(const struct trainer *trainer, const float *par
     TRY_TO(done, trainer_to_canonical(trainer, parameters, weights.values));
     TRY_TO(done,
            arena_copy(&trainer->space, weights.values + trainer->model->parameters, state, trainer->model->state));
+    /* No pass follows the last update, so this can be the first place that sees an overflow. */
+    if (!all_finite(weights.values, trainer->model->parameters + trainer->model->state))
+        steps_record_divergence(trainer, trainer->steps - 1);
     status = weights_write(trainer->settings->save, &weights);
 done:
     weights.model = NULL; /* it is borrowed */
@@ -506,13 +510,17 @@ void trainer_report_halt(const struct trainer *trainer, uint64_t steps)
     checkpoint_path(text_string(&trainer->folder), steps, -1, &path);
     text_addf(&line, "SIGTERM stopped the run after step %llu of %llu: ", (unsigned long long)steps,
               (unsigned long long)trainer->steps);
-    if (file_exists(text_string(&path)))
+    const bool saved = file_exists(text_string(&path)); /* only a finite model is saved */
+    if (saved)
         text_addf(&line, "it is saved: run the same command with --resume=%s",
                   text_string(trainer_has_checkpoints(trainer) ? &trainer->folder : &path));
     else
         text_add(&line, "the model is not finite, so it was not saved: lower --lr");
-    if (job_rank(trainer->job) == 0)
+    if (job_rank(trainer->job) == 0) {
+        if (!saved)
+            steps_record_divergence(trainer, steps - 1);
         trainer->request->note(trainer->request->context, text_string(&line));
+    }
     text_release(&path);
     text_release(&line);
 }

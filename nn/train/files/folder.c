@@ -30,6 +30,25 @@ bool run_folder_has(const char *folder, const char *name)
     return has;
 }
 
+/* The first worker that fails ends the job, so the others can be killed anywhere in this function. A temporary file
+ * would then stay behind, and a truncated file would stay empty. All workers therefore write in place, with one
+ * write() of the same length: the step is padded to the 20 digits of the largest one. */
+void run_folder_mark_diverged(const char *folder, uint64_t step)
+{
+    char json[64];
+    struct text path = {0};
+    const int length =
+        snprintf(json, sizeof json, "{\n  \"diverged\": true,\n  \"step\": %-20llu\n}\n", (unsigned long long)step);
+    const int fd =
+        open(run_folder_file(folder, "failure.json", &path), O_WRONLY | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0666);
+    text_release(&path);
+    if (fd < 0)
+        return;
+    if (write(fd, json, (size_t)length) == length)
+        (void)fsync(fd);
+    (void)close(fd);
+}
+
 static enum status fresh_folder(struct text *folder)
 {
     char date[32];

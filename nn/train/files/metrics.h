@@ -29,6 +29,9 @@ enum status run_folder(const char *out, bool resume, struct text *folder, FILE *
 enum status run_folder_take_over(const char *folder, FILE **log) MUST_CHECK;
 const char *run_folder_file(const char *folder, const char *name, struct text *path); /* stored in `path` */
 bool run_folder_has(const char *folder, const char *name); /* true if the file exists and is not empty */
+/* Write failure.json. Several workers or threads may call this at once, and the last one wins. Errors are ignored,
+ * because the caller reports the divergence, which matters more. */
+void run_folder_mark_diverged(const char *folder, uint64_t step);
 
 /* The metrics of one step. Checkpoints store the fields that metrics_mark.c lists. */
 struct step_row {
