@@ -154,6 +154,23 @@ Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
         expect_resumes(&runs[k], 3);
 }
 
+Test(released_runs, runs_of_0_4_0_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"auto", "auto", false},
+                                               {"trees", "trees:file=slow.trees", false}};
+    unpack("0.4.0");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 4);
+    cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
+    expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
+    json_t *summary = output_of(shell(0, "cat sites/summary.json"));
+    cr_expect_str_eq(string_of(summary, "sites"), "2x1/1x1");
+    json_decref(summary);
+}
+
 /* The run has two nodes, which this platform puts into two sites. */
 Test(released_runs, their_runs_ignore_sites)
 {
@@ -198,25 +215,66 @@ static void expect_output_holds(struct outcome ours, struct outcome stored, cons
     json_decref(expected);
 }
 
+/* Run the command line in NAME.options, and expect all that the release printed for it. */
+static void expect_prints_as_released(const char *name)
+{
+    expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", name), shell(0, "cat %s.json", name), name);
+}
+
 /* The output of --add-times has the whole summary and the whole platform. */
+static void expect_times_as_in(const char *release)
+{
+    unpack(release);
+    expect_prints_as_released("allreduce");
+    expect_prints_as_released("train");
+    expect_prints_as_released("added");
+}
+
 Test(released_runs, a_summary_a_fitted_platform_and_a_profile_of_0_3_0_give_its_times)
 {
-    static const char *const names[] = {"allreduce", "train", "added"};
-    unpack("0.3.0");
-    for (size_t k = 0; k < sizeof names / sizeof *names; k++)
-        expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", names[k]), shell(0, "cat %s.json", names[k]),
-                            names[k]);
+    expect_times_as_in("0.3.0");
+}
+
+Test(released_runs, those_of_0_4_0_and_its_trees_sites_and_tables_give_its_times)
+{
+    expect_times_as_in("0.4.0");
+    expect_prints_as_released("invented");
+    expect_prints_as_released("unequal");
+}
+
+Test(released_runs, a_safetensors_file_of_0_4_0_is_read_whole)
+{
+    unpack("0.4.0");
+    json_t *ours = output_of(shell(0, "\"$CHORALE\" $(cat eval.options)"));
+    json_t *theirs = output_of(shell(0, "cat eval.json"));
+    expect_close(ours, theirs, "test_loss", 1e-5, "eval");
+    cr_assert_eq(json_object_del(theirs, "test_loss"), 0); /* Its last bits depend on the processor. */
+    expect_holds(ours, theirs, "eval");
+    json_decref(ours);
+    json_decref(theirs);
+    drop(shell(0, "\"$CHORALE\" convert --init=model.safetensors --save=again.safetensors && "
+                  "cmp model.safetensors again.safetensors"));
 }
 
 /* The header is the JSON after the first line, which has 62 bytes and states its length. */
-Test(released_runs, headers_of_0_3_0_are_read_whole)
+static void expect_headers_read_whole(const char *release)
 {
     static const char *const files[] = {"rhd/checkpoint-000000003", "sgp/checkpoint-000000003", "diloco/final-model"};
-    unpack("0.3.0");
+    unpack(release);
     for (size_t k = 0; k < sizeof files / sizeof *files; k++)
         expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", files[k]),
                             shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", files[k], files[k]),
                             files[k]);
+}
+
+Test(released_runs, headers_of_0_3_0_are_read_whole)
+{
+    expect_headers_read_whole("0.3.0");
+}
+
+Test(released_runs, headers_of_0_4_0_are_read_whole)
+{
+    expect_headers_read_whole("0.4.0");
 }
 
 Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_compared)
@@ -302,6 +360,8 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("81d4c50");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.3.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.4.0");
 }
 
 Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)

@@ -671,7 +671,8 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     const bool far = strstr(chorale_method_describe(after)->method, "order=far") != NULL;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     const bool former_auto = strstr(chorale_method_describe(after)->method, release) != NULL;
-    MUST(former_auto == (strstr(run->file, "auto") != NULL));
+    const bool has_todays_auto = strcmp(release, "0.4.0") == 0;
+    MUST(former_auto == (strstr(run->file, "auto") != NULL && !has_todays_auto));
     chorale_method_close(after);
 }
 
@@ -680,6 +681,7 @@ static void resume_every_state(chorale_group *group)
     for (size_t k = 0; k < RELEASED_STATES; k++) {
         resume_on(group, NULL, "81d4c50", &released_states[k]);
         resume_on(group, NULL, "0.3.0", &released_states[k]);
+        resume_on(group, NULL, "0.4.0", &released_states[k]);
     }
 }
 
@@ -702,8 +704,10 @@ Test(released, their_states_resume_on_sites)
     for (size_t k = 0; k < RELEASED_STATES; k++)
         if (strcmp(released_states[k].file, "auto") != 0) /* It follows the platform's nodes. */
             resume_on(NULL, "aws-regions", "0.3.0", &released_states[k]);
-    for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++)
+    for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++) {
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
+    }
 }
 
 Test(released, a_run_of_this_version_has_no_former_meaning)

@@ -1,4 +1,4 @@
-"""Reads the optimizer states and the CSV file that release 0.3.0 wrote with tests/released/torch_script.py."""
+"""Reads the optimizer states and the CSV file that releases wrote with torch_script.py."""
 
 import csv
 import os
@@ -16,7 +16,6 @@ from support import Job
 from chorale import simulate
 
 SCRIPT = Path(__file__).resolve().parents[1] / "released/torch_script.py"
-STORED = SCRIPT.parent / "0.3.0/torch"
 METHOD = "diloco:period=3"
 
 
@@ -34,9 +33,13 @@ def rows(folder):
 
 
 class Released(unittest.TestCase):
-    def test_optimizer_states_of_0_3_0_resume(self):
+    def resume(self, release):
+        """Expect the release's final weights. Return each rank's loaded and stored entry."""
+        folder = SCRIPT.parent / release / "torch"
+
         def work(rank, _):
-            script, saved = runpy.run_path(str(SCRIPT)), torch.load(STORED / f"optimizer-{rank}.pt")
+            script = runpy.run_path(str(SCRIPT))
+            saved = torch.load(folder / f"optimizer-{rank}.pt")
             model, optimizer = script["build"]()
             model.load_state_dict(saved["model"])
             optimizer.load_state_dict(saved["optimizer"])
@@ -47,13 +50,26 @@ class Released(unittest.TestCase):
 
         job = Job(3, work, CHORALE_METHOD=METHOD)
         self.assertEqual(len(job.results), 3, job.output)
+        self.assertNotIn("warning", job.output)
+        entries = []
         for rank, (entry, final) in enumerate(job.results):
-            saved = torch.load(STORED / f"optimizer-{rank}.pt")
+            saved = torch.load(folder / f"optimizer-{rank}.pt")
+            self.assertEqual(final, saved["final"])
             stored = plain(saved["optimizer"]["param_groups"][0][f"chorale {rank}"][0])
+            entries.append((entry, stored))
+        return entries
+
+    def test_optimizer_states_of_0_4_0_resume(self):
+        for entry, stored in self.resume("0.4.0"):
+            self.assertEqual((stored["layout"], stored["steps"]), (3, 7))
+            self.assertEqual({key: entry[key] for key in stored}, stored)
+
+    def test_optimizer_states_of_0_3_0_resume(self):
+        for entry, stored in self.resume("0.3.0"):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 3, 7))
-            # The library's state begins with a checksum and a version, of 8 bytes each. Only they change.
+            # The library's state begins with 8 bytes each of checksum and version. They change.
             self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (2, 3))
-            # The entry now has the vectors apart, and lacks the last one, which no later step reads.
+            # Layout 3 has the vectors apart, and lacks the last one, which no later step reads.
             live = [
                 byte
                 for vector in sorted(entry["live"])
@@ -62,10 +78,14 @@ class Released(unittest.TestCase):
             entry["vectors"][64:64] = live + stored["vectors"][76:80]
             del stored["vectors"][:16], entry["vectors"][:16]
             self.assertEqual({key: entry[key] for key in stored}, stored)
-            self.assertEqual(final, saved["final"])
-        self.assertNotIn("warning", job.output)
 
     def test_rows_of_0_3_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.3.0/torch")
+
+    def test_rows_of_0_4_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.4.0/torch")
+
+    def compare_rows(self, released):
         def work(*_):
             os.chdir(folder)
             return simulate.main(
@@ -74,10 +94,10 @@ class Released(unittest.TestCase):
 
         with tempfile.TemporaryDirectory() as folder:
             shutil.copy(SCRIPT, folder)
-            shutil.copy(STORED / "fitted.txt", folder)
+            shutil.copy(released / "fitted.txt", folder)
             job = Job(1, work)
             self.assertEqual(job.results, [0], job.output)
-            new, old = rows(folder), rows(STORED)
+            new, old = rows(folder), rows(released)
         settled = old[0].index("log_own")  # The script's own columns follow all others.
         self.assertEqual((len(new), new[0][:settled]), (len(old), old[0][:settled]))
         for found, stored in zip(new[1:], old[1:]):

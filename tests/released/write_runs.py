@@ -14,9 +14,11 @@ import tarfile
 import tempfile
 import zlib
 from pathlib import Path
+from unittest import mock
 
 COMMON = "--model=cnn --data=data --image-size=16 --batch=4 --threads=1 --eval=never --lr-schedule=constant"
 FAST = "--lr=0.05 --lr-batch=0"
+SGP = f"-n 3 --allreduce=sgp:graph=[matrix:file=graph.txt] --wire=int8 --bucket=64K {FAST}"
 RUNS = {
     "e98d41f": {
         "last-keep": f"-n 3 --last=keep {FAST}",
@@ -35,16 +37,31 @@ RUNS = {
     "0.3.0": {
         "rhd": "-n 4 --allreduce=rhd --optimizer=adamw --ema=0.9",
         "diloco": f"-n 2 --allreduce=diloco:period=2,inner=rhd {FAST}",
-        "sgp": f"-n 3 --allreduce=sgp:graph=[matrix:file=graph.txt] --wire=int8 --bucket=64K {FAST}",
+        "sgp": SGP,
         "auto": f"-n 4 --nodes=2x2 --allreduce=auto {FAST}",
     },
+    "0.4.0": {
+        "rhd": "-n 4 --allreduce=rhd --optimizer=adamw --ema=0.9",
+        "diloco": f"-n 2 --allreduce=diloco:period=2,inner=rhd {FAST}",
+        "sgp": SGP,
+        "auto": f"-n 4 --nodes=2x2 --allreduce=auto {FAST}",
+        "trees": f"-n 7 --allreduce=trees:file=slow.trees {FAST}",
+    },
 }
+ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
 SWEEP = (
     "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 "
     "--data=synthetic --cell-seconds=0"
 )
+STUDY = (
+    "study --program=./program --allreduce=synchronous,gossip -n 3 --platform=ethernet-10g "
+    "--profile=p100-fp32 --budget=2s --seeds=2 --jobs=1 --out={out} -- "
+    "--model=cnn --data=data --image-size=16 --batch=2"
+)
+# A study's keys include a checksum of its program. This script is the same for every release.
+PROGRAM_OF_STUDY = '#!/bin/sh\necho "$*" >>calls\nexec "$RELEASE_PROGRAM" "$@"\n'
 HERE = Path(__file__).resolve().parent
 CLASSES, SIDE, LIVE, FIRST_LINE = 3, 8, 4, 62
 
@@ -155,6 +172,53 @@ def run(program, work, line, **variables):
     ).stdout
 
 
+def store_outputs(program, work, lines):
+    for name, line in lines.items():
+        (work / f"{name}.options").write_text(f"{line} --json\n")
+        (work / f"{name}.json").write_text(run(program, work, f"{line} --json"))
+
+
+def write_unequal(program, work):
+    """Write an invented schedule, and the times that the release derives from it and from sites."""
+    for name in "platform-unequal.txt", "pairs.csv":
+        shutil.copy(HERE / "surface/inputs" / name, work)
+    (work / "slow-node.txt").write_text(run(program, work, "parse network slow-node"))
+    run(program, work, "invent --platform=slow-node.txt -n 7 --bytes=512K --out=slow.trees")
+    simulate = "sim allreduce --bytes=1K,8M"
+    lines = {
+        "invented": f"{simulate} -n 7 --allreduce=trees:file=slow.trees --platform=slow-node.txt",
+        "unequal": f"{simulate} -n 3 --allreduce=ring,hierarchical --platform=platform-unequal.txt",
+    }
+    store_outputs(program, work, lines)
+
+
+def write_weights(program, work):
+    """Write a safetensors file, and the release's evaluation of it."""
+    run(program, work, "convert --init=rhd --save=model.safetensors")
+    store_outputs(program, work, {"eval": "eval --init=model.safetensors --data=data --threads=1"})
+
+
+def write_study(program, work, target):
+    """Write a whole study, and a copy of it that lacks the table and the later half of the runs."""
+    work.mkdir()
+    write_data(work / "data")
+    (work / "program").write_text(PROGRAM_OF_STUDY)
+    (work / "program").chmod(0o755)
+    (work / "options").write_text(f"{STUDY}\n")
+    run(program, work, STUDY.format(out="whole"), RELEASE_PROGRAM=program)
+    (work / "calls").unlink()
+    results = sorted(work.glob("whole/*/*/result.json"), key=os.path.getmtime)
+    for result in results[: len(results) // 2]:
+        shutil.copytree(result.parent, work / "half" / result.parent.relative_to(work / "whole"))
+    shutil.copy(work / "whole/commands.txt", work / "half")
+    for path in [*work.glob("whole/*.png"), *work.glob("whole/*.log")]:
+        path.unlink()
+    shutil.rmtree(work / "whole/runs")
+    for path in [*work.glob("*/*/*/result.json"), *work.glob("*/*/*/output.txt")]:
+        path.write_text(path.read_text().replace(f"{work}/", ""))
+    pack(work, target / "study.tar.gz", "w:gz")
+
+
 def write_times(program, work):
     """Write a fitted platform and a measured profile, and the times that the release derives from them."""
     shutil.copy(HERE / "surface/inputs/times.csv", work)
@@ -168,9 +232,7 @@ def write_times(program, work):
         "added": "train --add-times=diloco --platform=fitted.txt --profile=profile.txt",
     }
     shutil.copytree(work / "diloco", work / "profiled/diloco")
-    for name, line in lines.items():
-        (work / f"{name}.options").write_text(f"{line} --json\n")
-        (work / f"{name}.json").write_text(run(program, work, f"{line} --json"))
+    store_outputs(program, work, lines)
     shutil.rmtree(work / "diloco")  # --add-times has changed it.
     (work / "profiled/diloco").rename(work / "diloco")
     shutil.rmtree(work / "profiled")
@@ -258,6 +320,8 @@ def main():
         write_data(work / "data")
         if "." in release:
             (work / "graph.txt").write_text(GRAPH)
+        if release == "0.4.0":
+            write_unequal(program, work)
         for name, options in RUNS[release].items():
             write_run(program, work, name, options)
         if release != "e98d41f":
@@ -265,9 +329,15 @@ def main():
             (work / "meetings/options").write_text(f"{COMMON} {MEETINGS}\n")
         if "." in release:
             write_times(program, work)
-            write_sets(program, Path(folder, "data"), target / "data")
             write_sweeps(program, Path(folder, "sweeps"), target)
             write_torch(program, Path(folder, "torch"), target / "torch")
+        if release == "0.3.0":  # 0.4.0 has the same formats for data sets.
+            write_sets(program, Path(folder, "data"), target / "data")
+        if release == "0.4.0":
+            with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
+                write_run(program, work, "sites", ON_SITES)
+            write_weights(program, work)
+            write_study(program, Path(folder, "study"), target)
         pack(work, target / "runs.tar.gz", "w:gz")
 
 

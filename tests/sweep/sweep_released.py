@@ -19,7 +19,10 @@ from experiments.sweep import origin
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 FAR = "recursive-halving-doubling:order=far"
 GOSSIP = {"e98d41f": "gossip:graph=[one-peer-exponential:over=workers]", "81d4c50": "gossip"}
-WORDS = "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic --cell-seconds=0".split()
+WORDS = (
+    "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic "
+    "--cell-seconds=0"
+).split()
 
 
 def stored(release, name="runs.csv"):
@@ -39,7 +42,8 @@ class Released(unittest.TestCase):
         folder = shutil.copytree(
             os.path.dirname(stored(release)), os.path.join(scratch.name, "old")
         )
-        processor = f"processor={re.sub(r'[^A-Za-z0-9.]+', '-', machine.processor()['model name'])}*{machine.CORES}"
+        model = re.sub(r"[^A-Za-z0-9.]+", "-", machine.processor()["model name"])
+        processor = f"processor={model}*{machine.CORES}"
         text = re.sub(r"processor=[\w.-]+\*2", processor, origin.read(stored(release)).decode())
         with open(os.path.join(folder, "runs.csv"), "w", encoding="utf-8") as file:
             file.write(re.sub("laptop|example", socket.gethostname(), text))
@@ -127,6 +131,11 @@ class Released(unittest.TestCase):
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
+    def test_a_table_of_0_4_0_is_read_whole(self):
+        old, new = raw(stored("0.4.0")), runs.load(stored("0.4.0"))
+        self.assertEqual((len(old), list(old[0])), (6, runs.COLUMNS[:68]))
+        self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+
     def test_old_rows_keep_their_schedule_and_their_auto(self):
         folder = self.copy("0.3.0")
         table = os.path.join(folder, "runs.csv")
@@ -149,16 +158,13 @@ class Released(unittest.TestCase):
         self.assertIn("3 cells, 2 done before", self.sweep(folder, *words, "--defaults=current"))
 
     def test_half_finished_sweeps_resume(self):
-        """The sweep of 0.3.0 was interrupted after 6 of its 8 cells. The older tables are cut there."""
+        """From 0.3.0 on, the sweeps were interrupted after 6 of 8 cells. Older ones are cut there."""
         for release, allreduce, cells, done in (
-            (
-                "e98d41f",
-                "ring rhd:order=far",
-                6,
-                5,
-            ),  # Its gossip did not overlap, so that row needs --overlap=none.
+            # The gossip of e98d41f did not overlap, so that row needs --overlap=none.
+            ("e98d41f", "ring rhd:order=far", 6, 5),
             ("81d4c50", "ring rhd:order=far gossip", 8, 6),
             ("0.3.0", "ring rhd gossip", 8, 6),
+            ("0.4.0", "ring rhd gossip", 8, 6),
         ):
             with self.subTest(release):
                 folder = self.copy(release)
@@ -177,11 +183,14 @@ class Released(unittest.TestCase):
                     [row["status"] for row in after if row not in before], ["ok"] * (cells - done)
                 )
 
-    def test_a_batch_job_of_0_3_0_is_collected(self):
-        folder, path = (
-            self.copy("0.3.0"),
-            os.path.join(ROOT, "tests", "released", "0.3.0", "job.json"),
-        )
+    def test_batch_jobs_are_collected(self):
+        for release in "0.3.0", "0.4.0":
+            with self.subTest(release):
+                self.collect_job(release)
+
+    def collect_job(self, release):
+        folder = self.copy(release)
+        path = os.path.join(ROOT, "tests", "released", release, "job.json")
         os.makedirs(os.path.join(folder, "jobs", "old"))
         copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
         shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
@@ -207,8 +216,8 @@ class Released(unittest.TestCase):
             }
         )
         key = (
-            "ring simulated workers=3 profile=p100-fp32@new platform=fdr-4gpu@c594857f seed=1 batch=2 bucket=auto "
-            "overlap=auto segment=auto window=auto program=new"
+            "ring simulated workers=3 profile=p100-fp32@new platform=fdr-4gpu@c594857f seed=1 "
+            "batch=2 bucket=auto overlap=auto segment=auto window=auto program=new"
         )
         row = runs.load(stored("e98d41f"))[5]
         self.assertTrue(released.same_cell(row, key, renamed))
@@ -247,7 +256,7 @@ class Released(unittest.TestCase):
         self.assertEqual(set(listed.stdout.split()), set(upgraded))
 
     def test_stored_provenance_selects_all_rows(self):
-        for release, count in ("e98d41f", 8), ("81d4c50", 8), ("0.3.0", 6):
+        for release, count in ("e98d41f", 8), ("81d4c50", 8), ("0.3.0", 6), ("0.4.0", 6):
             with open(stored(release, "provenance.json"), encoding="utf-8") as file:
                 self.assertEqual(
                     len(runs.chosen(runs.load(stored(release)), json.load(file))), count

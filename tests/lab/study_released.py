@@ -1,0 +1,81 @@
+#!/usr/bin/env python3
+"""Resumes and redraws the study that release 0.4.0 wrote (tests/released/RUNS.md)."""
+
+import csv
+import json
+import os
+import subprocess
+import tarfile
+import tempfile
+import unittest
+from pathlib import Path
+
+PROGRAM = os.path.abspath(os.environ["CHORALE_PROGRAM"])
+ARCHIVE = Path(__file__).resolve().parents[1] / "released/0.4.0/study.tar.gz"
+PLACE_AND_SPEED = ("--out=", "--threads=")  # These options of a training change no result.
+
+
+def rows(path):
+    with open(path, encoding="utf-8", newline="") as file:
+        return list(csv.DictReader(file))
+
+
+def training(words):
+    return frozenset(word for word in words if not word.startswith(PLACE_AND_SPEED))
+
+
+class ReleasedStudy(unittest.TestCase):
+    def setUp(self):
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.folder = Path(scratch.name)
+        with tarfile.open(ARCHIVE) as archive:
+            archive.extractall(self.folder)
+        # The study runs this script, which logs each call and passes it to RELEASE_PROGRAM.
+        (self.folder / "program").chmod(0o755)
+
+    def chorale(self, *words):
+        done = subprocess.run(
+            [PROGRAM, *words],
+            cwd=self.folder,
+            env={**os.environ, "RELEASE_PROGRAM": PROGRAM},
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def test_a_half_finished_study_repeats_no_run(self):
+        stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
+        results = [
+            json.loads(path.read_text()) for path in self.folder.glob("half/runs/*/result.json")
+        ]
+        finished = {training(result["command"][1:]) for result in results}
+        finished_folders = {f"runs/{path.name}" for path in self.folder.glob("half/runs/*")}
+        self.assertGreaterEqual(len(finished), 3)
+
+        self.chorale(*(self.folder / "options").read_text().format(out="half").split())
+
+        calls = [line.split() for line in (self.folder / "calls").read_text().splitlines()]
+        trained = {training(words) for words in calls if words[0] == "train"}
+        self.assertEqual(trained & finished, set())
+        self.assertEqual({path: path.read_bytes() for path in stored}, stored)
+        resumed = rows(self.folder / "half/runs.csv")
+        whole = rows(self.folder / "whole/runs.csv")
+        self.assertEqual(sum(row["purpose"] == "result" for row in resumed), 4)
+        # Only the stored runs are compared, because the accuracies of others depend on the processor.
+        reused = [row for row in resumed if row["folder"] in finished_folders]
+        expected = [row for row in whole if row["folder"] in finished_folders]
+        self.assertEqual(len(expected), len(finished))
+        self.assertEqual([{name: row[name] for name in whole[0]} for row in reused], expected)
+
+    def test_its_curves_are_drawn(self):
+        self.chorale("plot", "whole", "-o", "figure.svg")
+        figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
+        self.assertIn("gossip", figure)
+        self.assertIn("synchronous", figure)
+
+
+if __name__ == "__main__":
+    unittest.main()
