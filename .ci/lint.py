@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Runs clang-tidy on the C files of a build, and skips those that passed before with the same inputs.
+"""Runs clang-tidy on the C files of a build, except those that have passed on this machine.
 
 usage: .ci/lint.py BUILD [FILE...]
 
-A file's inputs are the tool's version, its settings, the compile command, and our files that the source includes.
-Their hashes are looked up in .ci/passed and in $XDG_CACHE_HOME/chorale/lint. A run without FILE writes them to
-BUILD/lint.keys. Each file gets its own call, because Debian 12's analyser reports false va_list errors from the second
-file on. To save time it follows 50,000 states instead of 225,000.
+A file's key is a hash of the tool's version, its settings, the compile command, and our files that
+the source includes. $XDG_CACHE_HOME/chorale/lint has an empty file for each key that has passed.
+
+Each source gets its own call, because Debian 12's analyser reports false va_list errors from the
+second file on. To save time, the analyser follows 50,000 states instead of 225,000.
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Dict
+
+Compilation = Dict[str, str]  # an entry of compile_commands.json
 
 ROOT = Path(__file__).resolve().parent.parent
-PASSED = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "chorale" / "lint"
-FULL_RUN = ROOT / ".ci" / "passed"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "chorale" / "lint"
 ANALYSER = [
     f"--extra-arg={word}" for word in ("-Xclang", "-analyzer-config", "-Xclang", "max-nodes=50000")
 ]
@@ -34,40 +37,47 @@ def hash_of(path: Path) -> str:
     return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
-def key_of(entries: list[dict[str, str]], version: str) -> str:
+@functools.lru_cache(maxsize=None)
+def tool_version() -> str:
+    """Leave out the other lines of --version, because one of them names the processor."""
+    about = subprocess.check_output(["clang-tidy", "--version"], text=True)
+    return "".join(line for line in about.splitlines() if "version" in line)
+
+
+def prerequisites(rule: str) -> list[str]:
+    """Return the files after the target of a make rule. A backslash protects a space in a name."""
+    one_line = rule.replace("\\\n", " ")
+    words = one_line.replace("\\ ", "\0").split()
+    return [word.replace("\0", " ") for word in words[1:]]
+
+
+def inputs_of(compilation: Compilation) -> list[str]:
+    """Return the compiler's options, and the hashes of our files that it reads."""
+    words = shlex.split(compilation["command"])
+    options = words[: words.index("-o")]
+    folder = compilation["directory"]
+    rule = subprocess.run(
+        [*options, "-MM", compilation["file"]],
+        cwd=folder,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    hashes = [hash_of(Path(folder, name)) for name in prerequisites(rule.stdout)]
+    return [*options, str(rule.returncode), *hashes]
+
+
+def key_of(compilations: list[Compilation]) -> str:
     """Hash the inputs of one source, which several targets may compile."""
-    source = Path(entries[0]["file"])
-    parts = [version, *ANALYSER]
-    parts += [
-        hash_of(folder / ".clang-tidy")
-        for folder in source.parents
-        if (folder / ".clang-tidy").is_file()
-    ]
-    for entry in entries:
-        words = shlex.split(entry["command"])
-        words = words[: words.index("-o")]
-        rule = subprocess.run(
-            [*words, "-MM", str(source)],
-            cwd=entry["directory"],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        parts += [
-            *words,
-            str(rule.returncode),
-            *(hash_of(Path(entry["directory"], name)) for name in included(rule.stdout)),
-        ]
-    return hashlib.sha256(
-        "\0".join([hash_of(source), *parts]).replace(str(ROOT), "").encode()
-    ).hexdigest()[:16]
-
-
-def included(rule: str) -> list[str]:
-    return [
-        word.replace("\0", " ")
-        for word in rule.replace("\\\n", " ").replace("\\ ", "\0").split()[1:]
-    ]
+    source = Path(compilations[0]["file"])
+    parts = [hash_of(source), tool_version(), *ANALYSER]
+    for folder in source.parents:
+        if (folder / ".clang-tidy").is_file():
+            parts.append(hash_of(folder / ".clang-tidy"))
+    for compilation in compilations:
+        parts += inputs_of(compilation)
+    text = "\0".join(parts).replace(str(ROOT), "")  # Clones of the project share the cache.
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def lint(build: str, source: str, key: str) -> bool:
@@ -75,41 +85,33 @@ def lint(build: str, source: str, key: str) -> bool:
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     print(result.stdout, end="", flush=True)
     if result.returncode == 0:
-        (PASSED / key).touch()
+        (CACHE / key).touch()
     return result.returncode == 0
 
 
+def sources_of(build: str, only: list[str]) -> dict[str, list[Compilation]]:
+    """Return the compilations of each C file, or of these files only."""
+    wanted = {os.path.abspath(name) for name in only}
+    sources: dict[str, list[Compilation]] = {}
+    for compilation in json.loads(Path(build, "compile_commands.json").read_text(encoding="utf-8")):
+        name = compilation["file"]
+        is_wanted = not wanted or name in wanted
+        if name.endswith(".c") and is_wanted:
+            sources.setdefault(name, []).append(compilation)
+    return sources
+
+
 def main(build: str, *only: str) -> int:
-    sources: dict[str, list[dict[str, str]]] = {}
-    for entry in json.loads(Path(build, "compile_commands.json").read_text(encoding="utf-8")):
-        if entry["file"].endswith(".c") and (
-            not only or entry["file"] in map(os.path.abspath, only)
-        ):
-            sources.setdefault(entry["file"], []).append(entry)
-    about = subprocess.check_output(["clang-tidy", "--version"], text=True)
-    version = "".join(
-        line for line in about.splitlines() if "version" in line
-    )  # Another line names the processor.
-    PASSED.mkdir(parents=True, exist_ok=True)
-    known = {
-        *os.listdir(PASSED),
-        *(FULL_RUN.read_text(encoding="utf-8").split() if FULL_RUN.exists() else ()),
-    }
+    sources = sources_of(build, list(only))
+    CACHE.mkdir(parents=True, exist_ok=True)
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
-        keys = dict(
-            zip(sources, pool.map(lambda entries: key_of(entries, version), sources.values()))
-        )
-        largest_first = sorted(
-            (name for name in sources if keys[name] not in known), key=os.path.getsize, reverse=True
-        )
-        results = list(pool.map(lambda name: lint(build, name, keys[name]), largest_first))
-    print(
-        f"lint: {len(results)} of {len(sources)} files had new inputs, {results.count(False)} failed"
-    )
-    if not only:
-        lines = (f"{key} {os.path.relpath(name, ROOT)}\n" for name, key in keys.items())
-        Path(build, "lint.keys").write_text("".join(lines), encoding="utf-8")
-    return 0 if sources and all(results) else 1
+        keys = dict(zip(sources, pool.map(key_of, sources.values())))
+        changed = [name for name in sources if not (CACHE / keys[name]).exists()]
+        changed.sort(key=os.path.getsize, reverse=True)  # No core should end on a large file.
+        passed = list(pool.map(lambda name: lint(build, name, keys[name]), changed))
+    failures = passed.count(False)
+    print(f"lint: {len(changed)} of {len(sources)} files had new inputs, {failures} failed")
+    return 0 if sources and not failures else 1
 
 
 if __name__ == "__main__":

@@ -111,7 +111,7 @@ def main():
         print(f"{step}: {name}: {passed} passed, {failed} failed, {skipped} skipped{': ' if remark else ''}{remark}")
     if record:
         with open(record, "a", encoding="utf-8") as file:
-            file.writelines(f"{step} {name}\n" for name, _, failed, _, _ in found if not failed)
+            file.writelines(f"{step} {name}\n" for name, passed, failed, _, _ in found if passed and not failed)
     print(*(sum(row[column] for row in found) for column in (1, 2, 3)))
 
 

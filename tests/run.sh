@@ -7,6 +7,8 @@
 #   --rest         the long tier, asan and tsan, with sampled matrices; also the quick tests that use MPI, torch or CUDA
 #   --all          every test, with every combination
 #   NAME           only this step, or the suites whose names begin with it (algos, comm.test_fabric); every combination
+#   --without=LABEL
+#                  leaves out the tests with this label of tests/seconds.txt, such as expensive
 #   --seed=N       samples the matrices with this seed (default: from the commit)
 #   --jobs=N       cores to use (default: all)
 #   --skips=FILE   counts a skip as a failure, unless FILE allows it (see .ci/skips.txt)
@@ -23,7 +25,7 @@ usage() {
 }
 
 jobs=$(nproc)
-tier=quick seed='' skips='' record=''
+tier=quick seed='' skips='' record='' without=''
 names=()
 for argument in "$@"; do
     case $argument in
@@ -32,6 +34,7 @@ for argument in "$@"; do
     --quick) tier=quick ;;
     --jobs=[1-9]*) jobs=${argument#*=} ;;
     --seed=[0-9]*) seed=${argument#*=} ;;
+    --without=?*) without=${argument#*=} ;;
     --skips=?*) skips=$(realpath -e "${argument#*=}") || exit 2 ;;
     --passed=?*) record=$(realpath -m "${argument#*=}") ;;
     --help | -h)
@@ -97,6 +100,7 @@ run_ctest() {
     counts=(0 1 0)
     experiments/setup.sh --preset="$preset" --target="$target" || return 0
     [[ ! -f $record ]] || set -- "$@" -E "^\$$(sed -n "s/^$preset \(.*\)/|^\1\$/p" "$record" | tr -d '\n')"
+    [[ -z $without ]] || set -- "$@" -LE "^$without\$"
     rm -f "$log" "$junit" "$folder"/tests/*.tap
     ctest --test-dir "$folder" --output-on-failure --no-label-summary --output-junit "$junit" -j $((2 * jobs)) "$@" || true
     [[ -f $log && -f $junit ]] || return 0

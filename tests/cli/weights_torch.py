@@ -18,6 +18,7 @@ import timm
 import torch
 import torchvision
 from huggingface_hub import hf_hub_download
+from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
 from PIL import Image
 from safetensors.torch import load_file, save_file
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
@@ -195,7 +196,7 @@ if __name__ == "__main__":
     if "Hub" in sys.argv:
         try:
             download("resnet18"), download("resnet50")
-        except Exception as error:  # The client's error classes change between its versions.
+        except (LocalEntryNotFoundError, HfHubHTTPError) as error:  # offline, or refused
             print(f"skipped: Hugging Face cannot be reached: {type(error).__name__}")
             sys.exit(77)
     unittest.main(verbosity=2)

@@ -1,0 +1,134 @@
+#!/usr/bin/env python3
+"""Tests .ci/run and .ci/layers.py in small made-up trees."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+STEPS = ["first", "second", "third"]
+LAST_START_S = 75 * 60
+
+
+class InTree(unittest.TestCase):
+    def setUp(self):
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.root = Path(scratch.name)
+
+    def write(self, name, text):
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(0o755)
+
+
+class ExpensiveSteps(InTree):
+    """git, ctest and tests/run.sh are stand-ins. The last one notes its final argument."""
+
+    def setUp(self):
+        super().setUp()
+        shutil.copytree(ROOT / ".ci", self.root / ".ci")
+        listing = "".join(f"echo '  Test #1: {step}'\n" for step in STEPS)
+        self.write("bin/ctest", f"#!/bin/sh\n{listing}")
+        self.write("bin/git", '#!/bin/sh\necho "$COMMIT"\n')
+        self.write("tests/run.sh", '#!/bin/bash\necho "${!#}" >>calls\n[[ ${!#} != "$FAILING" ]]\n')
+
+    def run_ci(self, word, commit="00000", failing="", elapsed_s=0):
+        """Return the outcome, and the expensive steps in the order in which they ran."""
+        environment = {
+            **os.environ,
+            "PATH": f"{self.root}/bin:{os.environ['PATH']}",
+            "COMMIT": commit,
+            "FAILING": failing,
+            "SECONDS": str(elapsed_s),  # bash counts on from this value.
+        }
+        self.write("calls", "")
+        done = subprocess.run(
+            ["bash", self.root / ".ci/run", word],
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=200,
+            check=False,
+        )
+        calls = (self.root / "calls").read_text().split()
+        return done, [call for call in calls if call in STEPS]
+
+    def test_every_run_has_all_steps_and_the_commit_rotates_them(self):
+        for commit, order in (
+            ("00000", ["first", "second", "third"]),
+            ("00000", ["first", "second", "third"]),
+            ("00001", ["second", "third", "first"]),
+            ("0000b", ["third", "first", "second"]),
+        ):
+            done, ran = self.run_ci("rest", commit)
+            self.assertEqual((done.returncode, ran), (0, order), done.stderr)
+
+    def test_a_failed_step_fails_the_run_and_stops_no_other(self):
+        done, ran = self.run_ci("rest", failing="first")
+        self.assertEqual((done.returncode, ran), (1, STEPS))
+        done, ran = self.run_ci("again")
+        self.assertEqual((done.returncode, ran), (0, ["first"]))
+
+    def test_a_late_run_names_the_steps_that_it_leaves_out(self):
+        done, ran = self.run_ci("rest", elapsed_s=LAST_START_S)
+        self.assertEqual((done.returncode, ran), (0, []))
+        self.assertIn(".ci/run first second third", done.stdout)
+        self.assertNotIn("all is well", done.stdout)
+        self.assertEqual(self.run_ci("again")[1], STEPS)
+
+    def test_a_build_without_expensive_steps_fails(self):
+        self.write("bin/ctest", "#!/bin/sh\n")
+        self.assertEqual(self.run_ci("rest")[0].returncode, 1)
+
+
+class Layers(InTree):
+    def setUp(self):
+        super().setUp()
+        self.write("python/chorale/__init__.py", "from ._bindings import library\n")
+        self.write("python/chorale/_bindings/library.py", "import ctypes\n")
+        self.write("python/chorale/results/rows.py", "")
+        self.write("python/chorale/lab/runner.py", "from ..plots import canvas\n")
+        self.write("plots/canvas.py", "from chorale.results import rows\n")
+        self.write("experiments/sweep/cells.py", "from chorale.lab import runner\n")
+        (self.root / "python/chorale/plots").symlink_to("../../plots")
+
+    def faults(self):
+        command = [sys.executable, "-B", ROOT / ".ci/layers.py", self.root]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+        self.assertEqual((done.returncode, done.stderr), (1 if done.stdout else 0, ""))
+        return done.stdout
+
+    def test_an_ordered_tree_passes(self):
+        self.assertEqual(self.faults(), "")
+
+    def test_each_spelling_of_an_upward_import_is_found(self):
+        for line in (
+            "import chorale.plots.canvas",
+            "from chorale.plots import canvas",
+            "from chorale.plots.canvas import Page",
+            "from ..plots import canvas",
+            "def draw():\n    from ..plots.canvas import Page",
+        ):
+            self.write("python/chorale/results/table.py", line)
+            self.assertIn("results.table may not import chorale.plots.canvas", self.faults(), line)
+
+    def test_a_circle_within_a_layer_is_found(self):
+        self.write("experiments/sweep/one.py", "from . import other\n")
+        self.write("experiments/sweep/other.py", "if TYPE_CHECKING:\n    from .one import Name\n")
+        self.assertIn("sweep.one -> sweep.other -> sweep.one", self.faults())
+
+    def test_a_module_without_a_layer_and_a_second_link_are_found(self):
+        self.write("python/chorale/_stray.py", "")
+        (self.root / "python/chorale/sweep").symlink_to("../../experiments/sweep")
+        self.assertIn("chorale._stray has no layer", self.faults())
+        self.assertIn("python/chorale/sweep is a link", self.faults())
+
+
+if __name__ == "__main__":
+    unittest.main()
