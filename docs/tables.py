@@ -13,6 +13,7 @@ import pathlib
 import re
 import subprocess
 import sys
+import textwrap
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "python"))
 
@@ -100,11 +101,12 @@ def tables(build: pathlib.Path) -> dict[str, list[list[str]]]:
 
 
 def answer(build: pathlib.Path) -> str:
-    """Return the README's first command with its table."""
+    """Return the README's first command with its table and the program's caveat."""
     lines = chorale(build, *QUESTION.replace("\\\n", "").split()).splitlines()
     head, *rows = (line.lstrip("# ").split() for line in lines[1:5])
     table = [f"# {row[0]:<9}" + "".join(f"{cell:>11}" for cell in row[1:]) for row in (head, *rows)]
-    return "\n".join(["```sh", f"build/release/chorale {QUESTION}", *table, "```\n"])
+    caveat = textwrap.wrap(lines[-1], 100, subsequent_indent="# ")
+    return "\n".join(["```sh", f"build/release/chorale {QUESTION}", *table, *caveat, "```\n"])
 
 
 def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
