@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""verify.py PROGRAM WORKERS: proves every exact schedule for these worker counts. Each proof counts as one test."""
+"""verify.py PROGRAM WORKERS: proves every exact schedule for these worker counts. Each proof counts
+as one test.
+"""
 
 import json
 import subprocess

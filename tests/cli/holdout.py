@@ -6,7 +6,10 @@ import unittest
 import numpy as np
 from trainings import InFolder, images_of, write_idx
 
-TRAIN = "train --model=cnn --image-size=12 --batch=4 --threads=1 --steps=6 --eval=end --lr-schedule=constant "
+TRAIN = (
+    "train --model=cnn --image-size=12 --batch=4 --threads=1 --steps=6 --eval=end "
+    "--lr-schedule=constant "
+)
 
 
 class Holdout(InFolder):

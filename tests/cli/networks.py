@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Tests jobs on two emulated hosts that have container bridges or lose packets. Exits with 77 without namespaces.
+"""Tests jobs on two emulated hosts that have container bridges or lose packets. Exits with 77
+without namespaces.
 
-[RUNS=20] tests/cli/networks.py BUILD [unittest's arguments]
+    [RUNS=20] tests/cli/networks.py BUILD [unittest's arguments]
 """
 
 import json
@@ -20,16 +21,20 @@ BENCH = [PROGRAM, "bench", "--check", "--warmup=0", "--bind=none", "--allreduce=
 
 # Every host gets the same bridge, with a container attached. libfabric ranks it above eth0.
 DOCKER = """
-ip link add docker0 type bridge && ip link add inside type veth peer name outside && ip link set inside up &&
-ip link set outside master docker0 up && ip address add 172.17.0.1/16 dev docker0 && ip link set docker0 up &&
+ip link add docker0 type bridge &&
+ip link add inside type veth peer name outside && ip link set inside up &&
+ip link set outside master docker0 up &&
+ip address add 172.17.0.1/16 dev docker0 && ip link set docker0 up &&
 until ip link show docker0 | grep -q 'state UP'; do sleep 0.05; done
 """
 
-# Kernels often lack netem. This classic BPF program picks 2 % of the UDP packets, which go to a link that is down.
+# Kernels often lack netem. This classic BPF program picks 2 % of the UDP packets, which go to a
+# link that is down.
 PICK = f"6,48 0 0 23,21 0 3 17,32 0 0 4294963256,37 1 0 {2**32 // 50},6 0 0 4294967295,6 0 0 0"
 LOSS = f"""
 ip link add hole type veth peer name bottom && tc qdisc add dev eth0 ingress &&
-tc filter add dev eth0 ingress protocol ip bpf bytecode '{PICK}' action mirred egress redirect dev hole
+tc filter add dev eth0 ingress protocol ip bpf bytecode '{PICK}' \\
+    action mirred egress redirect dev hole
 """
 
 
@@ -54,7 +59,10 @@ class Case(unittest.TestCase):
 
 class Bridges(Case):
     def test_training_needs_no_flags(self):
-        train = "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2 --threads=1"
+        train = (
+            "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2 "
+            "--threads=1"
+        )
         with tempfile.TemporaryDirectory() as folder:
             self.job(DOCKER, [PROGRAM, *train.split(), f"--out={folder}/run"], workers="2,1")
             summary = json.loads(Path(folder, "run/summary.json").read_text())
@@ -67,7 +75,10 @@ class Bridges(Case):
         names = tempfile.NamedTemporaryFile("w")
         self.addCleanup(names.close)
         print("127.0.1.1 h1", file=names, flush=True)
-        setup = f'{DOCKER}\nexport MASTER_ADDR=h1; [ "$RANK" != 0 ] || mount --bind {names.name} /etc/hosts'
+        setup = (
+            f'{DOCKER}\nexport MASTER_ADDR=h1; [ "$RANK" != 0 ] || mount '
+            f"--bind {names.name} /etc/hosts"
+        )
         self.assertIn(
             "10.77.0.1 on eth0",
             self.job(setup, [*BENCH, "--sizes=8", "--iters=1", "--transport=tcp"]),

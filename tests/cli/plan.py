@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""plan.py PROGRAM [CASES] - checks the advice of chorale plan, also on CASES random platforms and models (default 12)."""
+"""plan.py PROGRAM [CASES] - checks the advice of chorale plan, also on CASES random platforms and
+models (default 12).
+"""
 
 import json
 import math
@@ -25,7 +27,8 @@ def nccl_log(nodes, per_node, time_us, first_line=""):
         "# Using devices",
     ]
     lines += [
-        f"#  Rank {r:2} Group  0 Pid {100 + r} on box{r // per_node} device {r % per_node} [0x10] NVIDIA A100-SXM4-40GB"
+        f"#  Rank {r:2} Group  0 Pid {100 + r} on box{r // per_node} device {r % per_node} "
+        "[0x10] NVIDIA A100-SXM4-40GB"
         for r in range(nodes * per_node)
     ]
     lines += [
@@ -46,7 +49,9 @@ def even_buckets(total, cap):
 
 
 def step_ms(total, compute_ms, cap, time_us):
-    """One call runs at a time. The gradients appear evenly during the last two thirds of the compute."""
+    """One call runs at a time. The gradients appear evenly during the last two thirds of the
+    compute.
+    """
     end = done = 0
     for size in even_buckets(total, cap):
         done += size
@@ -125,7 +130,8 @@ class Logs(Case):
         self.assertTrue(0.3 < best["gain"] < hook["gain"])
         self.assertRegex(
             text,
-            rf"(?s)\AToday, with DDP's defaults: {100 * today['efficiency']:.1f} %.*bucket_cap_mb.*bf16_compress",
+            rf"(?s)\AToday, with DDP's defaults: {100 * today['efficiency']:.1f} "
+            r"%.*bucket_cap_mb.*bf16_compress",
         )
         self.assertNotRegex(text, "within 5 %|chorale train")
         for rows in plan["exact"], plan["inexact"]:
@@ -139,7 +145,10 @@ class Logs(Case):
             ("4x4", "32M"),
             ("3x1", "32M"),
         ):
-            words = f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd --bytes={size}"
+            words = (
+                f"sim allreduce --platform=mine.txt --nodes={nodes} --allreduce=nccl,ring,rhd "
+                f"--bytes={size}"
+            )
             nccl, *own = self.json(words)["rows"]
             for row in own:
                 self.assertGreater(row["time_us"], 0.995 * nccl["time_us"], row)
@@ -196,7 +205,8 @@ class Models(Case):
         self.assertEqual((plan["limit"], old["limit"]), ("bandwidth", "reduction"))
         self.write(
             "cpu.txt",
-            "model m parameters=350000000\ndevice cpu threads=8\nstep fixed=0.2s per_image=0s backward=0.667\n",
+            "model m parameters=350000000\ndevice cpu threads=8\n"
+            "step fixed=0.2s per_image=0s backward=0.667\n",
         )
         self.assertEqual(
             self.json("plan --platform=ethernet-100g --profile=cpu.txt -n 4")["limit"], "reduction"
@@ -204,12 +214,14 @@ class Models(Case):
 
     def test_cpus_keep_their_reductions_and_get_no_hook(self):
         head = (
-            "platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\nlink inter latency=1us bandwidth=9GB/s\n"
+            "platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\n"
+            "link inter latency=1us bandwidth=9GB/s\n"
             "reduce cost=2ns/B\n"
         )
         self.write(
             "fit.txt",
-            f"{head}fit schedules nodes=3 workers=3 smallest=8B largest=32MiB median=0.01 p95=0.02\n",
+            f"{head}fit schedules nodes=3 workers=3 smallest=8B largest=32MiB median=0.01 "
+            "p95=0.02\n",
         )
         self.write("mpi.txt", f"{head}library mpi nodes=3 workers=3\ntimes 8=5us 1M=1ms 1G=1s\n")
         self.write(
@@ -260,12 +272,16 @@ class Models(Case):
         for extra, buckets in ("", 7), ("buckets ddp", 4):  # seven tensors of 16 MiB
             self.write("model.txt", profile_text([(4 * MIB, 1e-6, 1e-6)] * 7, extra))
             row = self.json(
-                "sim train --platform=slow.txt --profile=model.txt -n 2 --allreduce=rd --bucket=25M --segment=0"
+                "sim train --platform=slow.txt --profile=model.txt -n 2 --allreduce=rd "
+                "--bucket=25M --segment=0"
             )
             self.assertAlmostEqual(row["step_ms"] / 1e3, buckets, delta=0.01)
 
     def test_shards_share_the_interfaces(self):
-        head = "platform p\nnode workers=4\nlink intra latency=0s bandwidth=infGB/s\nlink inter latency=0s bandwidth=1GB/s\n"
+        head = (
+            "platform p\nnode workers=4\nlink intra latency=0s bandwidth=infGB/s\n"
+            "link inter latency=0s bandwidth=1GB/s\n"
+        )
         self.write("p.txt", f"{head}reduce cost=0ns/B\n")
         self.write(
             "nccl.txt",
@@ -277,7 +293,8 @@ class Models(Case):
             node_ms = 96 / shards * min(shards, 4) * 2 * (replicas - 1) / replicas
             for way in "p.txt --allreduce=ring", "nccl.txt --allreduce=nccl":
                 row = self.json(
-                    f"sim train -n 24 --parameters=24M --step=1s --overlap=none --shards={shards} --platform={way}"
+                    "sim train -n 24 --parameters=24M --step=1s --overlap=none "
+                    f"--shards={shards} --platform={way}"
                 )
                 self.assertAlmostEqual(
                     row["exposed_ms"], node_ms, delta=0.01 * node_ms, msg=(shards, way)
@@ -325,7 +342,8 @@ class Unequal(Case):
     def test_no_row_is_best_if_a_formula_says_that_another_is_far_faster(self):
         self.write(
             "far.txt",
-            "platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\nreduce cost=0ns/B\n"
+            "platform p\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\n"
+            "reduce cost=0ns/B\n"
             "link inter latency=50ms bandwidth=9GB/s\nlink inter node=1 bandwidth=5GB/s\n",
         )
         text = self.text("plan --platform=far.txt -n 2 --parameters=30B --step=1ms")
@@ -465,7 +483,8 @@ class Random(Case):
         early = {"sim": re.sub(r"--parameters=\S+ --step=\S+", "--profile=model.txt", best["sim"])}
         gains["lateness"] = best["step_ms"] / self.again(early) - 1
 
-        # A library's edited times are split anew into overhead and transfer, which moves them a little.
+        # A library's edited times are split anew into overhead and transfer, which moves them a
+        # little.
         error = 0.01 if best["allreduce"] == "nccl" else 1e-6
         for cost in COSTS:
             self.assertAlmostEqual(

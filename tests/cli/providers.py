@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Tests the choice of provider and adapter, and the providers' limits, on the libfabric of comm/limited_fabric.c.
+"""Tests the choice of provider and adapter, and the providers' limits, on the libfabric of
+comm/limited_fabric.c.
 
-tests/cli/providers.py BUILD [unittest's arguments]
+    tests/cli/providers.py BUILD [unittest's arguments]
 """
 
 import collections
@@ -29,7 +30,8 @@ Endpoint = collections.namedtuple("Endpoint", "rank adapter sent api key")
 PACKAGE = """<object type="Package" os_index="{n}" {sets}>
 <object type="NUMANode" os_index="{n}" {sets}/><object type="PU" os_index="{cpu}" {sets}/>
 <object type="Bridge" bridge_type="0-1" depth="0" bridge_pci="0000:[1{n}-1{n}]">
-<object type="PCIDev" pci_busid="0000:1{n}:00.0" pci_type="0207 [0000:0000] [0000:0000] 00"/></object></object>"""
+<object type="PCIDev" pci_busid="0000:1{n}:00.0" pci_type="0207 [0000:0000] [0000:0000] 00"/>
+</object></object>"""
 
 IN_THE_LIBRARY = """
 import ctypes, mmap, os, struct, sys, tempfile, time, chorale
@@ -41,9 +43,12 @@ with tempfile.TemporaryFile() as file:
     file.flush()
     given = mmap.mmap(file.fileno(), 4 * count)
 address, result = ctypes.addressof(ctypes.c_char.from_buffer(given)), (ctypes.c_float * count)()
-assert ctypes.CDLL(None).mprotect(ctypes.c_void_p(address), ctypes.c_size_t(4 * count), mmap.PROT_READ) == 0
+mprotect = ctypes.CDLL(None).mprotect
+assert mprotect(ctypes.c_void_p(address), ctypes.c_size_t(4 * count), mmap.PROT_READ) == 0
 for _ in range(2):
-    code = library.chorale_allreduce(group._handle, b"ring", address, result, count, _library.F32, 0, None)
+    code = library.chorale_allreduce(
+        group._handle, b"ring", address, result, count, _library.F32, 0, None
+    )
     assert code == 0 and set(result) == {6}, library.chorale_error()
 if (child := os.fork()) == 0:
     os._exit(0)
@@ -80,7 +85,9 @@ class Case(unittest.TestCase):
         self.folder = Path(folder.name)
 
     def job(self, nodes, command, before="", code=0, **limits):
-        """Run one worker per letter of `nodes`, after the shell commands `before`. Returns all output."""
+        """Run one worker per letter of `nodes`, after the shell commands `before`. Returns all
+        output.
+        """
         log = self.folder / "log"
         log.write_text("")
         environment = {
@@ -126,7 +133,9 @@ class Case(unittest.TestCase):
         return row
 
     def impatient(self, nodes, *options, **limits):
-        """Run a job whose probe times out. A loaded machine can miss a short deadline elsewhere, so it may grow."""
+        """Run a job whose probe times out. A loaded machine can miss a short deadline elsewhere, so
+        it may grow.
+        """
         for deadline in (3, 12, 48):
             output = self.job(
                 nodes, [*SMALL, f"--deadline={deadline}", *options], code=None, **limits
@@ -136,7 +145,9 @@ class Case(unittest.TestCase):
         return output
 
     def kernel_has(self, name, *rates, pci=None):
-        """Add an adapter to sysfs. It has one port per rate in Gbit/s, and None is a port that is down."""
+        """Add an adapter to sysfs. It has one port per rate in Gbit/s, and None is a port that is
+        down.
+        """
         device = self.folder / "sys/class/infiniband" / name
         for port, rate in enumerate(rates, 1):
             (device / f"ports/{port}").mkdir(parents=True)
@@ -178,7 +189,8 @@ class Auto(Case):
         self.assertEqual(self.adapters(), ["verbs0", "verbs1"] * 2)
         self.assertTrue(all(int(endpoint.sent) > size for endpoint in self.endpoints))
         self.assertNotIn("passed over", row["network"])
-        # Per call, hierarchical sends two vectors between two nodes, and pairwise four. The probe adds a quarter.
+        # Per call, hierarchical sends two vectors between two nodes, and pairwise four. The probe
+        # adds a quarter.
         self.assertAlmostEqual(
             (sent["hierarchical"] - 0.25) / (sent["pairwise"] - 0.25), 2 / 4, delta=0.01
         )
@@ -189,14 +201,16 @@ class Auto(Case):
         self.assertEqual([row["transport"], row["adapter"]], ["shm+opx", "opx0"])
         self.assertRegex(
             row["network"],
-            r"passed over cxi: worker 1: libfabric offers no provider cxi .*; efa: .* was damaged\)",
+            r"passed over cxi: worker 1: libfabric offers no provider cxi .*; efa: "
+            r".* was damaged\)",
         )
 
     def test_takes_tcp_if_the_adapter_is_mute(self):
         output = self.impatient("ab", adapters="efa0", mute="efa0")
         self.assertRegex(
             output,
-            "on lo .passed over efa: worker 0: efa cannot connect efa0 with worker 1 at efa0: .* not arrive",
+            "on lo .passed over efa: worker 0: efa cannot connect efa0 with worker 1 at efa0: "
+            ".* not arrive",
         )
         self.assertIn("Out of bounds values : 0 OK", output)
 
@@ -248,7 +262,10 @@ class Auto(Case):
             io.StringIO(self.job("ab", [*SMALL, "--format=csv"], adapters="efa1"))
         )
         self.assertEqual(list(row.items())[-2:], [("provider", "efa"), ("adapter", "efa1")])
-        train = "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2 --allreduce=gossip"
+        train = (
+            "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2 "
+            "--allreduce=gossip"
+        )
         self.job("aab", [PROGRAM, *train.split(), "--threads=1", "--out=run"], adapters="efa0 efa1")
         summary = json.loads((self.folder / "run/summary.json").read_text())
         self.assertEqual(
@@ -261,11 +278,15 @@ class Auto(Case):
         launcher.write_text(f"""#!/bin/sh
             workers=$1; shift
             export SYSFS_PATH="{self.folder}"
-            export LD_LIBRARY_PATH="{BUILD}/tests/limited:$LD_LIBRARY_PATH" LIMITED_ADAPTERS="efa0 verbs0" LIMITED_GARBLES=efa0
+            export LD_LIBRARY_PATH="{BUILD}/tests/limited:$LD_LIBRARY_PATH"
+            export LIMITED_ADAPTERS="efa0 verbs0" LIMITED_GARBLES=efa0
             exec "{PROGRAM}" run -n $workers -- sh -c 'CHORALE_NODE=$((RANK / 2)) exec "$@"' sh "$@"
             """)
         launcher.chmod(0o755)
-        tiny = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0 --batch=2"
+        tiny = (
+            "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 "
+            "--cell-seconds=0 --batch=2"
+        )
         sweep = [
             PROGRAM,
             "sweep",
@@ -330,7 +351,8 @@ class Adapters(Case):
         self.assertEqual(self.adapters(), ["verbs2", "verbs2"])
         self.assertRegex(
             remark,
-            r"^verbs with native addresses: .* open domain: .*; verbs0\+verbs1: it has no IPv4 address$",
+            r"^verbs with native addresses: .* open domain: .*; verbs0\+verbs1: "
+            r"it has no IPv4 address$",
         )
 
     def test_an_adapter_on_another_network_does_not_end_the_spreading(self):
@@ -382,12 +404,18 @@ class Adapters(Case):
             PACKAGE.format(n=n, cpu=cpu, sets=sets([cpu], [n])) for n, cpu in enumerate(cpus)
         )
         allowed = f'allowed_cpuset="{mask(*cpus)}" allowed_nodeset="{mask(0, 1)}"'
-        machine = f'<object type="Machine" os_index="0" {sets(cpus, [0, 1])} {allowed}>{packages}</object>'
+        machine = (
+            f'<object type="Machine" os_index="0" {sets(cpus, [0, 1])} '
+            f"{allowed}>{packages}</object>"
+        )
         head = '<?xml version="1.0" encoding="UTF-8"?>\n<!DOCTYPE topology SYSTEM "hwloc2.dtd">\n'
         (self.folder / "machine.xml").write_text(
             f'{head}<topology version="2.0">{machine}</topology>\n'
         )
-        before = f'export HWLOC_XMLFILE=machine.xml; set -- taskset -c $((RANK < 2 ? {cpus[1]} : {cpus[0]})) "$@"'
+        before = (
+            f"export HWLOC_XMLFILE=machine.xml; set -- taskset -c $((RANK < 2 ? {cpus[1]} : "
+            f'{cpus[0]})) "$@"'
+        )
         for n in range(2):
             self.kernel_has(f"verbs{n}", 200, pci=f"0000:1{n}:00.0")
         for name in ("cxi", "verbs"):
@@ -497,7 +525,10 @@ class Library(Case):
         library = Path(PROGRAM).with_name("libchorale.so.0")
         if re.search(b"__[at]san_init", library.read_bytes()):
             self.skipTest("Python cannot load a sanitized library")
-        before = f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/python" PYTHONDONTWRITEBYTECODE=1'
+        before = (
+            f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/python" '
+            "PYTHONDONTWRITEBYTECODE=1"
+        )
         for transport, version, described in (
             ("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"),
             ("efa", "2.6", "adapters efa0"),

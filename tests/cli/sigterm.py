@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """A training that gets SIGTERM must save a checkpoint, and resume to the hashes of an unbroken run.
 
-No case depends on timing. The interrupted run is endless, and the other two end a few steps after its checkpoint.
+No case depends on timing. The interrupted run is endless, and the other two end a few steps after
+its checkpoint.
 """
 
 import contextlib
@@ -21,10 +22,12 @@ from pathlib import Path
 import numpy as np
 from trainings import PATIENCE, PROGRAM, InFolder, images_of, write_idx
 
-TRAIN = "train --data=set --model=cnn --image-size=8 --batch=2 --threads=1 --eval=never --lr-schedule=constant "
-ADDRESS = socket.inet_ntoa(
-    struct.pack(">I", 0x7F010000 + os.getpid())
-)  # other tests could pick the same port
+TRAIN = (
+    "train --data=set --model=cnn --image-size=8 --batch=2 --threads=1 --eval=never "
+    "--lr-schedule=constant "
+)
+# other tests could pick the same port
+ADDRESS = socket.inet_ntoa(struct.pack(">I", 0x7F010000 + os.getpid()))
 
 
 def workers_of(launcher):

@@ -33,7 +33,8 @@ TRAIN = [
     "--segment=256K",
     "--json",
 ]
-# The two sites hold the means 0.5 and 2. The larger one mixes only one worker's mass, half of which it swaps.
+# The two sites hold the means 0.5 and 2. The larger one mixes only one worker's mass, half of which
+# it swaps.
 MIX = """
 import array, chorale
 group = chorale.open()
@@ -133,7 +134,7 @@ class Sites(unittest.TestCase):
             self.assertLessEqual(auto, plain, (workers, size))
 
     def test_hierarchical_and_auto_use_sites(self):
-        """A ring of 4 sites has 6 rounds of 20 ms, and sends 1.5 vectors through each site's port."""
+        """A ring of 4 sites has 6 rounds of 20 ms, and sends 1.5 vectors out of each site."""
         self.assertAlmostEqual(
             self.time_us("wan-1g", "hierarchical", 16, "1K") / 120e3, 1, delta=0.01
         )
@@ -161,7 +162,10 @@ class Sites(unittest.TestCase):
             self.assertEqual(flat, far)
 
     def test_schedules_over_sites_are_proved(self):
-        specs = f"hierarchical hierarchical:inter=rhd,over=sites auto dbt:over=sites multi-ring:over=sites {GOSSIP}"
+        specs = (
+            "hierarchical hierarchical:inter=rhd,over=sites auto dbt:over=sites "
+            f"multi-ring:over=sites {GOSSIP}"
+        )
         for workers, nodes in (
             (7, "3x1/1/3x1"),
             (9, "2x2/3+1/1"),

@@ -34,7 +34,7 @@ def warning(method, workers, rate, momentum=0.9):
 
 
 def converges(method, workers, rate, momentum):
-    """Train with the library's real exchanges, on a problem with unequal data and the curvature 2."""
+    """Train with the library's real exchanges, on unequal data with the curvature 2."""
     steps = chorale.convex.iterates(
         method, workers, [0], lambda rank, x: 2 * (x - rank**2 % 7), rate, momentum=momentum
     )

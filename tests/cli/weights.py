@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""--save, --init, chorale eval and chorale convert. The oracle is a reader and a writer of a few lines of numpy."""
+"""--save, --init, chorale eval and chorale convert. The oracle is a reader and a writer of a few
+lines of numpy.
+"""
 
 import json
 import os
@@ -189,9 +191,8 @@ class Weights(InFolder):
                 self.assertEqual(done.stderr.count("ImageNet's is assumed"), notes)
 
     def test_out_and_in_again_changes_no_bit(self):
-        run = self.result(
-            CNN + "-n 3 --steps=5 --ema=0.5 --out=run --save=m.safetensors"
-        )  # a whole epoch
+        # a whole epoch
+        run = self.result(CNN + "-n 3 --steps=5 --ema=0.5 --out=run --save=m.safetensors")
         self.succeeds("convert --init=run --save=converted.safetensors")
         self.succeeds("convert --init=m.safetensors --save=copy.safetensors")
         self.same_files("m.safetensors", "converted.safetensors")
@@ -318,9 +319,8 @@ class Weights(InFolder):
             run = self.result(
                 f"{TRAIN}--model=resnet20 --image-size={size} --steps=1 --save=m.safetensors"
             )
-            self.assertEqual(
-                run["parameters"], 272474 - 7 * 65
-            )  # the figure for 10 classes, less 7 rows of fc
+            # the figure for 10 classes, less 7 rows of fc
+            self.assertEqual(run["parameters"], 272474 - 7 * 65)
             self.assertEqual(
                 self.result(EVAL + "--init=m.safetensors")["test_loss"], run["test_loss"]
             )

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""weights_torch.py Torch|Hub: our weights beside torchvision, timm, safetensors and TensorBoard. torch.sh runs this.
+"""weights_torch.py Torch|Hub: our weights beside torchvision, timm, safetensors and TensorBoard.
+torch.sh runs this.
 
 Hub downloads two models from Hugging Face, and exits with 77 if it cannot.
 """
@@ -68,7 +69,8 @@ class Torch(InFolder):
             ("resnet18", torchvision.models.resnet18(num_classes=5)),
         ):
             self.result(
-                f"train -n 3 --allreduce=gossip --model={name} --image-size=32 --data=set --batch=4 --steps=4 "
+                f"train -n 3 --allreduce=gossip --model={name} --image-size=32 --data=set "
+                "--batch=4 --steps=4 "
                 "--threads=1 --lr-batch=0 --lr=0.01 --eval=never --save=m.safetensors"
             )
             model.load_state_dict(load_file("m.safetensors"), strict=True)
@@ -134,7 +136,8 @@ class Torch(InFolder):
         with subprocess.Popen([sys.executable, EXAMPLES / "to_tensorboard.py", "run"]) as follower:
             self.addCleanup(follower.kill)
             self.result(
-                "train --model=cnn --image-size=8 --data=set --batch=4 --steps=30 --threads=1 --out=run"
+                "train --model=cnn --image-size=8 --data=set --batch=4 --steps=30 --threads=1 "
+                "--out=run"
             )
             self.assertEqual(follower.wait(PATIENCE), 0)
         events = EventAccumulator("run/tensorboard").Reload()
@@ -183,7 +186,10 @@ class Hub(InFolder):
                 np.frombuffer(images, "u1", count * 784, 16).reshape(-1, 28, 28),
                 labels[8 : 8 + count],
             )
-        words = "train --model=resnet18 --image-size=64 --data=set --batch=32 --steps=40 --threads=1 --eval=end --optimizer=adamw"
+        words = (
+            "train --model=resnet18 --image-size=64 --data=set --batch=32 --steps=40 "
+            "--threads=1 --eval=end --optimizer=adamw"
+        )
         scratch, tuned = (
             self.result(words)["top1"],
             self.result(f"{words} --init={download('resnet18')}")["top1"],

@@ -64,7 +64,8 @@ class ReleasedStudy(unittest.TestCase):
         resumed = rows(self.folder / "half/runs.csv")
         whole = rows(self.folder / "whole/runs.csv")
         self.assertEqual(sum(row["purpose"] == "result" for row in resumed), 4)
-        # Only the stored runs are compared, because the accuracies of others depend on the processor.
+        # Only the stored runs are compared, because the accuracies of others depend on the
+        # processor.
         reused = [row for row in resumed if row["folder"] in finished_folders]
         expected = [row for row in whole if row["folder"] in finished_folders]
         self.assertEqual(len(expected), len(finished))

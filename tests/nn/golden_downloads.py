@@ -5,8 +5,10 @@
 
 writes tests/nn/golden/downloads/:
     NAME.png, NAME.webp   small images of a pattern, in each colour type
-    NAME.*.rgb            Pillow's convert("RGB").crop((2, 1, 13, 10)).resize((6, 6), BILINEAR) of that image
-    meta*.mat             the class table of ImageNet's development kit, with three classes and one inner node
+    NAME.*.rgb            that image after Pillow's
+                          convert("RGB").crop((2, 1, 13, 10)).resize((6, 6), BILINEAR)
+    meta*.mat             the class table of ImageNet's development kit, with three classes and
+                          one inner node
 """
 
 import os

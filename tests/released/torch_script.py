@@ -1,4 +1,5 @@
-"""A training script for chorale.simulate. Each worker saves its state after SAVED steps, and its final weight (RUNS.md).
+"""A training script for chorale.simulate. Each worker saves its state after SAVED steps, and its
+final weight (RUNS.md).
 
 The rate and the momentum are powers of two, so fused multiply-adds cannot change the bits.
 """

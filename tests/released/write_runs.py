@@ -16,7 +16,10 @@ import zlib
 from pathlib import Path
 from unittest import mock
 
-COMMON = "--model=cnn --data=data --image-size=16 --batch=4 --threads=1 --eval=never --lr-schedule=constant"
+COMMON = (
+    "--model=cnn --data=data --image-size=16 --batch=4 --threads=1 --eval=never "
+    "--lr-schedule=constant"
+)
 FAST = "--lr=0.05 --lr-batch=0"
 SGP = f"-n 3 --allreduce=sgp:graph=[matrix:file=graph.txt] --wire=int8 --bucket=64K {FAST}"
 RUNS = {
@@ -52,7 +55,8 @@ ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
 SWEEP = (
-    "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 "
+    "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 "
+    "--batch=2 --steps=2 --threads=1 "
     "--data=synthetic --cell-seconds=0"
 )
 STUDY = (
@@ -85,7 +89,9 @@ def write_data(folder):
 
 
 def live_parameters():
-    """Return one flag per parameter of the model cnn: whether it belongs to the first LIVE channels of each layer."""
+    """Return one flag per parameter of the model cnn: whether it belongs to the first LIVE channels
+    of each layer.
+    """
     flags, inputs = [], 3
     for outputs in 16, 32, 64, 64:
         flags += [
@@ -119,7 +125,10 @@ def narrow(path, flags, worker_files=None):
     if worker_files:
         header["worker_files"] = worker_files
     text = json.dumps(header).encode()
-    line = f"chorale checkpoint {version}, header {len(text):010} bytes, crc32 {zlib.crc32(text):08x}\n"
+    line = (
+        f"chorale checkpoint {version}, header {len(text):010} bytes, crc32 "
+        f"{zlib.crc32(text):08x}\n"
+    )
     path.write_bytes(line.encode() + text + body)
     return {"bytes": path.stat().st_size, "crc32": zlib.crc32(text)}
 
@@ -220,15 +229,22 @@ def write_study(program, work, target):
 
 
 def write_times(program, work):
-    """Write a fitted platform and a measured profile, and the times that the release derives from them."""
+    """Write a fitted platform and a measured profile, and the times that the release derives from
+    them.
+    """
     shutil.copy(HERE / "surface/inputs/times.csv", work)
     run(program, work, "calibrate --from=times.csv --node-rate=100Gbit/s --out=fitted.txt")
     train(
         program, work, "-n 1 --steps=4 --checkpoint=never --out=profiled --profile-out=profile.txt"
     )
     lines = {
-        "allreduce": "sim allreduce --allreduce=nccl,ring -n 2,4,8,16 --bytes=1K..256M:x8 --platform=fitted.txt",
-        "train": "sim train -n 8 --batch=4 --bucket=tensor --platform=fitted.txt --profile=profile.txt",
+        "allreduce": (
+            "sim allreduce --allreduce=nccl,ring -n 2,4,8,16 --bytes=1K..256M:x8 "
+            "--platform=fitted.txt"
+        ),
+        "train": (
+            "sim train -n 8 --batch=4 --bucket=tensor --platform=fitted.txt --profile=profile.txt"
+        ),
         "added": "train --add-times=diloco --platform=fitted.txt --profile=profile.txt",
     }
     shutil.copytree(work / "diloco", work / "profiled/diloco")
@@ -298,7 +314,10 @@ def write_sweeps(program, work, target):
 def write_torch(program, work, target):
     work.mkdir()
     shutil.copy(HERE / "torch_script.py", work)
-    line = "-B -m chorale.simulate -n3 --method=diloco:period=3 --platform=fitted.txt --pass=10ms torch_script.py"
+    line = (
+        "-B -m chorale.simulate -n3 --method=diloco:period=3 --platform=fitted.txt "
+        "--pass=10ms torch_script.py"
+    )
     shutil.copy(work.parent / "runs/fitted.txt", work)
     run(sys.executable, work, line, CHORALE_LIBRARY=str(Path(program).with_name("libchorale.so.0")))
     copy(work, target, "*.pt", "fitted.txt", "simulated.csv")

@@ -158,7 +158,7 @@ class Released(unittest.TestCase):
         self.assertIn("3 cells, 2 done before", self.sweep(folder, *words, "--defaults=current"))
 
     def test_half_finished_sweeps_resume(self):
-        """From 0.3.0 on, the sweeps were interrupted after 6 of 8 cells. Older ones are cut there."""
+        """Since 0.3.0, the sweeps were interrupted after 6 of 8 cells. Older ones are cut there."""
         for release, allreduce, cells, done in (
             # The gossip of e98d41f did not overlap, so that row needs --overlap=none.
             ("e98d41f", "ring rhd:order=far", 6, 5),
@@ -194,9 +194,8 @@ class Released(unittest.TestCase):
         os.makedirs(os.path.join(folder, "jobs", "old"))
         copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
         shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
-        slurm = os.path.join(
-            ROOT, "tests", "released", "surface", "inputs", "slurm"
-        )  # Its queue is always empty.
+        # Its queue is always empty.
+        slurm = os.path.join(ROOT, "tests", "released", "surface", "inputs", "slurm")
         variables = {
             name: value for name, value in os.environ.items() if not name.startswith("SLURM_")
         }

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """resume_released.py OLD NEW [WORD...]: runs of a release must resume to that release's own bits.
 
-OLD and NEW are the two programs. For every method, wire format and algorithm that OLD lists, OLD trains 6 steps on 4
-workers. NEW then resumes from the checkpoint of step 3 with the same command line. WORDs select the cases to run.
+OLD and NEW are the two programs. For every method, wire format and algorithm that OLD lists, OLD
+trains 6 steps on 4 workers. NEW then resumes from the checkpoint of step 3 with the same command
+line. WORDs select the cases to run.
 """
 
 import json
@@ -12,7 +13,8 @@ import sys
 import tempfile
 
 COMMON = (
-    "-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never --lr-schedule=constant "
+    "-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never "
+    "--lr-schedule=constant "
     "--lr-batch=0 --lr=0.01 --steps=6 --checkpoint=3 --json"
 )
 MORE = [

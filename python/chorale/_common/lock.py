@@ -19,7 +19,7 @@ SLURM_TIMEOUT_S = 120  # the time limit of a query to the scheduler
 
 
 def slurm_environment() -> dict[str, str]:
-    """Return the environment for Slurm's queries. Defaults such as SQUEUE_STATES would hide jobs."""
+    """Return the environment for Slurm's queries. A user's SQUEUE_STATES would hide jobs."""
     defaults = ("SQUEUE_", "SACCT_", "SINFO_")
     return {name: value for name, value in os.environ.items() if not name.startswith(defaults)}
 

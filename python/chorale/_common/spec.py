@@ -1,4 +1,4 @@
-"""Takes specs apart and puts them together. A spec looks like `diloco:period=8,inner=[rhd:order=far]`.
+"""Splits and joins specs, such as `diloco:period=8,inner=[rhd:order=far]`.
 
 Nothing here checks a spec. The program does that, and docs/algorithms.md has the syntax.
 """

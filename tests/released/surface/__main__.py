@@ -1,10 +1,10 @@
 """Lists chorale's public surface, and compares it with the recorded lists (docs/compatibility.md).
 
-    python3 tests/released/surface check BUILD     compare BUILD and its sources with every VERSION.txt here
+    python3 tests/released/surface check BUILD     compare BUILD with every VERSION.txt here
     python3 tests/released/surface record BUILD    first rewrite the list of the version in progress
 
-The file `sealed` has the checksums of the released lists, which never change. The list of the version in progress has
-the entries that no release has. Neither command needs torch, MPI or CUDA.
+The file `sealed` has the checksums of the released lists, which never change. The list of the
+version in progress has the entries that no release has. Neither command needs torch, MPI or CUDA.
 Exit codes: 0 done, 1 a list and the build differ, 2 wrong usage, 77 no oneDNN.
 """
 
@@ -37,7 +37,10 @@ def broken_seals(own):
             yield f"{name} was changed or removed, but a release never changes: restore it from git"
     for path in HERE.glob("*.txt"):
         if path.name not in (own, *SEALED):
-            yield f"{path.name} is neither released nor in progress: seal it (docs/compatibility.md), or rename it to {own}"
+            yield (
+                f"{path.name} is neither released nor in progress: "
+                f"seal it (docs/compatibility.md), or rename it to {own}"
+            )
 
 
 def differences(new, own, build):
@@ -92,7 +95,8 @@ def main(words):
     for fault in faults:
         print(f"surface: {fault}")
     print(
-        f"{sum(map(len, releases.values())) + len(new)} checks of {len(releases)} releases and {len(new)} new entries, "
+        f"{sum(map(len, releases.values())) + len(new)} checks of {len(releases)} releases and "
+        f"{len(new)} new entries, "
         f"{'failed' if faults else 'passed'}"
     )
     return 1 if faults else 0

@@ -1,4 +1,6 @@
-"""The part of the public surface that the built program shows: commands, options, specs, JSON fields and CSV columns."""
+"""The part of the public surface that the built program shows: commands, options, specs, JSON
+fields and CSV columns.
+"""
 
 import concurrent.futures
 import json
@@ -15,8 +17,8 @@ BENCH = "bench -n 2 --iters=1 --warmup=0 --check"
 TRAIN = "train -n 2 --model=cnn --data=synthetic --image-size=8 --batch=2 --steps=2 --threads=1"
 SWEEP = "sweep --results=. --allreduce=ring --gpus=2"
 
-# The commands of one row run in order in one folder. Their names start the entries, so they must never change.
-# Together they also use the words of those options whose values no table lists.
+# The commands of one row run in order in one folder. Their names start the entries, so they must
+# never change. Together they also use the words of those options whose values no table lists.
 PROBES = [
     {"list": "list --json"},
     {"doctor": "doctor --json"},
@@ -25,38 +27,49 @@ PROBES = [
         "verify-method": "verify --allreduce=gossip -n 3 --json",
     },
     {
-        "bench": f"{BENCH} --sizes=8..32K:x8 --allreduce=ring,rd --json --inject=delay=1us,jitter=1us,bandwidth=10GB/s",
+        "bench": (
+            f"{BENCH} --sizes=8..32K:x8 --allreduce=ring,rd --json "
+            "--inject=delay=1us,jitter=1us,bandwidth=10GB/s"
+        ),
         "bench-csv": f"{BENCH} --sizes=8 --format=csv",
         "bench-extended": f"{BENCH} --sizes=8 --format=csv --extended",
     },
     {
         "sim-allreduce": f"sim allreduce -n 8 {PLATFORM} --json",
         "sim-train": f"sim train -n 8 {PLATFORM} {PROFILE} --json",
-        "sim-efficiency": f"sim train -n 8 {PLATFORM} {PROFILE} --efficiency=50 --bucket=all --json",
+        "sim-efficiency": f"sim train -n 8 {PLATFORM} {PROFILE} --efficiency=50 "
+        "--bucket=all --json",
         "sim-faults": f"sim train -n 4 {PLATFORM} {PROFILE} --allreduce=ad-psgd --steps=4 --json "
         "--inject=straggler=1:2,vary=0.1,die=2@0.1s,join=2@0.2s",
     },
     {
-        "train": f"{TRAIN} --timing-skip=0 --out=train --eval=end --checkpoint=end --shard=global --json",
+        "train": (
+            f"{TRAIN} --timing-skip=0 --out=train --eval=end --checkpoint=end --shard=global --json"
+        ),
         "checkpoint": "data inspect train/checkpoint-000000002",
         "eval": "eval --init=train --data=synthetic --eval-images=2 --batch=2 --threads=1 --json",
     },
     {
-        "train-gossip": f"{TRAIN} --out=train-gossip --allreduce=gossip --wire=f16 --eval=epoch --checkpoint=never --shard=fixed"
+        "train-gossip": f"{TRAIN} --out=train-gossip --allreduce=gossip --wire=f16 --eval=epoch "
+        "--checkpoint=never --shard=fixed"
     },
     {
-        "train-words": f"{TRAIN} --out=train-words --eval=never --checkpoint=epoch --shard=label --bucket=tensor --device=cpu"
+        "train-words": f"{TRAIN} --out=train-words --eval=never --checkpoint=epoch --shard=label "
+        "--bucket=tensor --device=cpu"
     },
     {
-        "train-simulated": f"{TRAIN} --out=train-simulated --allreduce=diloco --eval=never {PLATFORM} {PROFILE}"
+        "train-simulated": f"{TRAIN} --out=train-simulated --allreduce=diloco "
+        f"--eval=never {PLATFORM} {PROFILE}"
     },
     {"data": "data inspect synthetic --images=2 --image-size=8 --decode --loaders=1 --json"},
     {"sweep": f"{SWEEP} --name=sweep --modes=simulated"},
     {
-        "sweep-slurm": f"{SWEEP} --name=sweep-slurm --modes=measured --launcher=slurm --model=cnn --data=synthetic"
+        "sweep-slurm": f"{SWEEP} --name=sweep-slurm --modes=measured --launcher=slurm --model=cnn "
+        "--data=synthetic"
     },
     {
-        "study": f"study -n 2 --allreduce=ring --steps=2 --seeds=1 --tune=none {PLATFORM} {PROFILE} --out=study --json -- "
+        "study": f"study -n 2 --allreduce=ring --steps=2 --seeds=1 --tune=none "
+        f"{PLATFORM} {PROFILE} --out=study --json -- "
         "--model=cnn --data=synthetic --image-size=8 --batch=2 --eval-images=4"
     },
     {"help": "train --help=json"},
@@ -69,10 +82,15 @@ PROBES = [
         "calibrate-rows": "calibrate --from={inputs}/times.csv --rows",
     },
     {
-        "sim-keywords": "sim train -n 8 --platform={inputs}/platform.txt --profile={inputs}/profile.txt",
-        "sim-other-keywords": "sim train -n 4 --platform={inputs}/platform-other.txt --profile={inputs}/profile-layers.txt",
+        "sim-keywords": "sim train -n 8 --platform={inputs}/platform.txt "
+        "--profile={inputs}/profile.txt",
+        "sim-other-keywords": (
+            "sim train -n 4 --platform={inputs}/platform-other.txt "
+            "--profile={inputs}/profile-layers.txt"
+        ),
         "sim-unequal-keywords": "sim allreduce -n 3 --platform={inputs}/platform-unequal.txt",
-        "sim-library": "sim allreduce -n 4 --allreduce=nccl,auto --platform={inputs}/platform.txt --json",
+        "sim-library": "sim allreduce -n 4 --allreduce=nccl,auto "
+        "--platform={inputs}/platform.txt --json",
         "sim-costs": f"sim allreduce -n 4 {PLATFORM} --costs-out=sim-costs/costs.csv",
     },
     {
@@ -81,21 +99,26 @@ PROBES = [
         "verify-killed": "verify --allreduce=ring -n 16384 --json",
     },
     {
-        "train-recipe": f"{TRAIN} --out=train-recipe --recipe={{inputs}}/recipe.txt --eval=never --checkpoint=never"
+        "train-recipe": f"{TRAIN} --out=train-recipe --recipe={{inputs}}/recipe.txt --eval=never "
+        "--checkpoint=never"
     },
     {
-        "train-diverged": f"{TRAIN} -n 1 --out=train-diverged --steps=20 --lr=1e6 --lr-batch=0 --weight-decay=1 --eval=never"
+        "train-diverged": f"{TRAIN} -n 1 --out=train-diverged --steps=20 --lr=1e6 --lr-batch=0 "
+        "--weight-decay=1 --eval=never"
     },
     {
-        "train-tolerant": f"{TRAIN} -n 3 --out=train-tolerant --steps=4 --allreduce=gossip --tolerate=1 --inject=die=2@2 "
-        "--eval=never --checkpoint=never"
+        "train-tolerant": f"{TRAIN} -n 3 --out=train-tolerant --steps=4 --allreduce=gossip "
+        "--tolerate=1 --inject=die=2@2 --eval=never --checkpoint=never"
     },
     {
-        "train-asynchronous": f"{TRAIN} --out=train-asynchronous --allreduce=ad-psgd --eval=never {PLATFORM} {PROFILE}"
+        "train-asynchronous": f"{TRAIN} --out=train-asynchronous --allreduce=ad-psgd "
+        f"--eval=never {PLATFORM} {PROFILE}"
     },
 ]
-# These may exit with 1: doctor if the host has a fault, the sweep and the study without matplotlib, and the others by design.
+# These may exit with 1: doctor if the host has a fault, the sweep and the study without matplotlib,
+# and the others by design.
 MAY_FAIL = ("doctor", "sweep", "study", "verify-killed", "train-diverged")
+# These variables would change a probe.
 FOREIGN = (
     "FI_",
     "CHORALE_",
@@ -105,13 +128,14 @@ FOREIGN = (
     "PMI",
     "RANK",
     "WORLD_SIZE",
-)  # variables that would change a probe
+)
+# Only some hosts have these rows of doctor.
 HOST_ROWS = (
     "cgroup cpu",
     "governor",
     "device",
     "interfaces",
-)  # Only some hosts have these rows of doctor.
+)
 
 
 def fields(value, path=""):
@@ -132,7 +156,9 @@ def columns(table, names):
 
 
 def keywords(kind, text):
-    """Yields the first word of each line of a platform, profile or recipe, with the choice and the keys that follow."""
+    """Yields the first word of each line of a platform, profile or recipe, with the choice and the
+    keys that follow.
+    """
     for first, *rest in filter(
         None, (line.partition("#")[0].split() for line in text.splitlines())
     ):
@@ -208,7 +234,7 @@ class Program:
             )
 
     def file_words(self):
-        """No listing has the first words of these files' lines, but the error for a wrong one does."""
+        """No listing has these files' keywords, but the error for a wrong keyword does."""
         for kind in "platform", "profile":
             words = f"sim train {PLATFORM} {PROFILE} -n 2 --{kind}={{inputs}}/times.csv"
             found = re.search(r"has lines of (.*? and \w+)", self.run(*self.words(words)).stderr)
@@ -316,7 +342,9 @@ class Program:
 
 
 def files(name, folder):
-    """Yields the files of a run, a sweep or a study, and their contents. Figures and caches are left out."""
+    """Yields the files of a run, a sweep or a study, and their contents. Figures and caches are
+    left out.
+    """
     kept = {
         "sweep": ("runs.csv", "provenance.json", "jobs/*/job.json"),
         "study": ("*.csv", "*.json", "*.md", "*.txt"),

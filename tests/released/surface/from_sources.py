@@ -1,4 +1,6 @@
-"""The part of the public surface that is read from files: paths, scripts' flags, variables, targets, C and Python."""
+"""The part of the public surface that is read from files: paths, scripts' flags, variables,
+targets, C and Python.
+"""
 
 import ast
 import json
@@ -34,7 +36,9 @@ HEADERS = (
     "comm/library/chorale.h",
     *(
         f"algos/{name}.h"
-        for name in "schedule blocks radix spec method graph gathering codec costs verify msccl_plan".split()
+        for name in (
+            "schedule blocks radix spec method graph gathering codec costs verify msccl_plan"
+        ).split()
     ),
 )
 INTERNAL = ("experiments/package/*.py", "chorale.py")
@@ -44,8 +48,10 @@ LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", 
 TABLES = (
     "import table; tables = {'peers-' + name: names for name, names in table.COLUMNS.items()}",
     "import tempfile; from chorale import _curves; file = tempfile.NamedTemporaryFile('r');"
-    "_curves.write_csv(file.name, [], {}); tables = {'simulate': open(file.name).readline().strip().split(',')}",
-    "from chorale.results import _curves; tables = {'simulate': _curves.csv_text([], {}).strip().split(',')}",
+    "_curves.write_csv(file.name, [], {}); tables = {'simulate': "
+    "open(file.name).readline().strip().split(',')}",
+    "from chorale.results import _curves; tables = {'simulate': "
+    "_curves.csv_text([], {}).strip().split(',')}",
 )
 
 
@@ -249,11 +255,16 @@ def c_library(root, build):
                 value = int(given) if given else value + 1
                 yield f"c constant {name} {constant.strip()} = {value}"
             else:
-                yield f"c member {name} {position} {without_names(member) if '(' in member else ' '.join(member.split())}"
+                yield (
+                    f"c member {name} {position} "
+                    f"{without_names(member) if '(' in member else ' '.join(member.split())}"
+                )
 
 
 def signature(name, node):
-    """Every entry stays true if a later release adds optional parameters or gives defaults to more of them."""
+    """Every entry stays true if a later release adds optional parameters or gives defaults to more
+    of them.
+    """
     arguments = node.args
     positional = arguments.posonlyargs + arguments.args
     required = len(positional) - len(arguments.defaults) + arguments.kw_defaults.count(None)

@@ -8,7 +8,10 @@ import translate
 
 def c_source(statement):
     registers = ".reg .b32 %r<3>; .reg .b64 %rd<2>; .reg .pred %p<3>;"
-    ptx = f".version 9.0\n.target sm_80\n.entry k(\n.param .u64 k_param_0\n)\n{{\n{registers}\n{statement};\nret;\n}}\n"
+    ptx = (
+        ".version 9.0\n.target sm_80\n.entry k(\n.param .u64 k_param_0\n)\n"
+        f"{{\n{registers}\n{statement};\nret;\n}}\n"
+    )
     return translate.c_source(b"\x7fELF\0" + ptx.encode() + b"\0")
 
 

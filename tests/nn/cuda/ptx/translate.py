@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
-"""Translates the PTX in an object of nvcc into C, one statement per instruction. ptx.h describes the result.
+"""Translates the PTX in an object of nvcc into C, one statement per instruction. ptx.h describes
+the result.
 
     translate.py OBJECT OUTPUT
 
-An instruction, modifier, operand or directive that is not listed here is never guessed. The output then stops the test
-at its start and names it. The build still succeeds, so that another nvcc does not block the other tests.
-The semantics are those of NVIDIA's "Parallel Thread Execution ISA", chapter "Instruction Set".
+An instruction, modifier, operand or directive that is not listed here is never guessed. The output
+then stops the test at its start and names it. The build still succeeds, so that another nvcc does
+not block the other tests. The semantics are those of NVIDIA's "Parallel Thread Execution ISA",
+chapter "Instruction Set".
 """
 
 from __future__ import annotations
@@ -21,8 +23,9 @@ RN = r"(?:\.rn)?"  # Without .rn, ptxas may fuse a product with a sum. Here they
 COMPARISONS = {"eq": "==", "ne": "!=", "lt": "<", "le": "<=", "gt": ">", "ge": ">="}
 SPECIAL_REGISTERS = ("tid", "ctaid", "ntid", "nctaid")  # in the order of ptx_thread.index
 
-# Opcodes and the C expressions of their results. {0} is the first source with the opcode's type, and {bits[0]} is its
-# whole register. Integers are computed as unsigned 64-bit numbers, so that they wrap around.
+# Opcodes and the C expressions of their results. {0} is the first source with the opcode's type,
+# and {bits[0]} is its whole register. Integers are computed as unsigned 64-bit numbers, so that
+# they wrap around.
 EXPRESSIONS = {
     rf"mov\.(?:{INT}|{FLOAT}|pred)|cvta\.to\.global\.u64": "{bits[0]}",
     rf"selp\.(?:{INT}|{FLOAT})": "{bits[2]} ? {bits[0]} : {bits[1]}",
@@ -58,7 +61,8 @@ EXPRESSIONS = {
     r"abs\.f32": "{bits[0]} & INT32_MAX",
     r"abs\.f64": "{bits[0]} & INT64_MAX",
     r"neg\.f32": "{bits[0]} ^ 0x80000000",
-    rf"cvt\.{INT}\.{INT}|cvt\.rn\.{FLOAT}\.{INT}|cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.f16\.f32)": "{0}",
+    rf"cvt\.{INT}\.{INT}|cvt\.rn\.{FLOAT}\.{INT}": "{0}",
+    r"cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.f16\.f32)": "{0}",
     r"cvt\.rmi\.f32\.f32": "floorf({0})",
     r"cvt\.rpi\.f32\.f32": "ceilf({0})",
     r"cvt\.rzi\.s32\.f32": "ptx_truncate({0})",
@@ -74,12 +78,13 @@ EXPRESSIONS = {
         for name, sign in COMPARISONS.items()
     },
 }
+# All other f32 results replace a NaN with the GPU's only one.
 KEEP_BITS = (
     "mov",
     "selp",
     "abs",
     "neg",
-)  # All other f32 results replace a NaN with the GPU's only one.
+)
 
 
 class UnknownError(Exception):
@@ -116,9 +121,8 @@ class Kernel:
 
     def __init__(self, parameters: list[str], shared: list[str]) -> None:
         self.symbols = {name: f"(reg)thread->arguments[{k}]" for k, name in enumerate(parameters)}
-        self.symbols.update(
-            dict.fromkeys(shared, "(reg)0")
-        )  # Addresses in shared memory are offsets.
+        # Addresses in shared memory are offsets.
+        self.symbols.update(dict.fromkeys(shared, "(reg)0"))
         self.declared: set[str] = set()  # names of registers, without their numbers
         self.registers: set[str] = set()
 
@@ -129,7 +133,8 @@ class Kernel:
             self.registers.add(name := f"r_{operand[1:]}")
             return name
         if special := re.fullmatch(rf"%({'|'.join(SPECIAL_REGISTERS)})\.([xyz])", operand):
-            return f"(reg)thread->index[{SPECIAL_REGISTERS.index(special[1])}][{'xyz'.index(special[2])}]"
+            register, axis = SPECIAL_REGISTERS.index(special[1]), "xyz".index(special[2])
+            return f"(reg)thread->index[{register}][{axis}]"
         if re.fullmatch(r"0[fd][0-9A-Fa-f]+", operand):
             return f"(reg)0x{operand[2:]}U"
         if re.fullmatch(r"-?(?:0|[1-9]\d*|0x[0-9A-Fa-f]+)U?", operand):
@@ -263,7 +268,8 @@ def c_source(contents: bytes) -> str:
         functions, calls = translate(modules[-1].decode())
     except UnknownError as error:
         functions, calls = [], [f'ptx_fault("translate.py", {json.dumps(f"unknown {error}")});']
-    start = "__attribute__((constructor(101))) static void announce(void)"  # It runs before nvcc's constructors.
+    # This function runs before nvcc's constructors.
+    start = "__attribute__((constructor(101))) static void announce(void)"
     return "\n".join(
         [
             "#include <math.h>",
