@@ -27,7 +27,7 @@ static enum status add_graph(const struct mixing *mixing, json_t **exchange)
     return ADD(exchange, {"degree", json_integer(figures.degree)}, {"period", count_or_null(figures.period)},
                {"gap", json_number(1 - figures.contraction)},
                {"gap_estimated", json_boolean(figures.estimated_from > 0)},
-               {"exact_after", count_or_null(figures.exact_after)});
+               {"exact_after", count_or_null(figures.exact_after)}, {"over", json_name(figures.unit)});
 }
 
 /* Append an exchange to the list, and destroy its shape. `mixing` is NULL unless a graph carries it. */

@@ -293,7 +293,8 @@ enum status mixing_analyse(const struct mixing *mixing, struct mixing_figures *f
     TRY(NEW(x, 2 * length));
     *figures = (struct mixing_figures){.degree = mixing->degree,
                                        .period = mixing_period(mixing),
-                                       .exact_after = turns_until_exact(mixing, x, x + length)};
+                                       .exact_after = turns_until_exact(mixing, x, x + length),
+                                       .unit = mixing->instance.unit};
     if (figures->period == 0) {
         figures->estimated_from = small ? ESTIMATE_TURNS : ESTIMATE_TURNS_LARGE;
         figures->contraction = estimate_contraction(mixing, figures->estimated_from, x, x + length);
