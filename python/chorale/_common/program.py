@@ -89,16 +89,24 @@ def run(
     )
 
 
+def own_message(done: subprocess.CompletedProcess[str]) -> str | None:
+    """Return chorale's last error in stderr, or None if only other programs have printed there."""
+    for line in reversed(done.stderr.strip().splitlines()):
+        speaker, _, message = line.partition(": ")
+        if speaker in ("chorale", "chorale.simulate") and not message.startswith("warning"):
+            return message
+    return None
+
+
 def last_message(done: subprocess.CompletedProcess[str]) -> str:
     """Return the line of stderr that explains a failure to the user, or "" if there is none.
 
     That is chorale's last error, because a launcher such as mpirun adds lines after it.
     """
+    message = own_message(done)
+    if message is not None:
+        return message
     lines = done.stderr.strip().splitlines()
-    for line in reversed(lines):
-        speaker, _, message = line.partition(": ")
-        if speaker in ("chorale", "chorale.simulate") and not message.startswith("warning"):
-            return message
     return lines[-1] if lines else ""
 
 
