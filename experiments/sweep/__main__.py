@@ -26,17 +26,19 @@ from chorale._common.text import duration
 from . import cells
 from . import dry_run
 from . import forms
+from . import in_job
 from . import login
 from . import options as options_of
 from . import origin
 from . import preflight
-from .batch import Job, store
 from .cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
 from chorale.lab.machine import CORES
 from chorale.results import released
-from .cluster import UNKNOWN, Cluster, reach_nodes
+from .cluster import UNKNOWN, Cluster
+from .job import Job
+from .json_files import store
 from .options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, ROOT
 from .rows import Rows, read
 from .running import log
@@ -162,7 +164,7 @@ class Sweep:
         first = {}
         for cell in planned:
             source = first.setdefault(self.settings.messages(cell), cell)
-            has_own = cell.workers > 1 and self.valid(cell) and "times are copied" not in self.row(cell)["reason"]
+            has_own = cell.workers > 1 and self.valid(cell) and not cells.is_copy(self.row(cell))
             self.source[cell] = cell if has_own else source
 
     def share(self, source):
@@ -342,9 +344,9 @@ def sweep(options, argv):
         stack.callback(shutil.rmtree, os.path.join(scratch, "program"), ignore_errors=True)
         work = Sweep(Settings(options, specs, threads, scratch, hosts, cluster), table)
         if job:
-            return login.run_job(work, planned, job)
+            return in_job.run_job(work, planned, job)
         if cluster:
-            reach_nodes(work.settings, planned)
+            preflight.check_nodes(work.settings, planned)
         batch = login.jobs_of(work.settings, [*argv, *implied], folder)
         if options["dry-run"]:
             work.kinds = batch.kinds() if batch else None

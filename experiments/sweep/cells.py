@@ -26,7 +26,7 @@ from chorale.results.runs import stored_text
 from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS
 from .origin import stem
 from .rows import COLUMNS
-from .running import Local, output_of, result_of
+from .running import Local, check, result_of, run_query
 
 BASELINE_SPEC = "none"
 SIMULATED_PIPELINE = {"segment": 262144, "window": 4}  # the defaults of chorale sim
@@ -453,7 +453,6 @@ def result_fields(settings, cell, result):
         return sum(run.summary[name] for run in runs) / len(runs)
 
     first = runs[0].summary
-    provider = re.search(r"(\S+), libfabric [0-9.]+", first["versions"]["transport"])
     remarks = re.findall(r"\((passed over .*)\)", first["versions"]["transport"])
     remarks += [f"{shared} workers share a GPU"] if (shared := first["workers_per_card"] or 1) > 1 else []
     return {
@@ -473,7 +472,7 @@ def result_fields(settings, cell, result):
         **{f"cores_{name}": sum(getattr(run, name) for run in runs) / len(runs) for name in turns.CORES},
         "doubt": result.doubts(cell.spec == BASELINE_SPEC and settings.options["scaling"] == "weak", crowd(settings, cell)),
         "limited_by": "processors" if crowd(settings, cell) else "",
-        "provider": provider.group(1) if provider else "",
+        "provider": first.get("provider") or "",
         "adapter": first.get("adapter") or "",
         # The load of other programs is known only on this host.
         **({"hosts": " ".join(first["hosts"]), "cores_others": "", "cores_stolen": ""} if settings.on_cluster(cell) else {}),
@@ -552,21 +551,24 @@ def share(settings, cell, source):
     return complete(row)
 
 
+def is_copy(row):
+    """True if share() made this row of a measured cell: it has times and a reason, but no loss."""
+    return row["status"] == "ok" and bool(row["reason"]) and not row["loss"]
+
+
 def list_catalogue(program):
     """Return {name: kind} for the whole catalogue."""
-    code, output, error = output_of([program, "list", "--json"])
-    if code != 0:
-        raise Failure(error)
+    output = check(run_query([program, "list", "--json"]))
     return {entry["name"]: entry["kind"] for entry in json.loads(output)["algorithms"]}
 
 
 def spellings(program, text, how):
     """Return the lines of `chorale list --HOW=TEXT`. Exits if the specs are invalid."""
-    code, output, error = output_of([program, "list", f"--{how}={text}"])
-    if code != 0:
-        print(error or f"sweep: chorale list --{how}={text}: exit code {code}", file=sys.stderr)
-        sys.exit(code)
-    return output.split("\n")[:-1]
+    done = run_query([program, "list", f"--{how}={text}"])
+    if done.returncode != 0:
+        print(done.stderr.strip() or f"sweep: chorale list --{how}={text}: exit code {done.returncode}", file=sys.stderr)
+        sys.exit(done.returncode)
+    return done.stdout.split("\n")[:-1]
 
 
 def canonical(program, text):

@@ -1,10 +1,20 @@
-"""Computes the identity of a data set for the row keys: its name and a checksum, such as `imagenet@d172f808b73f`.
+"""Computes the identity of a data set for the row keys, such as `imagenet@d172f808b73f`.
 
-On a cluster's file system each stat() is a request to a server, and ImageNet has 1.3 million files. So the checksum
-covers the names of all files, but the contents of only a sample. The results folder stores it in data.json. Later calls
-check only the folders and the files that are not images, so they miss an image that was overwritten in place.
+The identity is the name and a checksum. On a cluster's file system each stat() is a request to a
+server, and ImageNet has 1.3 million files. So the checksum covers the names of all files, but the
+contents of only a sample.
 
-Up to 0.3.0 the checksum covered every file, including FILE.tar.list. For a data set of few files both agree.
+The results folder keeps a record of each data set in data.json. Later sweeps compare only the
+stamps of the folders and of the files that are not images. So they miss an image that was
+overwritten in place. A record has these fields:
+
+  identity  the result
+  timed     the files and folders whose size and mtime show a change
+  listed    the folders whose list of names shows a change
+  stamps    the state of these two, as _stamps() returns it
+  former    the identities that releases up to 0.3.0 gave the same data, if --keep needed them
+
+Those releases read every file, including FILE.tar.list. For few files, both checksums agree.
 """
 
 from __future__ import annotations
@@ -12,153 +22,183 @@ from __future__ import annotations
 import contextlib
 import glob
 import hashlib
+import math
 import os
 import re
 import zlib
-from typing import Any, Mapping, Sequence
+from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.results.runs import json_object
 
-from .batch import store
 from .cluster import UNKNOWN
+from .json_files import store
 from .origin import GENERATED, read, stem
 from .running import log
 
-CACHE = re.compile(
-    r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE
-)  # nn/data/formats/tar_cache.h
-IMAGE = re.compile(
-    r"\.(jpe?g|png|webp|xml)$", re.IGNORECASE
-)  # An XML file holds the label of one image.
-MOST_IMAGES, MOST_OTHERS = 64, 2048  # files in the sample
-MOST_READ = (
-    1 << 28
-)  # A sample up to this many bytes is hashed; a larger one is compared by size and mtime.
+# chorale writes these files beside a data set. See nn/data/formats/tar_cache.h.
+CACHE = re.compile(r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE)
+# An XML file counts as an image, because each image has one with its label.
+IMAGE = re.compile(r"\.(jpe?g|png|webp|xml)$", re.IGNORECASE)
+MOST_SAMPLED_IMAGES = 64
+MOST_SAMPLED_OTHERS = 2048
+MOST_READ = 1 << 28  # A sample of more bytes is compared by size and mtime, not by content.
+CHECKSUM_DIGITS = 12
 
 
-def walk(path: str) -> tuple[list[str], list[str]]:
-    """Return the folders and the sorted files under a path. Unlike os.walk(), this never stats a link to an image."""
+class Identity(NamedTuple):
+    text: str
+    aliases: dict[str, str]  # maps each former identity to `text`, for --keep
+
+
+class Tree(NamedTuple):
+    folders: list[str]
+    files: list[str]  # sorted
+
+
+def identify(options: Mapping[str, Any]) -> Identity:
+    """Return the identity of the option --data.
+
+    A value that names no readable files is its own identity. Either the data is synthetic, or
+    training will report the error.
+    """
+    value = options["data"]
+    job_folder = options["job"]
+    if job_folder:
+        from_login_node = json_object(os.path.join(job_folder, "job.json")).get("data", UNKNOWN)
+        if from_login_node != UNKNOWN:
+            return Identity(from_login_node, {})
+    path = _existing_path_in(value)
+    if path is None:
+        return Identity(value, {})
+
+    folder = job_folder or os.path.join(options["results"], options["name"])
+    records_path = os.path.join(folder, "data.json")
+    records = json_object(records_path)
+    stored = records.get(path, {})
+    try:
+        record = dict(stored) if _is_current(stored) else _new_record(path)
+    except OSError:
+        return Identity(value, {})
+    identity: str = record["identity"]
+    may_need_former = options["keep"] and not job_folder and "former" not in record
+    if may_need_former and _has_other_data(folder, identity):
+        record["former"] = _former_identities(path, value)
+    if record != stored and not options["dry-run"]:
+        store(records_path, {**records, path: record})
+    return Identity(identity, dict.fromkeys(record.get("former", ()), identity))
+
+
+def _existing_path_in(value: str) -> str | None:
+    """Return the path in PATH or FORMAT:PATH, if it exists."""
+    for path in (value, value.partition(":")[2]):
+        if os.path.exists(path):
+            return path
+    return None
+
+
+def _is_current(record: Mapping[str, Any]) -> bool:
+    """True if a record of data.json is intact, and its data set shows no change."""
+    try:
+        is_unchanged = record["stamps"] == _stamps(record["timed"], record["listed"])
+        return bool(is_unchanged and record["identity"])
+    except (OSError, KeyError, TypeError):
+        return False
+
+
+def _new_record(path: str) -> dict[str, Any]:
+    """Examine a data set, and return its record for data.json. Raises OSError."""
+    tree = _walk(path)
+    files = [file for file in tree.files if file == path or not CACHE.search(file)]
+    images = [file for file in files if IMAGE.search(file)]
+    others = [file for file in files if not IMAGE.search(file)]
+    sampled_others = _sample(others, MOST_SAMPLED_OTHERS)
+
+    # chorale's caches change the mtime of a folder with tar files, so its names are compared.
+    tar_folders = {os.path.dirname(file) for file in others if file.lower().endswith(".tar")}
+    listed = sorted(tar_folders & set(tree.folders))
+    timed = [folder for folder in tree.folders if folder not in tar_folders]
+    timed += sampled_others
+    # The stamps come first, so that the next sweep notices a change during the checksum.
+    stamps = _stamps(timed, listed)
+
+    examined = {*sampled_others, *_sample(images, MOST_SAMPLED_IMAGES)}
+    only_named = [file for file in files if file not in examined]
+    identity = _checksum(path, sorted(examined), only_named)
+    return {"identity": identity, "timed": timed, "listed": listed, "stamps": stamps}
+
+
+def _walk(path: str) -> Tree:
+    """List everything under a path. Unlike os.walk(), this never stats a link to an image."""
     if not os.path.isdir(path):
-        return [], [path]
+        return Tree(folders=[], files=[path])
     folders = [path]
-    files: list[str] = []
-    for folder in folders:
+    files = []
+    for folder in folders:  # The list grows during the loop, which makes the walk breadth-first.
         with contextlib.suppress(PermissionError), os.scandir(folder) as entries:
             for entry in entries:
-                (folders if not IMAGE.search(entry.name) and entry.is_dir() else files).append(
-                    entry.path
-                )
-    return folders, sorted(files)
+                if not IMAGE.search(entry.name) and entry.is_dir():
+                    folders.append(entry.path)
+                else:
+                    files.append(entry.path)
+    return Tree(folders, sorted(files))
 
 
-def sample(files: Sequence[str], most: int) -> Sequence[str]:
-    return files[:: -(-len(files) // most) or 1]
+def _sample(files: list[str], most: int) -> list[str]:
+    """Return up to `most` evenly spaced files."""
+    stride = max(1, math.ceil(len(files) / most))
+    return files[::stride]
 
 
-def checksum(path: str, examined: Sequence[str], named: Sequence[str] = ()) -> str:
-    """Return the identity of the data set at `path`, from the contents of some files and the names of the others."""
-    facts = [(file, os.stat(file)) for file in examined]
-    whole = sum(about.st_size for _, about in facts) <= MOST_READ
-    total = hashlib.sha256()
-    for file, about in facts:
-        content = zlib.crc32(read(file)) if whole else about.st_mtime_ns
-        total.update(
-            f"{os.path.relpath(file, path)}\0{about.st_size}\0{content}\0".encode(
-                "utf-8", "surrogateescape"
-            )
-        )
-    total.update("\0".join(file[len(path) :] for file in named).encode("utf-8", "surrogateescape"))
-    return f"{stem(path)}@{total.hexdigest()[:12]}"
+def _checksum(path: str, examined: Sequence[str], only_named: Sequence[str] = ()) -> str:
+    """Return an identity from the contents of some files under `path`, and the names of others.
+
+    Stored row keys hold the result, so the hashed bytes must never change.
+    """
+    statuses = [os.stat(file) for file in examined]
+    reads_contents = sum(status.st_size for status in statuses) <= MOST_READ
+    digest = hashlib.sha256()
+    for file, status in zip(examined, statuses):
+        version = zlib.crc32(read(file)) if reads_contents else status.st_mtime_ns
+        facts = f"{os.path.relpath(file, path)}\0{status.st_size}\0{version}\0"
+        digest.update(facts.encode("utf-8", "surrogateescape"))
+    names = "\0".join(file[len(path) :] for file in only_named)
+    digest.update(names.encode("utf-8", "surrogateescape"))
+    return f"{stem(path)}@{digest.hexdigest()[:CHECKSUM_DIGITS]}"
 
 
-def stamps(timed: Sequence[str], listed: Sequence[str]) -> list[Any]:
-    """Return what shows a change of these files and folders. The `listed` folders hold tar files, so our caches change
-    their times."""
-    names = [
-        sorted(name for name in os.listdir(folder) if not CACHE.search(name)) for folder in listed
-    ]
-    return [
-        [[about.st_size, about.st_mtime_ns] for about in map(os.stat, timed)],
-        zlib.crc32(ascii(names).encode()),
-    ]
+def _stamps(timed: Sequence[str], listed: Sequence[str]) -> list[Any]:
+    """Return the size and mtime of each `timed` path, and a checksum of the `listed` folders."""
+    times = [[status.st_size, status.st_mtime_ns] for status in map(os.stat, timed)]
+    listings = []
+    for folder in listed:
+        listings.append(sorted(name for name in os.listdir(folder) if not CACHE.search(name)))
+    return [times, zlib.crc32(ascii(listings).encode())]
 
 
-def survey(path: str, known: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entry of data.json for a path: the `known` one if nothing has changed. Raises OSError."""
-    with contextlib.suppress(OSError, KeyError, TypeError):
-        if known["stamps"] == stamps(known["timed"], known["listed"]) and known["identity"]:
-            return dict(known)
-    folders, files = walk(path)
-    files = [file for file in files if file == path or not CACHE.search(file)]
-    others = [file for file in files if not IMAGE.search(file)]
-    listed = {os.path.dirname(file) for file in others if file.lower().endswith(".tar")} & set(
-        folders
-    )
-    timed = [*(folder for folder in folders if folder not in listed), *sample(others, MOST_OTHERS)]
-    entry = {"timed": timed, "listed": sorted(listed), "stamps": stamps(timed, sorted(listed))}
-    examined = {
-        *sample(others, MOST_OTHERS),
-        *sample(list(filter(IMAGE.search, files)), MOST_IMAGES),
-    }
-    return {
-        "identity": checksum(
-            path, sorted(examined), [file for file in files if file not in examined]
-        ),
-        **entry,
-    }
+def _former_identities(path: str, value: str) -> list[str]:
+    """Return the identities that releases up to 0.3.0 gave the data set of --data=VALUE.
 
-
-def former_identities(path: str, text: str) -> list[str]:
-    """Return the identities that the releases up to 0.3.0 gave the data set, before and after its first training."""
+    There can be two, because the first training adds FILE.tar.list.
+    """
     log(f"some rows have another checksum of the data set: checking every file of {path}, once")
-    after = [file for file in walk(path)[1] if not file.endswith(".index")]
-    before = [file for file in after if not CACHE.search(file)]
+    after_training = [file for file in _walk(path).files if not file.endswith(".index")]
+    before_training = [file for file in after_training if not CACHE.search(file)]
     try:
-        return [
-            checksum(path, files) for files in ([after] if before == after else [before, after])
-        ]
-    except OSError:  # such as a dangling link
-        return [text]
+        identities = [_checksum(path, before_training)]
+        if after_training != before_training:
+            identities.append(_checksum(path, after_training))
+    except OSError:  # Those releases used the value itself, for example after a dangling link.
+        return [value]
+    return identities
 
 
-def has_other_data(folder: str, identity: str) -> bool:
-    """True if a row or a batch job of this results folder names another data set."""
-    other = re.compile(
-        b" data=(?!%s |%s |%s )"
-        % tuple(re.escape(os.fsencode(name)) for name in (identity, GENERATED, UNKNOWN))
-    )
-    patterns = (
-        os.path.join(glob.escape(folder), name)
-        for name in ("runs.csv", "jobs/*/job.json", "jobs/*/runs.csv")
-    )
-    return any(other.search(read(path)) for pattern in patterns for path in glob.glob(pattern))
-
-
-def identify(options: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
-    """Return the identity of --data, and {former identity: identity} for --keep. If the value names no readable files,
-    it is its own identity: the data is synthetic, or training will report the error."""
-    text, job = options["data"], options["job"]
-    if (
-        job
-        and (given := json_object(os.path.join(job, "job.json")).get("data", UNKNOWN)) != UNKNOWN
-    ):
-        return given, {}
-    path = next(filter(os.path.exists, (text, text.partition(":")[2])), None)  # PATH or FORMAT:PATH
-    if path is None:
-        return text, {}
-    folder = job or os.path.join(options["results"], options["name"])
-    stored = json_object(os.path.join(folder, "data.json"))
-    try:
-        entry = survey(path, stored.get(path, {}))
-    except OSError:
-        return text, {}
-    if (
-        options["keep"]
-        and not job
-        and "former" not in entry
-        and has_other_data(folder, entry["identity"])
-    ):
-        entry["former"] = former_identities(path, text)
-    if entry != stored.get(path) and not options["dry-run"]:
-        store(os.path.join(folder, "data.json"), {**stored, path: entry})
-    return entry["identity"], dict.fromkeys(entry.get("former", ()), entry["identity"])
+def _has_other_data(folder: str, identity: str) -> bool:
+    """True if a key in this results folder or in one of its batch jobs names another data set."""
+    expected = {os.fsencode(name) for name in (identity, GENERATED, UNKNOWN)}
+    any_expected = b"|".join(re.escape(name) for name in expected)
+    other_data = re.compile(b" data=(?!(?:" + any_expected + b") )")
+    for pattern in ("runs.csv", "jobs/*/job.json", "jobs/*/runs.csv"):
+        for path in glob.glob(os.path.join(glob.escape(folder), pattern)):
+            if other_data.search(read(path)):
+                return True
+    return False

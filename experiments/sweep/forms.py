@@ -1,4 +1,4 @@
-"""The form in which a cell's method runs: the schedule of its allreduce, and the vertices of its gossip graph."""
+"""The form in which a cell's method runs: its allreduce's schedule, and its gossip graph."""
 
 from __future__ import annotations
 
@@ -6,74 +6,83 @@ import json
 import re
 from typing import Any, Sequence
 
-from chorale._common.errors import WRONG_USAGE, Failure, Refused
+from chorale._common import spec as specs
+from chorale._common.errors import Failure, Refused
 from chorale.lab import schedules
-from chorale.results import released
 
-from .running import output_of
+from . import running
 
-NAMED_SCHEDULE = re.compile(r"\b(inner)\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
+# This matches inner=NAME and inner=[SPEC] in a list of specs as the user typed it, with any case
+# and spacing. A value with brackets inside its brackets is never the default, and is skipped.
+NAMED_SCHEDULE = re.compile(r"\binner\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
 
 
 def keep_inner(text: str) -> str:
-    """Return a list of specs in which every inner= survives the canonical spelling, which omits a default."""
+    """Replace each named schedule in a list of specs by one that is no method's default.
+
+    The canonical spelling omits a default such as inner=ring. The canonical spelling of this
+    result still shows which specs name their schedule.
+    """
     return NAMED_SCHEDULE.sub("inner=naive", text)
 
 
 class Forms:
-    """Asks the program how methods run. `open_specs` are those whose schedule is to be chosen."""
+    """Asks the program how methods run. The sweep may choose the schedule of `open_specs`."""
 
     def __init__(self, program: str, open_specs: Sequence[str] = ()) -> None:
         self.program = program
         self.answers: dict[tuple[str, ...], Any] = {}
         self.catalogue = self.query(["list"])
+        self.entries = {entry["name"]: entry for entry in self.catalogue["algorithms"]}
         self.open_specs = {
             spec for spec in open_specs if schedules.open_allreduce(self.catalogue, spec)
         }
 
     def query(self, words: list[str]) -> Any:
-        if tuple(words) not in self.answers:
-            code, output, error = output_of([self.program, *words, "--json"])
-            if code != 0:
-                raise (Refused if code == WRONG_USAGE else Failure)(
-                    error or f"exit code {code} and no message"
-                )
-            self.answers[tuple(words)] = json.loads(output)
-        return self.answers[tuple(words)]
+        """Return the JSON of `chorale WORDS --json`, and remember it. Raises Refused or Failure."""
+        key = tuple(words)
+        if key not in self.answers:
+            done = running.run_query([self.program, *words, "--json"])
+            self.answers[key] = json.loads(running.check(done))
+        return self.answers[key]
 
     def best(self, spec: str, options: Sequence[str]) -> str:
-        """Return the spec that runs in place of `spec`. `options` describe the cell to `chorale sim train`."""
+        """Return the spec with its fastest schedule. `options` are those of `chorale sim train`."""
         if spec not in self.open_specs:
             return spec
         try:
             return schedules.fastest(self.query, spec, options, buckets=False).spec
-        except Failure as failure:
-            if not isinstance(failure, Refused):
-                raise
-            return (
-                spec  # The cell's own run reports the refusal, unless only the simulator refuses.
-            )
+        except Refused:
+            # The cell's own run reports the refusal, unless only the simulator refuses.
+            return spec
 
     def schedule(self, spec: str) -> str:
         """Return the schedule of a method's allreduce, or an empty string if it has none."""
-        name, _, rest = spec.partition(":")
-        if "inner" in (given := released.options_of(rest)):
-            return re.sub(r"^\[(.*)\]$", r"\1", given["inner"])
+        name, options = specs.parse(spec)
+        if "inner" in options:
+            return specs.without_brackets(options["inner"])
         if not schedules.open_allreduce(self.catalogue, spec):
             return ""
-        entry = next(entry for entry in self.catalogue["algorithms"] if entry["name"] == name)
-        return next(
-            str(option["default"]) for option in entry["options"] if option["key"] == "inner"
-        )
+        defaults = {option["key"]: option["default"] for option in self.entries[name]["options"]}
+        return str(defaults["inner"])
 
     def gossip(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
-        """Return the columns `gossip_over` and `gossip_exact`. `layout` holds -n, and --nodes or --platform."""
-        traits = {entry["name"]: entry["traits"] for entry in self.catalogue["algorithms"]}
-        if "mixing" not in traits.get(spec.partition(":")[0], ()):
+        """Return the columns `gossip_over` and `gossip_exact`, if the method has a gossip graph.
+
+        `layout` holds -n, and --nodes or --platform.
+        """
+        name, _ = specs.parse(spec)
+        if name not in self.entries or "mixing" not in self.entries[name]["traits"]:
             return {}
-        text = output_of([self.program, "explain", f"--allreduce={spec}", *layout])[1]
-        over = re.search(r"^decided .* over \d+ (node|site|worker)", text, re.MULTILINE)
-        exact = re.search(r"^exact after +1$", text, re.MULTILINE)
-        return (
-            {"gossip_over": f"{over[1]}s", "gossip_exact": "yes" if exact else "no"} if over else {}
-        )
+        try:
+            (explained,) = self.query(["explain", f"--allreduce={spec}", *layout])["rows"]
+        except Failure:
+            return {}  # The cell has run, and its row is worth keeping without these columns.
+        for exchange in explained["exchanges"]:
+            if "over" in exchange:  # Only an exchange along a graph has this field.
+                is_exact = exchange["exact_after"] == 1
+                return {
+                    "gossip_over": exchange["over"],
+                    "gossip_exact": "yes" if is_exact else "no",
+                }
+        return {}

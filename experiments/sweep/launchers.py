@@ -1,271 +1,215 @@
-"""Builds the commands that start workers on a cluster: srun, mpirun, or the user's template. See docs/cluster.md.
+"""Builds the commands that start workers on a cluster: srun, mpirun, or the user's template.
 
-A launcher fills the nodes one after another, `per_node` workers each. It needs no knowledge of chorale's options.
+A launcher fills the nodes one after another, with `per_node` workers each. It needs no knowledge
+of chorale's options. See docs/cluster.md.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import shlex
-import shutil
-import subprocess
 from typing import Mapping, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from .running import log
+from . import allocation, slurm
+from .site_commands import ask, require
 
-ANSWER_S = 120  # time limit for a query to the scheduler
-FIELDS = ("{workers}", "{nodes}", "{gpus_per_node}")
+TEMPLATE_FIELDS = ("{workers}", "{nodes}", "{gpus_per_node}")
+# A field of a template is a word in braces. After a dollar sign, that is a shell's variable.
+ANY_FIELD = re.compile(r"(?<!\$)\{[\w-]*\}")
 # Open MPI forwards only the variables that it is asked to.
 FORWARDED = re.compile(
     r"LD_(LIBRARY_PATH|PRELOAD)|CHORALE_(DEADLINE|PORT)|CUDA_(?!VISIBLE_DEVICES)\w+"
     r"|(CHORALE_CUDA|CUDNN|CUBLAS|NCCL|FI|UCX|PSM[23]|MLX5|RDMAV|OMP|DNNL|ONEDNN)_\w+"
 )
-# These describe the allocation or an enclosing step. srun would apply them to steps of another size.
+# These variables describe the allocation or an enclosing step. srun would apply them to steps of
+# another size.
 INHERITED = re.compile(
     r"SLURM_(NTASKS|NPROCS|N?TASKS_PER_NODE|DISTRIBUTION|CPU_BIND\w*|(CPUS|TRES)_PER_TASK)"
 )
-# A step that names no GPUs repeats these requests of its job, even if they do not fit the step's size.
+# A step that names no GPUs repeats these requests of its job, even if they do not fit its size.
 GPU_REQUESTS = re.compile(r"SLURM_(GPUS(_PER_(TASK|SOCKET))?|(CPUS|NTASKS)_PER_GPU)")
-GPU_OPTIONS = re.compile(r"--gres(=|$)|--gpus|-G")
-
-
-def gist(text: str) -> str:
-    """Return the first sentence of a launcher's error output, as one line. Open MPI wraps it in boxes of dashes."""
-    lines = [line.strip() for line in text.splitlines() if line.strip(" -=")]
-    errors = [line for line in lines if "error:" in line.lower()]
-    return (errors[0] if errors else " ".join(lines).partition(". ")[0])[:300].rstrip(
-        "."
-    ) or "no message"
-
-
-def require(command: str, cure: str) -> None:
-    if shutil.which(command) is None:
-        raise Failure(f"{command}: not found: {cure}")
-
-
-def ask(command: Sequence[str], cure: str, both: bool = False) -> str:
-    """Run a short command and return its output, with stderr if `both`. Raises Failure."""
-    # A user's defaults for Slurm's queries, such as SQUEUE_STATES, would hide jobs and partitions.
-    variables = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith(("SQUEUE_", "SACCT_", "SINFO_"))
-    }
-    try:
-        done = subprocess.run(
-            command,
-            env=variables,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=ANSWER_S,
-            check=False,
-        )
-    except OSError as error:
-        raise Failure(f"{command[0]}: {error.strerror}: {cure}") from None
-    except subprocess.TimeoutExpired:
-        raise Failure(f"{command[0]}: no answer within {ANSWER_S} s: {cure}") from None
-    if done.returncode != 0:
-        raise Failure(f"{command[0]} failed ({gist(done.stderr)}): {cure}")
-    return done.stdout + done.stderr if both else done.stdout
+STRAGGLER_WAIT_S = 60  # srun ends the remaining workers this long after the first has exited.
 
 
 class Launcher:
     """What all launchers have in common. `extra` holds the words of --launcher-options."""
 
-    name = ""  # for the column `launcher`
-    cure = ""  # for too few nodes
+    name = ""  # The column `launcher` holds this.
+    cure_for_few_nodes = ""
 
     def __init__(self, per_node: int, extra: Sequence[str]) -> None:
-        self.per_node, self.extra = per_node, list(extra)
-        self.available: int | None = None  # nodes, if known
-        self.source = ""  # where that number comes from
-        self.cpus = 0  # allocated per node; 0 = unknown
+        self.per_node = per_node
+        self.extra = list(extra)
+        self.available_nodes: int | None = None  # None if unknown
+        self.node_source = ""  # the job or the hostfile that has these nodes
+        self.cpus_per_node: int | None = None  # None unless a scheduler has allocated them
 
     def nodes(self, workers: int) -> list[int]:
-        return [min(self.per_node, workers - first) for first in range(0, workers, self.per_node)]
+        """Return the number of workers on each node. Only the last node can be partly filled."""
+        first_ranks = range(0, workers, self.per_node)
+        return [min(self.per_node, workers - first) for first in first_ranks]
 
     def find(self) -> None:
         """Look for the launcher's program and adapt to its version. Raises Failure."""
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
-        """Return the words before the worker's command. `mpi` is True if the workers call MPI_Init."""
+        """Return the words before the worker's command. `mpi` says that workers call MPI_Init."""
         raise NotImplementedError
 
-    def too_few(self, workers: int, fact: str) -> Failure:
-        need = f"{plural(workers, 'worker')} at {self.per_node} per node need {plural(len(self.nodes(workers)), 'node')}"
-        return Failure(f"{need}, but {fact}: {self.cure}, lower --gpus, or raise --gpus-per-node")
+    def too_few_nodes(self, workers: int, fact: str) -> Failure:
+        """Return the error for a run that does not fit. `fact` says how many nodes there are."""
+        needed = plural(len(self.nodes(workers)), "node")
+        return Failure(
+            f"{plural(workers, 'worker')} at {self.per_node} per node need {needed}, but {fact}: "
+            f"{self.cure_for_few_nodes}, lower --gpus, or raise --gpus-per-node"
+        )
 
     def check_size(self, workers: int) -> None:
-        if self.available is not None and len(self.nodes(workers)) > self.available:
-            raise self.too_few(workers, f"{self.source} has {self.available}")
-
-
-def in_allocation() -> bool:
-    return bool(os.environ.get("SLURM_JOB_ID"))
-
-
-def smallest(variable: str) -> int:
-    """Return the smallest count in a Slurm list such as `72(x2),36`, or 0."""
-    return min(
-        (int(count) for count in re.findall(r"(?:^|,)([0-9]+)", os.environ.get(variable, ""))),
-        default=0,
-    )
-
-
-def gpus_in(text: str) -> int:
-    """Return the sum of the counts in a request such as `4`, `a100:4` or `a100:2,v100:2`."""
-    return sum(map(int, re.findall(r"(?:^|[,:])([0-9]+)(?=,|$)", text)))
-
-
-def allocated_gpus() -> int:
-    """Return the GPUs of the allocation's smallest node, or 0. After `salloc --gres`, no variable has that number."""
-    with contextlib.suppress(Failure):
-        job = ask(["scontrol", "--details", "show", "job", os.environ["SLURM_JOB_ID"]], "")
-        nodes = re.findall(
-            r"(?m)^\s+Nodes=.* GRES=(\S*)", job
-        )  # such as gpu:a100:4(IDX:0-3),nic:1(IDX:0)
-        counts = [
-            sum(map(int, re.findall(r"(?:^|,)gpu:(?:[^:(,]+:)?([0-9]+)\(", node))) for node in nodes
-        ]
-        if counts := sorted(filter(None, counts)):
-            if counts[0] < counts[-1]:
-                log(
-                    f"the job's nodes have {counts[0]} to {counts[-1]} GPUs, so some stay idle: allocate with --gpus-per-node"
-                )
-            # With --exclusive a job holds all GPUs of its nodes, but its steps get only the requested ones.
-            asked = re.findall(
-                r"gpu:(?:[^:,]+:)?([0-9]+)(?=,|$)", "".join(re.findall(r"TresPerNode=(\S+)", job))
-            )
-            return min(counts[0], sum(map(int, asked)) or counts[0])
-    total = gpus_in(os.environ.get("SLURM_GPUS", "")) // (smallest("SLURM_JOB_NUM_NODES") or 1)
-    return (
-        smallest("SLURM_GPUS_ON_NODE")
-        or gpus_in(os.environ.get("SLURM_GPUS_PER_NODE", ""))
-        or total
-    )
+        """Raise Failure if these workers are known to need more nodes than there are."""
+        if self.available_nodes is not None and len(self.nodes(workers)) > self.available_nodes:
+            raise self.too_few_nodes(workers, f"{self.node_source} has {self.available_nodes}")
 
 
 class Srun(Launcher):
     """Starts each run as a step of the current Slurm allocation."""
 
     name = "slurm"
-    cure = "allocate more nodes"
+    cure_for_few_nodes = "allocate more nodes"
 
     def __init__(self, per_node: int | None, extra: Sequence[str], cuda: bool) -> None:
-        inherits = any(map(GPU_REQUESTS.fullmatch, os.environ))
-        gpus = allocated_gpus() if in_allocation() and (cuda or inherits) else 0
-        allocated = (gpus if cuda else 0) or smallest("SLURM_NTASKS_PER_NODE")
-        super().__init__(per_node or (allocated if in_allocation() else 0) or 1, extra)
-        self.step_gpus = gpus if inherits else 0  # per node; 0 leaves the GPUs of a step to Slurm
-        self.plugins = ["pmi2", "pmix"]
-        if in_allocation():
-            self.available = smallest("SLURM_JOB_NUM_NODES") or smallest("SLURM_NNODES") or None
-            self.source = f"job {os.environ['SLURM_JOB_ID']}"
-            self.cpus = smallest("SLURM_JOB_CPUS_PER_NODE")
+        super().__init__(per_node or 1, extra)
+        self.plugins = ["pmi2", "pmix"]  # A dry run assumes these, and find() asks srun.
+        self.gpus_per_node: int | None = None  # None leaves the GPUs of a step to Slurm.
+        if allocation.job_number():
+            self._adopt_allocation(per_node, cuda)
+
+    def _adopt_allocation(self, per_node: int | None, cuda: bool) -> None:
+        """Take the sizes from the allocation. By default, each GPU or task gets one worker."""
+        self.available_nodes = allocation.nodes()
+        self.node_source = f"job {allocation.job_number()}"
+        self.cpus_per_node = allocation.cpus_per_node()
+        inherits_request = any(GPU_REQUESTS.fullmatch(name) for name in os.environ)
+        gpus = allocation.gpus_per_node() if cuda or inherits_request else None
+        if inherits_request:
+            self.gpus_per_node = gpus
+        if per_node:
+            return
+        if cuda and gpus:
+            self.per_node = gpus
+        else:
+            self.per_node = allocation.tasks_per_node() or 1
 
     def find(self) -> None:
-        require(
-            "srun", "run the sweep on a login node of a Slurm cluster, or use another --launcher"
-        )
-        self.plugins = re.findall(
-            r"\w+", ask(["srun", "--mpi=list"], "check that Slurm works on this host", both=True)
-        )
+        """Also remove the variables that would mislead srun from this process's environment."""
+        require("srun", slurm.CURE_IF_MISSING)
+        cure = "check that Slurm works on this host"
+        self.plugins = re.findall(r"\w+", ask(["srun", "--mpi=list"], cure, with_stderr=True))
         for name in list(os.environ):
-            if INHERITED.fullmatch(name) or (self.step_gpus and GPU_REQUESTS.fullmatch(name)):
+            is_replaced_request = self.gpus_per_node and GPU_REQUESTS.fullmatch(name)
+            if INHERITED.fullmatch(name) or is_replaced_request:
                 del os.environ[name]
-        if (
-            "SLURM_STEP_ID" in os.environ
-        ):  # The shell of `srun --pty` is a step, and holds the resources.
+        # The shell of `srun --pty` is a step, and holds the resources.
+        if "SLURM_STEP_ID" in os.environ:
             os.environ["SLURM_OVERLAP"] = "1"
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
-        words = [
-            "srun",
-            f"--nodes={len(self.nodes(workers))}",
-            f"--ntasks={workers}",
-            f"--distribution=plane={self.per_node}",
-        ]
-        if self.cpus >= self.per_node:
-            words += [f"--cpus-per-task={self.cpus // self.per_node}"]
-        elif (
-            self.cpus
-        ):  # With more tasks than cores, Slurm's plane distribution overfills the first node.
-            words[-1:] = ["--distribution=block", "--overcommit"]
-            words += [] if workers % self.per_node else [f"--ntasks-per-node={self.per_node}"]
-        if self.step_gpus and not any(map(GPU_OPTIONS.match, self.extra)):
-            words += [f"--gpus-per-node={self.step_gpus}"]
-        # chorale speaks PMI-1 without any library. Open MPI needs PMIx.
-        wanted = [
-            plugin for plugin in (("pmix", "pmi2") if mpi else ("pmi2",)) if plugin in self.plugins
-        ]
-        if "SLURM_MPI_TYPE" not in os.environ and (wanted or not mpi):
-            words += [f"--mpi={(*wanted, 'none')[0]}"]
-        # Workers end by themselves when one fails. Killing them would hide the exit code of a refusal.
-        return [*words, "--export=ALL", "--kill-on-bad-exit=0", "--wait=60", *self.extra]
+        words = ["srun", f"--nodes={len(self.nodes(workers))}", f"--ntasks={workers}"]
+        words += self._placement(workers)
+        if self.gpus_per_node and not slurm.requests_gpus(self.extra):
+            words.append(f"--gpus-per-node={self.gpus_per_node}")
+        plugin = self._plugin(mpi)
+        if plugin:
+            words.append(f"--mpi={plugin}")
+        words.append("--export=ALL")
+        # Workers end by themselves when one fails. Killing them would hide a refusal's exit code.
+        words += ["--kill-on-bad-exit=0", f"--wait={STRAGGLER_WAIT_S}"]
+        return [*words, *self.extra]
+
+    def _placement(self, workers: int) -> list[str]:
+        """Return the options that fill the nodes in order, and share out their cores."""
+        plane = f"--distribution=plane={self.per_node}"
+        if self.cpus_per_node is None:
+            return [plane]
+        if self.cpus_per_node >= self.per_node:
+            return [plane, f"--cpus-per-task={self.cpus_per_node // self.per_node}"]
+        # With more tasks than cores, Slurm's plane distribution overfills the first node.
+        words = ["--distribution=block", "--overcommit"]
+        if workers % self.per_node == 0:
+            words.append(f"--ntasks-per-node={self.per_node}")
+        return words
+
+    def _plugin(self, mpi: bool) -> str | None:
+        """Return the value of --mpi, or None to leave the choice to the user or the site."""
+        if "SLURM_MPI_TYPE" in os.environ:
+            return None
+        # Open MPI needs PMIx. chorale speaks PMI-1 without any library.
+        if mpi and "pmix" in self.plugins:
+            return "pmix"
+        if "pmi2" in self.plugins:
+            return "pmi2"
+        return None if mpi else "none"
 
 
 class Mpirun(Launcher):
-    """Starts each run with the mpirun of Open MPI, or of MPICH and its relatives, on the first hosts of a hostfile."""
+    """Starts each run on the first hosts of a hostfile, with Open MPI or a relative of MPICH.
+
+    `slots` maps each host to its slots, `hostfile` is their file, and `program` is the mpirun.
+    """
 
     name = "mpirun"
-    cure = "add hosts"
+    cure_for_few_nodes = "add hosts"
 
     def __init__(
         self,
         per_node: int | None,
         extra: Sequence[str],
         slots: Mapping[str, int],
-        source: str,
+        hostfile: str,
         program: str,
     ) -> None:
         super().__init__(per_node or min(slots.values()), extra)
-        self.hosts, self.program, self.open_mpi = list(slots), program, True
-        self.available, self.source = len(slots), source
+        self.available_nodes = len(slots)
+        self.node_source = hostfile
+        self.hosts = list(slots)
+        self.program = program
+        self.open_mpi = True  # A dry run assumes this, and find() asks the program.
 
     def find(self) -> None:
-        require(
-            self.program, "load or install an MPI (Debian: openmpi-bin), or use another --launcher"
-        )
-        version = ask(
-            [self.program, "--version"], "pass its command as a template: see --help", both=True
-        )
+        cure = "load or install an MPI (Debian: openmpi-bin), or use another --launcher"
+        require(self.program, cure)
+        cure = "pass its command as a template: see --help"
+        version = ask([self.program, "--version"], cure, with_stderr=True)
         self.open_mpi = re.search("Open ?(MPI|RTE)|Spectrum", version) is not None
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
         hosts = ",".join(f"{host}:{count}" for host, count in zip(self.hosts, self.nodes(workers)))
-        if not self.open_mpi:
-            return [self.program, "-n", str(workers), "-hosts", hosts, *self.extra]
+        words = [self.program, "-n", str(workers)]
+        if self.open_mpi:
+            words += ["--host", hosts, *self._open_mpi_options()]
+        else:
+            words += ["-hosts", hosts]
+        return [*words, *self.extra]
+
+    def _open_mpi_options(self) -> list[str]:
+        words = []
         # Open MPI would bind each worker to one core, with all of its threads.
-        binding = [] if any("bind-to" in word for word in self.extra) else ["--bind-to", "none"]
-        forwarded = [
-            word
-            for name in sorted(filter(FORWARDED.fullmatch, os.environ))
-            for word in ("-x", name)
-        ]
-        return [
-            self.program,
-            "-n",
-            str(workers),
-            "--host",
-            hosts,
-            *binding,
-            *forwarded,
-            *self.extra,
-        ]
+        if not any("bind-to" in word for word in self.extra):
+            words += ["--bind-to", "none"]
+        for name in sorted(os.environ):
+            if FORWARDED.fullmatch(name):
+                words += ["-x", name]
+        return words
 
 
 class Template(Launcher):
-    """Starts each run with the user's command, in which FIELDS are replaced. No shell is involved."""
+    """Starts each run with the user's command, after replacing its fields. No shell is involved."""
 
     name = "template"
-    cure = "give the launcher more nodes"
+    cure_for_few_nodes = "give the launcher more nodes"
 
     def __init__(self, per_node: int | None, extra: Sequence[str], text: str) -> None:
         super().__init__(per_node or 1, extra)
@@ -275,39 +219,51 @@ class Template(Launcher):
         require(self.words[0], "correct the first word of --launcher")
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
+        values = {
+            "{workers}": workers,
+            "{nodes}": len(self.nodes(workers)),
+            "{gpus_per_node}": min(workers, self.per_node),
+        }
         words = self.words
-        for field, value in zip(
-            FIELDS, (workers, len(self.nodes(workers)), min(workers, self.per_node))
-        ):
+        for field, value in values.items():
             words = [word.replace(field, str(value)) for word in words]
         return [*words, *self.extra]
 
 
 def is_mpirun(text: str) -> bool:
-    return (
-        re.fullmatch(r"mpi(run|exec)(\.\w+)?", os.path.basename(text)) is not None
-        and "{" not in text
-    )
+    """True for the name or the path of an mpirun, such as /opt/bin/mpiexec.hydra."""
+    has_fields = "{" in text
+    has_its_name = re.fullmatch(r"mpi(run|exec)(\.\w+)?", os.path.basename(text)) is not None
+    return has_its_name and not has_fields
 
 
 def kind(text: str) -> str:
     """Return `local`, `slurm`, `mpirun` or `template` for a value that parse() returned."""
-    return text if text in ("local", "slurm") else "mpirun" if is_mpirun(text) else "template"
+    if text in ("local", "slurm"):
+        return text
+    return "mpirun" if is_mpirun(text) else "template"
 
 
 def parse(text: str) -> str:
-    """Check the value of --launcher and return its plain spelling. Raises ValueError with the cure."""
-    name = {"srun": "slurm", "sbatch": "slurm"}.get(text.strip().lower(), text.strip().lower())
+    """Check the value of --launcher, and return its plain spelling. Raises ValueError."""
+    name = text.strip().lower()
+    if name in ("srun", "sbatch"):
+        return "slurm"
     if name in ("local", "slurm", "mpirun", "mpiexec"):
         return name
-    if is_mpirun(text):
-        return text
-    if "{workers}" not in text and not ("{nodes}" in text and "{gpus_per_node}" in text):
-        raise ValueError(
-            "use local, slurm, mpirun, or a command with {workers}, such as 'flux run -N {nodes} -n {workers}'"
-        )
-    for field in re.findall(r"(?<!\$)\{[\w-]*\}", text):
-        if field not in FIELDS:
-            raise ValueError(f"{field} is unknown: use {', '.join(FIELDS)}")
-    shlex.split(text)
+    if not is_mpirun(text):
+        _check_template(text)
     return text
+
+
+def _check_template(text: str) -> None:
+    sets_worker_count = "{workers}" in text or ("{nodes}" in text and "{gpus_per_node}" in text)
+    if not sets_worker_count:
+        raise ValueError(
+            "use local, slurm, mpirun, or a command with {workers}, "
+            "such as 'flux run -N {nodes} -n {workers}'"
+        )
+    for field in ANY_FIELD.findall(text):
+        if field not in TEMPLATE_FIELDS:
+            raise ValueError(f"{field} is unknown: use {', '.join(TEMPLATE_FIELDS)}")
+    shlex.split(text)  # This raises ValueError for an open quote.

@@ -1,199 +1,226 @@
-"""The sweep on a Slurm login node collects what its jobs have measured, and submits the missing cells. run_job() is
-the other side. `work` is always the Sweep of __main__.py."""
+"""The sweep on a Slurm login node: collects its jobs' rows, and submits the missing cells.
+
+Each node count gets one job. The job on one node goes first, and the larger ones start only if it
+passes, so that a mistake costs few node-hours. in_job.py is what a job runs.
+"""
 
 from __future__ import annotations
 
-import os
 import time
 from typing import Any, Sequence
 
-from chorale._common.errors import Failure, Interrupted
-from chorale._common.lock import job_runs
+from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
 from chorale.results import released
 
 from . import preflight
-from .batch import Batch, Job
-from .cluster import reach_nodes
+from .batch import Batch, start_error
+from .cells import Cell
+from .job import DONE, CellName, Job
 from .running import log
+from .work import Work
 
-POLL_S = (1.0, 30.0)  # shortest and longest pause between two questions to Slurm
+# The pause between two questions to Slurm grows, so that a long wait does not load the scheduler.
+FIRST_PAUSE_S = 1.0
+LONGEST_PAUSE_S = 30.0
+PAUSE_GROWTH = 1.1
 
 
-def jobs_for(batch: Batch, settings: Any, cells: Sequence[Any]) -> list[Job]:
+def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
+    """Return the Batch of a sweep on a login node, and None elsewhere."""
+    cluster = settings.cluster
+    options = settings.options
+    if cluster is None or not cluster.submits:
+        return None
+    # Jobs get the defaults and paths that were chosen here. A job runs a copy of the program,
+    # which cannot find the bundled files of an installation by name.
+    per_node = cluster.launcher.per_node
+    job_argv = [*argv, f"--gpus-per-node={per_node}"]
+    for name in ("data", "platform", "profile"):
+        if options[name]:
+            job_argv.append(f"--{name}={options[name]}")
+    return Batch(options, job_argv, folder, per_node)
+
+
+def plan_jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
     """Group cells into one job per node count, in rising order."""
-    groups: dict[int, list[Any]] = {}
+    by_nodes: dict[int, list[Cell]] = {}
     for cell in cells:
-        groups.setdefault(len(settings.cluster.nodes(cell.workers)), []).append(cell)
-    return [
-        batch.plan(
-            nodes,
-            [[cell.mode, cell.spec, cell.workers] for cell in group],
-            [*map(settings.key, group)],
-            settings.data,
-        )
-        for nodes, group in sorted(groups.items())
-    ]
+        nodes = len(settings.cluster.nodes(cell.workers))
+        by_nodes.setdefault(nodes, []).append(cell)
+    jobs = []
+    for nodes, group in sorted(by_nodes.items()):
+        names = [_name_of(cell) for cell in group]
+        keys = [settings.key(cell) for cell in group]
+        jobs.append(batch.plan(nodes, names, keys, settings.data))
+    return jobs
+
+
+def _name_of(cell: Cell) -> CellName:
+    return CellName(cell.mode, cell.spec, cell.workers)
+
+
+def run_by_jobs(work: Work, planned: Sequence[Cell], batch: Batch) -> int:
+    """Collect and submit batch jobs, and run the simulated cells here. Return the exit code."""
+    remote = [cell for cell in planned if work.settings.on_cluster(cell)]
+    simulated = [cell for cell in planned if not work.settings.on_cluster(cell)]
+    login = Login(work, batch)
+    login.collect()
+    login.submit(remote)
+    if simulated:
+        work.run(simulated)
+    code = 0
+    if work.settings.options["wait"]:
+        login.wait()
+        if login.has_lost_jobs():
+            code = FAILED
+        login.report_cut_short(": run the same command to submit the others")
+    login.report_queue()
+    for cell in remote:
+        work.share(cell)
+    return code
 
 
 class Login:
     """Drives the batch jobs of one sweep."""
 
-    def __init__(self, work: Any, batch: Batch) -> None:
-        self.work, self.batch = work, batch
-        self.tried: list[Job] = []  # the jobs that have just run to their end
-        self.cut_short: list[Job] = []
-        self.held_back = (
-            False  # Slurm has cancelled a job, because the job on one node did not pass.
-        )
+    def __init__(self, work: Work, batch: Batch) -> None:
+        self.work = work
+        self.batch = batch
+        # collect() sorts the jobs that have just left the queue into these lists.
+        self.finished: list[Job] = []  # They ran all their cells, of which some may have failed.
+        self.cut_short: list[Job] = []  # They were cancelled, ran out of time or lost a node.
+        self.held_back: list[Job] = []  # Slurm cancelled them, as the job on one node did not pass.
 
     def collect(self) -> None:
         """Copy new rows into the table. Raises Failure if a job could not start its cells."""
         ended = self.batch.collect(self.work.table)
         self.work.kinds = self.batch.kinds()
-        awaited = {job.after for job in ended} - self.batch.active.keys()
-        unfit = {job.name for job in self.batch.jobs if job.name in awaited and not job.passed()}
-        held = [job for job in ended if job.after in unfit and not os.path.exists(job.path("log"))]
-        if held:
-            self.held_back = True
-            log(
-                f"{', '.join(job.title() for job in held)} did not start, because the job on one node did not pass"
-            )
-        for job in (job for job in ended if job not in held):
-            if error := job.error():
+        held_back = [job for job in ended if self._was_held_back(job)]
+        if held_back:
+            self.held_back += held_back
+            titles = ", ".join(job.title() for job in held_back)
+            log(f"{titles} did not start, because the job on one node did not pass")
+        for job in ended:
+            if job in held_back:
+                continue
+            error = start_error(job)
+            if error:
                 raise Failure(f"{job.title()}: {error}")
-            if job.outcome().get("state") == "done":
-                self.tried.append(job)
+            if job.outcome().state == DONE:
+                self.finished.append(job)
             else:
                 self.cut_short.append(job)
 
-    def holder(self, cell: Any, jobs: Sequence[Any]) -> Job | None:
-        """Return the one of these jobs that has the cell, or None. With --keep, a job of another build also counts."""
-        settings = self.work.settings
-        key, name = settings.key(cell), [cell.mode, cell.spec, cell.workers]
+    def _was_held_back(self, job: Job) -> bool:
+        """True if this ended job never started, and the one that it waited for did not pass."""
+        if job.has_log() or job.after in self.batch.active:
+            return False
+        return any(other.name == job.after and not other.passed() for other in self.batch.jobs)
 
-        def same(other: str) -> bool:
-            return bool(
-                other == key
-                or (
-                    settings.options["keep"]
-                    and released.same_cell({"key": other}, key, settings.aliases)
-                )
-            )
+    def submit(self, planned: Sequence[Cell]) -> None:
+        """Submit the missing cells that no job has. Raises Failure.
 
-        return next(
-            (
-                job
-                for job in jobs
-                for each, other in zip(job.cells, job.keys)
-                if each == name and same(other)
-            ),
-            None,
-        )
-
-    def submit(self, planned: Sequence[Any]) -> None:
-        """Submit the cells that no job has. A cell that has just failed waits for the next call of the sweep, so that
-        collecting results never spends node-hours on the same error. Raises Failure."""
-        settings, missing = self.work.settings, self.work.missing(planned)
-        active = [job for job in self.batch.jobs if job.name in self.batch.active]
-        queued = {cell: job for cell in missing if (job := self.holder(cell, active))}
-        new = [cell for cell in missing if cell not in queued and not self.holder(cell, self.tried)]
-        self.report_cuts("")
-        self.held_back = False
+        A cell that has just failed waits for the next call of the sweep, so that collecting results
+        never spends node-hours on the same error.
+        """
+        active = self.batch.active_jobs()
+        queued: dict[Cell, Job] = {}
+        new = []
+        for cell in self.work.missing(planned):
+            job = self._job_with(cell, active)
+            if job:
+                queued[cell] = job
+            elif not self._job_with(cell, self.finished):
+                new.append(cell)
+        # The cells of jobs that were lost so far are among the new ones.
+        self.report_cut_short()
+        self.held_back = []
         if not new:
             return
-        jobs = jobs_for(self.batch, settings, new)
+
+        settings = self.work.settings
+        jobs = plan_jobs(self.batch, settings, new)
+        most_nodes = jobs[-1].nodes
         preflight.check_build(settings, new)
-        self.batch.check(jobs[-1].nodes)
-        if jobs[-1].nodes > 1 and (flaw := preflight.flaw(self.work, planned, [*new, *queued])):
-            raise Failure(
-                f"{flaw}: larger jobs need that to work: correct it or leave it out, and run the command again"
-            )
-        first = next((job for job in (*jobs, *queued.values()) if job.nodes == 1), None)
-        # The largest job follows the first: if Slurm refuses any, it is that one.
-        for job in sorted(jobs, key=lambda job: (job.nodes > 1, -job.nodes)):
-            after = first if first and first.number and job.nodes > 1 else None
-            self.batch.submit(job, after, settings.program.path, self.work.table)
-            condition = f", to start when job {after.number} has passed" if after else ""
-            log(f"submitted {job.title()} with {plural(len(job.cells), 'cell')}{condition}")
+        self.batch.check(most_nodes)
+        if most_nodes > 1:
+            self._check_one_node(planned, pending=[*new, *queued])
+        self._submit_jobs(jobs, list(queued.values()))
 
-    def report_cuts(self, cure: str) -> bool:
-        jobs, self.cut_short = self.cut_short, []
+    def _job_with(self, cell: Cell, jobs: Sequence[Job]) -> Job | None:
+        """Return the first of these jobs that has the cell."""
+        name = _name_of(cell)
+        key = self.work.settings.key(cell)
         for job in jobs:
-            log(
-                f"{job.title()} was cancelled, ran out of time or lost a node; its finished cells are kept{cure}"
-            )
-        return bool(jobs)
+            for job_cell, job_key in zip(job.cells, job.keys):
+                if job_cell == name and self._counts_as(job_key, key):
+                    return job
+        return None
 
-    def wait(self) -> bool:
-        """Collect until no job is left. The scheduler's time limits bound this wait. Return False if a job was lost."""
-        pause = POLL_S[0]
+    def _counts_as(self, job_key: str, key: str) -> bool:
+        """True if the keys are equal. With --keep, a job of another build also counts."""
+        settings = self.work.settings
+        if job_key == key:
+            return True
+        if not settings.options["keep"]:
+            return False
+        return bool(released.same_cell({"key": job_key}, key, settings.aliases))
+
+    def _check_one_node(self, planned: Sequence[Cell], pending: Sequence[Cell]) -> None:
+        """Raise Failure if the finished cells on one node rule out larger jobs."""
+        flaw = preflight.flaw(self.work, planned, pending)
+        if flaw:
+            cure = "correct it or leave it out, and run the command again"
+            raise Failure(f"{flaw}: larger jobs need that to work: {cure}")
+
+    def _submit_jobs(self, jobs: Sequence[Job], queued: Sequence[Job]) -> None:
+        """Submit jobs of rising size. The larger ones wait for a new or queued job on one node."""
+        small = [job for job in jobs if job.nodes == 1]
+        large = [job for job in jobs if job.nodes > 1]
+        for job in small:
+            self._submit_job(job, after=None)
+        first = next((job for job in (*small, *queued) if job.nodes == 1), None)
+        # A dependency needs the number, which is unknown if a sweep was killed during sbatch.
+        after = first if first and first.number else None
+        # The largest job goes next, because it is the one that Slurm is most likely to refuse.
+        for job in reversed(large):
+            self._submit_job(job, after)
+
+    def _submit_job(self, job: Job, after: Job | None) -> None:
+        self.batch.submit(job, after, self.work.settings.program.path, self.work.table)
+        message = f"submitted {job.title()} with {plural(len(job.cells), 'cell')}"
+        if after:
+            message += f", to start when job {after.number} has passed"
+        log(message)
+
+    def wait(self) -> None:
+        """Collect until no job is left. The scheduler's time limits bound this wait."""
         if self.batch.active:
-            log(
-                f"waiting for {plural(len(self.batch.active), 'job')}; after Ctrl-C they keep running"
-            )
+            jobs = plural(len(self.batch.active), "job")
+            log(f"waiting for {jobs}; after Ctrl-C they keep running")
+        pause_s = FIRST_PAUSE_S
         while self.batch.active:
-            time.sleep(pause)
-            pause = min(1.1 * pause, POLL_S[1])
+            time.sleep(pause_s)
+            pause_s = min(PAUSE_GROWTH * pause_s, LONGEST_PAUSE_S)
             self.collect()
-        return (
-            not self.report_cuts(": run the same command to submit the others")
-            and not self.held_back
-        )
+
+    def has_lost_jobs(self) -> bool:
+        """True if a job has ended since submit() without running all its cells."""
+        return bool(self.cut_short or self.held_back)
+
+    def report_cut_short(self, cure: str = "") -> None:
+        """Name the jobs that were cut short, and forget them."""
+        for job in self.cut_short:
+            log(
+                f"{job.title()} was cancelled, ran out of time or lost a node; "
+                f"its finished cells are kept{cure}"
+            )
+        self.cut_short = []
 
     def report_queue(self) -> None:
-        jobs = [
-            f"{job.title()} is {self.batch.active[job.name]}"
-            for job in self.batch.jobs
-            if job.name in self.batch.active
-        ]
+        """Name the jobs that are still in the queue."""
+        jobs = self.batch.active_jobs()
         if jobs:
-            log(f"{', '.join(jobs)}: run the same command later to collect the rows, or add --wait")
-
-
-def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
-    """Return the Batch of a sweep on a login node, or None. Jobs get the defaults that were chosen here."""
-    cluster, options = settings.cluster, settings.options
-    if cluster is None or not cluster.submits:
-        return None
-    # A job runs a copy of the program, which cannot find the bundled files of an installation by name.
-    chosen = [f"--gpus-per-node={cluster.launcher.per_node}"]
-    chosen += [f"--{key}={options[key]}" for key in ("data", "platform", "profile") if options[key]]
-    return Batch(options, [*argv, *chosen], folder, cluster.launcher.per_node)
-
-
-def run_job(work: Any, planned: Sequence[Any], job: Job) -> int:
-    """Run the cells of a batch job, and record its outcome for the sweep on the login node. Unless the job on one node
-    exits with 0, Slurm cancels the larger ones."""
-    job.report(state="started")
-    try:
-        reach_nodes(work.settings, planned)
-        preflight.check_gpus(work.settings, work.missing(planned))
-    except Failure as error:
-        if job_runs(os.environ["SLURM_JOB_ID"]):  # Cancelling a job also makes the check fail.
-            job.report(state="error", error=str(error))
-        raise
-    job.report(kind=work.settings.processor)
-    try:
-        work.run(planned)
-    except Interrupted as stop:
-        log("interrupted: the sweep on the login node submits the remaining cells")
-        return 128 + stop.number
-    flaw = preflight.flaw(work, planned)
-    if job_runs(os.environ["SLURM_JOB_ID"]):
-        job.report(state="done", flaw=flaw)
-    return int(bool(flaw))
-
-
-def run_by_jobs(work: Any, planned: Sequence[Any], batch: Batch) -> int:
-    """Collect and submit batch jobs, and run the simulated cells here. Return the exit code."""
-    login, remote = Login(work, batch), [cell for cell in planned if work.settings.on_cluster(cell)]
-    login.collect()
-    login.submit(remote)
-    if len(remote) < len(planned):
-        work.run([cell for cell in planned if cell not in remote])
-    whole = login.wait() if work.settings.options["wait"] else True
-    login.report_queue()
-    for cell in remote:
-        work.share(cell)
-    return int(not whole)
+            states = ", ".join(f"{job.title()} is {self.batch.active[job.name]}" for job in jobs)
+            log(f"{states}: run the same command later to collect the rows, or add --wait")

@@ -5,9 +5,10 @@ import hashlib
 import os
 import re
 import shutil
-import subprocess
 import zlib
 
+from chorale._common.errors import Failure
+from chorale._common.program import check, run
 from chorale._places import PROGRAM
 from chorale.lab.options import names_table, plain
 from .options import ROOT
@@ -40,7 +41,7 @@ def fingerprint(path):
 
 def libraries(program):
     """The shared libraries that a program is linked with."""
-    listed = subprocess.run(["ldd", program], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    listed = run(["ldd", program])
     return re.findall(r"(/\S+) \(0x", listed.stdout)
 
 
@@ -92,7 +93,7 @@ def commit_of(commit):
 
     def git(*words):
         command = ["git", "-c", "safe.directory=*", "-C", ROOT, *words]
-        return subprocess.run(command, capture_output=True, check=True).stdout
+        return check(run(command)).encode()
 
     try:
         if os.path.realpath(git("rev-parse", "--show-toplevel").decode().strip()) != os.path.realpath(ROOT):
@@ -100,7 +101,7 @@ def commit_of(commit):
         changes = git("diff", commit, "--", *SOURCES)
         for path in git("ls-files", "--others", "--exclude-standard", "-z", "--", *SOURCES).split(b"\0")[:-1]:
             changes += path + b"\0" + read(os.path.join(ROOT.encode(), path))
-    except (OSError, subprocess.CalledProcessError):
+    except (OSError, Failure):
         return commit
     return f"{commit}+{zlib.crc32(changes):08x}" if changes else commit
 

@@ -1,130 +1,181 @@
-"""Checks that stop a cluster's sweep before it spends queue time or node-hours. See docs/cluster.md.
+"""Checks that stop a cluster's sweep before it spends queue time or node-hours.
 
-check_build() needs no node. check_gpus() needs the nodes, and flaw() judges the runs on one node, for which all larger
-batch jobs wait. `work` is always the Sweep of __main__.py.
+check_build() needs no node. check_nodes() and check_gpus() need the nodes. flaw() judges the runs
+on one node, for which all larger batch jobs wait. `settings` is always a cells.Settings. See
+docs/cluster.md.
 """
 
 from __future__ import annotations
 
 import glob
 import os
-from typing import Any, Sequence
+from typing import Any, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from .running import output_of
-
-MODULES = {
-    "cuda": (
-        "device-cuda",
-        "load CUDA and cuDNN, and run experiments/setup.sh --cuda (see docs/gpu.md)",
-    ),
-    "nccl": (
-        "external-nccl",
-        "load NCCL and run experiments/setup.sh --cuda, or leave nccl out of --allreduce",
-    ),
-    "mpi": (
-        "external-*mpi*",
-        "load an MPI and run experiments/setup.sh, or leave mpi out of --allreduce",
-    ),
-}
-SMALL_TRAINING = "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=1 --threads=1 --eval=never --checkpoint=never"
+from . import running
+from .cells import BASELINE_SPEC, Cell
+from .cluster import UNKNOWN
+from .running import log
+from .work import Row, Work
 
 
-def check_build(settings: Any, cells: Sequence[Any]) -> None:
-    """Raise Failure if the options or the build's modules rule out some of these cells on any cluster."""
-    measured = [cell for cell in cells if cell.mode == "measured"]
-    needed = ["cuda"] if measured and settings.cluster.cuda else []
-    needed += sorted({cell.spec for cell in measured if cell.workers > 1} & {"nccl", "mpi"})
-    if "mpi" in needed and "cuda" in needed:
-        raise Failure(
-            "--allreduce=mpi works only with host memory: leave it out, compare with nccl, or use --device=cpu"
-        )
-    if "nccl" in needed and "cuda" not in needed:
-        raise Failure("--allreduce=nccl needs GPU memory: leave it out, or use --device=cuda")
-    for name in needed:
-        module, cure = MODULES[name]
-        if not glob.glob(
-            os.path.join(
-                glob.escape(os.path.dirname(settings.program.path)), f"chorale-{module}.so"
-            )
-        ):
-            raise Failure(
-                f"--{'device' if name == 'cuda' else 'allreduce'}={name}: this build has no module for it: {cure}"
-            )
-    # A path that is missing here may lie on the nodes' own disks, but only if it is absolute.
-    if measured and not any(map(os.path.isabs, settings.options["data"].split(":", 1))):
-        code, _, error = output_of(
-            [settings.program.path, "data", "inspect", settings.options["data"], "--images=1"]
-        )
-        if code != 0:
-            raise Failure(error.replace("chorale: ", "", 1))
+class Module(NamedTuple):
+    """A plug-in that a build has only if its library was found."""
+
+    option: str  # the option that needs it
+    file_pattern: str
+    cure: str
 
 
-def check_gpus(settings: Any, cells: Sequence[Any]) -> None:
-    """Train one small step on the GPUs that these cells need, and on at least one full node. Raises Failure."""
-    cluster, options = settings.cluster, settings.options
-    counts = [cell.workers for cell in cells if cell.mode == "measured"]
-    if not cluster.cuda or not counts:
-        return
-    workers = max(*counts, min(cluster.launcher.per_node, max(options["gpus"] or counts)))
-    # With one GPU per node, no cell on one node would load NCCL.
-    spec = "nccl" if workers == 1 and "nccl" in settings.specs else "none"
-    out = os.path.join(os.path.dirname(settings.program.path), "gpus")
-    words = [
-        "train",
-        f"--allreduce={spec}",
-        *SMALL_TRAINING.split(),
-        "--timing-skip=0",
-        f"--out={out}",
-        "--json",
-    ]
-    words += [
-        f"--{key}={options[key]}"
-        for key in ("device", "precision", "transport", "provider", "interface")
-        if options[key]
-    ]
-    try:
-        sharing = cluster.run(cluster.command(settings.program.path, words, workers), out, workers)[
-            "workers_per_card"
-        ]
-    except Failure as failure:
-        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
-    if sharing > 1 and options["device"] == "cuda" and not options["share-gpus"]:
-        cure = "allocate more GPUs, lower --gpus-per-node, or add --share-gpus"
-        raise Failure(f"a node has fewer GPUs than its {cluster.nodes(workers)[0]} workers: {cure}")
+CUDA = Module(
+    option="--device=cuda",
+    file_pattern="chorale-device-cuda.so",
+    cure="load CUDA and cuDNN, and run experiments/setup.sh --cuda (see docs/gpu.md)",
+)
+NCCL = Module(
+    option="--allreduce=nccl",
+    file_pattern="chorale-external-nccl.so",
+    cure="load NCCL and run experiments/setup.sh --cuda, or leave nccl out of --allreduce",
+)
+MPI = Module(
+    option="--allreduce=mpi",
+    file_pattern="chorale-external-*mpi*.so",
+    cure="load an MPI and run experiments/setup.sh, or leave mpi out of --allreduce",
+)
+TRIAL_STEP = (
+    "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=1 --threads=1 "
+    "--eval=never --checkpoint=never --timing-skip=0"
+).split()
 
 
-def check_allocation(work: Any, planned: Sequence[Any]) -> None:
+def check_allocation(work: Work, planned: Sequence[Cell]) -> None:
     """Check a sweep that has its nodes already. Raises Failure."""
-    if missing := [cell for cell in work.missing(planned) if work.settings.on_cluster(cell)]:
+    missing = [cell for cell in work.missing(planned) if work.settings.on_cluster(cell)]
+    if missing:
         check_build(work.settings, missing)
         check_gpus(work.settings, missing)
 
 
-def flaw(work: Any, cells: Sequence[Any], pending: Sequence[Any] = ()) -> str:
-    """Return why the cells on one node did not pass, or an empty string. The `pending` ones are still to run.
+def check_build(settings: Any, cells: Sequence[Cell]) -> None:
+    """Raise Failure if the options or the build rule out some of these cells on any cluster."""
+    measured = [cell for cell in cells if cell.mode == "measured"]
+    if not measured:
+        return
+    program_folder = glob.escape(os.path.dirname(settings.program.path))
+    for module in _needed_modules(measured, settings.cluster.cuda):
+        if not glob.glob(os.path.join(program_folder, module.file_pattern)):
+            raise Failure(f"{module.option}: this build has no module for it: {module.cure}")
+    # A data set that is missing here may lie on the nodes' own disks, if its path is absolute.
+    data = settings.options["data"]
+    if not _absolute_path_in(data):
+        command = [settings.program.path, "data", "inspect", data, "--images=1"]
+        running.check(running.run_query(command))
 
-    A few refused cells pass, because some algorithms need certain worker counts."""
-    small = [
-        cell
-        for cell in cells
-        if len(work.settings.cluster.nodes(cell.workers)) == 1 and not work.shared(cell)
-    ]
-    rows = [
-        row
-        for row in work.rows([cell for cell in small if cell not in pending])
-        if row["status"] != "ok"
-    ]
-    bad = [
-        row
-        for row in rows
-        if row["status"] == "failed" or (row["allreduce"], row["workers"]) == ("none", "1")
-    ]
-    if not bad and len(rows) == sum(cell.spec != "none" for cell in small):
-        bad = rows
-    return next(
-        (f"{row['allreduce']} on {row['workers']} {row['status']}: {row['reason']}" for row in bad),
-        "",
-    )
+
+def _needed_modules(measured: Sequence[Cell], cuda: bool) -> list[Module]:
+    """Return the modules that these cells load. Raises Failure if one does not suit the device."""
+    specs = {cell.spec for cell in measured if cell.workers > 1}
+    modules = [CUDA] if cuda else []
+    if "mpi" in specs:
+        if cuda:
+            cure = "leave it out, compare with nccl, or use --device=cpu"
+            raise Failure(f"--allreduce=mpi works only with host memory: {cure}")
+        modules.append(MPI)
+    if "nccl" in specs:
+        if not cuda:
+            raise Failure("--allreduce=nccl needs GPU memory: leave it out, or use --device=cuda")
+        modules.append(NCCL)
+    return modules
+
+
+def _absolute_path_in(data: str) -> str:
+    """Return the path in --data=PATH or --data=FORMAT:PATH if it is absolute, and else ""."""
+    for part in data.split(":", 1):
+        if os.path.isabs(part):
+            return part
+    return ""
+
+
+def check_nodes(settings: Any, planned: Sequence[Cell]) -> None:
+    """Inspect the cluster's nodes, and put the facts about them into the settings. Raises Failure.
+
+    A dry run and a login node cannot reach the nodes, so these facts stay UNKNOWN there.
+    """
+    cluster = settings.cluster
+    options = settings.options
+    most_workers = max(cell.workers for cell in planned if settings.on_cluster(cell))
+    cluster.launcher.check_size(most_workers)
+    data_path = _absolute_path_in(options["data"] or "")
+    if data_path and "data" not in options["given"]:
+        log(f"without --data, the nodes train on this host's Fashion-MNIST in {data_path}")
+    if not options["dry-run"]:
+        cluster.launcher.find()
+    reaches_nodes = not options["dry-run"] and not cluster.submits
+    if reaches_nodes:
+        cluster.prepare(settings.program.path, data_path, most_workers)
+        for note in cluster.advice(options["transport"] or options["provider"]):
+            log(note)
+    elif data_path and not os.path.exists(data_path):
+        settings.data = UNKNOWN  # The data set may lie on the nodes' own disks.
+    settings.use_nodes()
+
+
+def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
+    """Train one small step on the GPUs that these cells need. Raises Failure."""
+    cluster = settings.cluster
+    options = settings.options
+    counts = [cell.workers for cell in cells if cell.mode == "measured"]
+    if not cluster.cuda or not counts:
+        return
+    # The job on one node vouches for the larger jobs, so it fills its node as far as they will.
+    most_of_sweep = max(options["gpus"] or counts)
+    most_per_node = min(cluster.launcher.per_node, most_of_sweep)
+    workers = max(*counts, most_per_node)
+    summary = _train_one_step(settings, workers)
+    # With --device=cuda:NUMBER, the user has put all workers on one GPU.
+    may_share = options["share-gpus"] or options["device"] != "cuda"
+    if summary["workers_per_card"] > 1 and not may_share:
+        cure = "allocate more GPUs, lower --gpus-per-node, or add --share-gpus"
+        raise Failure(f"a node has fewer GPUs than its {cluster.nodes(workers)[0]} workers: {cure}")
+
+
+def _train_one_step(settings: Any, workers: int) -> Any:
+    """Return the summary of a trial step. Raises Failure."""
+    # With one GPU per node, no cell on one node would load NCCL.
+    spec = "nccl" if workers == 1 and "nccl" in settings.specs else BASELINE_SPEC
+    out = os.path.join(os.path.dirname(settings.program.path), "gpus")
+    words = ["train", f"--allreduce={spec}", *TRIAL_STEP, f"--out={out}", "--json"]
+    for name in ("device", "precision", "transport", "provider", "interface"):
+        if settings.options[name]:
+            words.append(f"--{name}={settings.options[name]}")
+    command = settings.cluster.command(settings.program.path, words, workers)
+    try:
+        return settings.cluster.run(command, out, workers)
+    except Failure as failure:
+        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
+
+
+def flaw(work: Work, cells: Sequence[Cell], pending: Sequence[Cell] = ()) -> str:
+    """Return why the cells on one node did not pass, or "". The `pending` ones are still to run.
+
+    Some algorithms need certain worker counts. So refused cells pass, unless the baseline or all
+    the algorithms were refused.
+    """
+    on_one_node = [cell for cell in cells if len(work.settings.cluster.nodes(cell.workers)) == 1]
+    with_own_run = [cell for cell in on_one_node if not work.shared(cell)]
+    finished = [cell for cell in with_own_run if cell not in pending]
+    not_ok = [row for row in work.rows(finished) if row["status"] != "ok"]
+    for row in not_ok:
+        is_baseline = row["allreduce"] == BASELINE_SPEC and row["workers"] == "1"
+        if row["status"] == "failed" or is_baseline:
+            return _describe(row)
+    exchanging = [cell for cell in with_own_run if cell.spec != BASELINE_SPEC]
+    if not_ok and len(not_ok) == len(exchanging):
+        return _describe(not_ok[0])
+    return ""
+
+
+def _describe(row: Row) -> str:
+    return f"{row['allreduce']} on {row['workers']} {row['status']}: {row['reason']}"

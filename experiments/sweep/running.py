@@ -1,29 +1,28 @@
-"""Runs chorale for the sweep, and ends it when the sweep ends."""
+"""Runs chorale for the sweep, and prints the sweep's messages.
+
+The message of a Failure from here becomes the column `reason` of a cell's row. Refused gives the
+row the status `refused`, which a later sweep does not run again.
+"""
 
 from __future__ import annotations
 
-import ctypes
 import json
 import signal
 import subprocess
 import sys
-from typing import Any
+from typing import Any, Sequence
 
-from chorale._common.errors import WRONG_USAGE, Failure, Interrupted, Refused
-
-PR_SET_PDEATHSIG = 1
-PATIENCE_S = 10  # seconds that a job gets to exit after a signal
-
-LIBC = ctypes.CDLL(None, use_errno=True)
+from chorale._common import program
+from chorale._common.errors import WRONG_USAGE, Failure, Refused
 
 
 class Local:
-    """Starts all workers on this host. Clusters and emulated hosts start theirs through the same two methods."""
+    """Starts all workers on this host. Clusters and emulated hosts have the same two methods."""
 
     name = "local"
 
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
-        """Return the command that runs `program` with `words`, which lack -n, as `workers` workers."""
+        """Return the command that runs `program` as `workers` workers. `words` lack -n."""
         return [program, *words, "-n", str(workers)]
 
     def nodes(self, workers: int) -> list[int]:
@@ -35,68 +34,38 @@ def log(text: str) -> None:
     print(f"sweep: {text}", file=sys.stderr, flush=True)
 
 
-def follow_parent() -> None:
-    """Runs in the child before exec, so that the job gets SIGTERM if the sweep is killed."""
-    LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+def run_query(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
+    """Run a command of chorale that starts no workers.
+
+    It gets no time limit: it waits for no peer, and a large simulation or data set can take hours.
+    """
+    return program.run(command, timeout_s=None)
 
 
-def end_job(process: subprocess.Popen[bytes], number: int) -> None:
-    """Forward a signal to the launcher, then escalate to SIGTERM and SIGKILL."""
-    for attempt in (number, signal.SIGTERM, signal.SIGKILL):
-        process.send_signal(attempt)
-        try:
-            process.communicate(timeout=PATIENCE_S)
-            return
-        except subprocess.TimeoutExpired:
-            continue
+def run_cell(command: Sequence[str], log_path: str) -> subprocess.CompletedProcess[str]:
+    """Run a cell's command, and keep its stderr in a file. Workers have deadlines of their own."""
+    return program.run(command, timeout_s=None, log=log_path, own_session=True)
 
 
-def run_program(command: list[str], log: str) -> tuple[int, bytes, str]:
-    """Run a command and return (exit code, stdout, the error). stderr is saved in the file `log`. The error is
-    chorale's last message, because a launcher adds its own lines after it."""
-    with open(log, "wb") as errors:
-        process = subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            start_new_session=True,  # Ctrl-C must reach the launcher only once, through end_job().
-            preexec_fn=follow_parent,
-        )
-        try:
-            output, _ = process.communicate()
-        except Interrupted as interrupt:
-            end_job(process, interrupt.number)
-            raise
-    with open(log, encoding="utf-8", errors="replace") as file:
-        lines = file.read().strip().splitlines()
-    ours = [
-        line
-        for line in lines
-        if line.startswith("chorale: ") and not line.startswith("chorale: warning")
-    ]
-    return process.returncode, output, (ours or lines or [""])[-1]
+def check(done: subprocess.CompletedProcess[str]) -> str:
+    """Return chorale's stdout. Raises Refused or Failure with the reason for the row."""
+    if done.returncode != 0 and not program.last_message(done):
+        reason = f"exit code {done.returncode} and no message"
+        if done.returncode == WRONG_USAGE:
+            raise Refused(reason)
+        raise Failure(reason)
+    return program.check(done)
 
 
-def result_of(command: list[str], log: str) -> dict[str, Any]:
-    """Run chorale and return its parsed JSON output, or raise Failure."""
-    code, output, message = run_program(command, log)
-    if code < 0:
-        raise Failure(f"chorale was ended by {signal.Signals(-code).name} ({log})")
-    if code != 0:
-        raise (Refused if code == WRONG_USAGE else Failure)(
-            message or f"exit code {code} and no message"
-        )
+def result_of(command: Sequence[str], log_path: str) -> dict[str, Any]:
+    """Run a cell's command on this host, and return the JSON that it prints. Raises Failure."""
+    done = run_cell(command, log_path)
+    if done.returncode < 0:
+        signal_name = signal.Signals(-done.returncode).name
+        raise Failure(f"chorale was ended by {signal_name} ({log_path})")
+    output = check(done)
     try:
         result: dict[str, Any] = json.loads(output)
     except ValueError as error:
-        raise Failure(f"chorale's output is not JSON: {error} ({log})") from None
+        raise Failure(f"chorale's output is not JSON: {error} ({log_path})") from None
     return result
-
-
-def output_of(words: list[str]) -> tuple[int, str, str]:
-    """Run a short command and return (exit code, stdout, stderr)."""
-    done = subprocess.run(
-        words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
-    )
-    return done.returncode, done.stdout, done.stderr.strip()

@@ -47,7 +47,7 @@ class Sweeps(unittest.TestCase):
             }, done
 
     def check_links(self, launcher, headers, *words, path=""):
-        """On hosts of 2+2+1 workers, a ring moves 8/5 vectors over each link, and one-shot 2 * 3."""
+        """On hosts of 2+2+1 workers, each link carries 8/5 vectors in a ring, 2 * 3 in one-shot."""
         words = (
             "--modes=emulated",
             "--link=400Mbps",
@@ -79,7 +79,10 @@ class Sweeps(unittest.TestCase):
         self.assertNotIn("loopback", self.check_links("namespaces", 1514 / 1448).stderr)
 
     def test_hosts_get_their_own_rates(self):
-        """A ring on three hosts moves 4/3 vectors over the slowest link, which has a quarter of VECTOR_MS's rate."""
+        """A ring on three hosts moves 4/3 vectors over the slowest link.
+
+        That link has a quarter of the rate that VECTOR_MS assumes.
+        """
         if why := emulated.choose("auto")[1]:
             self.skipTest(why)
         words = (

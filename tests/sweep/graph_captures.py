@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Checks on the fake device that the sweep's untimed steps on GPUs hold every capture of a CUDA graph.
+"""Checks on the fake device that the sweep's untimed steps hold every capture of a CUDA graph.
 
     tests/sweep/graph_captures.py BUILD
 
-A capture in a timed step would slow some algorithms and not others. Graphs are keyed by the addresses of the parameters
-and the gradient, so a method that rotates its vectors captures later.
+A capture in a timed step would slow some algorithms and not others. Graphs are keyed by the
+addresses of the parameters and the gradient, so a method that rotates its vectors captures later.
 """
 
 import os
@@ -19,7 +19,10 @@ import unittest
 from experiments.sweep import options
 
 BUILD = pathlib.Path(sys.argv[1]).resolve()
-SWEEP = "sweep --dry-run --device=cuda --modes=measured --model=cnn --image-size=8 --batch=2 --data=synthetic"
+SWEEP = (
+    "sweep --dry-run --device=cuda --modes=measured "
+    "--model=cnn --image-size=8 --batch=2 --data=synthetic"
+)
 
 
 class Captures(unittest.TestCase):
@@ -43,8 +46,9 @@ class Captures(unittest.TestCase):
     def check(self, spec, workers):
         """Run the sweep's own command for an algorithm, and return the step of its last capture.
 
-        The command is the one for 2 workers, because the sweep refuses many more workers than cores. It never skips
-        fewer steps for more workers."""
+        The command is the one for 2 workers, because the sweep refuses many more workers than
+        cores. It never skips fewer steps for more workers.
+        """
         with tempfile.TemporaryDirectory(prefix="chorale-captures-") as folder:
             plan = self.chorale(
                 [*SWEEP.split(), "--gpus=2", f"--allreduce={spec}", f"--results={folder}"]

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the sweep's launchers without a cluster. tests/system/cluster.sh runs them on a real Slurm."""
+"""Tests the sweep's launchers without a cluster. tests/system/cluster.sh uses a real Slurm."""
 
 import csv
 import errno
@@ -22,10 +22,14 @@ from chorale._places import PROGRAM
 from experiments.sweep import hostfile, launchers
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-TINY = "--model=cnn --image-size=8 --data=synthetic --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0".split()
+TINY = (
+    "--model=cnn --image-size=8 --data=synthetic "
+    "--steps=2 --timing-skip=1 --threads=1 --cell-seconds=0"
+).split()
 RUN = f"{shlex.quote(PROGRAM)} run -n {{workers}} --"
 
-# Stands in for Slurm's commands, and logs their arguments. No job ever starts. squeue shows only one cluster's jobs.
+# Stands in for Slurm's commands, and logs their arguments. No job ever starts.
+# squeue shows only one cluster's jobs.
 SLURM = """#!/bin/bash
 cd "${0%/*}"
 echo "${0##*/} $*" >>calls
@@ -66,7 +70,7 @@ class Folder(unittest.TestCase):
             return [line for line in file if line.startswith("sbatch")]
 
     def modules(self, *names):
-        """Let the build have just these modules. They are empty, because a login node loads none."""
+        """Let the build have just these modules. They are empty, as a login node loads none."""
         os.environ["CHORALE_MODULES"] = tempfile.mkdtemp(dir=self.slurm)
         for name in names:
             self.write(os.path.join(os.environ["CHORALE_MODULES"], f"chorale-{name}.so"), "")
@@ -186,9 +190,12 @@ class Commands(Folder):
                     (srun.per_node, [word for word in srun.prefix(1) if "gpus" in word]),
                     (per_node, named),
                 )
-        nodes = "  Nodes=a CPU_IDs=0-3 Mem=0 GRES=gpu:a100:4(IDX:0-3)\n  Nodes=b CPU_IDs=0 GRES=nic:1(IDX:0),gpu:2(IDX:0,2)\n"
+        nodes = (
+            "  Nodes=a CPU_IDs=0-3 Mem=0 GRES=gpu:a100:4(IDX:0-3)\n"
+            "  Nodes=b CPU_IDs=0 GRES=nic:1(IDX:0),gpu:2(IDX:0,2)\n"
+        )
         self.write(os.path.join(self.slurm, "job"), nodes)
-        with mock.patch("experiments.sweep.launchers.log") as log:
+        with mock.patch("experiments.sweep.allocation.log") as log:
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 2)
         self.assertIn("2 to 4 GPUs", log.call_args[0][0])
         for request in "gres:gpu:3", "gres/gpu:a100:3,gres/nic:1":  # as with --exclusive
@@ -262,7 +269,8 @@ class Commands(Folder):
             self.assertLessEqual(
                 {"--model=resnet50", "--image-size=224", "--batch=32", "--overlap=none"}, set(words)
             )
-        # A cell takes two starts of 15 s, and 220 steps of 0.16 s and of 0.32 s. The baseline alone takes 50.2 s.
+        # A cell takes two starts of 15 s, and 220 steps of 0.16 s and of 0.32 s.
+        # The baseline alone takes 50.2 s.
         self.assertIn(
             f"about {(50.2 + 135.6 * 2 * (2 + 2 + 4 + 8 + 16 + 32)) / 3600:.2f} node-hours",
             done.stdout,
@@ -282,7 +290,8 @@ class Commands(Folder):
             (done.stdout.splitlines()[0], "warning" in done.stderr),
             ("# The precision is f32. These are ChainerMN's settings.", False),
         )
-        # A run of 220 steps takes 15 + 35.2 s alone, and 15 + 70.4 s otherwise. Each worker count has one discarded run.
+        # A run of 220 steps takes 15 + 35.2 s alone, and 15 + 70.4 s otherwise.
+        # Each worker count has one discarded run.
         self.assertIn(f"about {(4 * 50.2 + 3 * 85.4) / 3600:.2f} node-hours", done.stdout)
         self.modules()
         done = self.sweep(
@@ -290,7 +299,8 @@ class Commands(Folder):
         )
         self.assertRegex(
             done.stdout,
-            "bf16.* needs --precision=f32 --overlap=none --allreduce=chainermn-hierarchical --data=",
+            "bf16.* needs --precision=f32 --overlap=none "
+            "--allreduce=chainermn-hierarchical --data=",
         )
         self.assertIn("Fashion-MNIST", done.stderr)
         self.assertIn("would be refused: --device=cuda: this build has no module", done.stderr)
@@ -475,6 +485,16 @@ class Login(Folder):
                 )
                 self.assertEqual("--clusters=far " in self.submitted()[-1], number > 1)
 
+    def job_folders(self):
+        return sorted(glob.glob(os.path.join(glob.escape(self.folder), "results/default/jobs/*")))
+
+    def test_an_error_of_sbatch_stops_the_sweep_and_fails_no_cell(self):
+        script = "#!/bin/sh\necho 'sbatch: error: invalid account' >&2\nexit 2\n"
+        self.write(os.path.join(self.slurm, "sbatch"), script)
+        said = self.sweep(*self.WORDS, code=1).stderr
+        self.assertRegex(said, "^sweep: sbatch failed [^\n]*invalid account[^\n]*\n$")
+        self.assertEqual((self.rows(), self.job_folders()), ({}, []))
+
     def test_waiting_jobs_of_another_build_are_kept(self):
         for modules in ("device-cuda",), ("device-cuda", "external-nccl"):
             self.modules(*modules)
@@ -484,7 +504,10 @@ class Login(Folder):
 
 class Runs(Folder):
     def test_a_lost_node_fails_one_cell(self):
-        """The launcher prints a banner. It fails from the first run of 3 workers on, until the file `repaired` exists."""
+        """The launcher prints a banner, and fails from the first run of 3 workers on.
+
+        It works again once the file `repaired` exists.
+        """
         launcher = self.write(
             "launcher",
             f"""#!/bin/sh
@@ -517,6 +540,29 @@ class Runs(Folder):
         self.assertEqual(
             [(row["status"], row["launcher"], row["hosts"]) for row in after.values()],
             [("ok", "template", os.uname()[1])] * 4,
+        )
+
+    def test_a_failed_or_refused_cell_does_not_stop_the_sweep(self):
+        """The nodes work, but chorale fails on 2 workers and refuses 3."""
+        launcher = self.write(
+            "launcher",
+            f"""#!/bin/sh
+            case "$*" in
+            2*" train "*) echo 'chorale: out of memory' >&2; echo 'task 1 exited' >&2; exit 1 ;;
+            3*" train "*) echo 'chorale: use 4 workers' >&2; echo 'task 1 exited' >&2; exit 2 ;;
+            esac
+            workers=$1
+            shift
+            exec {RUN.format(workers="$workers")} "$@"
+            """,
+        )
+        template = f"--launcher={shlex.quote(launcher)} {{workers}}"
+        done = self.sweep(*TINY, template, "--allreduce=ring", "--gpus=2,3,4", "--batch=2", code=1)
+        self.assertNotIn("stopped", done.stderr)
+        rows = self.rows()
+        self.assertEqual(
+            [(row["status"], row["reason"]) for row in rows.values()],
+            [("ok", ""), ("failed", "out of memory"), ("refused", "use 4 workers"), ("ok", "")],
         )
 
     def test_workers_share_a_gpu_only_on_request(self):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the identity of a data set in the sweep's keys: what changes it, what it costs, and the rows of 0.3.0."""
+"""Tests a data set's identity in the sweep's keys: what changes it, its cost, and rows of 0.3.0."""
 
 import contextlib
 import hashlib
@@ -18,7 +18,10 @@ from chorale._places import PROGRAM
 from experiments.sweep import dataset
 
 IMAGE = pathlib.Path(__file__).resolve().parents[1] / "released/81d4c50/data/folder/train/a/1.jpg"
-TINY = "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --cell-seconds=0"
+TINY = (
+    "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --batch=2 "
+    "--steps=2 --threads=1 --cell-seconds=0"
+)
 
 
 def identity_of_0_3_0(path):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the sweep compares methods on equal terms. Nothing here depends on a measured time."""
+"""Checks that the sweep compares methods on equal terms. No check depends on a measured time."""
 
 import csv
 import json
@@ -146,7 +146,8 @@ class Sweeps(unittest.TestCase):
         self.assertEqual(found[4], ("", "nodes", "no"))
         self.assertIn("double-buffered: allreduce by hierarchical", said)
         self.assertIn(
-            "gossip: between nodes, after an exact mean in each; one exchange gives the exact mean (4 workers)",
+            "gossip: between nodes, after an exact mean in each; "
+            "one exchange gives the exact mean (4 workers)",
             said,
         )
 
@@ -224,6 +225,13 @@ class Rules(unittest.TestCase):
         self.assertEqual(marks(2, 3), ("", ""))
         self.assertEqual(marks(40, 3), ("images", "a worker waited for images for 40 %"))
         self.assertEqual(marks(2, 30), ("images", "the baseline waited for images for 30 %"))
+
+    def test_a_copied_row_is_recognized_whatever_its_reason_says(self):
+        measured = {"status": "ok", "reason": "", "loss": "2.3"}
+        self.assertTrue(cells.is_copy({**measured, "reason": "the same as ring", "loss": ""}))
+        self.assertFalse(cells.is_copy({**measured, "reason": "times are copied"}))
+        self.assertFalse(cells.is_copy({**measured, "loss": ""}))  # The user removed the column.
+        self.assertFalse(cells.is_copy({"status": "refused", "reason": "too few", "loss": ""}))
 
     def test_a_periodic_methods_interval_comes_from_its_rounds(self):
         def error(steps, period):

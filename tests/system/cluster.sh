@@ -187,7 +187,7 @@ FAULT
     chmod +x fault
     local submit=("${sweep[@]}" --name=held --launcher=slurm "--launcher-options=$folder/fault" "--gpus=2,4")
     on_login "${submit[@]}" && no_large_job held && ! on_login "${submit[@]}" && queue_has 0 &&
-        grep -q '(2 nodes) did not start, because' out && grep -q 'ring on 2 failed: chorale: a planted fault: larger jobs' out &&
+        grep -q '(2 nodes) did not start, because' out && grep -q 'ring on 2 failed: a planted fault: larger jobs' out &&
         touch repaired && on_login "${submit[@]}" --wait && table held "[row['status'] for row in rows] == ['ok'] * 3"
 }
 

@@ -1,0 +1,128 @@
+"""The folder of one batch job, through which it talks to the sweep on the login node.
+
+A job is a sweep of its own in jobs/NAME/, with its own table and its own copy of the program. So
+jobs share no file and need no lock between them. Each file has one writer:
+
+  job.json      the submitting sweep: the fields of Job
+  outcome.json  the job: the fields of Outcome
+  runs.csv      the job, after the submitting sweep has put in the rows that exist already
+  log           Slurm
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from typing import Mapping, NamedTuple
+
+from chorale._common.errors import Failure
+from chorale._common.text import plural
+from chorale.results import released
+from chorale.results.runs import json_object
+
+from . import slurm
+from .cluster import UNKNOWN
+from .json_files import store
+from .options import FORMER
+
+FORMER_TABLE_VERSION = 3  # of the release FORMER
+
+# These are the states in outcome.json. A job that stays STARTED was cut short.
+STARTED = "started"
+DONE = "done"
+ERROR = "error"
+
+
+class CellName(NamedTuple):
+    """A cell of a job. It has no link, because a cluster's hosts are never emulated."""
+
+    mode: str
+    spec: str
+    workers: int
+
+
+class Outcome(NamedTuple):
+    """What a job has reported so far. A field is empty until then."""
+
+    state: str = ""
+    kind: str = ""  # the processors and GPUs of its nodes
+    error: str = ""  # why it could not start its cells
+    flaw: str = ""  # why larger jobs must not start after it
+
+
+@dataclasses.dataclass
+class Job:
+    """One batch job. job.json stores all fields but `folder`, so their names must stay."""
+
+    name: str  # It is unique, and is the job's name in Slurm too.
+    nodes: int
+    cells: list[CellName]
+    keys: list[str]  # the row keys of these cells, as the submitting sweep spells them
+    placement: list[str]  # the sbatch options that choose its nodes
+    number: str = ""  # Slurm's job number, once sbatch has answered
+    collected: int = 0  # the bytes of its table at the last collection
+    closed: bool = False  # Its end has been reported.
+    cluster: str = ""  # empty for the local one
+    data: str = UNKNOWN  # the identity of the data set, if the login node sees it
+    after: str = ""  # the name of the job on one node that must pass first
+    defaults: str = FORMER  # the sweep's --defaults, which that release did not store
+    folder: str = dataclasses.field(default="", compare=False)
+
+    @classmethod
+    def load(cls, folder: str) -> Job:
+        """Read the job.json of any release. Raises Failure."""
+        stored = json_object(os.path.join(folder, "job.json"))
+        try:
+            job = cls(**{**stored, "folder": folder})
+            job.cells = [CellName(*cell) for cell in job.cells]
+            if "defaults" not in stored:
+                job._upgrade_specs()
+            if not job.cluster:  # Release 0.3.0 stored only the options.
+                job.cluster = slurm.clusters_in(job.placement)
+        except TypeError:
+            cause = "damaged, or from a newer chorale"
+            cure = "upgrade, or move that folder away"
+            raise Failure(f"{folder}/job.json: {cause}: {cure}") from None
+        return job
+
+    def _upgrade_specs(self) -> None:
+        """Spell the specs of release 0.3.0 as its table does after the migration."""
+        self.cells = [
+            cell._replace(spec=released.upgrade(cell.spec, FORMER_TABLE_VERSION))
+            for cell in self.cells
+        ]
+
+    def save(self) -> None:
+        fields = dataclasses.asdict(self)
+        del fields["folder"]
+        store(self.path("job.json"), fields)
+
+    def path(self, name: str) -> str:
+        return os.path.join(self.folder, name)
+
+    def title(self) -> str:
+        return f"job {self.number or self.name} ({plural(self.nodes, 'node')})"
+
+    def owns(self, row: Mapping[str, str]) -> bool:
+        """True if the row is a result of one of this job's cells."""
+        if row["launcher"] != "slurm":
+            return False
+        return CellName(row["mode"], row["allreduce"], int(row["workers"])) in self.cells
+
+    def outcome(self) -> Outcome:
+        stored = json_object(self.path("outcome.json"))
+        return Outcome(**{name: stored[name] for name in Outcome._fields if name in stored})
+
+    def report(self, **fields: str) -> None:
+        """Set fields of the Outcome. Only the job itself calls this."""
+        path = self.path("outcome.json")
+        store(path, {**json_object(path), **fields})
+
+    def passed(self) -> bool:
+        """True if the larger jobs that wait for this one may start."""
+        outcome = self.outcome()
+        return outcome.state == DONE and not outcome.flaw
+
+    def has_log(self) -> bool:
+        """True if Slurm has started the job on a node that sees the results folder."""
+        return os.path.exists(self.path("log"))
