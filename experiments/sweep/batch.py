@@ -108,7 +108,11 @@ class Batch:
 
     def _collect_job(self, job: Job, table: rows.Rows) -> None:
         os.listdir(job.folder)  # This makes NFS refresh the folder's entries.
-        data, job_table = rows.read(job.path("runs.csv"))
+        try:
+            data, job_table = rows.read(job.path("runs.csv"))
+        except Failure as error:
+            # After a Failure the sweep would still rank the other rows, without this job's.
+            sys.exit(f"sweep: {error}")
         if job.closed and len(data) == job.collected:
             return
         for row in job_table.rows:

@@ -488,6 +488,16 @@ class Login(Folder):
     def job_folders(self):
         return sorted(glob.glob(os.path.join(glob.escape(self.folder), "results/default/jobs/*")))
 
+    def test_an_unreadable_table_of_a_job_stops_the_sweep_before_the_report(self):
+        words = *self.WORDS, "--modes=simulated,measured"
+        self.sweep(*words)
+        report = os.path.join(self.folder, "results/default/report.html")
+        os.remove(report)
+        self.write(os.path.join(self.job_folders()[0], "runs.csv"), "not,a,table\n1,2,3\n")
+        done = self.sweep(*words, code=1)
+        self.assertRegex(done.stderr, "^sweep: [^\n]*/jobs/[^\n]*/runs.csv: [^\n]*\n$")
+        self.assertEqual((done.stdout, os.path.exists(report)), ("", False))
+
     def test_an_error_of_sbatch_stops_the_sweep_and_fails_no_cell(self):
         script = "#!/bin/sh\necho 'sbatch: error: invalid account' >&2\nexit 2\n"
         self.write(os.path.join(self.slurm, "sbatch"), script)
