@@ -1,8 +1,14 @@
-"""Migrates the runs.csv rows of earlier releases. No other file of the sweep or the plots knows their layouts.
+"""Migrates the runs.csv rows of earlier releases.
 
-Layout 1 is e98d41f's (40 columns), layout 2 is 81d4c50's (49 columns), and layout 3 is 0.3.0's (61 columns). A migrated
-row names the algorithm that was run: 81d4c50's `rhd` becomes `recursive-halving-doubling:order=far`.
-algos/compat/spec_upgrade.c holds the same rules for the program; the plots must work without it.
+No other file of the sweep or the plots knows their layouts:
+
+    layout 1    e98d41f    40 columns
+    layout 2    81d4c50    49 columns
+    layout 3    0.3.0      61 columns
+
+A migrated row names the algorithm that was run: 81d4c50's `rhd` becomes
+`recursive-halving-doubling:order=far`. algos/compat/spec_upgrade.c holds the same rules for the
+program, because the plots must work without it.
 """
 
 from __future__ import annotations
@@ -11,26 +17,38 @@ import math
 import os
 import re
 import zlib
-from typing import Mapping
+from typing import Mapping, NamedTuple
 
-# (last layout, name, key, value): up to that layout, the entry `name` behaved as it does with key=value. The first
-# row for a key wins.
+from chorale._common import spec as specs
+
+
+class FormerDefault(NamedTuple):
+    """Up to `last_layout`, the algorithm `name` behaved as it does with key=value."""
+
+    last_layout: int
+    name: str
+    key: str
+    value: str
+
+
+# The first entry that applies to a key wins.
 FORMER_DEFAULTS = (
-    (2, "recursive-halving-doubling", "order", "far"),
-    (2, "binary-blocks", "order", "far"),
-    (2, "k-nomial-sra", "order", "far"),
-    (2, "dual-root", "numbering", "heap"),
-    (2, "double-binary-tree", "over", "workers"),
-    (2, "multi-ring", "over", "workers"),
-    (1, "auto", "latency", "1.2"),
-    (1, "auto", "bandwidth", "10"),
-    (1, "auto", "reduce", "0.02"),
-    (1, "auto", "overhead", "0.3"),
-    (1, "auto", "release", "e98d41f"),
-    (2, "auto", "release", "81d4c50"),
-    (3, "auto", "release", "0.3.0"),
+    FormerDefault(2, "recursive-halving-doubling", "order", "far"),
+    FormerDefault(2, "binary-blocks", "order", "far"),
+    FormerDefault(2, "k-nomial-sra", "order", "far"),
+    FormerDefault(2, "dual-root", "numbering", "heap"),
+    FormerDefault(2, "double-binary-tree", "over", "workers"),
+    FormerDefault(2, "multi-ring", "over", "workers"),
+    FormerDefault(1, "auto", "latency", "1.2"),
+    FormerDefault(1, "auto", "bandwidth", "10"),
+    FormerDefault(1, "auto", "reduce", "0.02"),
+    FormerDefault(1, "auto", "overhead", "0.3"),
+    FormerDefault(1, "auto", "release", "e98d41f"),
+    FormerDefault(2, "auto", "release", "81d4c50"),
+    FormerDefault(3, "auto", "release", "0.3.0"),
 )
-# The checksums of the bundled platforms and profiles in old keys, and values_checksum() of those files.
+# The fingerprints of the bundled platforms and profiles in old keys, and values_checksum() of
+# those files.
 BUNDLED = {
     "ethernet-10g@7a3ee259": 0xD19E060D,
     "fdr-4gpu@c594857f": 0x19C31358,
@@ -52,130 +70,146 @@ BUNDLED = {
     "p100-fp32@947e2532": 0x6D470801,
     "v100-fp32@5e932b4e": 0x3DB0B26E,
 }
-WIDE = 0.10  # e98d41f marked a cell whose interval exceeded this fraction of the step time.
-MOST_DEPTH = 16
+# e98d41f marked a cell whose interval exceeded this fraction of the step time.
+WIDE_INTERVAL = 0.10
+MEANINGLESS_INTERVAL = 10  # From this multiple of the step time, an interval counts as missing.
+MOST_DEPTH = 16  # of specs within specs
+# Up to layout 3, these methods used the ring unless their spec had the option `inner`.
+METHODS_OVER_RING = ("synchronous", "double-buffered", "local", "slowmo", "diloco")
+# Layout 1 wrote out these defaults, which later keys spell as `auto`.
+DEFAULTS_OF_LAYOUT_1 = {"segment": "262144", "window": "4"}
+# A value in a key may contain spaces. So a space separates only before a mode or a `name=`.
+KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )")
 
 # ---- specs ----
 
 
-def options_of(text: str) -> dict[str, str]:
-    """Split `a=1,b=[c:d=2,e=3]` at the commas outside brackets."""
-    items, depth = [""], 0
-    for character in text:
-        depth += (character == "[") - (character == "]")
-        if character == "," and depth == 0:
-            items.append("")
-        else:
-            items[-1] += character
-    return {key: value for key, _, value in (item.partition("=") for item in items if item)}
+def _upgrade_value(key: str, value: str, layout: int, depth: int) -> str:
+    """Upgrade an option's value, which may be a spec itself."""
+    if key == "file":
+        return value
+    inner = specs.without_brackets(value)
+    upgraded = _upgrade(inner, layout, depth + 1, is_graph=key == "graph")
+    return value if upgraded == inner else f"[{upgraded}]"
 
 
-def upgrade(spec: str, layout: int, depth: int = 0, graph: bool = False) -> str:
-    """Return the spec that means what the canonical `spec` meant in a table of this layout."""
-    name, _, rest = spec.partition(":")
-    options = options_of(rest)
+def _upgrade(spec: str, layout: int, depth: int, is_graph: bool) -> str:
     if depth > MOST_DEPTH:
         return spec
+    name, given = specs.parse(spec)
+    options = dict(given)
     if layout == 1 and name == "gossip":
-        options = {"graph": "one-peer-exponential", **options}
-    if layout == 1 and graph:
+        options.setdefault("graph", "one-peer-exponential")
+    if layout == 1 and is_graph:
         options.setdefault("over", "workers")
-    for key, value in options.items():
-        if key != "file":
-            inner = value[1:-1] if value.startswith("[") and value.endswith("]") else value
-            new = upgrade(inner, layout, depth + 1, key == "graph")
-            options[key] = value if new == inner else f"[{new}]"
-    for last, entry, key, value in FORMER_DEFAULTS:
-        if layout <= last and entry == name:
-            options.setdefault(key, value)
-    if options == options_of(rest):
+    options = {key: _upgrade_value(key, value, layout, depth) for key, value in options.items()}
+    for former in FORMER_DEFAULTS:
+        if former.name == name and layout <= former.last_layout:
+            options.setdefault(former.key, former.value)
+    if options == given:
         return spec
-    return f"{name}:" + ",".join(f"{key}={value}" for key, value in sorted(options.items()))
+    return specs.join(name, dict(sorted(options.items())))
+
+
+def upgrade(spec: str, layout: int) -> str:
+    """Return the spec that means what the canonical `spec` meant in a table of this layout."""
+    return _upgrade(spec, layout, depth=0, is_graph=False)
 
 
 # ---- rows ----
 
 
 def settings_of(key: str) -> dict[str, str]:
-    """Split a key into its spec, mode and named settings."""
-    spec, mode, *rest = (
-        *re.split(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )", key),
-        "",
-    )
-    return {
-        **{name: value for name, _, value in (word.partition("=") for word in rest if word)},
-        "spec": spec,
-        "mode": mode,
-    }
+    """Split a key such as `ring measured workers=2` into `spec`, `mode` and its named settings."""
+    spec, *words = KEY_SEPARATOR.split(key)
+    settings = {}
+    for word in words[1:]:
+        name, _, value = word.partition("=")
+        settings[name] = value
+    settings["spec"] = spec
+    settings["mode"] = words[0] if words else ""
+    return settings
 
 
 def digits(value: float) -> str:
+    """Format a number for a field of runs.csv. The field is empty unless the number is finite."""
     return f"{value:.6g}" if math.isfinite(value) else ""
 
 
-def spread(row: Mapping[str, str]) -> float:
-    """Return the relative half-width of a row's step time, or nan."""
-    step_ms = float(row["step_ms"] or "nan")
-    return float(row["step_ms_ci95"] or "nan") / step_ms if step_ms > 0 else math.nan
+def _number(row: Mapping[str, str], column: str) -> float:
+    return float(row[column] or "nan")
+
+
+def relative_step_error(row: Mapping[str, str]) -> float:
+    """Return the half-width of the step time's interval as a fraction of that time, or nan."""
+    step_ms = _number(row, "step_ms")
+    return _number(row, "step_ms_ci95") / step_ms if step_ms > 0 else math.nan
 
 
 def provider_of(transport: str) -> str:
     """Return the libfabric provider of a transport such as `shm+tcp`. Shared memory needs none."""
-    return "+".join(
-        part for part in transport.split("+") if part not in ("shm", "auto", "none", "self")
-    )
+    without_provider = ("shm", "auto", "none", "self")
+    return "+".join(part for part in transport.split("+") if part not in without_provider)
+
+
+def _doubt_about_interval(relative_error: float) -> str:
+    """Return the column `doubt` for a measured step time, or "" if its interval is narrow."""
+    if relative_error <= WIDE_INTERVAL:
+        return ""
+    if relative_error < MEANINGLESS_INTERVAL:
+        return f"95 % interval of ± {100 * relative_error:.0f} %"
+    return "no 95 % interval"
 
 
 def add_columns_of_layout_2(row: dict[str, str], baseline: Mapping[str, str] | None) -> None:
-    efficiency = float(row["efficiency"] or "nan")
-    if row["status"] != "ok" or not efficiency > 0:
+    """Derive the efficiency's interval, the baseline's speed and the doubt."""
+    efficiency = _number(row, "efficiency")
+    has_efficiency = row["status"] == "ok" and efficiency > 0
+    if not has_efficiency:
         return
-    error = spread(row)
+    error = relative_step_error(row)
     if baseline is not None and row["workers"] != "1":
-        error = math.hypot(error, spread(baseline))
+        error = math.hypot(error, relative_step_error(baseline))
     row["efficiency_ci95"] = digits(efficiency * error)
-    row["baseline_images_per_s"] = digits(
-        float(row["images_per_s"]) / int(row["workers"]) / efficiency
-    )
-    if row["mode"] != "simulated" and not spread(row) <= WIDE:
-        row["doubt"] = (
-            f"95 % interval of ± {100 * spread(row):.0f} %"
-            if spread(row) < 10
-            else "no 95 % interval"
-        )
+    images_per_worker_s = float(row["images_per_s"]) / int(row["workers"])
+    row["baseline_images_per_s"] = digits(images_per_worker_s / efficiency)
+    doubt = _doubt_about_interval(relative_step_error(row))
+    if doubt and row["mode"] != "simulated":
+        row["doubt"] = doubt
 
 
 def add_columns_of_layout_3(row: dict[str, str]) -> None:
-    derived = {
-        "scaling": "weak",
-        "data": re.sub("@[0-9a-f]+$", "", settings_of(row["key"]).get("data", "")),
-    }
+    """Derive the scaling, the data, the step time and the place. Fields with a value stay."""
+    data_with_checksum = settings_of(row["key"]).get("data", "")
+    derived = {"scaling": "weak", "data": re.sub("@[0-9a-f]+$", "", data_with_checksum)}
     if row["status"] == "ok":
-        derived["step_ms"] = digits(
-            1e3 * float(row["workers"]) * float(row["batch"]) / float(row["images_per_s"])
-        )
+        step_ms = 1e3 * float(row["workers"]) * float(row["batch"]) / float(row["images_per_s"])
+        derived["step_ms"] = digits(step_ms)
     if row["mode"] != "simulated":
-        derived.update(launcher="local", hosts=row["host"], provider=provider_of(row["transport"]))
-    row.update({name: value for name, value in derived.items() if not row[name]})
+        derived["launcher"] = "local"
+        derived["hosts"] = row["host"]
+        derived["provider"] = provider_of(row["transport"])
+    for column, value in derived.items():
+        if not row[column]:
+            row[column] = value
 
 
 def add_columns_of_layout_4(row: dict[str, str]) -> None:
-    name, _, rest = row["allreduce"].partition(":")
-    default = (
-        "ring" if name in ("synchronous", "double-buffered", "local", "slowmo", "diloco") else ""
-    )
-    if (
-        row["status"] == "ok" and row["workers"] != "1" and not row["schedule"]
-    ):  # The user may have had such a column.
-        row["schedule"] = re.sub(r"^\[(.*)\]$", r"\1", options_of(rest).get("inner", default))
-    row.update(
-        precision=row["precision"] or settings_of(row["key"]).get("precision", ""), defaults="0.3.0"
-    )
+    """Derive the schedule and the precision. The user may have had columns of these names."""
+    exchanged = row["status"] == "ok" and row["workers"] != "1"
+    if exchanged and not row["schedule"]:
+        name, options = specs.parse(row["allreduce"])
+        default = "ring" if name in METHODS_OVER_RING else ""
+        row["schedule"] = specs.without_brackets(options.get("inner", default))
+    if not row["precision"]:
+        row["precision"] = settings_of(row["key"]).get("precision", "")
+    row["defaults"] = "0.3.0"
 
 
 def rename(row: dict[str, str], layout: int) -> None:
     """Give the row's spec its current spelling, in the key too."""
-    old, new = row["allreduce"], upgrade(row["allreduce"], layout)
+    old = row["allreduce"]
+    new = upgrade(old, layout)
     if row["key"].startswith(old):
         row["key"] = new + row["key"][len(old) :]
     row["allreduce"] = new
@@ -191,13 +225,15 @@ def migrate_names(rows: list[dict[str, str]], layout: int) -> None:
 def migrate(rows: list[dict[str, str]], layout: int) -> None:
     """Fill in the columns that `layout` lacks. The rows must be valid, and have every column."""
     for row in rows:
-        row["kind"] = "method" if row["kind"] == "strategy" else row["kind"]
+        if row["kind"] == "strategy":
+            row["kind"] = "method"
         add_columns_of_layout_3(row)
     migrate_names(rows, layout)
     if layout == 1:
         by_key = {row["key"]: row for row in rows}
         for row in rows:
-            add_columns_of_layout_2(row, by_key.get(row["baseline"].partition("key=")[2]))
+            _, _, baseline_key = row["baseline"].partition("key=")
+            add_columns_of_layout_2(row, by_key.get(baseline_key))
 
 
 # ---- keys ----
@@ -205,24 +241,34 @@ def migrate(rows: list[dict[str, str]], layout: int) -> None:
 
 def values_checksum(data: bytes) -> int:
     """Return the checksum of a platform or profile without its comments and layout."""
-    return zlib.crc32(
-        b" ".join(word for line in data.splitlines() for word in line.split(b"#")[0].split())
-    )
+    words = []
+    for line in data.splitlines():
+        before_comment, _, _ = line.partition(b"#")
+        words += before_comment.split()
+    return zlib.crc32(b" ".join(words))
 
 
 def aliases(files: Mapping[str, bytes]) -> dict[str, str]:
-    """`files` maps the fingerprints of a sweep's input files to their contents. Return {old fingerprint: fingerprint}
-    for the bundled files of the releases that hold the same values."""
-    return {
-        old: new
-        for new, data in files.items()
-        for old, values in BUNDLED.items()
-        if values == values_checksum(data)
-    }
+    """Map the fingerprints of the releases' bundled files to those of `files` with equal values.
+
+    `files` maps the fingerprints of a sweep's input files to their contents.
+    """
+    renamed = {}
+    for fingerprint, data in files.items():
+        checksum = values_checksum(data)
+        for old_fingerprint, old_checksum in BUNDLED.items():
+            if old_checksum == checksum:
+                renamed[old_fingerprint] = fingerprint
+    return renamed
+
+
+def _data_set_name(path: str) -> str:
+    name, _ = os.path.splitext(os.path.basename(path.rstrip("/")))
+    return name
 
 
 def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings of an e98d41f row in today's terms. Those that it did not record come from `wanted`."""
+    """Return the settings of an e98d41f row, spelt so that they compare with `wanted`."""
     old = settings_of(row["key"])
     if "warmup-steps" in old:
         old["timing-skip"] = old.pop("warmup-steps")
@@ -232,30 +278,39 @@ def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> d
         "host": row["host"],
         "processor": wanted.get("processor", ""),
     }
-    old = {**{name: value for name, value in unrecorded.items() if name in wanted}, **old}
-    data = os.path.splitext(os.path.basename(old.get("data", "fashion-mnist").rstrip("/")))[
-        0
-    ]  # It recorded the path.
-    if wanted.get("data", "").rpartition("@")[0] == data:
+    for name, value in unrecorded.items():
+        if name in wanted:
+            old.setdefault(name, value)
+    # Its keys have the path of the data, where later ones have NAME@CHECKSUM.
+    wanted_data, _, _ = wanted.get("data", "").rpartition("@")
+    if wanted_data == _data_set_name(old.get("data", "fashion-mnist")):
         old["data"] = wanted["data"]
-    for name, default in (("segment", "262144"), ("window", "4")):
+    for name, default in DEFAULTS_OF_LAYOUT_1.items():
         if old.get(name) == default and wanted.get(name) == "auto":
             old[name] = "auto"
-    if (
-        old["spec"].startswith("gossip") and old.get("overlap") == "auto"
-    ):  # Its gossip did not overlap by default.
+    # Its gossip did not overlap by default, so `auto` had another meaning.
+    if old["spec"].startswith("gossip") and old.get("overlap") == "auto":
         old["overlap"] = row["overlap"]
     return old
 
 
 def same_cell(row: Mapping[str, str], key: str, renamed: Mapping[str, str]) -> bool:
-    """True if `row` is the result of the cell with this key, from any build or release. `renamed` is from aliases()."""
-    old, new = settings_of(row["key"]), settings_of(key)
-    if "program" not in old:
+    """True if `row` is the result of the cell with this key, from any build or release.
+
+    `renamed` is from aliases().
+    """
+    old = settings_of(row["key"])
+    new = settings_of(key)
+    is_of_layout_1 = "program" not in old
+    if is_of_layout_1:
         old = settings_of_layout_1(row, new)
-    for name in old.keys() & {"platform", "profile", "device"}:
-        prefix, colon, fingerprint = old[name].rpartition(":")
-        old[name] = prefix + colon + renamed.get(fingerprint, fingerprint)
+    for name in ("platform", "profile", "device"):
+        if name in old:
+            # A device can be replay:FINGERPRINT.
+            prefix, colon, fingerprint = old[name].rpartition(":")
+            old[name] = prefix + colon + renamed.get(fingerprint, fingerprint)
     if old.get("data") in renamed:
         old["data"] = renamed[old["data"]]
-    return {**old, "program": ""} == {**new, "program": ""}
+    old.pop("program", None)
+    new.pop("program", None)
+    return old == new
