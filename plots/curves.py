@@ -1,316 +1,295 @@
-"""Reads the curves of studies and of chorale.simulate, merges them, and draws each method's mean with a band for its seeds."""
+"""Draws the curves that compare training methods, against simulated time, steps or bytes.
+
+figure() shows stored traces: each method's mean, with a band for its seeds. simulation_figure()
+shows the runs that chorale.simulate has just made. Both describe their tiles as a Chart.
+"""
 
 from __future__ import annotations
 
 import functools
 import math
-import re
-import shlex
-from typing import Any, NamedTuple, Sequence
+from typing import Any, Callable, NamedTuple, Sequence
 
-from chorale._common.errors import Failure
 from chorale.plots import canvas
-from chorale.plots.canvas import MARGIN, Page
-from chorale.results import spreadsheet
+from chorale.plots.canvas import Style
+from chorale.plots.page import MARGIN, PAGE_INCHES, Page, Tile
+from chorale.results._curves import LIMITS, Curve, logged_names, quantity
+from chorale.results.traces import COLUMNS as COLUMNS
+from chorale.results.traces import VERSION as VERSION
+from chorale.results.traces import Panel, Point, SeedsByLabel, Trace, merged
+from chorale.results.traces import load as load
 
-# A study's curves.csv has these columns. The first five are also those of chorale.simulate.
-COLUMNS = (
-    "method",
-    "platform",
-    "step",
-    "simulated_s",
-    "bytes_per_worker",
-    "value",
-    "quantity",
-    "seed",
-    "panel",
-    "status",
-    "subject",
-    "workers",
-    "table_version",
-)
-VERSION = 1
+
+class Axis(NamedTuple):
+    label: str
+    position: Callable[[Point], float]
+
+
 AXES = {
-    "time": ("simulated_s", 1.0, "simulated seconds"),
-    "steps": ("step", 1.0, "steps"),
-    "bytes": ("bytes_per_worker", 1e-6, "MB sent per worker"),
+    "time": Axis("simulated seconds", lambda point: point.seconds),
+    "steps": Axis("steps", lambda point: point.step),
+    "bytes": Axis("MB sent per worker", lambda point: point.bytes / 1e6),
 }
-MOST_POINTS = 50  # A longer curve is averaged over windows of steps.
-SEED = re.compile(r"(--?[\w-]*seed)[= ]\S+")
+PERCENTAGES = ("top1", "top5")  # These quantities are stored as fractions.
+MARKER_INTERVALS = 4  # on one line
+BAND_OPACITY = 0.16
+Y_PADDING = 0.06  # This share of a linear y axis' range stays free at both ends.
+# A logarithmic axis that spans less than this factor has too few major ticks, and labels all.
+NARROW_LOG_RANGE = 12
+# The steep start of a training must not set the y range, because the comparison is at the end.
+TRACE_START_PARTS = 3  # The first third of a stored trace is left out,
+SIMULATION_START_PARTS = 20  # and the first twentieth of a simulation's run.
+WIDE_X_RANGE = 10  # A simulation whose runs end further apart than this gets a logarithmic x axis.
 
 
-class Trace(NamedTuple):
-    """One training on one platform."""
-
-    source: str
-    panel: str
-    quantity: str
-    method: str
-    settings: tuple[str, ...]  # Traces that differ in these are no seeds of one method.
-    seed: str
-    status: str
-    points: list[dict[str, float]]  # Each has a value, and the columns of AXES.
+class Line(NamedTuple):
+    label: str
+    style: Style
+    xs: list[float]
+    values: list[list[float]]  # At each x, there is one value for each seed.
 
 
-def windows(points: list[dict[str, float]]) -> list[dict[str, float]]:
-    width = math.ceil(len(points) / MOST_POINTS) or 1
-    parts = (points[first : first + width] for first in range(0, len(points), width))
-    return [
-        {**part[-1], "value": sum(point["value"] for point in part) / len(part)} for part in parts
-    ]
+class Chart(NamedTuple):
+    title: str
+    x_label: str
+    lines: list[Line]
+    y_range: list[float]  # A linear y axis covers these values.
+    log_x: bool = False
+    log_y: bool = False
 
 
-def rows_of(path: str) -> list[tuple[int, dict[str, str]]]:
-    sheet = spreadsheet.parse(spreadsheet.read(path), COLUMNS)
-    names = [spreadsheet.column_name(name) for name in sheet.header]
-    for name in COLUMNS[:5]:
-        if name not in names:
-            raise Failure(
-                f"the column {name} is missing: pass a study's folder, or the CSV file of chorale.simulate"
-            )
-    rows = []
-    for record in sheet.records:
-        if (
-            record.fields is None
-            or any(record.fields[len(names) :])
-            or len(record.fields) < names.index("step") + 3
-        ):
-            raise Failure(f"line {record.line} does not fit the header: correct or remove it")
-        rows.append((record.line, {**dict.fromkeys(names, ""), **dict(zip(names, record.fields))}))
-    numeric = [
-        name
-        for name in names
-        if name in (*COLUMNS[2:6], "training_loss", "evaluation", "pass_s") or name[:4] == "log_"
-    ]
-    mark = spreadsheet.decimal_mark(
-        (row[name] for _, row in rows for name in numeric), sheet.separator
-    )
-    for line, row in rows:
-        for name, text in row.items():
-            try:
-                known = name not in numeric or text in ("", "nan", "inf", "-inf")
-                row[name] = (
-                    ""
-                    if text == "NA"
-                    else spreadsheet.unprotect(text)
-                    if known
-                    else spreadsheet.real(text, mark)
-                )
-            except ValueError as error:
-                raise Failure(f"line {line}: {name} is {text[:40]!r}: {error}") from None
-    return rows
+# ---- one chart ----
 
 
-def column_for(rows: Sequence[dict[str, str]], wanted: str) -> str:
-    """Choose among the series of chorale.simulate."""
-    names = [
-        name
-        for name in (
-            "evaluation",
-            "training_loss",
-            *(name for name in rows[0] if name.startswith("log_")),
-        )
-        if any(row.get(name) for row in rows)
-    ]
-    for name in names:
-        if not wanted or name in (
-            spreadsheet.column_name(wanted),
-            f"log_{spreadsheet.column_name(wanted)}",
-        ):
-            return name
-    raise Failure(
-        f"no values of {wanted or 'a loss'}: it has {', '.join(re.sub('^log_', '', n) for n in names) or 'none'}"
-    )
+def _draw_line(axes: Any, line: Line) -> None:
+    count = len(line.xs)
+    marker_distance = max(1, count // MARKER_INTERVALS)
+    marked = list(range(count - 1, -1, -marker_distance))  # The last point always has a marker.
+    means = [sum(seeds) / len(seeds) for seeds in line.values]
+    axes.plot(line.xs, means, markevery=marked or None, label=line.label, **line.style)
+    lows = [min(seeds) for seeds in line.values]
+    highs = [max(seeds) for seeds in line.values]
+    color = line.style["color"]
+    axes.fill_between(line.xs, lows, highs, color=color, alpha=BAND_OPACITY, linewidth=0)
 
 
-def load(path: str, wanted: str = "") -> list[Trace]:
-    """Read a file. `wanted` names the quantity."""
-    try:
-        numbered = rows_of(path)
-        rows = [row for _, row in numbered]
-        if not rows:
-            raise Failure("no rows: run the command again")
-        if any(row.get("table_version", "1") not in ("", str(VERSION)) for row in rows):
-            raise Failure("a newer chorale wrote this file: use that version")
-        column = "value" if "value" in rows[0] else column_for(rows, wanted)
-        if wanted and column == "value" and wanted != rows[0].get("quantity"):
-            raise Failure(
-                f"the study has only {rows[0].get('quantity')}: run it again with --score={wanted}"
-            )
-        traces: dict[Any, Trace] = {}
-        for line, row in numbered:
-            script = row.get("script", "")
-            words = SEED.sub(r"\1=...", script)
-            settings = (
-                row.get("subject", ""),
-                f"{row.get('workers')} workers" * bool(row.get("workers")),
-                *(shlex.split(words) if "'" not in words else [words]),
-                *(f"{key}={row[key]}" for key in ("wire", "inject", "pass_s") if row.get(key)),
-            )
-            key = (
-                row.get("panel") or row["platform"],
-                row.get("quantity") or re.sub("^log_", "", column),
-                row["method"],
-                tuple(filter(None, settings)),
-                f"{row.get('seed', '')} {script}",
-                row.get("status") or "ok",
-            )
-            trace = traces.setdefault(key, Trace(path, *key, []))
-            if not all(row[name] for name in COLUMNS[2:5]) and row[column]:
-                raise Failure(f"line {line} lacks its step, time or bytes: correct or remove it")
-            if row[column] and math.isfinite(float(row[column])) and float(row["step"]) > 0:
-                trace.points.append(
-                    {
-                        "value": float(row[column]),
-                        **{name: float(row[name]) for name in COLUMNS[2:5]},
-                    }
-                )
-    except (Failure, ValueError) as error:
-        raise Failure(f"{path}: {error}") from None
-    return [
-        trace._replace(points=windows(sorted(trace.points, key=lambda point: point["step"])))
-        for trace in traces.values()
-    ]
+def _label_minor_ticks(axis: Any, is_log: bool) -> None:
+    from matplotlib.ticker import NullFormatter
+
+    low, high = sorted(axis.get_view_interval())
+    if is_log and high < NARROW_LOG_RANGE * low:
+        axis.set_minor_formatter(canvas.plain_number)
+    else:
+        axis.set_minor_formatter(NullFormatter())
 
 
-def merged(traces: Sequence[Trace]) -> dict[tuple[str, str], dict[str, list[Trace]]]:
-    """Return the seeds of each label in each (panel, quantity). A label has the settings in which its method's runs differ."""
-    panels: dict[tuple[str, str], dict[str, list[Trace]]] = {}
-    for trace in traces:
-        peers = [
-            other for other in traces if other[1:3] == trace[1:3] and other.source != trace.source
-        ]
-        label = ", ".join(
-            [
-                trace.method,
-                *(
-                    word
-                    for word in trace.settings
-                    if word != "wire=f32" and any(word not in other.settings for other in peers)
-                ),
-            ]
-        )
-        curves = panels.setdefault((trace.panel, trace.quantity), {})
-        same = [other for other in curves.get(label, ()) if other.seed == trace.seed]
-        if not same or same[0].points != trace.points:
-            curves.setdefault(label + f" ({trace.source})" * bool(same), []).append(trace)
-    return panels
-
-
-def band(seeds: Sequence[Trace], x: str) -> tuple[list[float], list[list[float]]]:
-    """Return the first seed's x values, and there the values of all seeds."""
-    import numpy
-
-    name, factor, _ = AXES[x]
-    scale = 100 if seeds[0].quantity in ("top1", "top5") else 1
-    curves = [
-        (
-            [factor * point[name] for point in trace.points],
-            [scale * point["value"] for point in trace.points],
-        )
-        for trace in seeds
-    ]
-    xs = curves[0][0]
-    values = [
-        [*numpy.interp(xs[:-1], *curve), curve[1][-1]] for curve in curves
-    ]  # The seeds end at slightly different times.
-    return xs, [list(column) for column in zip(*values)]
-
-
-def draw_tile(
-    page: Page,
-    title: str,
-    curves: dict[str, list[Trace]],
-    labels: list[str],
-    x: str,
-    log: str,
-    left: float,
-    top: float,
-    width: float,
-) -> float:
-    axes, bottom = page.chart(left, top, width, title, AXES[x][2])
-    late: list[
-        float
-    ] = []  # The steep start must not set the scale, because the comparison is at the end.
-    for label, seeds in curves.items():
-        if sound := [trace for trace in seeds if trace.status == "ok" and trace.points]:
-            style, (xs, values) = canvas.curve_style(labels.index(label)), band(sound, x)
-            marked = list(range(len(xs)))[:: -max(1, len(xs) // 4)]
-            axes.plot(
-                xs,
-                [sum(each) / len(each) for each in values],
-                markevery=marked,
-                label=label,
-                **style,
-            )
-            axes.fill_between(
-                xs,
-                list(map(min, values)),
-                list(map(max, values)),
-                color=style["color"],
-                alpha=0.16,
-                linewidth=0,
-            )
-            late += [value for each in values[len(values) // 3 :] for value in each]
-    if "x" in log:
+def _set_scales(axes: Any, chart: Chart) -> None:
+    if chart.log_x:
         axes.set_xscale("log", nonpositive="mask")
     else:
         axes.set_xlim(left=0)
         axes.locator_params(axis="x", nbins=4)
-    if "y" in log:
+    if chart.log_y:
         axes.set_yscale("log", nonpositive="mask")
-    elif len(set(late)) > 1:
-        margin = 0.06 * (max(late) - min(late))
-        axes.set_ylim(min(late) - margin, max(late) + margin)
+    elif len(set(chart.y_range)) > 1:
+        low = min(chart.y_range)
+        high = max(chart.y_range)
+        padding = Y_PADDING * (high - low)
+        axes.set_ylim(low - padding, high + padding)
     canvas.plain_numbers(axes)
-    for axis, name in (axes.xaxis, "x"), (axes.yaxis, "y"):
-        low, high = sorted(axis.get_view_interval())
-        axis.set_minor_formatter(
-            lambda value, _, few=name in log and high < 12 * low: f"{value:,g}" * few
-        )
+    _label_minor_ticks(axes.xaxis, chart.log_x)
+    _label_minor_ticks(axes.yaxis, chart.log_y)
+
+
+def _draw_chart(page: Page, chart: Chart, left: float, top: float, width: float) -> float:
+    axes, bottom = page.chart(left, top, width, chart.title, chart.x_label)
+    for line in chart.lines:
+        _draw_line(axes, line)
+    _set_scales(axes, chart)
     return bottom
 
 
+def _tiles(page: Page, charts: Sequence[Chart]) -> list[Tile]:
+    return [functools.partial(_draw_chart, page, chart) for chart in charts]
+
+
+def _styles(names: Sequence[str]) -> dict[str, Style]:
+    """Give each distinct name a style, in the order of their first appearance."""
+    return {name: canvas.curve_style(index) for index, name in enumerate(dict.fromkeys(names))}
+
+
+# ---- stored traces ----
+
+
+def _line_of_seeds(label: str, style: Style, seeds: Sequence[Trace], axis: Axis) -> Line:
+    """Interpolate all seeds at the x values of the first."""
+    import numpy
+
+    scale = 100 if seeds[0].quantity in PERCENTAGES else 1
+    xs = [axis.position(point) for point in seeds[0].points]
+    values_by_seed = []
+    for trace in seeds:
+        own_xs = [axis.position(point) for point in trace.points]
+        own_values = [scale * point.value for point in trace.points]
+        # The seeds end at slightly different times. The last point shows their final values.
+        values_by_seed.append([*numpy.interp(xs[:-1], own_xs, own_values), own_values[-1]])
+    return Line(label, style, xs, [list(values) for values in zip(*values_by_seed)])
+
+
+def _lines_of_panel(panel: SeedsByLabel, styles: dict[str, Style], axis: Axis) -> list[Line]:
+    lines = []
+    for label, seeds in panel.items():
+        sound = [trace for trace in seeds if trace.status == "ok" and trace.points]
+        if sound:
+            lines.append(_line_of_seeds(label, styles[label], sound, axis))
+    return lines
+
+
+def _late_values(lines: Sequence[Line]) -> list[float]:
+    late = []
+    for line in lines:
+        start = len(line.values) // TRACE_START_PARTS
+        for seeds in line.values[start:]:
+            late += seeds
+    return late
+
+
+def _with_unit(name: str) -> str:
+    return f"{name} in %" if name in PERCENTAGES else name
+
+
+def _shared_settings(traces: Sequence[Trace]) -> str:
+    """Write the settings of all traces as sentences. A script stays together with its options."""
+    text = ""
+    for setting in traces[0].settings:
+        if all(setting in trace.settings for trace in traces):
+            is_of_command = setting.startswith("-") or setting.endswith(".py")
+            text += setting + (" " if is_of_command else ". ")
+    return text.strip()
+
+
+def _failure_note(panel: Panel, label: str, seeds: Sequence[Trace]) -> str | None:
+    failures = [trace.status for trace in seeds if trace.status != "ok"]
+    if not failures:
+        return None
+    note = f"Not drawn: {label} on {panel.name}, {failures[0]}"
+    if len(failures) < len(seeds):
+        note += f" in {len(failures)} of {len(seeds)} seeds"
+    return note + "."
+
+
+def _notes(panels: dict[Panel, SeedsByLabel]) -> list[str]:
+    most_seeds = 0
+    failure_notes = []
+    for panel, seeds_by_label in panels.items():
+        for label, seeds in seeds_by_label.items():
+            most_seeds = max(most_seeds, len(seeds))
+            note = _failure_note(panel, label, seeds)
+            if note:
+                failure_notes.append(note)
+    meaning = "one seed"
+    if most_seeds > 1:
+        meaning = f"the mean of up to {most_seeds} seeds, and its band is their range"
+    first = f"The training is real, and its time is simulated. Each line is {meaning}."
+    return [first, *failure_notes]
+
+
 def figure(
-    traces: Sequence[Trace], x: str = "time", log: str = "", width: float = canvas.PAGE_INCHES
+    traces: Sequence[Trace], x: str = "time", log: str = "", width: float = PAGE_INCHES
 ) -> Any:
-    """Draw one tile per panel. `x` is a key of AXES, and `log` names the logarithmic axes."""
-    panels, page = merged(traces), Page(canvas.import_pyplot(), width)
-    labels = list(dict.fromkeys(label for curves in panels.values() for label in curves))
-    quantities = {name: f"{name} in %" if name in ("top1", "top5") else name for _, name in panels}
-    shared = [
-        word for word in traces[0].settings if all(word in trace.settings for trace in traces)
-    ]
-    subtitle = "".join(
-        word + (" " if word.startswith("-") or word.endswith(".py") else ". ") for word in shared
-    )
-    top = page.heading(f"Training by method: {', '.join(quantities.values())}", subtitle.strip())
-    top = page.keys(
-        MARGIN,
-        top,
-        page.inner,
-        [(canvas.curve_style(index), label) for index, label in enumerate(labels)],
-    )
-    tiles = [
-        functools.partial(
-            draw_tile,
-            page,
-            panel + f": {quantities[name]}" * (len(quantities) > 1),
-            curves,
-            labels,
-            x,
-            log,
-        )
-        for (panel, name), curves in panels.items()
-    ]
-    seeds = max(len(own) for curves in panels.values() for own in curves.values())
-    lines = (
-        f"the mean of up to {seeds} seeds, and its band is their range" if seeds > 1 else "one seed"
-    )
-    notes = [f"The training is real, and its time is simulated. Each line is {lines}."]
-    for (panel, _), curves in panels.items():
-        for label, own in curves.items():
-            if lost := [trace.status for trace in own if trace.status != "ok"]:
-                share = f" in {len(lost)} of {len(own)} seeds" * (len(lost) < len(own))
-                notes.append(f"Not drawn: {label} on {panel}, {lost[0]}{share}.")
-    return page.finish(page.tiles(page.rule(top), tiles, 2 if len(tiles) % 3 else 3), notes)
+    """Draw one chart per panel. `x` is a key of AXES, and `log` is "", "x", "y" or "xy"."""
+    panels = merged(traces)
+    styles = _styles([label for seeds_by_label in panels.values() for label in seeds_by_label])
+    quantities = dict.fromkeys(_with_unit(panel.quantity) for panel in panels)
+    charts = []
+    for panel, seeds_by_label in panels.items():
+        title = panel.name
+        if len(quantities) > 1:
+            title += f": {_with_unit(panel.quantity)}"
+        lines = _lines_of_panel(seeds_by_label, styles, AXES[x])
+        y_range = _late_values(lines)
+        charts.append(Chart(title, AXES[x].label, lines, y_range, "x" in log, "y" in log))
+
+    page = Page(canvas.import_pyplot(), width)
+    top = page.heading(f"Training by method: {', '.join(quantities)}", _shared_settings(traces))
+    top = page.keys(MARGIN, top, page.inner, [(style, label) for label, style in styles.items()])
+    columns = 3 if len(charts) % 3 == 0 else 2
+    top = page.tiles(page.rule(top), _tiles(page, charts), columns)
+    return page.finish(top, _notes(panels))
+
+
+# ---- the runs of chorale.simulate ----
+# `logged` is a name of chorale.log(), or None for the evaluations or else the losses.
+
+
+def _label_of(curve: Curve) -> str:
+    return curve.method if curve.status == "ok" else f"{curve.method} ({curve.status})"
+
+
+def _point_at(curve: Curve, step: int, value: float = math.nan) -> Point:
+    return Point(step, curve.seconds[step], curve.bytes[step], value)
+
+
+def _points_of(curve: Curve, logged: str | None) -> list[Point]:
+    """Omit the untrained model, whose loss would squeeze the rest of the axis."""
+    points = [_point_at(curve, step, value) for step, value in curve.values(logged).items()]
+    return [point for point in points if point.step > 0 and math.isfinite(point.value)]
+
+
+def _line_of_run(curve: Curve, style: Style, logged: str | None, axis: Axis) -> Line:
+    points = _points_of(curve, logged)
+    xs = [axis.position(point) for point in points]
+    return Line(_label_of(curve), style, xs, [[point.value] for point in points])
+
+
+def _settled_values(curves: Sequence[Curve], logged: str | None) -> list[float]:
+    """Return the values after the start, of the runs that did not diverge or fail."""
+    settled = []
+    for curve in curves:
+        if curve.status == "ok":
+            start = len(curve.seconds) / SIMULATION_START_PARTS
+            settled += [point.value for point in _points_of(curve, logged) if point.step >= start]
+    return settled
+
+
+def _end_far_apart(curves: Sequence[Curve], axis: Axis) -> bool:
+    finished = [curve for curve in curves if curve.status == "ok"]
+    ends = [axis.position(_point_at(curve, len(curve.seconds) - 1)) for curve in finished]
+    return bool(ends) and 0 < WIDE_X_RANGE * min(ends) < max(ends)
+
+
+def _charts_of_quantity(
+    curves: Sequence[Curve], styles: dict[str, Style], logged: str | None
+) -> list[Chart]:
+    """Return a chart of time for each platform, and one of the first platform's bytes."""
+    platforms = list(dict.fromkeys(curve.platform for curve in curves))
+    views = [(platform, AXES["time"]) for platform in platforms]
+    views.append((platforms[0], AXES["bytes"]))
+    name = quantity(curves) if logged is None else logged
+    y_range = _settled_values(curves, logged)
+    charts = []
+    for platform, axis in views:
+        own = [curve for curve in curves if curve.platform == platform]
+        lines = [_line_of_run(curve, styles[curve.method], logged, axis) for curve in own]
+        log_x = _end_far_apart(own, axis)
+        charts.append(Chart(f"{name}, on {platform}", axis.label, lines, y_range, log_x))
+    return charts
+
+
+def simulation_figure(curves: Sequence[Curve], subtitle: str) -> Any:
+    """Draw the charts of the loss or the evaluation, and then those of each logged name."""
+    styles = _styles([curve.method for curve in curves])
+    styles_by_label = {_label_of(curve): styles[curve.method] for curve in curves}
+    keys = [(style, label) for label, style in styles_by_label.items()]
+    shown: list[str | None] = []
+    if any(curve.values() for curve in curves):
+        shown.append(None)
+    shown.extend(logged_names(curves))
+
+    page = Page(canvas.import_pyplot(), PAGE_INCHES)
+    top = page.heading("Training by method", subtitle)
+    top = page.keys(MARGIN, top, page.inner, keys)
+    for logged in shown:
+        charts = _charts_of_quantity(curves, styles, logged)
+        top = page.tiles(page.rule(top), _tiles(page, charts))
+    return page.finish(top, [LIMITS])

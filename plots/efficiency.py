@@ -14,10 +14,14 @@ import os
 import sys
 from typing import Any, NamedTuple
 
-from chorale.plots import canvas, published, step_bars
-from chorale.results import networks, runs
-from chorale.plots.canvas import COLUMN_INCHES, INK, MARGIN, PAGE_INCHES, QUIET, SMALL, Page, Tile, import_pyplot, save
-from chorale.results.networks import Cell, Network, Row
+from chorale._common.errors import Failure
+from chorale.plots import canvas, step_bars
+from chorale.results import networks, published, runs
+from chorale.plots.canvas import INK, QUIET, import_pyplot, save
+from chorale.plots.fonts import SMALL
+from chorale.plots.page import COLUMN_INCHES, MARGIN, PAGE_INCHES, Page, Tile
+from chorale.results.cells import Cell, Row
+from chorale.results.networks import Network
 from chorale.plots.step_bars import Bar
 
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
@@ -77,7 +81,7 @@ def references_of(network: Network) -> list[Reference]:
     found = [Reference(PUBLISHED, "ChainerMN 2017, published (read from its chart)", published.points())]
     try:
         found.append(Reference(PREDICTED, "simulated with its settings, fitted on 8 GPUs", published.prediction(network)))
-    except published.Unavailable as error:
+    except Failure as error:
         print(f"plot: the prediction for ChainerMN is left out: {error}", file=sys.stderr)
     return found
 

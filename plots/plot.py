@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
-"""`chorale plot`: recognises its inputs by their contents, and draws the figure of their kind."""
+"""`chorale plot`: draws the figure that belongs to the kind of its inputs."""
 
 from __future__ import annotations
 
-import os
 import re
+import signal
 import sys
 from typing import Any
 
-from chorale._common.errors import Failure
+from chorale._common.errors import FAILED, Failure
 from chorale.lab.options import FILE, Command, Option, Values, choice
 from chorale.plots import bench_figure, canvas, curves, efficiency, report, training_figure
-from chorale.results import networks, runs, spreadsheet
+from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
+from chorale.results import bench, networks, runs, traces, trainings
+from chorale.results.inputs import CURE, Inputs, recognise
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
 Draws results as one figure. All files must be of one kind:
@@ -20,154 +22,118 @@ Draws results as one figure. All files must be of one kind:
   chorale bench --json or --format=csv        time and bus bandwidth by size;
                                               --repeats=N adds intervals
   folders of chorale train --out=FOLDER       loss, accuracy, and the split of a step"""
-CURE = "pass a sweep, a study, the CSV of chorale.simulate, the JSON or CSV of chorale bench, or a folder of chorale train"
-WIDTHS = {"page": canvas.PAGE_INCHES, "column": canvas.COLUMN_INCHES}
-UNITS = {"in": 1.0, "cm": 1 / 2.54, "mm": 1 / 25.4, "pt": 1 / 72.27}
-HEAD_BYTES = 1 << 16
+NAMED_WIDTHS = {"page": PAGE_INCHES, "column": COLUMN_INCHES}
+INCHES_PER_UNIT = {"in": 1.0, "cm": 1 / 2.54, "mm": 1 / 25.4, "pt": 1 / 72.27}  # TeX's point
+LEAST_INCHES = 3
+MOST_INCHES = 20
+REPORT_ENDING = ".html"
 
 
 def inches(text: str) -> float:
-    if text.lower() in WIDTHS:
-        return WIDTHS[text.lower()]
-    match = re.fullmatch(r"(\d+\.?\d*) ?(in|cm|mm|pt)", text.lower())
-    if not match or not 3 <= float(match[1]) * UNITS[match[2]] <= 20:
-        raise ValueError("use page, column, or 3in to 20in (also in cm, mm or pt)")
-    return float(match[1]) * UNITS[match[2]]
+    """Convert the value of --width."""
+    text = text.lower()
+    if text in NAMED_WIDTHS:
+        return NAMED_WIDTHS[text]
+    match = re.fullmatch(r"(?P<number>\d+\.?\d*) ?(?P<unit>in|cm|mm|pt)", text)
+    if match:
+        width = float(match["number"]) * INCHES_PER_UNIT[match["unit"]]
+        if LEAST_INCHES <= width <= MOST_INCHES:
+            return width
+    raise ValueError(
+        f"use page, column, or {LEAST_INCHES}in to {MOST_INCHES}in (also in cm, mm or pt)"
+    )
 
 
-COMMAND = Command(
-    "chorale plot",
-    USAGE,
-    [
-        Option(
-            "out",
-            "figure.pdf",
-            "output: .pdf, .svg or .png, or .html for a sweep's report",
-            FILE,
-            letter="o",
-        ),
-        Option("output", None, "the same as --out", FILE, same_as="out"),
-        Option(
-            "width",
-            "page",
-            "page (7in), column (3.4in), or a length such as 8.5cm or 241pt",
-            inches,
-        ),
-        Option(
-            "x", None, "horizontal axis of a study's curves (default time)", choice(*curves.AXES)
-        ),
-        Option(
-            "y",
-            None,
-            "value to draw from chorale.simulate's files, such as training_loss or a name of chorale.log()",
-        ),
-        Option("log", None, "logarithmic axes of a study's curves", choice("x", "y", "xy")),
-    ],
-    words=True,
-    prefixes=True,
-)
+OPTIONS = [
+    Option(
+        "out",
+        "figure.pdf",
+        "output: .pdf, .svg or .png, or .html for a sweep's report",
+        FILE,
+        letter="o",
+    ),
+    Option("output", None, "the same as --out", FILE, same_as="out"),
+    Option(
+        "width", "page", "page (7in), column (3.4in), or a length such as 8.5cm or 241pt", inches
+    ),
+    Option("x", None, "horizontal axis of a study's curves (default time)", choice(*curves.AXES)),
+    Option(
+        "y",
+        None,
+        "value to draw from chorale.simulate's files, "
+        "such as training_loss or a name of chorale.log()",
+    ),
+    Option("log", None, "logarithmic axes of a study's curves", choice("x", "y", "xy")),
+]
+COMMAND = Command("chorale plot", USAGE, OPTIONS, words=True, prefixes=True)
 
 
 def parse(arguments: list[str]) -> Values:
+    """Return the options, or exit after wrong usage."""
     options = COMMAND.parse(arguments)
     if not options.words:
         COMMAND.refuse(f"no file: {CURE}")
     try:
-        options["ending"] = canvas.check_format(options.out, (*canvas.FORMATS, ".html"))
+        wants_report(options)
     except Failure as error:
         COMMAND.refuse(str(error))
     return options
 
 
-def recognise_folder(path: str) -> list[tuple[str, str]]:
-    for kind, name in ("study", "curves.csv"), ("sweep", "runs.csv"):
-        if os.path.isfile(os.path.join(path, name)):
-            return [(kind, os.path.join(path, name))]
-    for folders in ([path], sorted(os.path.join(path, name) for name in os.listdir(path))):
-        if found := [
-            ("training", one)
-            for one in folders
-            if os.path.isfile(os.path.join(one, "metrics.jsonl"))
-        ]:
-            return found
-    raise Failure(f"{path}: the folder has neither runs.csv nor metrics.jsonl: {CURE}")
+def wants_report(options: Values) -> bool:
+    """True for a report, and False for a picture. Raises Failure if --out names neither."""
+    return canvas.check_format(options.out, (*canvas.FORMATS, REPORT_ENDING)) == REPORT_ENDING
 
 
-def recognise(path: str) -> list[tuple[str, str]]:
-    """Return (kind, path) for each result that `path` names. A folder may hold the folders of several runs."""
-    if os.path.isdir(path):
-        return recognise_folder(path)
-    if os.path.exists(path) and not os.path.isfile(path):
-        raise Failure(f"{path}: not a regular file: save the result to a file first")
-    with open(path, "rb") as file:
-        head = file.read(HEAD_BYTES)
-    if os.path.basename(path) in ("metrics.jsonl", "summary.json"):
-        return [("training", os.path.dirname(path) or ".")]
-    text = spreadsheet.column_name(
-        head.replace(b"\0", b"").decode("latin-1")
-    )  # UTF-16 is ASCII with zero bytes.
-    if "budget_s" in text and "panel" in text:  # A study's table has no curves.
-        return [("study", os.path.join(os.path.dirname(path), "curves.csv"))]
-    if "simulated_s" in text and "bytes_per_worker" in text:
-        return [("study", path)]
-    if "time_us" in text and "allreduce" in text:
-        return [("bench", path)]
-    if "images_per_s" in text and "status" in text:
-        return [("sweep", path)]
-    if "algbw" in text:
+def check_options_fit(inputs: Inputs, options: Values) -> None:
+    is_one_sweep = inputs.kind == "sweep" and len(inputs.paths) == 1
+    if wants_report(options) and not is_one_sweep:
+        raise Failure(f"{options.out}: a report needs exactly one sweep: use .pdf, .svg or .png")
+    if inputs.kind != "study" and (options.x or options.y or options.log):
         raise Failure(
-            f"{path}: bench's text table lacks the settings: run chorale bench with --json"
+            "--x, --y and --log apply to the curves of studies, "
+            f"not to a {inputs.kind} result: remove them"
         )
-    raise Failure(f"{path}: unknown kind of file: {CURE}")
 
 
-def sweep_figure(tables: list[str], width: float) -> Any:
-    """Draw sweeps one below the other. Each is named by its folder, or by its path if that is not enough."""
-    folders = [os.path.dirname(os.path.abspath(table)) for table in tables]
-    names = [os.path.basename(folder) for folder in folders]
-    names = [""] if len(tables) == 1 else names if len(set(names)) == len(names) else tables
-    found = [
-        one
-        for table, *place in zip(tables, folders, names)
-        for one in networks.group(networks.rows_of(table), *place)
-    ]
-    return efficiency.draw(
-        canvas.import_pyplot(), found, [runs.provenance(table) for table in tables], width
-    )
+def draw_studies(paths: list[str], options: Values) -> Any:
+    found = [trace for path in paths for trace in traces.load(path, options.y)]
+    return curves.figure(found, options.x or "time", options.log or "", options.width)
+
+
+def draw_sweeps(paths: list[str], options: Values) -> Any:
+    found = networks.of_sweeps(paths)
+    origins = [runs.provenance(path) for path in paths]
+    return efficiency.draw(canvas.import_pyplot(), found, origins, options.width)
+
+
+def draw_benchmarks(paths: list[str], options: Values) -> Any:
+    points = [point for path in paths for point in bench.load(path)]
+    return bench_figure.figure(canvas.import_pyplot(), points, options.width)
+
+
+def draw_trainings(paths: list[str], options: Values) -> Any:
+    found = [trainings.load(path) for path in paths]
+    return training_figure.figure(canvas.import_pyplot(), found, options.width)
+
+
+DRAWERS = {
+    "study": draw_studies,
+    "sweep": draw_sweeps,
+    "bench": draw_benchmarks,
+    "training": draw_trainings,
+}
 
 
 def plot(options: Values) -> None:
-    found = list(
-        dict.fromkeys(pair for path in options.words for pair in recognise(os.path.normpath(path)))
-    )
-    kind, paths = found[0][0], [path for _, path in found]
-    for other, path in found:
-        if other != kind:
-            raise Failure(
-                f"{paths[0]} is a {kind} result, and {path} a {other} result: draw them separately"
-            )
-    if options.ending == ".html" and (kind != "sweep" or len(paths) > 1):
-        raise Failure(f"{options.out}: a report needs exactly one sweep: use .pdf, .svg or .png")
-    if kind != "study" and (options.x or options.y or options.log):
-        raise Failure(
-            f"--x, --y and --log apply to the curves of studies, not to a {kind} result: remove them"
-        )
-    if kind == "study":
-        traces = [trace for path in paths for trace in curves.load(path, options.y or "")]
-        drawing = curves.figure(traces, options.x or "time", options.log or "", options.width)
-    elif kind == "sweep":
-        drawing = sweep_figure(paths, options.width)
-    elif kind == "bench":
-        points = [point for path in paths for point in bench_figure.load(path)]
-        drawing = bench_figure.figure(canvas.import_pyplot(), points, options.width)
-    else:
-        trainings = [training_figure.load(path) for path in paths]
-        drawing = training_figure.figure(canvas.import_pyplot(), trainings, options.width)
+    inputs = recognise(options.words)
+    check_options_fit(inputs, options)
+    drawing = DRAWERS[inputs.kind](inputs.paths, options)
     try:
-        if options.ending == ".html":
-            report.write(
-                networks.rows_of(paths[0]), paths[0], canvas.rendered(drawing, ".png"), options.out
-            )
+        if wants_report(options):
+            (table,) = inputs.paths
+            picture = canvas.rendered(drawing, ".png")
+            report.write(networks.rows_of(table), table, picture, options.out)
         else:
             canvas.save(drawing, options.out)
     except OSError as error:
@@ -182,12 +148,12 @@ def main(arguments: list[str]) -> int:
         plot(options)
     except Failure as error:
         print(f"chorale plot: {error}", file=sys.stderr)
-        return 1
+        return error.code
     except OSError as error:
         print(f"chorale plot: {error.filename}: {error.strerror}: {CURE}", file=sys.stderr)
-        return 1
+        return FAILED
     except KeyboardInterrupt:
-        return 130
+        return 128 + signal.SIGINT  # A shell reports a signal with this code.
     print(f"chorale plot: wrote {options.out}", file=sys.stderr)
     return 0
 

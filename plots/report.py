@@ -15,9 +15,9 @@ from html import escape
 from typing import Callable, Iterable, NamedTuple
 
 from chorale._common.errors import Failure
-from chorale.results import networks, runs
-from chorale.plots import ranking
-from chorale.results.networks import Cell, Network, Row
+from chorale.results import networks, ranking, runs
+from chorale.results.cells import Cell, Row
+from chorale.results.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
 VIEWS = {"overview": "overview", "times": "step times", "machine": "machine and loss"}

@@ -1,200 +1,197 @@
-"""Reads the folders of `chorale train --out`, and draws loss, accuracy and the split of a step."""
+"""Draws the runs of `chorale train`.
+
+figure() shows their loss, their accuracy and the split of a step. accuracy_figure() shows only the
+accuracy against simulated time, on one scale for all platforms.
+"""
 
 from __future__ import annotations
 
 import functools
-import json
 import math
-import os
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Sequence
 
-from chorale._common.errors import Failure
-from chorale._common.text import plural
-from chorale.plots import canvas, step_bars
-from chorale.plots.canvas import MARGIN, Page, Tile
+from chorale.plots import canvas, fonts, step_bars
+from chorale.plots.canvas import Style
+from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.step_bars import Bar
+from chorale.results import trainings
+from chorale.results.trainings import Series, Training
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.
-MOST_LINE_BYTES = 1 << 20
-SETTINGS = ("model", "device", "batch", "optimizer", "lr", "wire", "seed")
+MARKER_INTERVALS = 8  # on one line
+BAR_LEGEND_GAP = 0.02  # inches
+ACCURACY_TITLE = "test accuracy, top-1 in %"
 
 
-class Curve(NamedTuple):
-    xs: list[float]
-    ys: list[float]
+class Run(NamedTuple):
+    """A training as the legend shows it."""
+
+    training: Training
+    label: str
+    style: Style
 
 
-class Training(NamedTuple):
-    folder: str
-    summary: dict[str, Any]  # empty while the run is unfinished
-    loss: Curve  # against steps
-    accuracy: dict[
-        str, Curve
-    ]  # top-1 in percent against steps (key ""), and against each platform's simulated time
+class Line(NamedTuple):
+    style: Style
+    series: Series
 
 
-def real(value: object) -> float:
-    return float(value) if isinstance(value, (int, float)) else math.nan
+class Chart(NamedTuple):
+    title: str
+    lines: list[Line]
+    by_time: bool = False  # The x axis has simulated seconds in place of steps.
 
 
-def summary_of(folder: str) -> dict[str, Any]:
-    path = os.path.join(folder, "summary.json")
-    try:
-        with open(path, encoding="utf-8-sig") as file:
-            summary = json.loads(file.read(16 * MOST_LINE_BYTES))
-    except FileNotFoundError:
-        return {}
-    except (ValueError, RecursionError):
-        summary = None
-    if not isinstance(summary, dict):
-        raise Failure(f"{path}: not a run's summary: remove it to draw the curves alone")
-    return summary
+# ---- charts ----
 
 
-def load(folder: str) -> Training:
-    """Read a run, which may be unfinished. Its last line may be incomplete."""
-    run, path = (
-        Training(folder, summary_of(folder), Curve([], []), {}),
-        os.path.join(folder, "metrics.jsonl"),
-    )
-    with open(path, "rb") as file:
-        for number, text in enumerate(iter(lambda: file.readline(MOST_LINE_BYTES), b""), 1):
-            try:
-                line = json.loads(text)
-                steps, times = float(line["step"]) + 1, dict(line.get("simulated_s", {}))
-            except (ValueError, KeyError, TypeError, RecursionError):
-                if not text.strip() or (not text.endswith(b"\n") and len(text) < MOST_LINE_BYTES):
-                    continue
-                raise Failure(
-                    f"{path}: line {number} is not a step's record: correct or remove it"
-                ) from None
-            run.loss.xs.append(steps)
-            run.loss.ys.append(real(line.get("loss")))
-            top1 = real(line.get("top1_average", line.get("top1")))
-            for key, x in {"": steps, **times}.items() if top1 >= 0 else ():
-                curve = run.accuracy.setdefault(key, Curve([], []))
-                curve.xs.append(real(x))
-                curve.ys.append(100 * top1)
-    if not run.loss.xs:
-        raise Failure(f"{path}: no steps yet: wait for the run, or train again")
-    if not run.accuracy and real(run.summary.get("top1")) >= 0:
-        top1 = real(run.summary.get("top1_average"))
-        run.accuracy[""] = Curve(
-            [run.loss.xs[-1]], [100 * (top1 if top1 >= 0 else run.summary["top1"])]
-        )
-    return run
-
-
-def averaged(curve: Curve, window: int) -> Curve:
-    def means(values: list[float]) -> list[float]:
-        parts = (values[start : start + window] for start in range(0, len(values), window))
-        return [sum(part) / len(part) for part in parts]
-
-    return Curve(means(curve.xs), means(curve.ys))
-
-
-def setting(run: Training, name: str) -> str:
-    value = run.summary.get(name)
-    return (
-        ""
-        if value is None
-        else str(value)
-        if name in ("model", "device", "optimizer")
-        else f"{name} {value}"
-    )
-
-
-def labels_of(trainings: list[Training], varying: list[str]) -> list[str]:
-    """Name each run by its algorithm and the settings that differ, and by its folder if that is not enough."""
-    labels = []
-    for run in trainings:
-        workers = real(run.summary.get("workers"))
-        parts = [str(run.summary.get("allreduce", f"{run.folder} (unfinished)"))]
-        parts += [
-            plural(int(workers), "worker") if workers >= 1 else "",
-            *(setting(run, name) for name in varying),
-        ]
-        labels.append(", ".join(filter(None, parts)))
-    return [
-        f"{label} ({run.folder})" if labels.count(label) > 1 else label
-        for run, label in zip(trainings, labels)
-    ]
-
-
-def draw_tile(
-    page: Page,
-    curves: dict[int, Curve],
-    title: str,
-    x_label: str,
-    left: float,
-    top: float,
-    width: float,
-) -> float:
-    axes, bottom = page.chart(left, top, width, title, x_label)
-    for index, curve in curves.items():
-        axes.plot(*curve, markevery=max(1, len(curve.xs) // 8), **canvas.curve_style(index))
+def _draw_chart(page: Page, chart: Chart, left: float, top: float, width: float) -> float:
+    x_label = "simulated seconds" if chart.by_time else "steps"
+    axes, bottom = page.chart(left, top, width, chart.title, x_label)
+    for style, series in chart.lines:
+        marker_distance = max(1, len(series.xs) // MARKER_INTERVALS)
+        axes.plot(series.xs, series.ys, markevery=marker_distance, **style)
     axes.set_xlim(left=0)
-    axes.locator_params(axis="x", nbins=5, integer=x_label == "steps")
+    axes.locator_params(axis="x", nbins=5, integer=not chart.by_time)
     canvas.plain_numbers(axes)
     return bottom
 
 
-def bar_of(run: Training, label: str) -> Bar:
-    mode = run.summary.get("mode", "measured")
-    times = (real(run.summary.get(name)) for name in ("step_ms", "compute_ms", "exposed_ms"))
-    return Bar(label + f" ({mode})" * (mode != "measured"), next(times), next(times), next(times))
+def _draw_legend_and_charts(
+    page: Page, top: float, runs: Sequence[Run], charts: Sequence[Chart], columns: int
+) -> float:
+    styles = {run.label: run.style for run in runs}
+    top = page.keys(MARGIN, top, page.inner, [(style, label) for label, style in styles.items()])
+    tiles = [functools.partial(_draw_chart, page, chart) for chart in charts]
+    return page.tiles(page.rule(top), tiles, columns)
 
 
-def figure(pyplot: Any, trainings: list[Training], width: float) -> Any:
-    values = {name: {setting(run, name) for run in trainings} - {""} for name in SETTINGS}
-    labels = labels_of(trainings, [name for name in SETTINGS if len(values[name]) > 1])
-    page = Page(pyplot, width)
-    top = page.heading(
-        "Training by algorithm",
-        ", ".join(min(found) for found in values.values() if len(found) == 1),
-    )
-    # A replayed run computes nothing, so it has only times.
-    learning = {
-        index: run for index, run in enumerate(trainings) if run.summary.get("mode") != "replayed"
-    }
-    top = page.keys(
-        MARGIN, top, page.inner, [(canvas.curve_style(index), labels[index]) for index in learning]
-    )
-    tiles: list[Tile] = []
+def _lines_by_platform(runs: Sequence[Run]) -> dict[str, list[Line]]:
+    """Return the accuracies against each platform's simulated time."""
+    lines: dict[str, list[Line]] = {}
+    for run in runs:
+        for platform, series in run.training.timed_accuracy.items():
+            lines.setdefault(platform, []).append(Line(run.style, series))
+    return lines
+
+
+# ---- loss, accuracy and step ----
+
+
+def _loss_chart(runs: Sequence[Run]) -> Chart:
+    most_steps = max(len(run.training.loss.xs) for run in runs)
+    window = math.ceil(most_steps / MOST_POINTS)
+    title = f"training loss, mean of {window} steps" if window > 1 else "training loss"
+    return Chart(title, [Line(run.style, run.training.loss.averaged(window)) for run in runs])
+
+
+def _learning_charts(runs: Sequence[Run]) -> list[Chart]:
+    if not runs:
+        return []
+    charts = [_loss_chart(runs)]
+    evaluated = [run for run in runs if run.training.accuracy.xs]
+    if evaluated:
+        lines = [Line(run.style, run.training.accuracy) for run in evaluated]
+        charts.append(Chart(ACCURACY_TITLE, lines))
+    for platform, lines in _lines_by_platform(runs).items():
+        charts.append(Chart(f"{ACCURACY_TITLE}, on {platform}", lines, by_time=True))
+    return charts
+
+
+def _notes_on_simulation(training: Training) -> list[str]:
     notes = []
-    if learning:
-        window = math.ceil(max(len(run.loss.xs) for run in learning.values()) / MOST_POINTS)
-        losses = {index: averaged(run.loss, window) for index, run in learning.items()}
-        title = "training loss" + f", mean of {window} steps" * (window > 1)
-        tiles.append(functools.partial(draw_tile, page, losses, title, "steps"))
-    for key in dict.fromkeys(key for run in learning.values() for key in run.accuracy):
-        curves = {
-            index: run.accuracy[key] for index, run in learning.items() if key in run.accuracy
-        }
-        title = "test accuracy, top-1 in %" + f", on {key}" * bool(key)
-        tiles.append(
-            functools.partial(
-                draw_tile, page, curves, title, "simulated seconds" if key else "steps"
-            )
-        )
-    for run in (run for run in learning.values() if len(run.accuracy) > 1):
-        if isinstance(timed := run.summary.get("timed"), dict):
-            notes.append(
-                f"Simulated seconds are those of {timed.get('model')} on {timed.get('device')}."
-            )
-        if isinstance(limits := run.summary.get("limits"), list):
-            notes += map(str, limits)
-    if any(real(run.summary.get("top1_average")) >= 0 for run in learning.values()):
+    timed = training.summary.get("timed")
+    if isinstance(timed, dict):
+        model = f"{timed.get('model')} on {timed.get('device')}"
+        notes.append(f"Simulated seconds are those of {model}.")
+    limits = training.summary.get("limits")
+    if isinstance(limits, list):
+        notes += [str(limit) for limit in limits]
+    return notes
+
+
+def _notes(runs: Sequence[Run]) -> list[str]:
+    notes = []
+    for run in runs:
+        if run.training.timed_accuracy:
+            notes += _notes_on_simulation(run.training)
+    if any(run.training.number("top1_average") >= 0 for run in runs):
         notes.append("Where the workers' models differ, the accuracy is that of their average.")
-    top = page.tiles(page.rule(top), tiles)
-    bars = [
-        bar_of(run, label)
-        for run, label in zip(trainings, labels)
-        if "simulated_s" not in run.summary
+    return list(dict.fromkeys(notes))
+
+
+def _bar_of(run: Run) -> Bar:
+    training = run.training
+    mode = training.summary.get("mode", "measured")
+    return Bar(
+        label=run.label if mode == "measured" else f"{run.label} ({mode})",
+        step=training.number("step_ms"),
+        compute=training.number("compute_ms"),
+        exposed=training.number("exposed_ms"),
+    )
+
+
+def _draw_steps(page: Page, top: float, runs: Sequence[Run]) -> float:
+    """Draw the split of a step. The real step time of a simulated run would only mislead."""
+    bars = [_bar_of(run) for run in runs if "simulated_s" not in run.training.summary]
+    bars = [bar for bar in bars if bar.has_time]
+    if not bars:
+        return top
+    limit = step_bars.limit_of(bars)
+    top = step_bars.draw(page, bars, "mean step", "", limit, MARGIN, top, page.inner)
+    return page.keys(MARGIN, top + BAR_LEGEND_GAP, page.inner, step_bars.keys(bars))
+
+
+def figure(pyplot: Any, found: Sequence[Training], width: float) -> Any:
+    runs = []
+    for index, label in enumerate(trainings.labels_of(found)):
+        runs.append(Run(found[index], label, canvas.curve_style(index)))
+    # A replayed run computes nothing, so it has only times.
+    learning = [run for run in runs if run.training.summary.get("mode") != "replayed"]
+    page = Page(pyplot, width)
+    top = page.heading("Training by algorithm", ", ".join(trainings.common_settings(found)))
+    top = _draw_legend_and_charts(page, top, learning, _learning_charts(learning), columns=2)
+    top = _draw_steps(page, top, runs)
+    return page.finish(top, _notes(learning))
+
+
+# ---- accuracy alone ----
+
+
+def _accuracy_runs(found: Sequence[Training]) -> list[Run]:
+    """Runs of one algorithm and worker count look alike, unless they meet on a platform."""
+    runs = []
+    styles: dict[str, Style] = {}
+    labels_by_platform: dict[str, set[str]] = {}
+    for training in found:
+        label = f"{training.summary['allreduce']}, n = {training.summary['workers']}"
+        platforms = list(training.timed_accuracy)
+        if any(label in labels_by_platform.get(platform, ()) for platform in platforms):
+            label += f" ({training.folder})"
+        for platform in platforms:
+            labels_by_platform.setdefault(platform, set()).add(label)
+        if label not in styles:
+            styles[label] = canvas.curve_style(len(styles))
+        runs.append(Run(training, label, styles[label]))
+    return runs
+
+
+def accuracy_figure(pyplot: Any, found: Sequence[Training]) -> Any:
+    """Draw a chart for each platform. The trainings come from trainings.load_timed()."""
+    runs = _accuracy_runs(found)
+    charts = [
+        Chart(platform, lines, by_time=True) for platform, lines in _lines_by_platform(runs).items()
     ]
-    if bars := [bar for bar in bars if bar.step > 0]:
-        top = step_bars.draw(
-            page, bars, "mean step", "", step_bars.limit_of(bars), MARGIN, top, page.inner
-        )
-        top = page.keys(MARGIN, top + 0.02, page.inner, step_bars.keys(bars))
-    return page.finish(top, list(dict.fromkeys(notes)))
+    subtitle = f"Top-1 of the averaged model, in %. {trainings.shared_models(found)}"
+    limits = [limit for training in found for limit in training.summary["limits"]]
+
+    page = Page(pyplot, PAGE_INCHES)
+    top = page.heading("Accuracy against simulated time", subtitle)
+    top = _draw_legend_and_charts(page, top, runs, charts, columns=3)
+    drawing = page.finish(top, list(dict.fromkeys(limits)))
+    first_axes, *other_axes = drawing.axes
+    for axes in other_axes:
+        axes.sharey(first_axes)
+    first_axes.autoscale(axis="y")
+    fonts.keep_literal(drawing)
+    return drawing

@@ -8,7 +8,7 @@ import os
 import tempfile
 import unittest
 
-from chorale.plots import canvas
+from chorale.plots import canvas, fonts
 from chorale.results import runs
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -18,7 +18,7 @@ AWKWARD = "run_$a_$b<b>x</b>&amp;\"'"
 
 
 def row(spec="ring", step=200.0, error=0.01, **changes):
-    """A row whose baseline's step is 100 ms, all of it compute. `error` is the efficiency's interval."""
+    """A row whose baseline's step is 100 ms, all compute. `error` is the efficiency's interval."""
     fields = dict.fromkeys(runs.COLUMNS, "")
     fields.update(
         allreduce=spec,
@@ -109,8 +109,8 @@ class Folder(unittest.TestCase):
             writer.writerows(table)
 
     def assert_tidy(self, drawing):
-        """By matplotlib's own measure, every text lies within the picture and covers no other text or axes."""
-        canvas.keep_literal(drawing)
+        """By matplotlib's measure, every text lies in the picture, and covers no text or axes."""
+        fonts.keep_literal(drawing)
         renderer = drawing.canvas.get_renderer()
         boxes = [
             (text.get_text(), text.get_window_extent(renderer))

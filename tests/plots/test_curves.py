@@ -7,7 +7,8 @@ from unittest import mock
 
 from support import AWKWARD, Folder, call, texts
 
-from chorale.plots import canvas, curves, plot
+from chorale.plots import canvas, plot
+from chorale.results import traces
 
 SIMULATED = (
     "method,platform,step,simulated_s,bytes_per_worker,training_loss,evaluation,status,spec,wire,workers,pass_s,"
@@ -65,7 +66,7 @@ class Curves(Folder):
         )
         self.write(
             f"{name}/curves.csv",
-            curves.COLUMNS,
+            traces.COLUMNS,
             [
                 {
                     **shared,

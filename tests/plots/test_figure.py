@@ -13,8 +13,8 @@ from unittest import mock
 from support import AWKWARD, PROGRAM, ROOT, Folder, failed, labelled, needs_program, row, texts
 
 from chorale._common.errors import Failure
-from chorale.plots import accuracy, canvas, efficiency, published
-from chorale.results import networks
+from chorale.plots import canvas, efficiency, fonts, training_figure
+from chorale.results import networks, published, trainings
 
 
 def spans(collection):
@@ -150,7 +150,8 @@ class Figure(Folder):
         ]
         drawing = self.draw(*table, row("gossip", gossip_over="workers", gossip_exact="yes"))
         self.assertIn(
-            "double-buffered: allreduce by ring (2 workers); allreduce by bucket (4 to 16 workers).",
+            "double-buffered: allreduce by ring (2 workers); "
+            "allreduce by bucket (4 to 16 workers).",
             texts(drawing),
         )
         self.assertIn("one exchange gives the exact mean (2 workers)", texts(drawing))
@@ -218,24 +219,25 @@ class UsersText(Folder):
 
     def test_dollars_are_no_math_in_accuracy(self):
         summary = {"timed": None, "model": "$2 to $3", "parameters": 1, "limits": []}
-        drawing = accuracy.figure(
-            self.pyplot, {"run_$a_$b": {"$x_$y": [accuracy.Point(1, 1, 1, 0.5)]}}, [summary]
-        )
-        drawing.savefig(io.BytesIO(), format="raw", dpi=20)  # The studies save it themselves.
+        summary.update(allreduce="$x_$y", workers=2)
+        accuracies = {"run_$a_$b": trainings.Series([1], [50])}
+        training = trainings.Training("run", summary, timed_accuracy=accuracies)
+        drawing = training_figure.accuracy_figure(self.pyplot, [training])
+        drawing.savefig(io.BytesIO(), format="raw", dpi=20)  # A caller may save it itself.
         self.assertRegex(self.svg(drawing), r"<text[^>]*>run_\$a_\$b</text>")
 
     def test_chinese_uses_a_fallback_font(self):
-        if not canvas.fallback("集"):
+        if not fonts.fallback("集"):
             self.skipTest("no Chinese font")
         drawing = efficiency.figure(self.pyplot, [row(mode="simulated", platform="集群")], {})
-        self.assertEqual(canvas.keep_literal(drawing), [])
+        self.assertEqual(fonts.keep_literal(drawing), [])
         with warnings.catch_warnings():
             warnings.filterwarnings("error", "Glyph")
             drawing.savefig(io.BytesIO(), format="raw", dpi=20)
 
     def test_names_a_missing_font_in_one_line(self):
         drawing = efficiency.figure(self.pyplot, [row("集群")], {})
-        with mock.patch.object(canvas, "fallback", return_value=""), contextlib.redirect_stderr(
+        with mock.patch.object(fonts, "fallback", return_value=""), contextlib.redirect_stderr(
             io.StringIO()
         ) as said:
             canvas.rendered(drawing, ".svg")
@@ -302,7 +304,10 @@ class ChainerMN(Folder):
     @needs_program
     def test_the_prediction_is_simulated_and_stored(self):
         (points,), (predicted,), _, said = self.draw()
-        command = "sim train --allreduce=chainermn-hierarchical --overlap=none --batch=32 -n 16 --platform=fdr-4gpu"
+        command = (
+            "sim train --allreduce=chainermn-hierarchical --overlap=none --batch=32 -n 16 "
+            "--platform=fdr-4gpu"
+        )
         result = json.loads(
             subprocess.check_output([PROGRAM, *command.split(), "--profile=titanx-fp32", "--json"])
         )

@@ -186,7 +186,8 @@ class Plot(Folder):
         )
         self.assertIn("simulated, platform ethernet-10g", texts(self.drawn("out")))
         chorale(
-            "train --model=cnn --data=synthetic --image-size=8 --batch=2 --steps=3 --eval=never --out=run"
+            "train --model=cnn --data=synthetic --image-size=8 --batch=2 --steps=3 "
+            "--eval=never --out=run"
         )
         steps = [
             json.loads(line)

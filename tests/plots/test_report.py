@@ -18,7 +18,8 @@ BROWSER = shutil.which("chromium")
 
 # Uses the page as a reader would, and leaves what it saw in the title.
 PROBE = """<script>
-const seen = {width: innerWidth, cut: []}, all = selector => [...document.querySelectorAll(selector)];
+const seen = {width: innerWidth, cut: []};
+const all = selector => [...document.querySelectorAll(selector)];
 const shown = () => all("#cells tbody tr").filter(row => row.offsetHeight > 0);
 const column = name => all("#cells th").findIndex(head => head.textContent === name);
 const values = name => shown().map(row => row.cells[column(name)].textContent);
@@ -29,7 +30,8 @@ const choose = (id, value) => {
   control.dispatchEvent(new Event("input", {bubbles: true}));
 };
 addEventListener("load", () => {
-  seen.first = all("li, table, img").map(one => one.tagName).join().replace(/(LI,)+/, "LI,").slice(0, 12);
+  const tags = all("li, table, img").map(one => one.tagName).join();
+  seen.first = tags.replace(/(LI,)+/, "LI,").slice(0, 12);
   seen.picture = all("img")[0].naturalWidth;
   seen.bold = all("b").length;
   const heads = new Set();
@@ -124,7 +126,8 @@ class Report(Folder):
         path.write_text(
             path.read_text(encoding="utf-8").replace("</body>", PROBE + "</body>"), encoding="utf-8"
         )
-        # The browser resolves no name and opens only this file. As root it does not start with its sandbox.
+        # The browser resolves no name and opens only this file.
+        # As root it does not start with its sandbox.
         command = [
             BROWSER,
             "--headless",

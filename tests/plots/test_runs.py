@@ -1,4 +1,7 @@
-"""Tests the reader of runs.csv, and the sweep's table on top of it. Python's csv module is the oracle."""
+"""Tests the reader of runs.csv, and the sweep's table on top of it.
+
+Python's csv module is the oracle.
+"""
 
 import contextlib
 import csv

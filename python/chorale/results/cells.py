@@ -1,0 +1,130 @@
+"""A cell is one algorithm at one worker count in a sweep. This gives its row's figures names."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Dict
+
+from chorale._common import spec as specs
+from chorale.results import runs
+
+Row = Dict[str, str]
+
+CONTROL = "none"  # This algorithm exchanges nothing.
+# The relative error of a simulated time of communication, for rows that do not record it.
+# sim/advice/trust.c has the same value.
+UNFITTED_ERROR = 0.5
+MARKS = {
+    "*": "changes what is learnt (stale or inexact averages): "
+    "it may need more steps for the same accuracy",
+    "?": "uncertain: the column 'doubt' of runs.csv has the reason",
+    "!": "the processors set the time, not the network",
+    "#": "the workers waited for images, so the time says little about the exchange",
+}
+MARK_OF_LIMIT = {"processors": "!", "images": "#"}  # by the column limited_by
+SKIPPED_LEVEL = re.compile(r"\b(inter|intra)=\[?none\b")  # in a hierarchical spec, at any depth
+TIME_COLUMNS = ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
+
+
+def rounded_up(value: float, decimals: int) -> str:
+    """Format an interval's half-width so that it never looks narrower than it is."""
+    # Without round(), the floating-point error of 0.07 * 100 would add a whole unit.
+    units = math.ceil(round(value * 10**decimals, 6))
+    return f"{units / 10**decimals:.{decimals}f}"
+
+
+def _mark_of(row: Row) -> str:
+    if row["limited_by"] in MARK_OF_LIMIT:
+        return MARK_OF_LIMIT[row["limited_by"]]
+    return "?" if row["doubt"] else ""
+
+
+class Cell:
+    """A row's figures.
+
+    Times are in milliseconds, errors are half-widths of 95 % intervals, and missing values are nan.
+    """
+
+    def __init__(self, row: Row) -> None:
+        self.row = row
+        self.spec = row["allreduce"]
+        self.workers = int(row["workers"])
+        self.ok = row["status"] == "ok"
+        self.control = self.spec == CONTROL
+        self.simulated = row["mode"] == "simulated"
+        self.step = self._step_ms()
+        self.step_error = self.number("step_ms_ci95")
+        self.efficiency = self.number("efficiency")
+        self.error = self.number("efficiency_ci95")
+        self.predicted = self.number("predicted_step_ms")
+        self.mark = _mark_of(row)  # a key of MARKS if the result is doubtful, or else ""
+
+    def number(self, column: str) -> float:
+        return float(runs.number(self.row[column])) if self.ok else math.nan
+
+    def _step_ms(self) -> float:
+        recorded = self.number("step_ms")
+        if recorded > 0 or not self.ok:
+            return recorded
+        return 1e3 * self.workers * int(self.row["batch"]) / self.number("images_per_s")
+
+    @property
+    def inexact(self) -> bool:
+        """True if the updates differ from synchronous SGD's by more than the order of additions."""
+        if self.control:
+            return False
+        name, _ = specs.parse(self.spec)
+        is_other_method = self.row["kind"] in ("method", "strategy") and name != "synchronous"
+        skips_a_level = SKIPPED_LEVEL.search(self.spec) is not None
+        has_lossy_wire = self.row["wire"] not in ("", "f32")
+        return is_other_method or skips_a_level or has_lossy_wire
+
+    @property
+    def label(self) -> str:
+        if self.control:
+            return f"{self.spec} (control)"
+        if self.inexact:
+            return f"{self.spec} *"
+        return self.spec
+
+    @property
+    def exchange_facts(self) -> list[str]:
+        """Phrases that say how a method exchanged, where its spec does not."""
+        facts = []
+        if self.row["schedule"] and "inner=" not in self.spec:
+            facts.append(f"allreduce by {self.row['schedule']}")
+        over = self.row["gossip_over"]
+        if over == "workers":
+            facts.append("between workers")
+        elif over:
+            facts.append(f"between {over}, after an exact mean in each")
+        if self.row["gossip_exact"] == "yes":
+            facts.append("one exchange gives the exact mean")
+        return facts
+
+    @property
+    def prediction_error(self) -> float:
+        """The relative error that the simulator expects in its time of communication."""
+        return self.number("prediction_error") if self.row["prediction_error"] else UNFITTED_ERROR
+
+    @property
+    def run(self) -> tuple[str, ...]:
+        """A value that is equal for cells that were timed in one run.
+
+        Algorithms with identical schedules share a run, which shows in equal times.
+        """
+        times = tuple(self.row[column] for column in TIME_COLUMNS)
+        never_shares = self.simulated or self.control or self.workers == 1
+        if never_shares or not all(times):
+            return (self.spec,)
+        return times
+
+    def percent(self, decimals: int = 1) -> str:
+        """Format the efficiency and its interval in percent, without the unit."""
+        if math.isnan(self.efficiency):
+            return "-"
+        text = f"{100 * self.efficiency:.{decimals}f}"
+        if self.simulated or math.isnan(self.error):
+            return text
+        return f"{text} ± {rounded_up(100 * self.error, decimals)}"

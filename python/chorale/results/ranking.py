@@ -1,0 +1,268 @@
+"""Presents the rankings of a sweep as tables and sentences, for the terminal and the report."""
+
+from __future__ import annotations
+
+import math
+import textwrap
+from typing import NamedTuple
+
+from chorale._common.text import plural
+from chorale.results import networks
+from chorale.results.cells import Cell, rounded_up
+from chorale.results.networks import Network
+from chorale.results.places import RESOLUTION, Place
+
+WIDTH = 100  # of the terminal, in characters
+INDENT = "  "  # before each column
+LISTED_COUNTS = 2  # A network with more worker counts gets one table with a column for each.
+MOST_NAMES = 3  # A longer list of specs ends in "and 5 more".
+
+
+class Table(NamedTuple):
+    caption: str
+    head: list[str]
+    lines: list[list[str]]
+    text_columns: tuple[int, ...]  # These are aligned left, the others right.
+    # Each of these replaces the last field of its line if that line is too long for the terminal.
+    short_remarks: list[str] | None = None
+
+
+class Remark(NamedTuple):
+    """The last field of a listing's line. The short form names no spec, because specs are long."""
+
+    full: str
+    short: str
+
+
+# ---- sentences ----
+
+
+def _names(cells: list[Cell]) -> str:
+    """List specs, as in "a, b and c"."""
+    specs = [cell.spec for cell in cells]
+    if len(specs) > MOST_NAMES:
+        named = specs[: MOST_NAMES - 1]
+        specs = [*named, f"{len(specs) - len(named)} more"]
+    *first, last = specs
+    return ", ".join(first) + " and " + last if first else last
+
+
+def _winner(places: list[Place]) -> str:
+    """Name the first of these places, and those of them that it does not beat."""
+    first = places[0]
+    rivals = {place.cell for place in places}
+    ties = [cell for cell in first.ties if cell in rivals]
+    if not ties:
+        return first.cell.label
+    return f"{first.cell.label} (no difference from {_names(ties)})"
+
+
+def _verdict_on(count: int, places: list[Place]) -> str:
+    workers = plural(count, "worker")
+    all_tie = all(len(place.ties) == len(places) - 1 for place in places)
+    if all_tie:
+        sentences = [f"On {workers}: no difference between the {len(places)} algorithms."]
+    else:
+        sentences = [f"Fastest on {workers}: {_winner(places)}."]
+        exact = [place for place in places if not place.cell.inexact]
+        if exact and places[0].cell.inexact:
+            sentences.append(f"Fastest exact: {_winner(exact)}.")
+    marked = [place for place in places if place.cell.mark]
+    if marked:
+        sentences.append(f"Uncertain: {len(marked)} of {len(places)} cells are marked.")
+    return " ".join(sentences)
+
+
+def verdict(network: Network) -> str:
+    """Sum up the largest worker count that has two algorithms to compare, if there is one."""
+    for count, ranking in reversed(network.rankings.items()):
+        places = [place for place in ranking if place.is_ranked]
+        if len(places) >= 2:
+            return _verdict_on(count, places)
+    return ""
+
+
+def notes(found: list[Network]) -> list[str]:
+    """Explain the figures and marks that occur."""
+    cells = networks.cells_of(found)
+    causes = []
+    if any(not cell.simulated for cell in cells):
+        causes.append("95 % intervals (±) overlap")
+    if any(cell.simulated for cell in cells):
+        causes.append(f"simulations are within their error or {100 * RESOLUTION:g} point")
+    lines = [f"Places such as 2-4: no difference, as {' or '.join(causes)}."]
+    error_note = networks.error_note(found)
+    if error_note:
+        lines.append(error_note)
+    lines += [f"{mark} {meaning}." for mark, meaning in networks.marks_of(found).items()]
+    if any(cell.control for cell in cells):
+        lines.append("The control exchanges nothing and has no place.")
+    return lines
+
+
+# ---- a listing: one worker count, with a line for each algorithm ----
+
+
+def _decimals_for(milliseconds: float) -> int:
+    """Give a time about three digits."""
+    if milliseconds >= 100:
+        return 0
+    return 1 if milliseconds >= 10 else 2
+
+
+def _time_text(milliseconds: float, error: float = math.nan) -> str:
+    if math.isnan(milliseconds):
+        return "-"
+    decimals = _decimals_for(milliseconds)
+    text = f"{milliseconds:.{decimals}f}"
+    if error > 0:
+        text += f" ± {rounded_up(error, decimals)}"
+    return text
+
+
+def _remark(place: Place, above: list[Cell]) -> Remark:
+    """Name the best cell above this one from which it does not differ, or else a failure."""
+    cell = place.cell
+    if not cell.ok:
+        return Remark(cell.row["status"], cell.row["status"])
+    same_run = [other for other in above if other.run == cell.run]
+    ties = [other for other in place.ties if other in above]
+    if same_run:
+        words = "no difference: same run as"
+        return Remark(f"{words} {same_run[0].spec}", f"{words} above")
+    if ties:
+        words = "no difference from"
+        return Remark(f"{words} {ties[0].spec}", f"{words} above")
+    return Remark("", "")
+
+
+def _listing(network: Network, count: int) -> Table:
+    places = network.rankings[count]
+    has_predictions = any(place.cell.predicted > 0 for place in places)
+    head = ["place", "algorithm", "efficiency %", "step ms"]
+    if has_predictions:
+        head.append("predicted")
+    head.append("")  # The remarks have no heading.
+    lines = []
+    short_remarks = []
+    above: list[Cell] = []
+    for place in places:
+        cell = place.cell
+        line = [place.text, cell.label, cell.percent(), _time_text(cell.step, cell.step_error)]
+        if has_predictions:
+            line.append(_time_text(cell.predicted))
+        remark = _remark(place, above)
+        line.append(f"{cell.mark} {remark.full}".strip())
+        lines.append(line)
+        short_remarks.append(f"{cell.mark} {remark.short}".strip())
+        above.append(cell)
+    text_columns = (head.index("algorithm"), len(head) - 1)
+    return Table(network.team(count), head, lines, text_columns, short_remarks)
+
+
+# ---- a matrix: a line for each algorithm, and a column for each worker count ----
+
+
+class _Entry(NamedTuple):
+    """A field of a matrix, such as 92.6±1.0 with the suffix ?(2-3)."""
+
+    figure: str
+    suffix: str = ""
+
+
+def _entry_of(place: Place | None) -> _Entry:
+    if place is None:
+        return _Entry("-")
+    cell = place.cell
+    if not cell.ok:
+        return _Entry(cell.row["status"])
+    suffix = f"{cell.mark}({place.text})" if place.is_ranked else cell.mark
+    return _Entry(cell.percent().replace(" ", ""), suffix)
+
+
+def _matrix_column(network: Network, count: int) -> list[str]:
+    """Return the heading and the fields. They are padded, so that the efficiencies line up."""
+    places = {place.cell.spec: place for place in network.rankings[count]}
+    entries = [_Entry(str(count))]
+    entries += [_entry_of(places.get(spec)) for spec in network.labels]
+    suffix_width = max(len(entry.suffix) for entry in entries)
+    return [entry.figure + entry.suffix.ljust(suffix_width) for entry in entries]
+
+
+def _width_of(columns: list[list[str]]) -> int:
+    return sum(len(INDENT) + max(map(len, column)) for column in columns)
+
+
+def _matrices(network: Network) -> list[Table]:
+    """Return one matrix, or several if it would be wider than the terminal."""
+    labels = ["workers", *network.labels.values()]
+    parts: list[list[list[str]]] = []  # Each is a list of columns, which starts with the labels.
+    for count in network.rankings:
+        column = _matrix_column(network, count)
+        if parts and _width_of([*parts[-1], column]) <= WIDTH:
+            parts[-1].append(column)
+        else:
+            parts.append([labels, column])
+    tables = []
+    for index, columns in enumerate(parts):
+        head, *lines = (list(line) for line in zip(*columns))
+        caption = "efficiency % (place)" if index == 0 else ""
+        tables.append(Table(caption, head, lines, text_columns=(0,)))
+    return tables
+
+
+def tables_of(network: Network) -> list[Table]:
+    """Choose listings or a matrix. A matrix has no room for predictions."""
+    has_predictions = any(cell.predicted > 0 for cell in network.cells)
+    if has_predictions or len(network.rankings) <= LISTED_COUNTS:
+        return [_listing(network, count) for count in network.rankings]
+    return _matrices(network)
+
+
+# ---- the terminal ----
+
+
+def _aligned(table: Table) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(table.head, *table.lines)]
+
+    def padded(fields: list[str]) -> str:
+        line = ""
+        for index, (field, width) in enumerate(zip(fields, widths)):
+            is_text = index in table.text_columns
+            line += INDENT + (field.ljust(width) if is_text else field.rjust(width))
+        return line.rstrip()
+
+    lines = [f"{INDENT}{table.caption}:"] if table.caption else []
+    lines.append(padded(table.head))
+    for index, fields in enumerate(table.lines):
+        line = padded(fields)
+        if len(line) > WIDTH and table.short_remarks:
+            line = padded([*fields[:-1], table.short_remarks[index]])
+        lines.append(line)
+    return lines
+
+
+def _wrapped(words: str, indent: str = "") -> list[str]:
+    return textwrap.wrap(
+        words, WIDTH, initial_indent=indent, subsequent_indent=INDENT, break_on_hyphens=False
+    )
+
+
+def _printable(text: str) -> str:
+    """Replace control characters, with which a spec in a foreign table could steer the terminal."""
+    return "".join(each if each.isprintable() or each == "\n" else " " for each in text)
+
+
+def text(found: list[Network]) -> str:
+    """Return the rankings of all networks, followed by the notes."""
+    lines = []
+    for network in found:
+        lines += _wrapped(f"{network.title}: {network.setup}")
+        for table in tables_of(network):
+            lines += _aligned(table)
+        for sentence in [*network.forms, verdict(network)]:
+            lines += _wrapped(sentence, INDENT)
+        lines.append("")
+    for note in notes(found):
+        lines += _wrapped(note)
+    return _printable("\n".join(lines)) + "\n"

@@ -1,0 +1,264 @@
+"""Reads the training curves of studies and of chorale.simulate, and groups their seeds.
+
+A study's curves.csv has one quantity, in the column `value`. A file of chorale.simulate has a
+column for each quantity: `evaluation`, `training_loss`, and log_NAME for chorale.log(NAME=...).
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import shlex
+from typing import Dict, List, NamedTuple, Sequence
+
+from chorale._common.errors import Failure
+from chorale.results import spreadsheet
+
+POSITION_COLUMNS = ("step", "simulated_s", "bytes_per_worker")
+REQUIRED = ("method", "platform", *POSITION_COLUMNS)  # Both kinds of file have these columns.
+# A study's curves.csv has these columns.
+COLUMNS = (
+    *REQUIRED,
+    "value",
+    "quantity",
+    "seed",
+    "panel",
+    "status",
+    "subject",
+    "workers",
+    "table_version",
+)
+VERSION = 1
+NUMERIC_COLUMNS = (*POSITION_COLUMNS, "value", "training_loss", "evaluation", "pass_s")
+LOGGED = "log_"  # starts the column of a name of chorale.log()
+MOST_POINTS = 50  # A longer curve is averaged over windows of steps.
+SEED_OPTION = re.compile(r"(--?[\w-]*seed)[= ]\S+")  # on a script's command line
+
+Row = Dict[str, str]
+
+
+class Point(NamedTuple):
+    step: float
+    seconds: float  # simulated
+    bytes: float  # sent per worker
+    value: float
+
+
+class Trace(NamedTuple):
+    """One training on one platform."""
+
+    source: str  # the file
+    panel: str
+    quantity: str
+    method: str
+    settings: tuple[str, ...]  # Traces that differ in these are no seeds of one method.
+    seed: str
+    status: str
+    points: tuple[Point, ...]
+
+
+class Panel(NamedTuple):
+    """Only the traces of one panel are compared."""
+
+    name: str
+    quantity: str
+
+
+SeedsByLabel = Dict[str, List[Trace]]
+
+# ---- rows ----
+
+
+def _with_plain_fields(row: Row, line: int, numeric: list[str], mark: str) -> Row:
+    """Undo a spreadsheet's spelling of numbers and texts."""
+    plain = {}
+    for name, text in row.items():
+        if text == "NA":  # R writes this into every empty field.
+            plain[name] = ""
+        elif name not in numeric or text in ("", "nan", "inf", "-inf"):
+            plain[name] = spreadsheet.unprotect(text)
+        else:
+            try:
+                plain[name] = spreadsheet.real(text, mark)
+            except ValueError as error:
+                raise Failure(f"line {line}: {name} is {text[:40]!r}: {error}") from None
+    return plain
+
+
+def _row_of(record: spreadsheet.Record, names: list[str]) -> Row:
+    """Name a record's fields. It may end after its position, as spreadsheets drop empty fields."""
+    fields = record.fields
+    fewest_fields = names.index("step") + len(POSITION_COLUMNS)
+    if fields is None or len(fields) < fewest_fields or any(fields[len(names) :]):
+        raise Failure(f"line {record.line} does not fit the header: correct or remove it")
+    row = dict.fromkeys(names, "")
+    row.update(zip(names, fields))
+    return row
+
+
+def _rows_by_line(path: str) -> dict[int, Row]:
+    sheet = spreadsheet.parse(spreadsheet.read(path), COLUMNS)
+    names = [spreadsheet.column_name(name) for name in sheet.header]
+    for name in REQUIRED:
+        if name not in names:
+            raise Failure(
+                f"the column {name} is missing: "
+                "pass a study's folder, or the CSV file of chorale.simulate"
+            )
+    rows = {record.line: _row_of(record, names) for record in sheet.records}
+    numeric = [name for name in names if name in NUMERIC_COLUMNS or name.startswith(LOGGED)]
+    numbers = (row[name] for row in rows.values() for name in numeric)
+    mark = spreadsheet.decimal_mark(numbers, sheet.separator)
+    return {line: _with_plain_fields(row, line, numeric, mark) for line, row in rows.items()}
+
+
+# ---- the quantity ----
+
+
+def _quantity_of(column: str) -> str:
+    return column[len(LOGGED) :] if column.startswith(LOGGED) else column
+
+
+def _column_of_simulation(rows: Sequence[Row], wanted: str | None) -> str:
+    logged = [name for name in rows[0] if name.startswith(LOGGED)]
+    candidates = ["evaluation", "training_loss", *logged]
+    filled = [name for name in candidates if any(row.get(name) for row in rows)]
+    for name in filled:
+        if not wanted or spreadsheet.column_name(wanted) in (name, _quantity_of(name)):
+            return name
+    available = ", ".join(map(_quantity_of, filled)) or "none"
+    raise Failure(f"no values of {wanted or 'a loss'}: it has {available}")
+
+
+def _value_column(rows: Sequence[Row], wanted: str | None) -> str:
+    is_study = "value" in rows[0]
+    if not is_study:
+        return _column_of_simulation(rows, wanted)
+    quantity = rows[0].get("quantity")
+    if wanted and wanted != quantity:
+        raise Failure(f"the study has only {quantity}: run it again with --score={wanted}")
+    return "value"
+
+
+# ---- traces ----
+
+
+def _script_words(script: str) -> list[str]:
+    """Split a script's command line, and hide the values of its seeds."""
+    without_seeds = SEED_OPTION.sub(r"\1=...", script)
+    if "'" in without_seeds:  # Hiding a seed may have removed one quote of a pair.
+        return [without_seeds]
+    return shlex.split(without_seeds)
+
+
+def _settings_of(row: Row) -> tuple[str, ...]:
+    settings = [row.get("subject", "")]
+    if row.get("workers"):
+        settings.append(f"{row['workers']} workers")
+    settings += _script_words(row.get("script", ""))
+    settings += [f"{name}={row[name]}" for name in ("wire", "inject", "pass_s") if row.get(name)]
+    return tuple(setting for setting in settings if setting)
+
+
+def _empty_trace(row: Row, column: str, path: str) -> Trace:
+    """Return the trace to which this row belongs, without points."""
+    return Trace(
+        source=path,
+        panel=row.get("panel") or row["platform"],
+        quantity=row.get("quantity") or _quantity_of(column),
+        method=row["method"],
+        settings=_settings_of(row),
+        # A script's own seed is somewhere on its command line.
+        seed=row.get("seed", "") + " " + row.get("script", ""),
+        status=row.get("status") or "ok",
+        points=(),
+    )
+
+
+def _point_of(row: Row, column: str, line: int) -> Point | None:
+    """Return None if the row has no finite value, or is that of the untrained model."""
+    if not row[column]:
+        return None
+    if not all(row[name] for name in POSITION_COLUMNS):
+        raise Failure(f"line {line} lacks its step, time or bytes: correct or remove it")
+    point = Point(
+        step=float(row["step"]),
+        seconds=float(row["simulated_s"]),
+        bytes=float(row["bytes_per_worker"]),
+        value=float(row[column]),
+    )
+    return point if math.isfinite(point.value) and point.step > 0 else None
+
+
+def _averaged(points: list[Point]) -> tuple[Point, ...]:
+    """Reduce a curve to MOST_POINTS windows. Each gives its mean value at its last position."""
+    points = sorted(points, key=lambda point: point.step)
+    width = max(1, math.ceil(len(points) / MOST_POINTS))
+    averaged = []
+    for first in range(0, len(points), width):
+        window = points[first : first + width]
+        mean = sum(point.value for point in window) / len(window)
+        averaged.append(window[-1]._replace(value=mean))
+    return tuple(averaged)
+
+
+def _read(path: str, wanted: str | None) -> list[Trace]:
+    rows_by_line = _rows_by_line(path)
+    rows = list(rows_by_line.values())
+    if not rows:
+        raise Failure("no rows: run the command again")
+    if any(row.get("table_version", "") not in ("", str(VERSION)) for row in rows):
+        raise Failure("a newer chorale wrote this file: use that version")
+    column = _value_column(rows, wanted)
+    points_by_trace: dict[Trace, list[Point]] = {}
+    for line, row in rows_by_line.items():
+        points = points_by_trace.setdefault(_empty_trace(row, column, path), [])
+        point = _point_of(row, column, line)
+        if point is not None:
+            points.append(point)
+    return [trace._replace(points=_averaged(points)) for trace, points in points_by_trace.items()]
+
+
+def load(path: str, wanted: str | None = None) -> list[Trace]:
+    """Read the quantity `wanted`, or else the file's first. Raises Failure and OSError."""
+    try:
+        return _read(path, wanted)
+    except (Failure, ValueError) as error:
+        raise Failure(f"{path}: {error}") from None
+
+
+# ---- seeds ----
+
+
+def _panel_of(trace: Trace) -> Panel:
+    return Panel(trace.panel, trace.quantity)
+
+
+def _label_of(trace: Trace, traces: Sequence[Trace]) -> str:
+    """Name the method, and those of its settings that another file lacks in the same panel."""
+    panel = _panel_of(trace)
+    peers = [peer for peer in traces if peer.source != trace.source and _panel_of(peer) == panel]
+    parts = [trace.method]
+    for setting in trace.settings:
+        is_default = setting == "wire=f32"
+        if not is_default and any(setting not in peer.settings for peer in peers):
+            parts.append(setting)
+    return ", ".join(parts)
+
+
+def merged(traces: Sequence[Trace]) -> dict[Panel, SeedsByLabel]:
+    """Group the traces that differ only in their seed.
+
+    A run that two files share counts once. If its points differ, the second is named by its file.
+    """
+    panels: dict[Panel, SeedsByLabel] = {}
+    for trace in traces:
+        seeds_by_label = panels.setdefault(_panel_of(trace), {})
+        label = _label_of(trace, traces)
+        same_seed = [other for other in seeds_by_label.get(label, ()) if other.seed == trace.seed]
+        if same_seed:
+            if same_seed[0].points == trace.points:
+                continue
+            label += f" ({trace.source})"
+        seeds_by_label.setdefault(label, []).append(trace)
+    return panels
