@@ -74,7 +74,8 @@ static void add_layer(const struct layer_times *times, size_t k, size_t rows, st
     text_add(text, "ms\n");
 }
 
-enum status layer_times_profile(const struct layer_times *times, int batch, const char *device, struct text *text)
+enum status layer_times_profile(const struct layer_times *times, int batch, const char *kind, const char *device,
+                                struct text *text)
 {
     const struct model *model = times->model;
     size_t rows = rows_held(times);
@@ -84,6 +85,7 @@ enum status layer_times_profile(const struct layer_times *times, int batch, cons
     text_addf(text, "model %s classes=%d image_size=%d batch=%d parameters=%zu\n", model->name, model->classes,
               model->image_size, batch, model->parameters);
     text_addf(text, "device %s\n", device);
+    text_addf(text, "kind %s\n", kind);
     for (size_t k = 0; k < (size_t)model->layers; k++)
         add_layer(times, k, rows, text);
     return text_check(text);

@@ -1,6 +1,8 @@
 /* profile.c - reads compute-time profiles. */
 #include "base/formats/profile.h"
 
+#include <ctype.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -18,7 +20,7 @@ struct reading {
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
     bool has_batch;
-    int model_line, device_line, step_line, layer_line, scaling_line;
+    int model_line, device_line, kind_line, step_line, layer_line, scaling_line;
 };
 
 static enum status read_model(struct reading *reading)
@@ -53,6 +55,27 @@ static enum status read_device(struct reading *reading)
         return lines_fail(&reading->lines, "the device's name is longer than %zu bytes", sizeof profile->device - 1);
     memcpy(profile->device, device, length + 1);
     return STATUS_OK;
+}
+
+static enum status read_kind(struct reading *reading)
+{
+    const char *kind = lines_rest(&reading->lines, 1);
+    TRY(lines_once(&reading->lines, &reading->kind_line, "kind"));
+    reading->profile->cpu = name_same(kind, "cpu");
+    if (!reading->profile->cpu && !name_same(kind, "gpu"))
+        return lines_fail(&reading->lines, "unknown kind of device \"%s\": use cpu or gpu", kind);
+    return STATUS_OK;
+}
+
+/* Profiles up to 0.4.0 have no kind line. For a CPU, chorale train began the device with the word cpu, and
+ * chorale.simulate wrote one fixed sentence. Any other device counts as a GPU, even if its name mentions a CPU. */
+static bool is_cpu_without_kind(const char *device)
+{
+    const bool by_train = name_begins(device, "cpu") && !isalnum((unsigned char)device[strlen("cpu")]);
+    int matched = 0;
+    (void)sscanf(device, "a pass of %*[0-9.e+-] ms (measured on cpu)%n", &matched);
+    const bool by_simulate = matched > 0 && device[matched] == '\0';
+    return by_train || by_simulate;
 }
 
 static enum status refuse_both(struct reading *reading, int other)
@@ -124,16 +147,16 @@ static enum status read_buckets(struct reading *reading)
 
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"model", "device", "step", "layer", "scaling", "buckets"};
-    static enum status (*const readers[])(struct reading *) = {read_model, read_device,  read_step,
+    static const char *const words[] = {"model", "device", "kind", "step", "layer", "scaling", "buckets"};
+    static enum status (*const readers[])(struct reading *) = {read_model, read_device,  read_kind,   read_step,
                                                                read_layer, read_scaling, read_buckets};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
-    return lines_fail(&reading->lines,
-                      "unknown word \"%s\": a profile has lines of model, device, step, layer, scaling and buckets",
-                      word);
+    return lines_fail(
+        &reading->lines,
+        "unknown word \"%s\": a profile has lines of model, device, kind, step, layer, scaling and buckets", word);
 }
 
 static enum status check_layers(const struct reading *reading, const char *name)
@@ -177,6 +200,8 @@ enum status profile_parse(const char *text, const char *name_for_messages, struc
     while ((status = lines_next(&reading.lines)) == STATUS_OK)
         TRY_TO(failed, read_line(&reading));
     TRY_TO(failed, status < 0 ? status : check_whole(&reading));
+    if (reading.kind_line == 0)
+        profile->cpu = is_cpu_without_kind(profile->device);
     return STATUS_OK;
 failed:
     profile_release(profile);

@@ -17,7 +17,9 @@ struct profile_layer {
 };
 
 struct profile {
-    char model[32], device[128];
+    char model[32];
+    char device[128]; /* a description for people */
+    bool cpu;         /* The device is a CPU and not a GPU. The line `kind cpu` or `kind gpu` sets this. */
     size_t parameters;
     int classes, image_size, batch; /* 0 = not given; layer times then hold for any batch size */
     /* If true, the step time is fixed_s + batch * per_image_s. If false, it is the sum of the layer times. */

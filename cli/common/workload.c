@@ -45,7 +45,7 @@ enum status workload_read(const struct option_values *options, bool tensors, str
     }
     workload->parameters = profile->parameters;
     workload->built_in = choice_index(MODEL_NAMES, profile->model) >= 0 && !profile->ddp && workload->shards == 1;
-    workload->gpu = strstr(profile->device, "cpu") == NULL && strstr(profile->device, "CPU") == NULL;
+    workload->gpu = !profile->cpu;
     if (workload->shards > 1)
         keep_one_shard(profile, workload->shards);
     /* Buckets of equal size let the simulator reuse most of its work, so they are the default without layers. */

@@ -211,7 +211,7 @@ static enum status cpu_profile(struct backend *backend, struct text *text)
     onednn_describe(&device);
     enum status status;
     TRY_TO(done, text_check(&device));
-    TRY_TO(done, layer_times_profile(backend->times, backend->batch, text_string(&device), text));
+    TRY_TO(done, layer_times_profile(backend->times, backend->batch, "cpu", text_string(&device), text));
 done:
     text_release(&device);
     return status;

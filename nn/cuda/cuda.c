@@ -528,7 +528,7 @@ static enum status cuda_profile(struct backend *backend, struct text *text)
         TRY_TO(done, profile_step(&profiler));
     backend_cuda.describe(backend, &device);
     TRY_TO(done, text_check(&device));
-    TRY_TO(done, layer_times_profile(profiler.times, backend->batch, text_string(&device), text));
+    TRY_TO(done, layer_times_profile(profiler.times, backend->batch, "gpu", text_string(&device), text));
 done:
     (void)cudaStreamSynchronize(backend->stream);
     cuda_region_release(&profiler.region);

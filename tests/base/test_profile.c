@@ -36,6 +36,41 @@ Test(profile, names_who_fills_the_buckets)
     cr_expect_eq(profile_parse("model m parameters=7\ndevice d\nbuckets\n", "p", &profile), STATUS_FORMAT);
 }
 
+static bool is_cpu(const char *lines)
+{
+    char text[512];
+    struct profile profile;
+    (void)snprintf(text, sizeof text, MODEL STEP "%s\n", lines);
+    EXPECT_OK(profile_parse(text, "p.txt", &profile));
+    const bool cpu = profile.cpu;
+    profile_release(&profile);
+    return cpu;
+}
+
+Test(profile, the_kind_line_overrides_any_name)
+{
+    cr_expect(is_cpu("device EPYC 7763\nkind cpu"));
+    cr_expect(is_cpu("Kind CPU\ndevice EPYC 7763"));
+    cr_expect_not(is_cpu("device cpu offload on an A100\nkind gpu"));
+    cr_expect_not(is_cpu("kind gpu\ndevice cpu offload on an A100"));
+    expect_refused("use cpu or gpu", MODEL DEVICE STEP "kind tpu\n");
+    expect_refused("use cpu or gpu", MODEL DEVICE STEP "kind\n");
+    expect_refused("line 4", MODEL DEVICE STEP "kind cpu\nkind gpu\n");
+}
+
+Test(profile, without_a_kind_only_the_forms_of_the_releases_mean_a_cpu)
+{
+    cr_expect(is_cpu("device cpu threads=2 oneDNN 2.6.3, avx2"));
+    cr_expect(is_cpu("device cpu"));
+    cr_expect(is_cpu("device CPU, 8 cores"));
+    cr_expect(is_cpu("device a pass of 12.5 ms (measured on cpu)"));
+    cr_expect(is_cpu("device a pass of 1e+06 ms (measured on cpu)"));
+    cr_expect_not(is_cpu("device a pass of 12.5 ms (measured on cuda:0)"));
+    cr_expect_not(is_cpu("device a pass of 12.5 ms (given)"));
+    cr_expect_not(is_cpu("device NVIDIA GH200 with Grace CPU"));
+    cr_expect_not(is_cpu("device cpus feed an A100"));
+}
+
 Test(profile, parses_the_affine_form)
 {
     struct profile profile;

@@ -85,6 +85,37 @@ Test(plan, calibrate_asks_for_what_a_log_lacks)
     REFUSED("calibrate --from=a.csv", 2, "all nodes together");
 }
 
+/* Return the exact rows of a plan for ResNet-50 on the device that `lines` describe, without their wall times. */
+static json_t *exact_rows(const char *lines)
+{
+    char profile[256];
+    (void)snprintf(profile, sizeof profile,
+                   "model resnet50 parameters=25557032\n%s\nstep fixed=20ms per_image=0ms backward=0.667\n", lines);
+    program_write("device.txt", profile);
+    json_t *plan = program_json("plan -n 4 --platform=ethernet-100g --profile=device.txt --json");
+    json_t *rows = json_incref(json_object_get(plan, "exact"));
+    cr_assert_gt(json_array_size(rows), 0);
+    for (size_t k = 0; k < json_array_size(rows); k++)
+        cr_assert_eq(json_object_del(json_array_get(rows, k), "wall_s"), 0);
+    json_decref(plan);
+    return rows;
+}
+
+Test(plan, the_kind_of_device_decides_and_its_name_does_not)
+{
+    json_t *gpu = exact_rows("device NVIDIA GH200");
+    json_t *renamed = exact_rows("device NVIDIA GH200 with Grace CPU");
+    json_t *cpu = exact_rows("device NVIDIA GH200\nkind cpu");
+    json_t *released_cpu = exact_rows("device cpu threads=72");
+    cr_expect(json_equal(gpu, renamed));
+    cr_expect_not(json_equal(gpu, cpu));
+    cr_expect(json_equal(cpu, released_cpu));
+    json_decref(gpu);
+    json_decref(renamed);
+    json_decref(cpu);
+    json_decref(released_cpu);
+}
+
 /* sim train is the oracle: it must repeat the winner, and no choice of a small grid may beat it. */
 Test(plan, the_winner_is_what_sim_train_confirms)
 {

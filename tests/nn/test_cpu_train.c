@@ -552,6 +552,7 @@ Test(cpu_train, the_profile_can_be_read_back)
     struct profile profile;
     OK(profile_parse(text_string(&text), "profile", &profile));
     cr_expect_str_eq(profile.model, "cnn");
+    cr_expect_not_null(strstr(text_string(&text), "\nkind cpu\n"));
     cr_expect_eq(profile.batch, 4);
     cr_expect_eq(profile.image_size, 28);
     cr_expect_eq(profile.layers, (size_t)t.model->layers);

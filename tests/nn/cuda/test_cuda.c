@@ -759,6 +759,7 @@ Test(cuda, profiling_does_not_affect_training)
     OK(profile_parse(text_string(&text), "profile", &profile));
     cr_expect_eq(profile.layers, (size_t)model->layers);
     cr_expect_eq(profile.batch, 2);
+    cr_expect_not_null(strstr(text_string(&text), "\nkind gpu\n"));
     double forward = 0, backward = 0;
     for (size_t k = 0; k < profile.layers; k++) {
         forward += profile.layer[k].forward_s;
