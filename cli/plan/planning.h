@@ -16,13 +16,21 @@ struct planning {
     struct advice advice;
 };
 
+/* The kinds of rows that the tables show. Each kind needs a note below them. */
+struct shown_rows {
+    bool launched; /* a row runs under chorale.launch */
+    bool derived;  /* a row's times are derived from a library's */
+};
+
+/* True if the row's command is chorale.launch, and neither DDP's own allreduce nor chorale train. */
+bool planning_uses_launcher(const struct planning *planning, const struct candidate *row);
 /* Append the line that runs the user's model in this way. Appends nothing for a method over NCCL or MPI. */
 void planning_command(const struct planning *planning, const struct candidate *row, struct text *text);
 /* Append those of these options that the user gave. `keys` ends with NULL. */
 void planning_add_given(const struct planning *planning, const char *const *keys, struct text *text);
 json_t *planning_json(const struct planning *planning); /* a new reference, or NULL */
 /* Append the tables of the changes that gain time. */
-void planning_changes(const struct planning *planning, struct text *text);
+struct shown_rows planning_changes(const struct planning *planning, struct text *text);
 enum status planning_print(const struct planning *planning) MUST_CHECK;
 
 #endif

@@ -38,9 +38,10 @@ static void add_row(const struct planning *planning, const struct candidate *row
 }
 
 /* Append the best row of each spec that is faster than `bar_s`. A derived row must also clearly beat the measured ones.
- * Each measured NCCL_ALGO appears, because a loss is advice too. Returns the number of rows. */
+ * Each measured NCCL_ALGO appears, because a loss is advice too. Adds the rows' kinds to *kinds, and returns their
+ * number. */
 static int add_table(const struct planning *planning, const struct candidates *list, double bar_s, const char *head,
-                     struct text *text)
+                     struct shown_rows *kinds, struct text *text)
 {
     const bool exact = list == &planning->advice.exact;
     const double derived_bar_s = list->count > 0 && !list->row->derived
@@ -58,17 +59,21 @@ static int add_table(const struct planning *planning, const struct candidates *l
         if (row->derived && !derived)
             text_add(text, "  Not measured, but derived from the library's times:\n");
         derived = row->derived;
+        kinds->derived |= row->derived;
+        kinds->launched |= planning_uses_launcher(planning, row);
         add_row(planning, row, exact, text);
     }
     return shown;
 }
 
-void planning_changes(const struct planning *planning, struct text *text)
+struct shown_rows planning_changes(const struct planning *planning, struct text *text)
 {
     const struct advice *advice = &planning->advice;
     const double today_s =
         advice->today.result.step_s > 0 ? advice->today.result.step_s : 2 * advice->exact.row->result.step_s;
+    struct shown_rows kinds = {.launched = false};
     if (advice->ahead.estimate_s > 0) {
+        kinds.launched = planning_uses_launcher(planning, &advice->ahead);
         text_addf(text,
                   "Probably the fastest exact way, at %.0f ms per step by a formula, but too long to simulate:\n  ",
                   advice->ahead.estimate_s * 1e3);
@@ -76,12 +81,13 @@ void planning_changes(const struct planning *planning, struct text *text)
         text_add(text, "\n\n");
     }
     if (add_table(planning, &advice->exact, today_s / (1 + ADVICE_LEAST_GAIN),
-                  "Changes that keep training exact:\n   step ms  efficiency     gain        how\n", text) == 0)
+                  "Changes that keep training exact:\n   step ms  efficiency     gain        how\n", &kinds, text) == 0)
         text_add(text, "No simulated change that keeps training exact gains 1 %.\n");
     (void)add_table(planning, &advice->inexact, advice->exact.row->result.step_s - advice->reach_s,
                     "\nChanges to what is learnt. Each loses to exact training if it needs more than its extra steps:\n"
                     "   step ms  efficiency     gain  extra steps  how\n",
-                    text);
+                    &kinds, text);
+    return kinds;
 }
 
 static const char *winner(const struct advice *advice)
@@ -132,13 +138,10 @@ static void add_trust(const char *name, const struct trust *trust, struct text *
     text_add(text, "\n");
 }
 
-/* A note on the rows of chorale.launch, or on derived ones, is needed only if the tables show such a row. */
-static void add_notes(const struct planning *planning, struct text *text)
+static void add_notes(const struct planning *planning, struct shown_rows shown, struct text *text)
 {
     const struct advice *advice = &planning->advice;
     const struct candidate *best = advice->exact.row, *last = best + advice->exact.count - 1;
-    const bool launches = strstr(text_string(text), "chorale.launch") != NULL;
-    const bool derives = strstr(text_string(text), "but derived") != NULL;
     text_addf(text, "\n# Simulated on platform %s, nodes %s: %zu parameters, %.2f ms of compute per step",
               planning->platform.name, text_string(&planning->nodes), planning->model.parameters,
               best->result.compute_s * 1e3);
@@ -154,7 +157,7 @@ static void add_notes(const struct planning *planning, struct text *text)
         add_trust("Today", &advice->today.trust, text);
     else
         add_trust(winner(advice), &best->trust, text);
-    if (derives)
+    if (shown.derived)
         add_trust("chorale's schedules", &last->trust, text);
     if (advice->today.result.library == NULL)
         text_add(text, "# Without times of NCCL, a ring stands for DDP's allreduce. The real one may be a tree, or far "
@@ -163,7 +166,7 @@ static void add_notes(const struct planning *planning, struct text *text)
         text_add(text, "# All logs set NCCL_ALGO, so today assumes that NCCL takes the fastest of them by itself.\n");
     if (planning->request.ddp != NULL)
         text_add(text, "# GPUs are assumed to add the gradients. If you train on CPUs, pass --reduce-on=platform.\n");
-    if (launches && planning->model.gpu)
+    if (shown.launched && planning->model.gpu)
         text_add(text, "# chorale.launch reduces on the host. Its copies from and to a GPU are not simulated.\n");
     if (planning->layout.sites > 0)
         text_add(text, "# Real workers learn their sites from CHORALE_PLATFORM or CHORALE_SITE.\n");
@@ -184,9 +187,9 @@ enum status planning_print(const struct planning *planning)
                   planning->model.shards > 1 ? "FSDP's" : "DDP's", 100 * today->efficiency, today->step_s * 1e3);
     else
         text_add(&text, "DDP's defaults take too long to simulate here.\n\n");
-    planning_changes(planning, &text);
+    const struct shown_rows shown = planning_changes(planning, &text);
     add_limit(&planning->advice, &text);
     add_bound(planning, &text);
-    add_notes(planning, &text);
+    add_notes(planning, shown, &text);
     return program_print(&text);
 }

@@ -30,7 +30,8 @@ static void add_exchange(const struct planning *planning, const struct candidate
     add_option(text, "allreduce", row->spec);
     text_add(text, " --bucket=");
     bucket_describe(row->bucket, text);
-    text_addf(text, " --overlap=%s%s", row->overlap ? "bucket" : "none", row->wire[0] == 'b' ? " --wire=bf16" : "");
+    text_addf(text, " --overlap=%s%s", row->overlap ? "bucket" : "none",
+              candidate_sends_bf16(row) ? " --wire=bf16" : "");
     if (planning->request.train.accumulate > 1)
         text_addf(text, " --accumulate=%d", planning->request.train.accumulate);
     if (row->segment > 0 || option_given(planning->options, "segment"))
@@ -49,10 +50,15 @@ static void add_ddp(const struct planning *planning, const struct candidate *row
         text_addf(text, "DistributedDataParallel(model, bucket_cap_mb=%.10g)", ceil((double)bytes / (1 << 18)) / 4);
 }
 
+bool planning_uses_launcher(const struct planning *planning, const struct candidate *row)
+{
+    return !row->ddp && row->result.library == NULL && !planning->model.built_in;
+}
+
 void planning_command(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     const struct workload *model = &planning->model;
-    const bool bf16 = row->wire[0] == 'b';
+    const bool bf16 = candidate_sends_bf16(row);
     const char *algo = strstr(row->spec, "nccl:algo=");
     if (row->ddp) {
         if (algo != NULL)
@@ -65,7 +71,7 @@ void planning_command(const struct planning *planning, const struct candidate *r
         text_addf(text, "chorale train -n %d --model=%s%s --batch=%d", planning->layout.workers, model->profile.model,
                   model->gpu ? " --device=cuda" : "", planning->request.train.batch);
         add_exchange(planning, row, text);
-    } else if (row->result.library == NULL) {
+    } else if (planning_uses_launcher(planning, row)) {
         text_add(text, "torchrun ... -m chorale.launch");
         add_option(text, "method", row->spec);
         text_add(text, bf16 ? " --wire=bf16 train.py" : " train.py");
@@ -132,7 +138,7 @@ json_t *planning_json(const struct planning *planning)
     json_t *gains = json_object();
     for (enum cost cost = 0; cost < COSTS; cost++)
         gains = JSON_EXTEND(gains, {cost_names[cost], json_number(advice->gain[cost])});
-    planning_changes(planning, &changes);
+    (void)planning_changes(planning, &changes);
     workload_check_memory(&planning->model, &planning->platform, "", &memory);
     json_t *made = JSON_EXTEND(
         json_object(),

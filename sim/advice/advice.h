@@ -78,5 +78,6 @@ struct trust trust_of_training(const struct sim_train_request *request, const st
 enum status candidates_list(const struct advice_request *request, struct candidates *list) MUST_CHECK;
 /* Return the simulation of a candidate, without its spec and wire format. */
 struct sim_train_request candidate_request(const struct advice_request *request, const struct candidate *candidate);
+bool candidate_sends_bf16(const struct candidate *candidate);
 
 #endif

@@ -253,3 +253,8 @@ enum status candidates_list(const struct advice_request *request, struct candida
             TRY(add_algorithm(request, all[i]->name, false, list));
     return STATUS_OK;
 }
+
+bool candidate_sends_bf16(const struct candidate *candidate)
+{
+    return strcmp(candidate->wire, "bf16") == 0;
+}
