@@ -24,7 +24,8 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
-/* A fit of chorale's schedules has measured the reductions on the user's own device. chorale.launch reduces on the host. */
+/* A fit of chorale's schedules has measured the reductions on the user's own device. chorale.launch runs a named
+ * schedule in host memory, so a script's rows keep the platform's reductions. */
 static void choose_reducers(struct planning *planning)
 {
     const char *reducer = option_text(planning->options, "reduce-on");

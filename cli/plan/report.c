@@ -167,7 +167,8 @@ static void add_notes(const struct planning *planning, struct shown_rows shown, 
     if (planning->request.ddp != NULL)
         text_add(text, "# GPUs are assumed to add the gradients. If you train on CPUs, pass --reduce-on=platform.\n");
     if (shown.launched && planning->model.gpu)
-        text_add(text, "# chorale.launch reduces on the host. Its copies from and to a GPU are not simulated.\n");
+        text_add(text, "# chorale.launch sends some exchanges through host memory, such as those of a named schedule "
+                       "(docs/pytorch.md).\n# Their copies from and to a GPU are not simulated.\n");
     if (planning->layout.sites > 0)
         text_add(text, "# Real workers learn their sites from CHORALE_PLATFORM or CHORALE_SITE.\n");
     if (planning->model.shards > 1)
