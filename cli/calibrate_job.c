@@ -174,8 +174,7 @@ int calibrate_job(const struct option_values *options, struct measurements *list
     c.watch.vector = vector;
     list->tool = "chorale calibrate";
     list->segment = comm_segment(worker->comm);
-    (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", comm_transport(worker->comm),
-                   inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
+    measurements_set_transport(list, comm_transport(worker->comm), inject);
     find_largest_node(&c);
     if (job_rank(worker->job) == 0)
         progress_begin(PROGRESS_REUSING, "calibrate: measuring %d workers", job_size(worker->job));

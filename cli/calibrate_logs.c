@@ -265,7 +265,7 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     TRY(nccl_mpi_fit(list->row, list->count, option_flag(options, "force"), platform, report));
     if (platform->measured.curves > 0)
         TRY(judge_library(&platform->measured, report));
-    platform->fair = strstr(list->conditions, "tcp") != NULL;
+    platform->fair = list->over_tcp; /* TCP connections share a link evenly. */
     const size_t segment = option_given(options, "segment") ? option_size(options, "segment")
                            : list->segment > 0              ? list->segment
                                                             : DEFAULT_SEGMENT;

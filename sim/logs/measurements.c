@@ -219,6 +219,30 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     return status < 0 ? fail_context(status, "%s", name) : STATUS_OK;
 }
 
+/* A transport's name can have several parts, as in "shm+tcp" and "tcp;ofi_rxm". */
+static bool has_tcp_part(const char *transport)
+{
+    const char *part = transport;
+    while (*part != '\0') {
+        const size_t length = strcspn(part, "+;/-_:, ");
+        if (length == strlen("tcp") && strncmp(part, "tcp", length) == 0)
+            return true;
+        part += length;
+        if (*part != '\0')
+            part++;
+    }
+    return false;
+}
+
+void measurements_set_transport(struct measurements *list, const char *transport, const char *inject)
+{
+    list->over_tcp = has_tcp_part(transport);
+    if (inject != NULL)
+        (void)snprintf(list->conditions, sizeof list->conditions, "%s with --inject=%s", transport, inject);
+    else
+        (void)snprintf(list->conditions, sizeof list->conditions, "%s", transport);
+}
+
 void measurements_release(struct measurements *list)
 {
     free(list->row);

@@ -47,7 +47,8 @@ struct measurements {
     struct measurement *row;
     size_t count, capacity;
     const char *tool;        /* the kind of the latest file */
-    char conditions[96];     /* the device or transport, if a file names it */
+    char conditions[96];     /* the device or transport, if a file names it; a description for people */
+    bool over_tcp;           /* the latest row that names its transport was measured over TCP */
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */
     size_t segment;          /* the segment size in bytes that chorale bench names; 0 for other files */
     bool failed;             /* a check of a benchmark failed */
@@ -62,6 +63,8 @@ struct measurements {
 /* Append the rows of `text`. Returns STATUS_REFUSED if a check of the benchmark failed, and STATUS_FORMAT if the text
  * has no allreduce times. Messages begin with `name`. */
 enum status measurements_parse(const char *text, const char *name, struct measurements *list) MUST_CHECK;
+/* Set `conditions` and `over_tcp` from the name of a transport, such as "shm+tcp". `inject` may be NULL. */
+void measurements_set_transport(struct measurements *list, const char *transport, const char *inject);
 void measurements_release(struct measurements *list);
 /* Return the smaller of a row's times. Either one can have spikes. */
 double measurement_seconds(const struct measurement *row);

@@ -189,10 +189,8 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     if (record_number(row, "node_gbit_s") > 0)
         list->node_bytes_per_s = record_number(row, "node_gbit_s") * 125e6;
     read_segment(row, list);
-    const char *inject = record_word(row, "inject");
     if (transport != NULL)
-        (void)snprintf(list->conditions, sizeof list->conditions, "%s%s%s", transport,
-                       inject != NULL ? " with --inject=" : "", inject != NULL ? inject : "");
+        measurements_set_transport(list, transport, record_word(row, "inject"));
     list->tool = transport != NULL ? "chorale bench" : tool;
     struct measurement *last = list->count > 0 ? &list->row[list->count - 1] : NULL;
     const char *flag = record_word(row, "in_place");

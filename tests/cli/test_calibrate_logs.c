@@ -202,6 +202,35 @@ static void write_table(const char *allreduce, int from, int count, double facto
     text_release(&text);
 }
 
+/* True if a ring's rows with these cells, and then the `other` files, give a platform that shares links fairly. */
+static bool shares_fairly(const char *transport, const char *inject, const char *other)
+{
+    char words[100];
+    struct text table = {0};
+    struct outcome outcome;
+    text_add(&table, "allreduce,transport,inject,nodes,workers,bytes,time_us\n");
+    for (int bytes = 64; bytes <= 1 << 20; bytes *= 4)
+        text_addf(&table, "ring,%s,%s,3,3,%d,%.3f\n", transport, inject, bytes, 40 + bytes * 2e-3);
+    program_write("ring.csv", text_string(&table));
+    text_release(&table);
+    (void)snprintf(words, sizeof words, "calibrate ring.csv %s", other);
+    program_run(words, &outcome);
+    cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
+    const bool fair = contains(outcome.out, "\nsharing fair\n");
+    outcome_release(&outcome);
+    return fair;
+}
+
+Test(calibrate_logs, only_the_transport_decides_how_links_are_shared)
+{
+    WRITE_RUNS("nccl.log", {RUN(3, 1, 35, 11)});
+    cr_expect(shares_fairly("tcp", "none", ""));
+    cr_expect(shares_fairly("shm+tcp", "none", ""));
+    cr_expect(shares_fairly("tcp", "none", "nccl.log"), "a log's device replaces only the description");
+    cr_expect_not(shares_fairly("verbs", "none", ""));
+    cr_expect_not(shares_fairly("verbs", "as slow as tcp", ""));
+}
+
 Test(calibrate_logs, a_fit_that_misses_its_rows_is_refused)
 {
     write_table("nccl", 13, 2, 1e-3); /* 1.089 for 1089 */
