@@ -276,7 +276,7 @@ static enum status emit_row(void *context, const struct bench_row *row)
     return status;
 }
 
-/* Add the transport description and CPU placement to each row. */
+/* Add the transport's description, its segment size and the CPU placement to each row. */
 static enum status add_setup(json_t *rows, const struct worker *worker)
 {
     struct text transport = {0};
@@ -285,7 +285,8 @@ static enum status add_setup(json_t *rows, const struct worker *worker)
     bool made = placement != NULL;
     for (size_t i = 0; (row = json_array_get(rows, i)) != NULL; i++)
         made = made && json_object_set(row, "placement", placement) == 0 &&
-               json_object_set_new(row, "network", json_string(text_string(&transport))) == 0;
+               json_object_set_new(row, "network", json_string(text_string(&transport))) == 0 &&
+               json_object_set_new(row, "network_segment", json_count(comm_segment(worker->comm))) == 0;
     json_decref(placement);
     text_release(&transport);
     return made ? STATUS_OK : fail(STATUS_NO_MEMORY, "bench: no memory for the rows");

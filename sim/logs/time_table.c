@@ -131,8 +131,8 @@ static const char *allreduce_of(const json_t *row)
     return measured_forced(forced != NULL ? forced : name != NULL ? name : "");
 }
 
-/* chorale bench describes its network as "tcp, ..., segment 131072 B, window 32". */
-static void read_segment(const json_t *row, struct measurements *list)
+/* Up to 0.4.0, chorale bench named the segment size only in a description: "tcp, ..., segment 131072 B, window 32". */
+static void read_described_segment(const json_t *row, struct measurements *list)
 {
     static const char key[] = ", segment ";
     const char *network = record_word(row, "network"), *found = network != NULL ? strstr(network, key) : NULL;
@@ -141,6 +141,15 @@ static void read_segment(const json_t *row, struct measurements *list)
     if (found != NULL && sscanf(found + strlen(key), "%10[0-9]", digits) == 1 &&
         parse_size(digits, &bytes) == STATUS_OK)
         list->segment = bytes;
+}
+
+static void read_segment(const json_t *row, struct measurements *list)
+{
+    const json_int_t bytes = json_integer_value(json_object_get(row, "network_segment"));
+    if (bytes > 0)
+        list->segment = (size_t)bytes;
+    else
+        read_described_segment(row, list);
 }
 
 enum status read_record(const json_t *row, const char *tool, struct measurements *list)

@@ -89,6 +89,18 @@ Test(calibrate, the_fit_uses_the_segments_that_bench_names)
         "1\n1\n0\n");
 }
 
+Test(calibrate, the_field_of_the_segments_overrides_their_description)
+{
+    expect_script(
+        "\"$CHORALE\" bench -n 2 --sizes=8 --iters=1 --segment=16K --json | grep -o -m 1 '\"network_segment\": "
+        "[0-9]*'; "
+        "\"$CHORALE\" sim allreduce --allreduce=ring,binomial -n 5 --bytes=64..1M:x4 --segment=16K --json "
+        "--platform=ethernet-10g | sed 's/\"time_us\"/\"network\": \"tcp, segment 262144 B\", "
+        "\"network_segment\": 16384, &/' >rows.json; "
+        "\"$CHORALE\" calibrate --from=rows.json --node-workers=1 | grep -c 'own 16 rows: median 0 %, .* [01] %'",
+        "\"network_segment\": 16384\n1\n");
+}
+
 Test(calibrate, measures_its_own_job_under_a_launcher)
 {
     expect_script("\"$CHORALE\" run -n 3 -- \"$CHORALE\" calibrate --nodes=2+1 --largest=2K --force >mine.txt; "
