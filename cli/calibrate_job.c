@@ -140,7 +140,7 @@ static enum status measure(struct calibration *c, struct measurements *list, str
             TRY(measure_series(c, s, list));
         if (++passes == 2 && nodes > 2 && streams)
             TRY(pairs_measure(&c->watch, bytes_for(c, PAIR_S), &known, &c->slow));
-        job_enter(job, JOB_FILES); /* The others wait without a deadline. */
+        job_enter(job, JOB_COMPUTES_ALONE); /* The others wait without a deadline. */
         if (fits && passes + 1 >= PASSES_LEAST)
             TRY(fit(c, list, &known, platform, report, &change));
         job_enter(job, JOB_COMPUTES);

@@ -176,7 +176,7 @@ endif()
 # test_patience.c and test_tolerate.c preload this library.
 add_library(hold MODULE cli/hold.c)
 set_target_properties(hold PROPERTIES PREFIX "")
-add_dependencies(cli_test_patience hold)
+add_dependencies(cli_test_patience hold comm_worker_job)
 add_dependencies(cli_test_tolerate hold)
 add_dependencies(cli_test_doctor limited_fabric)
 

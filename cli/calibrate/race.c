@@ -95,7 +95,7 @@ enum status race_run(const struct stopwatch *watch, size_t bytes, struct platfor
     struct job *job = watch->worker.job;
     struct race race = {.count = 0};
     double seconds[TIMED_MOST] = {0};
-    job_enter(job, JOB_FILES); /* The others wait without a deadline. */
+    job_enter(job, JOB_COMPUTES_ALONE); /* The others wait without a deadline. */
     if (job_rank(job) == 0)
         TRY(choose(&network, bytes, &race));
     job_enter(job, JOB_COMPUTES);
@@ -107,6 +107,6 @@ enum status race_run(const struct stopwatch *watch, size_t bytes, struct platfor
         return STATUS_OK;
     memcpy(platform->measured.timed, race.runner, sizeof race.runner);
     platform->measured.timed_count = race.count;
-    job_enter(job, JOB_FILES);
+    job_enter(job, JOB_COMPUTES_ALONE);
     return schedules_fit_extras(&network, bytes, seconds, platform, report);
 }

@@ -156,7 +156,7 @@ static enum status check_hosts(struct checkup *checkup)
 {
     struct job *job = checkup->job;
     struct differences mine = {.count = 0}, *all = NULL;
-    job_enter(job, JOB_FILES); /* the others wait without a deadline */
+    job_enter(job, JOB_COMPUTES_ALONE); /* the others wait without a deadline */
     if (is_first_of_host(job) && check_this_host(checkup->report) != STATUS_OK)
         report_add(checkup->report, DOCTOR_BAD, "host", NULL, "not checked: %s", status_message());
     job_enter(job, JOB_COMPUTES);

@@ -15,6 +15,7 @@
 
 #include "base/clock.h"
 #include "base/memory.h"
+#include "comm/bootstrap/activity.h"
 #include "comm/control/address.h"
 #include "comm/control/process.h"
 #include "comm/machine/host.h"
@@ -41,8 +42,8 @@ struct channel {
     unsigned char welcome[AUTH_MAC_BYTES]; /* the HMAC expected in WELCOME */
     atomic_bool report;                    /* this worker prints the error if the server is lost */
     atomic_bool asked;                     /* the server has requested this worker's pending operations */
-    atomic_bool extended;                  /* restart the timeout, because some worker is busy with I/O */
-    atomic_uint activity;                  /* whether this worker computes or does I/O; see CONTROL_PHASES */
+    atomic_bool extended;                  /* restart the timeout, because some worker's phase has no deadline */
+    atomic_uint activity;                  /* this worker's phase; see activity.h */
     atomic_uint heard;                     /* incremented whenever data arrives from the server */
     /* Heartbeat interval (0 = unknown) and number of missed heartbeats. Only the channel's thread uses them. */
     int beat_ms, silences;
@@ -579,10 +580,9 @@ void channel_send_pending(struct channel *channel, const char *text)
 enum job_phase channel_enter(struct channel *channel, enum job_phase phase)
 {
     const unsigned before = atomic_load_explicit(&channel->activity, memory_order_relaxed);
-    const unsigned entered = before - before % CONTROL_PHASES + CONTROL_PHASES;
-    const enum job_phase left = (enum job_phase)(before % CONTROL_PHASES);
+    const enum job_phase left = activity_phase(before);
     if (phase != JOB_COMPUTES || left != JOB_COMPUTES)
-        atomic_store_explicit(&channel->activity, entered + (unsigned)phase, memory_order_relaxed);
+        atomic_store_explicit(&channel->activity, activity_after(before, phase), memory_order_relaxed);
     return left;
 }
 

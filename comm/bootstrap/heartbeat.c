@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/memory.h"
 #include "base/text.h"
+#include "comm/bootstrap/activity.h"
 #include "comm/bootstrap/launcher.h"
 #include "comm/machine/host.h"
 
@@ -36,12 +37,11 @@ static bool is_active(const struct member *member)
     return member->state == MEMBER_JOINED && !member->aborted && !member->dead && !member->connection.ended;
 }
 
-/* Returns whether the worker is computing or doing I/O. Timeouts are paused during I/O. An unresponsive worker is
- * therefore treated as computing, so that the job can still time out. */
+/* Timeouts are paused while a worker is outside JOB_COMPUTES. An unresponsive worker is therefore treated as
+ * computing, so that the job can still time out. */
 static enum job_phase phase_of(const struct member *member)
 {
-    return is_active(member) && member->missed_beats <= BEATS / 2 ? (enum job_phase)(member->activity % CONTROL_PHASES)
-                                                                  : JOB_COMPUTES;
+    return is_active(member) && member->missed_beats <= BEATS / 2 ? activity_phase(member->activity) : JOB_COMPUTES;
 }
 
 static int first_in_phase(const struct launcher *launcher)
@@ -73,7 +73,7 @@ void heartbeat_diagnose(struct launcher *launcher)
     ask(launcher, true);
 }
 
-/* Record a worker's activity. If I/O keeps the worker from entering the all-gather, restart the all-gather's
+/* Record a worker's activity. If its phase keeps it from entering the all-gather, restart the all-gather's
  * timeout. */
 static void update_activity(struct launcher *launcher, struct member *member, uint32_t activity)
 {
@@ -247,8 +247,8 @@ static double seconds_since(uint64_t time)
     return (double)(clock_ns() - time) / 1e9;
 }
 
-/* Find the first rank that has been doing I/O (if `in_phase`) or computing (if not) for at least --deadline seconds.
- * Returns the job size if there is no such rank. */
+/* Find the first rank that has been outside JOB_COMPUTES (if `in_phase`) or in it (if not) for at least --deadline
+ * seconds. Returns the job size if there is no such rank. */
 static int first_unchanged(const struct launcher *launcher, bool in_phase)
 {
     for (int rank = 0; rank < launcher->size; rank++) {
@@ -260,13 +260,14 @@ static int first_unchanged(const struct launcher *launcher, bool in_phase)
     return launcher->size;
 }
 
-/* Warn once if a worker's I/O lasts longer than --deadline and probably delays another worker. */
-static void warn_slow_io(struct launcher *launcher)
+/* Warn once if a worker's phase lasts longer than --deadline and probably delays another worker. */
+static void warn_long_phase(struct launcher *launcher)
 {
-    static const char *const what[CONTROL_PHASES][2] = {
+    static const char *const what[][2] = {
         [JOB_PRINTS] = {"its output has not been read", "scroll the pager, or press Ctrl-Q after Ctrl-S"},
         [JOB_FILES] = {"has been writing or reading files", "check whether the disk is slow"},
-        [JOB_DATA] = {"has been reading the data", "check whether the disk is slow"}};
+        [JOB_DATA] = {"has been reading the data", "check whether the disk is slow"},
+        [JOB_COMPUTES_ALONE] = {"has been computing alone", "let it finish, or check whether its host is busy"}};
     const int rank = first_unchanged(launcher, true);
     const bool warned = launcher->has_warned;
     struct text text = {.length = 0};
@@ -299,5 +300,5 @@ void heartbeat_check(struct launcher *launcher)
     if (launcher->verdict.certainty != VERDICT_NONE)
         return;
     ask(launcher, false);
-    warn_slow_io(launcher);
+    warn_long_phase(launcher);
 }

@@ -125,13 +125,20 @@ enum status job_check(struct job *job) MUST_CHECK;
 /* Like job_check(), but wait a second for a failure. Call this after a symptom, such as a broken connection. */
 enum status job_await_cause(struct job *job) MUST_CHECK;
 
-/* A worker's current activity. All values except JOB_COMPUTES mean I/O, which a slow disk can delay. Other workers
- * therefore do not time out while one worker does I/O; a long wait only causes a warning. */
-enum job_phase { JOB_COMPUTES, JOB_PRINTS, JOB_FILES, JOB_DATA };
-/* Set this worker's phase. Use the thread that calls job_allgather(). During an I/O phase, this worker must not wait
+/* A worker's current activity. No deadline fits the phases after JOB_COMPUTES. Other workers therefore do not time out
+ * while one worker is in such a phase; a long wait only causes a warning. */
+enum job_phase {
+    JOB_COMPUTES,      /* in step with the other workers */
+    JOB_PRINTS,        /* A pager can block the output. */
+    JOB_FILES,         /* reads or writes files, such as checkpoints */
+    JOB_DATA,          /* waits for training data */
+    JOB_COMPUTES_ALONE /* does long work for the whole job, such as fitting a platform */
+};
+/* Set this worker's phase. Use the thread that calls job_allgather(). Outside JOB_COMPUTES, this worker must not wait
  * for others except in job_allgather(), because such a wait would never time out. */
 void job_enter(struct job *job, enum job_phase phase);
-/* While any worker does I/O, this returns true once per heartbeat. The caller must then restart its timeout. */
+/* While any worker is outside JOB_COMPUTES, this returns true once per heartbeat. The caller must then restart its
+ * timeout. */
 bool job_extends_deadline(struct job *job);
 
 /* After a timeout the server requests every worker's pending operations. Returns true once per request. */

@@ -40,7 +40,7 @@ struct member {
     bool halting;      /* has sent HALT */
     bool terminated;   /* SIGTERM was sent to its process group */
     int missed_beats;  /* heartbeats without an answer                     */
-    uint32_t activity; /* whether the worker last reported computing or I/O; see CONTROL_PHASES */
+    uint32_t activity; /* the phase that the worker last reported; see activity.h */
     uint64_t since;    /* when `activity` last changed */
     char *answer;      /* allocated text: the pending operations that the worker reported, or NULL */
     double timeout;    /* its all-gather timeout in seconds */
@@ -108,7 +108,7 @@ struct launcher {
     int halting;        /* workers that have sent HALT */
     uint64_t halt_step; /* the latest of their steps */
     bool asking;        /* collecting the workers' pending operations after a timeout */
-    bool has_warned;    /* the warning about a long I/O phase was printed */
+    bool has_warned;    /* the warning about a long phase without a deadline was printed */
     uint64_t beat_due;
     uint64_t checked_at; /* when deadlines were last checked */
     int listener;

@@ -31,9 +31,9 @@ enum control_type {
     CONTROL_GOODBYE_ACK,   /* empty                                                    */
     CONTROL_STOP,          /* the dead worker's struct control_process, status (4 bytes), text */
     /* Two 4-byte fields. The first is the heartbeat interval in ms, or 0 to request the worker's pending operations.
-     * The second is 1 if any worker is doing I/O. */
+     * The second is 1 if any worker is in a phase without a deadline. */
     CONTROL_ASK,
-    CONTROL_ANSWER, /* activity (4 bytes, see CONTROL_PHASES), then an optional list of pending operations */
+    CONTROL_ANSWER, /* activity (4 bytes, see bootstrap/activity.h), then an optional list of pending operations */
     /* From a worker: the earliest step at which it can halt (8 bytes). After the first such frame, the server asks all
      * workers for theirs with an empty frame. It finally sends the latest of these steps to all. */
     CONTROL_HALT,
@@ -54,10 +54,7 @@ enum {
     CONTROL_TEXT_BYTES = 1023,
     CONTROL_GATHER_BYTES = 65536,
     CONTROL_ANSWER_BYTES = 16384,
-    CONTROL_WORKERS = 1024,
-    /* The number of values in enum job_phase. A worker's "activity" combines its current phase (computing or I/O) with
-     * a counter: `phase + CONTROL_PHASES * number_of_phase_changes`. */
-    CONTROL_PHASES = 4
+    CONTROL_WORKERS = 1024
 };
 
 /* Deadlines in seconds. */

@@ -62,6 +62,14 @@ Test(timeout, one_worker_may_take_longer_to_read_its_data)
     expect_awaited(SET HOLD("1") "exec \"$CHORALE\" " CNN " --steps=2 --data=set", "has been reading the data");
 }
 
+/* Rank 0 of chorale calibrate fits the platform in this phase, and reads no file. */
+Test(timeout, a_long_computation_is_not_blamed_on_the_disk)
+{
+    expect_awaited("touch hold; TEST_DEADLINE=3 exec \"$CHORALE\" run" OPTIONS " -- " CHORALE_WORKERS
+                   "/comm_worker_job alone .",
+                   "has been computing alone");
+}
+
 /* Shell prefix that creates a full pipe, and drains it once `hold` is removed. */
 #define FULL                                                                                                           \
     "touch hold; mkfifo pipe; exec 3<>pipe; dd if=/dev/zero of=pipe oflag=nonblock bs=4096 2>/dev/null; "              \

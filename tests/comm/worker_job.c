@@ -108,6 +108,21 @@ static enum status mode_compute(struct worker *worker)
     return STATUS_OK;
 }
 
+/* Rank 0 computes alone while the file "hold" exists, while the others wait in an all-gather. */
+static enum status mode_alone(struct worker *worker)
+{
+    char path[512];
+    (void)snprintf(path, sizeof path, "%s/hold", worker->folder);
+    if (job_rank(worker->job) == 0) {
+        job_enter(worker->job, JOB_COMPUTES_ALONE);
+        while (access(path, F_OK) == 0)
+            clock_sleep_ns(2000000);
+        job_enter(worker->job, JOB_COMPUTES);
+    }
+    TRY(job_barrier(worker->job));
+    return job_leave(worker->job);
+}
+
 static enum status mode_wait(struct worker *worker)
 {
     while (worker->job != NULL)
@@ -219,11 +234,12 @@ static enum status mode_garbage(struct worker *worker)
 static const struct mode {
     const char *name;
     enum status (*run)(struct worker *worker);
-} modes[] = {
-    {"happy", mode_happy},       {"gather", mode_gather},     {"compute", mode_compute}, {"wait", mode_wait},
-    {"exit", mode_exit},         {"abort", mode_abort},       {"rumour", mode_rumour},   {"lost", mode_lost},
-    {"mismatch", mode_mismatch}, {"leave", mode_leave_early}, {"stop", mode_stop},       {"family", mode_family},
-    {"cut", mode_cut},           {"garbage", mode_garbage},   {"stubborn", mode_wait},   {"doze", mode_doze}};
+} modes[] = {{"happy", mode_happy},       {"gather", mode_gather},   {"compute", mode_compute},
+             {"wait", mode_wait},         {"exit", mode_exit},       {"abort", mode_abort},
+             {"rumour", mode_rumour},     {"lost", mode_lost},       {"mismatch", mode_mismatch},
+             {"leave", mode_leave_early}, {"stop", mode_stop},       {"family", mode_family},
+             {"cut", mode_cut},           {"garbage", mode_garbage}, {"stubborn", mode_wait},
+             {"doze", mode_doze},         {"alone", mode_alone}};
 
 static enum status work(const char *mode, struct worker *worker)
 {
