@@ -49,6 +49,7 @@ struct channel {
     int beat_ms, silences;
     atomic_bool aborting; /* this worker has sent ABORT, so do not call `failed` */
     atomic_bool stopped;  /* the server has sent STOP and will print the error itself */
+    atomic_bool crowded;  /* the server needed this connection's slot, so another attempt can succeed */
     atomic_bool claimed;  /* see channel_claim_report() */
     job_failed_fn *failed;
     void *context;
@@ -320,6 +321,7 @@ static enum status handle_frame(struct channel *channel, struct control_reader *
                              text));
         remove_files_of(channel, control_process_get(frame->payload));
         *stopped = true;
+        atomic_store(&channel->crowded, control_stop_is_crowded(why, text));
         return fail(why, "%s", text);
     default:
         return fail(STATUS_FORMAT, "control channel: %s sent a message of unexpected type %d",
@@ -762,12 +764,13 @@ static enum status handshake(struct channel *channel, const struct channel_reque
     return await(channel, &channel->welcomed, "join the job");
 }
 
-static enum status open_once(const struct channel_request *request, struct channel **out)
+static enum status open_once(const struct channel_request *request, struct channel **out, bool *crowded)
 {
     struct channel *channel = NULL;
     TRY(create(request, &channel));
     const enum status status = handshake(channel, request);
     if (status != STATUS_OK) {
+        *crowded = status == STATUS_REFUSED && atomic_load(&channel->crowded);
         if (request->reported != NULL)
             *request->reported = atomic_load(&channel->stopped);
         if (request->reported != NULL && let_rank_0_print(channel))
@@ -783,8 +786,9 @@ enum status channel_open(const struct channel_request *request, struct channel *
 {
     const uint64_t due = deadline_after(request->deadline);
     for (uint64_t pause = RETRY_FIRST_NS;; pause = pause < RETRY_LAST_NS ? pause * 2 : pause) {
-        const enum status status = open_once(request, out);
-        if (status != STATUS_REFUSED || strcmp(status_message(), CONTROL_CROWDED) != 0 || deadline_passed(due))
+        bool crowded = false;
+        const enum status status = open_once(request, out, &crowded);
+        if (!crowded || deadline_passed(due))
             return status;
         clock_sleep_ns(pause);
     }

@@ -238,6 +238,11 @@ enum status control_text_get(const unsigned char *payload, size_t length, enum s
     return STATUS_OK;
 }
 
+bool control_stop_is_crowded(enum status status, const char *text)
+{
+    return status == STATUS_REFUSED && strcmp(text, CONTROL_CROWDED) == 0;
+}
+
 static const char digits[] = "0123456789abcdef";
 
 void control_hex_put(const unsigned char *bytes, size_t count, char *text)

@@ -62,8 +62,10 @@ enum {
 #define CONTROL_SHORTEST_DEADLINE 1e-3
 #define CONTROL_LONGEST_DEADLINE 86400.0
 
-/* The text of a STOP, with STATUS_REFUSED, after which a worker that has not joined yet connects again. */
+/* The text of a STOP, with STATUS_REFUSED, after which a worker that has not joined yet connects again.
+ * These bytes are part of the protocol, because the launchers of earlier releases send them. Do not reword them. */
 #define CONTROL_CROWDED "join the job: other programs keep connecting to the job's port: stop them, or use another port"
+bool control_stop_is_crowded(enum status status, const char *text);
 
 /* Limits on the payload of a frame, in bytes. */
 #define CONTROL_CLIENT_LIMIT ((size_t)CONTROL_HELLO_BYTES)                        /* a worker's first frame */
