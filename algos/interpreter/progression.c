@@ -119,6 +119,8 @@ struct progression {
     uint64_t *written;    /* bit mask of the output chunks written so far; NULL for an in-place collective */
     struct op previous;   /* the latest SEND or receiving op; kept to detect messages that span several ops */
     bool previous_counts; /* The current message already has at least one element. */
+
+    struct flaw flaw; /* of the malformed op that ended the run, if any */
 };
 
 /* ---- written chunks (rule 5) ---- */
@@ -176,10 +178,18 @@ static struct span span_part(const struct span *span, size_t begin, size_t count
 
 /* ---- checks ---- */
 
-static enum status malformed(const struct progression *p, const struct op *op, const char *fault, const char *why)
+static enum status malformed(struct progression *p, const struct op *op, enum flaw_kind kind, const char *why)
 {
-    return fail(STATUS_FORMAT, "%s: worker %d round %u lane %u: %s", fault, p->rank, (unsigned)op->round,
-                (unsigned)op->lane, why);
+    static const char *const names[] = {
+        [FLAW_BAD_OP] = "bad-op", [FLAW_SCRATCH] = "scratch", [FLAW_WAIT] = "wait-in-future"};
+    p->flaw = (struct flaw){.kind = kind, .round = (unsigned)op->round, .lane = (unsigned)op->lane, .why = why};
+    return fail(STATUS_FORMAT, "%s: worker %d round %u lane %u: %s", names[kind], p->rank, p->flaw.round, p->flaw.lane,
+                why);
+}
+
+struct flaw progression_flaw(const struct progression *p)
+{
+    return p->flaw;
 }
 
 /* True if the ranges partly overlap. This is forbidden for src and dst, because an op's segments run in any order. */
@@ -196,44 +206,44 @@ static bool continues(const struct op *before, const struct op *op)
 }
 
 /* An op with OP_MORE must be followed by the rest of its message. `op` is NULL at the end of a round. */
-static enum status check_joined(const struct progression *p, const struct op *op)
+static enum status check_joined(struct progression *p, const struct op *op)
 {
     if (!(p->previous.flags & OP_MORE) || (op != NULL && continues(&p->previous, op)))
         return STATUS_OK;
-    return malformed(p, &p->previous, "bad-op", "OP_MORE is set, but the next op does not continue the message");
+    return malformed(p, &p->previous, FLAW_BAD_OP, "OP_MORE is set, but the next op does not continue the message");
 }
 
-static enum status check_op(const struct progression *p, const struct op *op)
+static enum status check_op(struct progression *p, const struct op *op)
 {
     const struct shape *shape = p->shape;
     if (op->kind >= OP_KINDS)
-        return malformed(p, op, "bad-op", "unknown kind of op");
+        return malformed(p, op, FLAW_BAD_OP, "unknown kind of op");
     if (op->round != p->round)
-        return malformed(p, op, "bad-op", "op.round differs from the round that emitted the op");
+        return malformed(p, op, FLAW_BAD_OP, "op.round differs from the round that emitted the op");
     if (op->lane >= shape->lanes)
-        return malformed(p, op, "bad-op", "lane out of range");
+        return malformed(p, op, FLAW_BAD_OP, "lane out of range");
     if (op_is_message(op) && (op->peer < 0 || op->peer >= shape->workers || op->peer == p->rank))
-        return malformed(p, op, "bad-op", "peer out of range");
+        return malformed(p, op, FLAW_BAD_OP, "peer out of range");
     const bool scratch_src = op_has_src(op) && op->src.buffer != BUFFER_VECTOR;
     const bool scratch_dst = op_has_dst(op) && op->dst.buffer != BUFFER_VECTOR;
     if (op_has_src(op) && !range_fits(shape, &op->src))
-        return malformed(p, op, scratch_src ? "scratch" : "bad-op", "source range out of bounds");
+        return malformed(p, op, scratch_src ? FLAW_SCRATCH : FLAW_BAD_OP, "source range out of bounds");
     if (op_has_dst(op) && !range_fits(shape, &op->dst))
-        return malformed(p, op, scratch_dst ? "scratch" : "bad-op", "destination range out of bounds");
+        return malformed(p, op, scratch_dst ? FLAW_SCRATCH : FLAW_BAD_OP, "destination range out of bounds");
     if (op_has_src(op) && op_has_dst(op) && half_overlap(&op->src, &op->dst))
-        return malformed(p, op, "bad-op", "source and destination partly overlap");
+        return malformed(p, op, FLAW_BAD_OP, "source and destination partly overlap");
     if (op->kind == OP_WAIT && (op->wait_lane >= shape->lanes || op->wait_round > op->round))
-        return malformed(p, op, "wait-in-future", "WAIT for a later round or an unknown lane");
+        return malformed(p, op, FLAW_WAIT, "WAIT for a later round or an unknown lane");
     if (op->kind == OP_FENCE && (op->lanes == 0 || op->lanes > shape->lanes - op->lane))
-        return malformed(p, op, "bad-op", "FENCE over unknown lanes");
+        return malformed(p, op, FLAW_BAD_OP, "FENCE over unknown lanes");
     if ((op->flags & OP_FINAL) && op->kind != OP_RECV_REDUCE && op->kind != OP_REDUCE)
-        return malformed(p, op, "bad-op", "OP_FINAL on an op that reduces nothing");
+        return malformed(p, op, FLAW_BAD_OP, "OP_FINAL on an op that reduces nothing");
     if (op->weight != 1 && (op->kind == OP_SEND || op->kind == OP_RECV || op->kind == OP_COPY))
-        return malformed(p, op, "bad-op", "a weight is not allowed on SEND, RECV or COPY");
+        return malformed(p, op, FLAW_BAD_OP, "a weight is not allowed on SEND, RECV or COPY");
     if ((op->flags & OP_BLEND) && op->kind != OP_RECV_REDUCE)
-        return malformed(p, op, "bad-op", "OP_BLEND is allowed only on RECV_REDUCE");
+        return malformed(p, op, FLAW_BAD_OP, "OP_BLEND is allowed only on RECV_REDUCE");
     if ((op->flags & OP_MORE) && !op_is_message(op))
-        return malformed(p, op, "bad-op", "OP_MORE on an op that is not a message");
+        return malformed(p, op, FLAW_BAD_OP, "OP_MORE on an op that is not a message");
     return check_joined(p, op);
 }
 
@@ -631,14 +641,14 @@ static enum status load_op(struct progression *p, const struct op *op, const str
     const struct span dst = op_has_dst(op) ? span_of(p, &op->dst, STORAGE_VECTOR) : none;
     const size_t elements = op_has_dst(op) ? dst.count : src.count;
     if (op_has_src(op) && op_has_dst(op) && src.count != elements)
-        return malformed(p, op, "bad-op", "source and destination differ in size");
+        return malformed(p, op, FLAW_BAD_OP, "source and destination differ in size");
     const bool joined = op_is_message(op) && continues_message(p, op, elements);
     if (elements == 0)
         return STATUS_OK; /* Sender and receiver both skip empty ranges. */
     const bool whole = elements <= p->params.segment;
     const size_t segments = whole ? 1 : (elements - 1) / p->params.segment + 1;
     if (segments > UINT32_MAX)
-        return malformed(p, op, "bad-op", "more than 2^32 segments: use a larger --segment");
+        return malformed(p, op, FLAW_BAD_OP, "more than 2^32 segments: use a larger --segment");
 
     uint32_t s = NONE;
     bool begins = true;

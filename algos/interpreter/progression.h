@@ -66,8 +66,20 @@ void progression_destroy(struct progression *progression); /* accepts NULL */
 void progression_restart(struct progression *progression);
 
 /* Store the next segment to start in *action. Returns STATUS_AGAIN if none is ready, or if all are done. Returns
- * STATUS_FORMAT for a malformed op; the error message then starts with a fault name such as "bad-op". */
+ * STATUS_FORMAT for a malformed op, which progression_flaw() then describes. */
 enum status progression_next(struct progression *progression, struct action *action) MUST_CHECK;
+
+enum flaw_kind { FLAW_NONE, FLAW_BAD_OP, FLAW_SCRATCH, FLAW_WAIT };
+
+/* What is wrong with a malformed op. */
+struct flaw {
+    enum flaw_kind kind;
+    unsigned round, lane;
+    const char *why; /* a static text */
+};
+
+/* The kind is FLAW_NONE unless progression_next() has met a malformed op. */
+struct flaw progression_flaw(const struct progression *progression);
 
 /* Report that an action has finished. Actions may finish in any order. */
 void progression_complete(struct progression *progression, const struct action *action);

@@ -84,21 +84,18 @@ void verify_report(struct verify_result *result, enum fault fault, const char *f
     va_end(arguments);
 }
 
-/* Turn an interpreter error of the form "fault-name: reason" into a fault in w->result. Any other error is returned
+/* If the worker's interpreter has met a malformed op, turn that into a fault in w->result. Any other error is returned
  * unchanged. */
-static enum status report_malformed(struct world *w, enum status status)
+static enum status report_malformed(struct world *w, int worker, enum status status)
 {
-    const char *message = status_message(), *colon = strchr(message, ':');
-    if (status != STATUS_FORMAT || colon == NULL)
+    static const enum fault faults[] = {
+        [FLAW_BAD_OP] = FAULT_BAD_OP, [FLAW_SCRATCH] = FAULT_SCRATCH, [FLAW_WAIT] = FAULT_WAIT};
+    const struct flaw flaw = progression_flaw(w->progression[worker]);
+    if (flaw.kind == FLAW_NONE)
         return status;
-    for (size_t f = FAULT_NONE + 1; f < LENGTH(fault_names); f++)
-        if (strlen(fault_names[f]) == (size_t)(colon - message) &&
-            strncmp(fault_names[f], message, (size_t)(colon - message)) == 0) {
-            report(w, (enum fault)f, "%s", colon + 2);
-            w->malformed = true;
-            return STATUS_OK;
-        }
-    return status;
+    report(w, faults[flaw.kind], "worker %d round %u lane %u: %s", worker, flaw.round, flaw.lane, flaw.why);
+    w->malformed = true;
+    return STATUS_OK;
 }
 
 const char *verify_op_words(const struct op *op)
@@ -294,7 +291,7 @@ static enum status run_worker(struct world *w, int worker, bool *more)
         if (status != STATUS_OK) {
             *more = false;
             start_free(w, index);
-            return status < 0 ? report_malformed(w, status) : STATUS_OK;
+            return status < 0 ? report_malformed(w, worker, status) : STATUS_OK;
         }
         TRY(start(w, worker, index));
     } while (!coin_flip(w));
