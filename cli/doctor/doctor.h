@@ -13,12 +13,12 @@ enum verdict {
 };
 
 enum { DOCTOR_FINDINGS = 256 };
-#define DOCTOR_NO_ADAPTER "no adapter found"
 
 typedef char host_name[80];
 
 struct finding {
     enum verdict verdict;
+    bool no_adapter; /* the host has no adapter for this transport */
     char group[16], name[2 * sizeof(host_name)], value[800], cure[300];
 };
 
@@ -37,6 +37,8 @@ void report_enter(struct report *report, const char *group); /* sets the group o
  * omits its mildest finding. */
 __attribute__((format(printf, 5, 6))) void report_add(struct report *report, enum verdict verdict, const char *name,
                                                       const char *cure, const char *format, ...);
+/* Add the finding that this host has no adapter for the transport `name`, which is no fault. */
+void report_add_no_adapter(struct report *report, const char *name);
 /* Add the findings of a document that report_print() has written. Accepts NULL, which is an error. */
 enum status report_read(struct report *report, json_t *document) MUST_CHECK;
 int report_print(const struct report *report, bool json); /* returns the exit code */

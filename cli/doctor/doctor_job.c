@@ -94,7 +94,7 @@ static bool says_the_same(const struct finding *a, const struct finding *b)
         return false;
     if (a->verdict != DOCTOR_OK || strcmp(a->group, "build") == 0)
         return strcmp(a->value, b->value) == 0;
-    return (strcmp(a->value, DOCTOR_NO_ADAPTER) == 0) == (strcmp(b->value, DOCTOR_NO_ADAPTER) == 0);
+    return a->no_adapter == b->no_adapter;
 }
 
 struct differences {

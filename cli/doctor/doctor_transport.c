@@ -185,7 +185,7 @@ void doctor_adapters(const struct check *check, struct report *report)
     else
         check_provider(report, check->name);
     if (report->count == before)
-        report_add(report, DOCTOR_OK, check->name, NULL, DOCTOR_NO_ADAPTER);
+        report_add_no_adapter(report, check->name);
 }
 
 void doctor_other_adapters(const struct check *check, struct report *report)

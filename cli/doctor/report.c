@@ -55,6 +55,14 @@ void report_add(struct report *report, enum verdict verdict, const char *name, c
     report->count++;
 }
 
+void report_add_no_adapter(struct report *report, const char *name)
+{
+    if (report->count == DOCTOR_FINDINGS && !omit_milder(report, DOCTOR_OK))
+        return;
+    report_add(report, DOCTOR_OK, name, NULL, "no adapter found");
+    report->finding[report->count - 1].no_adapter = true;
+}
+
 enum status report_read(struct report *report, json_t *document)
 {
     json_t *checks = json_object_get(document, "checks");
@@ -68,7 +76,10 @@ enum status report_read(struct report *report, json_t *document)
         while (verdict < DOCTOR_BAD && strcmp(verdict_words[verdict], word) != 0)
             verdict++;
         report_enter(report, group);
-        report_add(report, (enum verdict)verdict, name, json_string_value(cure), "%s", value);
+        if (json_is_true(json_object_get(json_array_get(checks, i), "no_adapter")))
+            report_add_no_adapter(report, name);
+        else
+            report_add(report, (enum verdict)verdict, name, json_string_value(cure), "%s", value);
     }
     return json_array_size(checks) > 0 ? STATUS_OK : fail(STATUS_FORMAT, "chorale doctor --local printed no findings");
 }
@@ -85,9 +96,9 @@ static enum status print_json(const struct report *report, bool ok)
 {
     json_t *checks = json_array();
     for (const struct finding *f = report->finding; f < report->finding + report->count; f++)
-        json_array_append_new(checks, json_pack("{ss ss ss ss ss?}", "group", f->group, "name", f->name, "verdict",
+        json_array_append_new(checks, json_pack("{ss ss ss ss ss? sb}", "group", f->group, "name", f->name, "verdict",
                                                 verdict_words[f->verdict], "value", f->value, "cure",
-                                                f->cure[0] != '\0' ? f->cure : NULL));
+                                                f->cure[0] != '\0' ? f->cure : NULL, "no_adapter", f->no_adapter));
     return program_print_json(
         json_pack("{sb ss ss so}", "ok", ok, "version", CHORALE_VERSION, "commit", CHORALE_COMMIT, "checks", checks));
 }

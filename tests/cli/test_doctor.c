@@ -62,7 +62,9 @@ static void check_document(const json_t *document)
         const json_t *cure = json_object_get(line, "cure");
         cr_expect(strcmp(verdict, "ok") == 0 || strcmp(verdict, "note") == 0 || strcmp(verdict, "bad") == 0);
         cr_expect_gt(strlen(string_of(line, "value")), 0);
-        cr_expect_eq(json_object_size(line), 5);
+        cr_expect_eq(json_object_size(line), 6);
+        cr_expect_eq(json_is_true(json_object_get(line, "no_adapter")),
+                     strcmp(string_of(line, "value"), "no adapter found") == 0);
         cr_expect(json_is_null(cure) || (json_is_string(cure) && strcmp(verdict, "ok") != 0), "%s", verdict);
         bad += strcmp(verdict, "bad") == 0;
     }
