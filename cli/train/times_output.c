@@ -151,6 +151,7 @@ struct rewrite {
     const struct times *times;
     const json_t *global_batch, *last_batch; /* last_batch is NULL without --last=keep */
     bool keeps, prints;
+    bool had_times; /* a line of the log already had simulated times, so the log is not the original */
     struct loss_sum loss;
     struct text lines;
 };
@@ -173,6 +174,7 @@ static enum status rewrite_line(struct rewrite *rewrite, uint64_t step, json_t *
     const json_t *images = json_object_get(line, "images");
     if (!json_equal(images, rewrite->global_batch) && !json_equal(images, rewrite->last_batch))
         return fail(STATUS_REFUSED, "the workers or their batch changed during the run: use an undisturbed run");
+    rewrite->had_times |= json_object_get(line, "simulated_s") != NULL;
     TRY(add_step(rewrite->times, step, rewrite->keeps, line));
     char *dump = json_dumps(line, JSON_COMPACT | JSON_REAL_PRECISION(12));
     if (dump == NULL)
@@ -206,7 +208,7 @@ static enum status keep_original(const char *folder, const char *lines, size_t l
     TRY(checkpoint_list(folder, &steps, &checkpoints));
     free(steps);
     (void)snprintf(path, sizeof path, "%s/" METRICS_ORIGINAL, folder);
-    return checkpoints > 0 && strstr(lines, "simulated_s") == NULL ? file_write_atomic(path, lines, length) : STATUS_OK;
+    return checkpoints > 0 ? file_write_atomic(path, lines, length) : STATUS_OK;
 }
 
 /* The log is written first, so that a full disk changes nothing. It is replaced last, because it carries the lock. */
@@ -245,7 +247,8 @@ enum status times_store(const struct times *times, const char *folder, json_t *s
     if (earlier != NULL && !rewrite.keeps)
         program_note(NULL, "--add-times: the earlier times belong to another profile, so the new ones replace them");
     TRY_TO(done, extend_summary(times, rewrite.keeps, summary));
-    TRY_TO(done, keep_original(folder, lines, length));
+    if (!rewrite.had_times)
+        TRY_TO(done, keep_original(folder, lines, length));
     status = replace_files(folder, path, &rewrite.lines, summary);
 done:
     text_release(&rewrite.lines);

@@ -189,7 +189,10 @@ enum status safetensors_read(const struct safetensors *file, const json_t *tenso
         return fail(STATUS_FORMAT, "its dtype is %s: save it as F32, F16 or BF16", dtype);
     TRY(NEW(halves, bytes / sizeof *halves + 1));
     const enum status status = read_at(file, file->start + range.begin, halves, bytes);
-    (dtype[0] == 'F' ? f16_decode : bf16_decode)(to, halves, bytes / sizeof *halves);
+    if (strcmp(dtype, "F16") == 0)
+        f16_decode(to, halves, bytes / sizeof *halves);
+    else
+        bf16_decode(to, halves, bytes / sizeof *halves);
     free(halves);
     return status;
 }
