@@ -9,40 +9,86 @@
 #include "base/clock.h"
 #include "comm/bootstrap/launch.h"
 
-static struct sigaction former; /* it can be libfabric's, which cleans up /dev/shm */
-static pid_t launcher;          /* 0 unless the local launcher started this process */
+static struct sigaction former_action; /* It can be libfabric's handler, which cleans up /dev/shm. */
+static pid_t launcher;                 /* 0 unless the local launcher started this process */
+
+/* The handler can run in several threads at once, so these are atomic. */
 static atomic_bool received;
-static _Atomic uint64_t first_ns; /* when the first signal that counts arrived, or 0 */
+static _Atomic uint64_t first_signal_ns; /* when the first signal that is not the launcher's arrived, or 0 */
+
+/* ---- the handler, which may call only async-signal-safe functions ---- */
 
 void termination_obey(void)
 {
-    (void)sigaction(SIGTERM, &former, NULL);
+    (void)sigaction(SIGTERM, &former_action, NULL);
     (void)raise(SIGTERM);
+}
+
+static bool is_from_launcher(const siginfo_t *info)
+{
+    return launcher != 0 && info->si_pid == launcher;
+}
+
+/* The launcher forwards a SIGTERM with sigqueue(), and orders an immediate end with kill(). */
+static bool is_forwarded(const siginfo_t *info)
+{
+    return info->si_code == SI_QUEUE;
+}
+
+/* Record `now_ns` if no signal came before. Returns the time of the first signal. */
+static uint64_t record_first_signal(uint64_t now_ns)
+{
+    uint64_t recorded_ns = 0;
+    const bool is_first = atomic_compare_exchange_strong(&first_signal_ns, &recorded_ns, now_ns);
+    return is_first ? now_ns : recorded_ns;
+}
+
+static void on_launcher_signal(const siginfo_t *info)
+{
+    if (!is_forwarded(info))
+        termination_obey();
+}
+
+/* One request can arrive as several signals in quick succession. Only a later signal is a second request. */
+static void on_other_signal(void)
+{
+    const uint64_t now_ns = clock_ns();
+    const uint64_t first_ns = record_first_signal(now_ns);
+    const bool is_second_request = now_ns > first_ns + LAUNCH_REPEAT_NS;
+    if (is_second_request)
+        termination_obey();
 }
 
 static void on_signal(int number, siginfo_t *info, void *context)
 {
-    const int error = errno;
-    const uint64_t now = clock_ns();
-    uint64_t first = 0;
+    const int saved_errno = errno; /* The interrupted code may be about to read it. */
     (void)number;
     (void)context;
     atomic_store(&received, true);
-    if (launcher != 0 && info->si_pid == launcher
-            ? info->si_code != SI_QUEUE
-            : !atomic_compare_exchange_strong(&first_ns, &first, now) && now > first + LAUNCH_REPEAT_NS)
-        termination_obey();
-    errno = error;
+    if (is_from_launcher(info))
+        on_launcher_signal(info);
+    else
+        on_other_signal();
+    errno = saved_errno;
 }
+
+/* ---- outside the handler ---- */
 
 void termination_catch(void)
 {
-    static bool caught;
-    if (caught || sigaction(SIGTERM, NULL, &former) != 0 || former.sa_handler == SIG_IGN)
+    static bool installed;
+    if (installed)
         return;
-    caught = true;
-    launcher = job_is_launched_here() ? getppid() : 0;
-    (void)sigaction(SIGTERM, &(struct sigaction){.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO | SA_RESTART}, NULL);
+    if (sigaction(SIGTERM, NULL, &former_action) != 0)
+        return;
+    if (former_action.sa_handler == SIG_IGN) /* The parent wants this process to ignore SIGTERM. */
+        return;
+    installed = true;
+    if (job_is_launched_here())
+        launcher = getppid();
+    /* With SA_RESTART, reads and writes go on until training reaches a step at which it can stop. */
+    const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO | SA_RESTART};
+    (void)sigaction(SIGTERM, &action, NULL);
 }
 
 bool termination_received(void)
