@@ -56,7 +56,8 @@ static enum status next_workers(const char *path, const struct option_values *op
     return STATUS_OK;
 }
 
-/* Complete a file's rows from the options, and drop those outside --smallest and --largest. */
+/* Complete a file's rows from the options, and drop those outside --smallest and --largest. A --node-workers that
+ * differs from the log's hosts is refused without --force, because a wrong layout would spoil every prediction. */
 static enum status complete_rows(const char *path, const struct option_values *options, size_t first, size_t *used,
                                  struct measurements *list)
 {

@@ -1,15 +1,28 @@
 /* pairs.c - times the first workers of each two nodes. The order and the verdicts are doctor's (links.h).
  *
- * A ring of two workers sends the vector once in each direction at the same time, and needs one round trip. */
+ * A ring of two workers sends the vector once in each direction at the same time, and needs one round trip.
+ *
+ * The pairs of a round are disjoint and run at once, so the number of rounds grows only linearly with the nodes.
+ * A node is slow if even its best pair has less than 75 % of the median node's bandwidth. It is also slow if its latency
+ * is over three times the median node's, and 1 ms longer. The other nodes' pairs are compared with the median pair.
+ * A node or pair must be slow in all of three passes, so that a brief disturbance does not mark it.
+ *
+ * The method has these limits:
+ *
+ * - One worker may not fill a fast link, and it uses only one adapter. That can hide a slow node. If a node has too
+ *   little bandwidth, the platform takes the other nodes' rate from these pairs too.
+ * - If most nodes or pairs are slow, they count as the usual ones.
+ * - Pairs that share an uplink can appear slow, because they run at once.
+ * - A rate stays unknown if the vector takes less time than a round trip. */
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "cli/calibrate/calibrate.h"
 
-#define SMALL_S 0.01  /* seconds for a pair's latency */
-#define LARGE_S 0.06  /* and for its bandwidth */
-#define SLOW 0.75     /* of the usual bandwidth; doctor's limit is lower, because it measures only once */
+#define SMALL_S 0.01  /* A pair's latency is timed for this many seconds. */
+#define LARGE_S 0.06  /* Its bandwidth is timed for this many seconds. */
+#define SLOW 0.75     /* Less of the usual bandwidth is slow. doctor's limit is lower, because it measures only once. */
 #define MARGIN_S 1e-3 /* A worker that shares its core can answer this late. */
 enum { PASSES = 3 };
 

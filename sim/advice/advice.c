@@ -22,12 +22,12 @@
 #define EVENTS_FREE 1e5    /* Such small work is done even when the budget is spent. */
 #define EVENTS_COSTLY 1e6  /* Work above this is costly. Once started, a simulation may always use this much. */
 #define EVENTS_PER_SEGMENT 3.5
-#define DISTINCT_EXCHANGES 12 /* About this many buckets of a step are simulated; the others reuse their times. */
-#define STEADY_STEPS 6        /* sim_train() simulates this many steps of exact training. */
-#define SMALL_WORK 2e4        /* An algorithm with at most this many segments is simulated with every bucket size. */
-#define MODEL_ERROR 0.07      /* The ratio of two schedules' times on the same links has this relative error. */
-#define INVENTED 1.1          /* An invented schedule takes about this multiple of the bound. */
-#define CLEAR_LEAD 0.95
+#define DISTINCT_EXCHANGES 12  /* About this many buckets of a step are simulated; the others reuse their times. */
+#define STEADY_STEPS 6         /* sim_train() simulates this many steps of exact training. */
+#define SMALL_WORK 2e4         /* An algorithm with at most this many segments is simulated with every bucket size. */
+#define MODEL_ERROR 0.07       /* The ratio of two schedules' times on the same links has this relative error. */
+#define INVENTED 1.1           /* An invented schedule takes about this multiple of the bound. */
+#define CLEAR_LEAD 0.95        /* An estimate below this multiple of the best step time is clearly ahead. */
 #define HOPELESS 2.0           /* A candidate is skipped if its estimate exceeds this multiple of the best step time. */
 enum { OTHER_ALGORITHMS = 4 }; /* This many algorithms are simulated besides the baselines. */
 enum { MANY_WORKERS = 512 };   /* From here on, the engine's records exceed the cache, and events take twice as long. */

@@ -2,7 +2,21 @@
  *
  * Closed forms estimate every exact algorithm with every bucket size. The most promising candidates, and the usual
  * baselines, are then simulated within a fixed amount of work, so results are repeatable. Only simulated candidates are
- * ranked. The winner is simulated again without each of its costs, to find the limit. */
+ * ranked. The winner is simulated again without each of its costs, to find the limit.
+ *
+ * The work is limited so that an answer takes seconds on any number of workers. advice.c has the budgets. A candidate
+ * is costly if it needs more than a million simulated events. The limits lead to these simplifications:
+ *
+ * - A costly candidate is simulated for its first step only.
+ * - A promising candidate can be too costly to simulate at all. It is named as `ahead` if its estimate is more than 5 %
+ *   below the best simulated step, because it may be the fastest.
+ * - A costly method can lose its bf16 row, or get an algorithm that is cheaper to simulate. If it is still too costly,
+ *   `untried` names it.
+ * - DDP's defaults can be too costly to simulate, and so can the removal of a cost.
+ * - From 512 workers on, costly removals are skipped once one removal has saved over half of all communication. No
+ *   other cost can then be the limit.
+ * - From 512 workers on, gossip is simulated with segments of about a sixteenth of the model. Long segments save many
+ *   events, and hardly change the time of a mixing. */
 #ifndef CHORALE_SIM_ADVICE_ADVICE_H
 #define CHORALE_SIM_ADVICE_ADVICE_H
 

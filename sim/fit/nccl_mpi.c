@@ -9,11 +9,21 @@
 
 #define LEAST_RATE 1.0 /* bytes per second; a platform file cannot hold a lower one */
 
-#define APART 1.5       /* two times that differ by this factor disagree */
-#define FAR_APART 10.0  /* the public logs in docs/published.md have spikes of up to 7 times */
-#define IMPOSSIBLE 1e13 /* bytes per second; several times the rate of any link between GPUs */
+/* A misread unit, or a mix of different runs, would give a wrong platform without any sign. Rows are therefore refused
+ * in these cases, unless the user passes --force:
+ *
+ * - Two runs of one layout differ by more than APART, at SIZES_APART sizes in a row or at all common sizes. Fewer sizes
+ *   can be spikes, and then the fastest run counts.
+ * - A larger vector is over APART times as fast for more than half of the sizes, or over FAR_APART times as fast for
+ *   more than a twentieth and at least two of them. A point that marks thousands has this effect.
+ * - The time falls by more than APART at over a third of the sizes, and at least SIZES_APART times. Two runs with
+ *   alternating sizes have this effect.
+ * - A row is faster than IMPOSSIBLE. */
+#define APART 1.5       /* Two times that differ by more than this factor disagree. */
+#define FAR_APART 10.0  /* The public logs in docs/published.md have spikes of up to 7 times. */
+#define IMPOSSIBLE 1e13 /* These 10 TB/s are several times the rate of any link between GPUs. */
 #define MISREAD "check the unit, whether a point marks thousands, and whether runs are mixed; or pass --force"
-enum { SIZES_APART = 3 }; /* in a row; fewer can be spikes */
+enum { SIZES_APART = 3 };
 
 static int compare_runs(const struct measurement *a, const struct measurement *b)
 {
