@@ -1,7 +1,10 @@
 /* test_calibrate_logs.c - chorale calibrate keeps runs apart, refuses misfits, and marks what no log has measured. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdlib.h>
+#include <string.h>
 
+#include "base/sort.h"
 #include "base/text.h"
 #include "tests/cli/support_program.h"
 
@@ -177,17 +180,109 @@ Test(calibrate_logs, options_must_agree_with_the_hosts)
     calibrate("a.log --node-workers=3 --largest=1G", "a.log: skipped 6 rows outside --smallest and --largest");
 }
 
-Test(calibrate_logs, mpi_logs_get_their_counts_and_their_own_error)
+static void write_osu_logs(void)
 {
     program_write("osu_6.log", "# OSU MPI Allreduce Latency Test\n8M 1000\n16M 2000\n32M 4000\n64M 8000\n");
     program_write("osu_12.log", "# OSU MPI Allreduce Latency Test\n8M 1100\n16M 2200\n32M 4400\n64M 8800\n");
+}
+
+Test(calibrate_logs, mpi_logs_get_their_counts)
+{
+    write_osu_logs();
     REFUSED("calibrate 'osu_*.log' -n 6,12 --node-workers=3", 2, "6 workers to osu_12.log");
     REFUSED("calibrate osu_6.log -n 6,12 --node-workers=3", 2, "-n 12");
     calibrate("osu_6.log -n 6 --node-workers=3", "osu_6.log: 6 workers");
-    cr_expect_float_eq(predict("mpi", 2, 3, "16M").error, 0.1, 1e-9);
-    cr_expect_float_eq(predict("mpi", 7, 3, "16M").error, 0.5, 1e-9);
     calibrate("'osu_*.log' -n 12,6 --node-workers=3", "osu_12.log: 12 workers");
-    cr_expect_float_eq(predict("mpi", 7, 3, "16M").error, 0.4, 1e-9);
+}
+
+/* Times that others have published, and what chorale predicted for them from a log of fewer nodes. */
+struct published {
+    struct {
+        int nodes, workers;
+        double bytes, measured_us, predicted_us;
+    } row[1024];
+    size_t count;
+};
+
+static void read_published(const char *part, struct published *published)
+{
+    char line[512], name[32];
+    FILE *file = fopen(CHORALE_SOURCE_DIR "/experiments/recorded/clusters.csv", "r");
+    cr_assert_not_null(file);
+    published->count = 0;
+    while (fgets(line, sizeof line, file) != NULL) {
+        cr_assert_lt(published->count, sizeof published->row / sizeof published->row[0]);
+        const size_t k = published->count;
+        const int fields =
+            sscanf(line, "%31[^,],%*[^,],%d,%d,%lf,%lf,%lf", name, &published->row[k].nodes, &published->row[k].workers,
+                   &published->row[k].bytes, &published->row[k].measured_us, &published->row[k].predicted_us);
+        if (fields == 6 && strcmp(name, part) == 0)
+            published->count++;
+    }
+    (void)fclose(file);
+    cr_assert_geq(published->count, 20, "%s", part);
+}
+
+/* trust.h promises the median of the errors that were seen, rounded up. It states them in steps of 10 %. */
+static double error_to_state(double *errors, size_t count)
+{
+    qsort(errors, count, sizeof *errors, compare_doubles);
+    const double median = (errors[(count - 1) / 2] + errors[count / 2]) / 2;
+    return ceil(10 * median) / 10;
+}
+
+static double error_on_more_nodes(const struct published *published)
+{
+    double errors[1024];
+    for (size_t k = 0; k < published->count; k++)
+        errors[k] = fabs(published->row[k].predicted_us / published->row[k].measured_us - 1);
+    return error_to_state(errors, published->count);
+}
+
+/* Fit every other size of one published run of MPI, and predict the sizes between them. */
+static double error_between_sizes(const struct published *run)
+{
+    double errors[1024];
+    size_t count = 0;
+    struct text table = {0};
+    text_add(&table, "allreduce,nodes,workers,bytes,time_us\n");
+    for (size_t k = 0; k < run->count; k += 2)
+        text_addf(&table, "mpi,%d,%d,%.0f,%f\n", run->row[k].nodes, run->row[k].workers, run->row[k].bytes,
+                  run->row[k].measured_us);
+    program_write("published.csv", text_string(&table));
+    text_release(&table);
+    calibrate("published.csv", "");
+    for (size_t k = 1; k + 1 < run->count; k += 2) {
+        char bytes[32];
+        (void)snprintf(bytes, sizeof bytes, "%.0f", run->row[k].bytes);
+        const double us = predict("mpi", run->row[k].nodes, run->row[k].workers / run->row[k].nodes, bytes).us;
+        errors[count++] = fabs(us / run->row[k].measured_us - 1);
+    }
+    return error_to_state(errors, count);
+}
+
+Test(calibrate_logs, the_stated_errors_are_those_seen_on_published_clusters)
+{
+    static struct published mpi, nccl;
+    read_published("mpi", &mpi);
+    read_published("larger", &nccl);
+    const double between_sizes = error_between_sizes(&mpi);
+    write_osu_logs();
+
+    calibrate("'osu_*.log' -n 12,6 --node-workers=3", "");
+    cr_expect_float_eq(predict("mpi", 7, 3, "16M").error, error_on_more_nodes(&mpi), 1e-9);
+    WRITE_RUNS("a.log", {RUN(4, 3, 35, 11)});
+    calibrate("a.log", "");
+    cr_expect_float_eq(predict("nccl", 7, 3, "16M").error, error_on_more_nodes(&nccl), 1e-9);
+
+    calibrate("osu_6.log -n 6 --node-workers=3", "");
+    cr_expect_float_eq(predict("mpi", 2, 3, "16M").error, between_sizes, 1e-9);
+    /* No published run shows how well two nodes predict more, so their log must count for no more than a data sheet. */
+    const double from_two_nodes = predict("mpi", 7, 3, "16M").error;
+    json_t *unfitted = program_json("sim allreduce --allreduce=ring -n 21 --bytes=16M --platform=ethernet-10g --json");
+    cr_expect_float_eq(from_two_nodes, number_of(json_object_get(unfitted, "trust"), "error"), 1e-9);
+    cr_expect_gt(from_two_nodes, error_on_more_nodes(&mpi));
+    json_decref(unfitted);
 }
 
 /* The times of `count` sizes from the `from`th on are `factor` times what the others suggest. */
