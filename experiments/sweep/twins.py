@@ -29,14 +29,14 @@ class Send(NamedTuple):
 def sends_of(trace: str) -> list[Send]:
     """Return the sends of a SimGrid trace.
 
-    The relevant lines are `RANK isend PEER TAG SIZE ...` and `RANK wait SOURCE DESTINATION TAG`.
+    The relevant lines are `RANK isend PEER TAG SIZE` and `RANK wait SOURCE DESTINATION TAG`.
     """
     sends = []
     receives: collections.Counter[str] = collections.Counter()
     for line in trace.splitlines():
         rank, action, *arguments = line.split()
         if action == "isend":
-            peer, _tag, size = arguments[:3]
+            peer, _tag, size = arguments
             sends.append(Send(rank, peer, size, receives[rank]))
         elif action == "wait":
             source = arguments[0]
