@@ -11,7 +11,8 @@ from unittest import mock
 
 from support import PROGRAM, ROOT, Folder, call, labelled, needs_program, row, texts
 
-from chorale.plots import canvas, plot
+from chorale._common.errors import Failure
+from chorale.plots import accuracy, canvas, plot
 from chorale.results import runs
 
 # The CSV columns of bench in the first release, which had no intervals.
@@ -170,6 +171,30 @@ class Plot(Folder):
         self.assertEqual((set(loss[1]), list(top1[0]), list(top1[1])), ({1.5}, [600], [50]))
         self.assertRegex(texts(drawing), r"gossip, 3 workers runs/b \(unfinished\)")
         self.assert_tidy(drawing)
+
+    def test_accuracy_against_simulated_time(self):
+        summary = {"allreduce": "ring", "workers": 2, "model": "cnn", "parameters": 9}
+        summary.update(timed=None, limits=["A limit."], simulated_s={"lan": 3, "wan": 30})
+        last = {"step": 1, "top1": 0.75, "simulated_s": summary["simulated_s"]}
+        for name in ("a", "b"):
+            self.training(name, [2], tail=json.dumps(last) + "\n", **summary)
+        with mock.patch.object(accuracy, "save") as save:
+            accuracy.main(["a", "b"], "x.png")
+        drawing = save.call_args[0][0]
+        points = [[line.get_xydata().tolist() for line in axes.lines] for axes in drawing.axes]
+        self.assertEqual(points, [[[[3, 75]], [[3, 75]]], [[[30, 75]], [[30, 75]]]])
+        self.assertRegex(texts(drawing), r"ring, n = 2 ring, n = 2 \(b\) lan .* wan .* A limit")
+
+        self.training("unfinished", [2])
+        self.training("real", [2], allreduce="ring")
+        self.training("unevaluated", [2], **summary)
+        for name, cure in (
+            ("missing", "finished run"),
+            ("unfinished", "finished run"),
+            ("real", "--add-times"),
+            ("unevaluated", "--eval"),
+        ):
+            self.assertRaisesRegex(Failure, f"^{name}: .*{cure}", accuracy.main, [name], "x.png")
 
     @needs_program
     def test_the_programs_own_results(self):
