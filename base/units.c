@@ -251,23 +251,43 @@ static enum status exact_size(const char *text, const char *digits, size_t unit,
     return STATUS_OK;
 }
 
+/* Split a size, and store the bytes of its unit in *unit. Returns false if the text is no size. */
+static bool split_size(const char *text, struct parts *parts, size_t *unit)
+{
+    int power;
+    bool binary;
+    if (!split(text, parts) || parts->infinite)
+        return false;
+    const size_t prefix = read_prefix(parts->lower, &power, &binary);
+    *unit = (size_t)1 << (10 * power);
+    return is_one_of(parts->lower + prefix, "|b|byte|bytes");
+}
+
+enum status units_bytes(const char *text, double *bytes)
+{
+    struct parts parts;
+    size_t unit;
+    double value;
+    if (!split_size(text, &parts, &unit) || !shifted(&parts, 0, &value))
+        return refuse_size(text);
+    *bytes = value * (double)unit;
+    return STATUS_OK;
+}
+
 enum status parse_size(const char *string, size_t *bytes)
 {
     struct parts parts;
-    int power;
-    bool binary;
+    size_t unit;
     double value;
-    if (!split(string, &parts) || parts.infinite ||
-        !is_one_of(parts.lower + read_prefix(parts.lower, &power, &binary), "|b|byte|bytes"))
+    if (!split_size(string, &parts, &unit))
         return refuse_size(string);
-    const size_t unit = (size_t)1 << (10 * power);
     if (parts.exponent == 0 && parts.mantissa[strspn(parts.mantissa, DIGITS)] == '\0')
         return exact_size(string, parts.mantissa, unit, bytes);
     if (!shifted(&parts, 0, &value))
         return refuse_size(string);
     value *= (double)unit;
     /* 25.6M is rounded to whole bytes. Rounding must not yield 0, which often has a meaning of its own. */
-    if (!(value == 0 || (value >= 1 && value <= EXACT_LIMIT)) || (power == 0 && floor(value) != value))
+    if (!(value == 0 || (value >= 1 && value <= EXACT_LIMIT)) || (unit == 1 && floor(value) != value))
         return refuse_size(string);
     *bytes = (size_t)round(value);
     return STATUS_OK;
@@ -299,10 +319,10 @@ static bool time_scale(struct parts *parts, struct scale *scale)
         struct scale scale;
     } times[] = {
         {"s|sec|secs|second|seconds", {1, 1, NULL}},
-        {"ms|msec|msecs|millisecond|milliseconds", {1, 1e3, NULL}},
-        {"us|usec|usecs|microsecond|microseconds", {1, 1e6, NULL}},
-        {"ns|nsec|nsecs|nanosecond|nanoseconds", {1, 1e9, NULL}},
-        {"ps|psec|psecs|picosecond|picoseconds", {1, 1e12, NULL}},
+        {"ms|msec|msecs|msecond|mseconds|millis|millisec|millisecs|millisecond|milliseconds", {1, 1e3, NULL}},
+        {"us|usec|usecs|usecond|useconds|micros|microsec|microsecs|microsecond|microseconds", {1, 1e6, NULL}},
+        {"ns|nsec|nsecs|nsecond|nseconds|nanos|nanosec|nanosecs|nanosecond|nanoseconds", {1, 1e9, NULL}},
+        {"ps|psec|psecs|psecond|pseconds|picos|picosec|picosecs|picosecond|picoseconds", {1, 1e12, NULL}},
         {"min|mins|minute|minutes", {60, 1, NULL}},
         {"h|hr|hrs|hour|hours", {3600, 1, NULL}},
         {"m", {1, 1, "m can mean minutes or milliseconds: write min or ms"}},

@@ -20,6 +20,8 @@ enum status units_number(const char *text, double *value) MUST_CHECK;
 enum status units_whole(const char *text, long long *value) MUST_CHECK;
 /* Parse a time. A number without a unit means seconds. */
 enum status units_seconds(const char *text, double *seconds) MUST_CHECK;
+/* Parse a size as parse_size() does, but neither round it nor check its range. */
+enum status units_bytes(const char *text, double *bytes) MUST_CHECK;
 /* Parse a percentage: "90" and "90%" are both 90. */
 enum status units_percent(const char *text, double *percent) MUST_CHECK;
 

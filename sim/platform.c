@@ -266,6 +266,15 @@ static enum status read_rate(const char *text, struct platform *platform)
     return STATUS_OK;
 }
 
+void platform_rate_note(const struct platform *platform, struct text *text)
+{
+    text_add(text, "a rate as a platform is each node's payload rate in each direction. It assumes ");
+    text_add_real(text, platform->inter.latency_s * 1e6, 6);
+    text_add(text, " us between nodes, sums at ");
+    text_add_real(text, 1e-9 / platform->reduce_s_per_byte, 6);
+    text_add(text, " GB/s, and one worker per node");
+}
+
 enum status platform_read(const char *path, struct platform *platform)
 {
     char *text = NULL;

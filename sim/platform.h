@@ -69,6 +69,8 @@ void platform_scale_network(struct platform *platform, double latency, double pe
 
 /* True if `name` is a rate such as 940Mbit/s, and no file. 10GbE is none, because it names a bundled platform. */
 bool platform_is_rate(const char *name);
+/* Append a note with the figures that platform_read() has assumed for a rate. It has no final full stop. */
+void platform_rate_note(const struct platform *platform, struct text *text);
 /* Read a file. A rate in its place describes equal nodes. */
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
 /* Unlike platform_read(), this refuses a line `table`, which names another file. */

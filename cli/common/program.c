@@ -256,6 +256,19 @@ enum status program_find(const char *folder, const char *text, char path[4096])
     return find_bundled(bundled, folder, text, path);
 }
 
+static void note_rate(const struct platform *platform)
+{
+    struct text note = {0};
+    platform_rate_note(platform, &note);
+    text_add(&note, ". With --nodes, it assumes ");
+    text_add_real(&note, platform->intra.latency_s * 1e6, 6);
+    text_add(&note, " us and ");
+    text_add_real(&note, 1e-9 / platform->intra.seconds_per_byte, 6);
+    text_add(&note, " GB/s within a node");
+    program_note(NULL, text_string(&note));
+    text_release(&note);
+}
+
 enum status program_platform(const char *text, struct platform *platform)
 {
     char path[4096];
@@ -265,10 +278,7 @@ enum status program_platform(const char *text, struct platform *platform)
     }
     TRY(platform_read(text, platform));
     if (!job_is_worker())
-        program_note(NULL,
-                     "a rate as a platform is each node's payload rate in each direction. It assumes 25 us between "
-                     "nodes, sums at 4 GB/s, and one worker per node. With --nodes, it assumes 2 us and 5 GB/s "
-                     "within a node");
+        note_rate(platform);
     return STATUS_OK;
 }
 

@@ -61,6 +61,15 @@ const char *chorale_version(void); /* the loaded library's CHORALE_VERSION */
 const char *chorale_error(void);
 const char *chorale_status_name(int status); /* "timeout", "peer-lost", ... */
 
+/* ---- values ---- */
+
+typedef enum { CHORALE_SECONDS, CHORALE_BYTES } chorale_unit;
+/* Convert a time such as "15ms", or a size such as "8GiB", as the program's options do. docs/values.md has the
+ * spellings. A bare number is in `unit` already. The value is finite and not negative, and a size is not rounded.
+ * Text that is no such value returns CHORALE_FORMAT. Ambiguous text, such as the time "5m", returns CHORALE_USAGE.
+ * On failure *value is unchanged. */
+int chorale_parse(const char *text, chorale_unit unit, double *value);
+
 /* ---- groups ---- */
 
 /* A key-value store that all workers share, such as torch's Store, Redis or a folder. Each group needs its own key
@@ -240,6 +249,8 @@ typedef struct {
     unsigned scratch_vectors; /* no step reads what an earlier step has left in these */
     int shared_vector;        /* a model that is equal on all workers, as DiLoCo's is; or -1 */
     int push_sum;             /* the parameters are derived from another vector, which undoes a change to them */
+    /* If the platform is a rate such as "1Gbit/s", one line with the other figures that it assumes; otherwise "". */
+    const char *platform_note;
 } chorale_method_facts;
 
 typedef enum {

@@ -66,7 +66,7 @@ struct chorale_method {
     struct bucket *bucket; /* one per fragment */
     size_t buckets;
     uint64_t identity; /* a hash of the method, wire format, seed, worker count and tensor sizes */
-    struct text name, wire_name, meetings, warning;
+    struct text name, wire_name, meetings, warning, platform_note;
     struct region memory;
     const char *typed;      /* options.method */
     uint32_t first_version; /* see struct state_header */

@@ -63,6 +63,9 @@ static enum status place_workers(chorale_method *method, const chorale_method_op
     if (options->platform == NULL)
         return layout_flat(options->workers, layout);
     TRY(method_read_platform(options->platform, &method->platform));
+    if (platform_is_rate(options->platform))
+        platform_rate_note(&method->platform, &method->platform_note);
+    TRY(text_check(&method->platform_note));
     return platform_layout(&method->platform, options->workers, layout);
 }
 
@@ -176,6 +179,7 @@ static enum status find_facts(chorale_method *method)
     for (size_t r = 0; r < method->routes.count; r++)
         facts->keeps_vectors |= plan_route_has_residuals(&method->routes.route[r], &method->wire);
     facts->node_workers = method->platform.node_workers;
+    facts->platform_note = text_string(&method->platform_note);
     const bool plain = plan->method == method_find("synchronous") && !facts->asynchronous;
     facts->allreduce = plain ? option_text(&plan->spec.options, "inner") : "";
     facts->state_bytes = method_state_bytes(method);
@@ -317,6 +321,7 @@ void chorale_method_close(chorale_method *method)
     text_release(&method->wire_name);
     text_release(&method->meetings);
     text_release(&method->warning);
+    text_release(&method->platform_note);
     text_release(&method->cause);
     region_release(&method->memory);
     free(method);

@@ -435,3 +435,45 @@ Test(library, bounds_its_cache)
 {
     cr_expect(players_run(2, -1, vary_sizes));
 }
+
+Test(library, parses_times_and_sizes)
+{
+    static const struct {
+        const char *text;
+        chorale_unit unit;
+        double value;
+    } cases[] = {
+        {"15ms", CHORALE_SECONDS, 0.015}, {"15 millisecs", CHORALE_SECONDS, 0.015},
+        {"2min", CHORALE_SECONDS, 120},   {"0.5", CHORALE_SECONDS, 0.5},
+        {"0", CHORALE_SECONDS, 0},        {"8gb", CHORALE_BYTES, 8589934592},
+        {"1.5 k", CHORALE_BYTES, 1536},   {"2.5", CHORALE_BYTES, 2.5},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        double value = -1;
+        cr_expect_eq(chorale_parse(cases[i].text, cases[i].unit, &value), CHORALE_OK, "%s", cases[i].text);
+        cr_expect_eq(value, cases[i].value, "%s", cases[i].text);
+    }
+}
+
+Test(library, refuses_other_values_with_a_cause)
+{
+    static const struct {
+        const char *text;
+        chorale_unit unit;
+        int status;
+        const char *cause;
+    } cases[] = {
+        {"", CHORALE_SECONDS, CHORALE_FORMAT, "unit"},       {"8GiB", CHORALE_SECONDS, CHORALE_FORMAT, "unit"},
+        {"-1s", CHORALE_SECONDS, CHORALE_FORMAT, "range"},   {"inf", CHORALE_SECONDS, CHORALE_FORMAT, "range"},
+        {"5m", CHORALE_SECONDS, CHORALE_USAGE, "ambiguous"}, {"15ms", CHORALE_BYTES, CHORALE_FORMAT, "not a size"},
+        {"-1k", CHORALE_BYTES, CHORALE_FORMAT, "range"},     {"1e308T", CHORALE_BYTES, CHORALE_FORMAT, "range"},
+        {NULL, CHORALE_BYTES, CHORALE_USAGE, "NULL"},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        double value = 7;
+        cr_expect_eq(chorale_parse(cases[i].text, cases[i].unit, &value), cases[i].status, "case %zu", i);
+        cr_expect(strstr(chorale_error(), cases[i].cause) != NULL, "%s", chorale_error());
+        cr_expect_eq(value, 7, "case %zu", i);
+    }
+    cr_expect_eq(chorale_parse("1", CHORALE_BYTES, NULL), CHORALE_USAGE);
+}

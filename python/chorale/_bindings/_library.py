@@ -10,6 +10,7 @@ SONAME = "libchorale.so.0"
 F32, F64, I32, I64, F16, BF16 = range(6)
 OPS = {"sum": 0, "min": 1, "max": 2, "avg": 3}
 ALLREDUCE = 0
+SECONDS, BYTES = range(2)
 USAGE, UNAVAILABLE = -1, -9
 
 Done = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)
@@ -31,6 +32,7 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "version": (c_char_p,),
     "error": (c_char_p,),
     "status_name": (c_char_p, c_int),
+    "parse": (c_int, c_char_p, c_int, POINTER(c_double)),
     "open": (c_int, POINTER(Options), _OUT),
     "close": (c_int, c_void_p),
     "abort": (None, c_void_p, c_char_p),

@@ -31,7 +31,8 @@ class Facts(ctypes.Structure):
                 *_named(c_uint64, "steps schedules"),
                 *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd"),
                 *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p),
-                *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum")]
+                *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum"),
+                ("platform_note", c_char_p)]
 
 
 class Turn(ctypes.Structure):
