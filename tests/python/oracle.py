@@ -1,4 +1,4 @@
-"""Training methods on a list of model copies in one process, written from their papers without chorale."""
+"""Training methods on model copies in one process, written from their papers without chorale."""
 
 import copy
 
@@ -10,33 +10,44 @@ SPECS = {
     "diloco": "diloco:period=3,rate=0.7,momentum=0.9",
     "gossip": "gossip:graph=one-way-ring",
 }
+# These repeat the options in SPECS.
+PERIOD = 3
+OUTER_RATE = 0.7
+OUTER_MOMENTUM = 0.9
+
+
+def _update(model, optimizer, loss, clip):
+    optimizer.zero_grad()
+    loss(model).backward()
+    if clip:
+        torch.nn.utils.clip_grad_norm_(model.parameters(), clip)
+    optimizer.step()
 
 
 def train(name, model, rule, losses, clip=None, anchors=None):
-    """losses[rank][step] maps a model to its loss, or is None if that worker skips its update. Return flat models.
+    """Return the workers' flat models after training by SPECS[name] and the optimizer `rule`.
 
+    losses[rank][step] maps a model to its loss, or is None if that worker skips its update.
     The list `anchors` receives DiLoCo's shared model after each step.
     """
     models = [copy.deepcopy(model) for _ in losses]
     optimizers = [rule(each.parameters()) for each in models]
-    shared, velocity = parameters_to_vector(model.parameters()).detach(), 0
+    shared = parameters_to_vector(model.parameters()).detach()
+    velocity = 0
     for step, functions in enumerate(zip(*losses)):
         for each, optimizer, loss in zip(models, optimizers, functions):
             if loss:
-                optimizer.zero_grad()
-                loss(each).backward()
-                if clip:
-                    torch.nn.utils.clip_grad_norm_(each.parameters(), clip)
-                optimizer.step()
+                _update(each, optimizer, loss, clip)
         x = torch.stack([parameters_to_vector(each.parameters()).detach() for each in models])
+        ends_period = (step + 1) % PERIOD == 0
         if name == "gossip":
             x = (x + x.roll(1, 0)) / 2
-        elif step % 3 == 2 and name == "local":
+        elif ends_period and name == "local":
             x = x.mean(0).expand_as(x)
-        elif step % 3 == 2:
+        elif ends_period:
             delta = shared - x.mean(0)
-            velocity = 0.9 * velocity + delta
-            shared = shared - 0.7 * (delta + 0.9 * velocity)
+            velocity = OUTER_MOMENTUM * velocity + delta
+            shared = shared - OUTER_RATE * (delta + OUTER_MOMENTUM * velocity)
             x = shared.expand_as(x)
         if anchors is not None:
             anchors.append(shared.tolist())

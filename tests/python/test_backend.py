@@ -1,4 +1,4 @@
-"""What torch expects of a backend beyond the values of collectives, on old and new versions of torch."""
+"""What old and new versions of torch expect of a backend, beyond the values of collectives."""
 
 import doctest
 import importlib
@@ -48,9 +48,8 @@ def set_timeout(timeout, group):
     if TORCH < (2, 6):
         group.set_timeout(timeout)
     else:
-        (getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout)(
-            timeout, group
-        )
+        setter = getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout
+        setter(timeout, group)
 
 
 def one_gpu():
@@ -123,8 +122,8 @@ class Backend(unittest.TestCase):
         init()
         for start in (
             lambda data: dist.reduce(data, 0, async_op=True),  # gloo
-            lambda data: dist.all_reduce(data.t(), async_op=True),
-        ):  # staged
+            lambda data: dist.all_reduce(data.t(), async_op=True),  # staged
+        ):
             work = start(data := torch.ones(3000, 3000))
             dist.barrier()
             assert rank or (data[-1, -1].item(), data[0, 0].item()) == (2, 2)
@@ -154,9 +153,8 @@ class Backend(unittest.TestCase):
                 dist.all_reduce(data := torch.tensor([rank + 1.0]), async_op=True)
                 started.set()
                 expect.assertEqual(functional.wait_tensor(data).item(), 3)
-                if (
-                    not (2, 14) <= TORCH < (2, 16)
-                ):  # The wrapper of those versions stays registered.
+                wrapper_stays_registered = (2, 14) <= TORCH < (2, 16)
+                if not wrapper_stays_registered:
                     dist.all_reduce(data, async_op=True).wait()
                 expect.assertEqual(torch._C._distributed_c10d._get_work_registry_size(), 0)
 
@@ -365,14 +363,11 @@ class Backend(unittest.TestCase):
     @on_workers(1)
     def test_docstrings(rank, size):
         init()
-        runner, names = (
-            doctest.DocTestRunner(verbose=False),
-            {"chorale": chorale, "torch": torch, "dist": dist},
-        )
-        for module in "_calls", "_process_group", "_work":
-            for example in doctest.DocTestFinder().find(
-                importlib.import_module(f"chorale.{module}"), globs=names
-            ):
+        runner = doctest.DocTestRunner(verbose=False)
+        names = {"chorale": chorale, "torch": torch, "dist": dist}
+        for name in "_calls", "_process_group", "_work":
+            module = importlib.import_module(f"chorale._backend.{name}")
+            for example in doctest.DocTestFinder().find(module, globs=names):
                 runner.run(example)
         assert runner.tries >= 5 and runner.failures == 0
 
@@ -380,6 +375,7 @@ class Backend(unittest.TestCase):
         script = inspect.cleandoc("""
             import torch, torch.distributed as dist, chorale.torch
             dist.init_process_group("chorale", store=dist.HashStore(), rank=0, world_size=1)
-            works = [dist.all_reduce(torch.ones(2), async_op=True), dist.reduce(torch.ones(2), 0, async_op=True)]
+            works = [dist.all_reduce(torch.ones(2), async_op=True),
+                     dist.reduce(torch.ones(2), 0, async_op=True)]
             dist.barrier()""")
         self.assertNotRegex(execute(sys.executable, "-c", script), "Exception|terminate")

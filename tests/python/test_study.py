@@ -10,7 +10,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-# As some trainers do, it makes one more step than it is asked to. Its own allreduce makes each step longer.
+# As some trainers do, the script makes one more step than it is asked to.
+# Its own allreduce makes each step longer.
 SCRIPT = """
 import sys, chorale, torch, torch.distributed as dist
 rate, seed, steps, folder = float(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the CPU tests that PyTorch's wheel has for gloo (distributed_test.py) on the backend "chorale".
+"""Runs the CPU tests of PyTorch's wheel for gloo (distributed_test.py) on the backend "chorale".
 
-Needs torch 2.14 or later, and `pip install expecttest`. A test that fails also runs on gloo, as the control.
-Exits with 1 if only gloo passes a test that TIED does not list, and with 77 if a package is missing.
+Needs torch 2.14 or later, and `pip install expecttest`. A test that fails also runs on gloo, as the
+control. Exits with 1 if only gloo passes a test that TIED does not list, and with 77 if a package
+is missing.
 """
 
 import argparse
@@ -18,9 +19,8 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-TIED = {
-    "test_ddp_logging_data_cpu"
-}  # It expects the backend's name, but DDP's log calls every outside backend "custom".
+# This test expects the backend's name, but DDP's log calls every outside backend "custom".
+TIED = {"test_ddp_logging_data_cpu"}
 
 
 class LikeGloo(str):
@@ -52,17 +52,17 @@ def output_to(file):
 
 def run(suite, case, backend):
     """Return the verdict, and the workers' output."""
-    suite.BACKEND, result = LikeGloo(backend), unittest.TestResult()
+    suite.BACKEND = LikeGloo(backend)
+    result = unittest.TestResult()
     with tempfile.TemporaryFile("w+") as file, tempfile.TemporaryDirectory() as folder:
         suite.INIT_METHOD = f"file://{folder}/store"
         with output_to(file):
             case.run(result)
         file.seek(0)
         text = file.read() + "".join(trace for _, trace in result.failures + result.errors)
-    return (
-        "failed" if not result.wasSuccessful() else "skipped" if result.skipped else "passed",
-        text,
-    )
+    if not result.wasSuccessful():
+        return "failed", text
+    return "skipped" if result.skipped else "passed", text
 
 
 def main():
@@ -75,7 +75,8 @@ def main():
     )
     parser.add_argument("--workers", type=int, default=3, help="workers per test (default 3)")
     options = parser.parse_intermixed_args()
-    # The decorators choose gloo's tests during the import. The tests read suite.BACKEND when they run.
+    # The decorators choose gloo's tests during the import.
+    # The tests read suite.BACKEND when they run.
     os.environ.update(
         CHORALE_LIBRARY=f"{options.build.resolve()}/libchorale.so.0",
         BACKEND="gloo",
@@ -86,9 +87,8 @@ def main():
         GLOO_SOCKET_IFNAME="lo",
     )
     try:
-        with mock.patch(
-            "torch.accelerator.current_accelerator", lambda **_: None
-        ):  # GPU tests then start no workers.
+        # Without an accelerator, the GPU tests start no workers.
+        with mock.patch("torch.accelerator.current_accelerator", lambda **_: None):
             suite = importlib.import_module("torch.testing._internal.distributed.distributed_test")
     except ImportError as error:
         print(f"torch_suite.py: skipped: {error}: pip install torch expecttest")
@@ -114,12 +114,9 @@ def main():
             verdict = "tied to a name"
         verdicts[verdict] += 1
         if verdict != "skipped":
-            print(
-                f"{name}: {verdict}",
-                text * (verdict == "failed"),
-                sep="\n" * (verdict == "failed"),
-                flush=True,
-            )
+            print(f"{name}: {verdict}", flush=True)
+        if verdict == "failed":
+            print(text, flush=True)
     print(
         ", ".join(f"{count} {verdict}" for verdict, count in verdicts.most_common()),
         f"(torch {suite.torch.__version__})",

@@ -7,7 +7,7 @@ import os
 import shutil
 import sys
 import zlib
-from typing import Any, Dict, List, Optional, Set, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
 
 import torch
 from torch import Tensor
@@ -16,6 +16,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 import chorale
 
 _SMALLEST_SHARED = 32 << 10  # Sharing a bucket of fewer bytes saves no time.
+_SHM_MARGIN = 2  # /dev/shm must have room for so many times the buckets of all local workers.
 _printed: Set[str] = set()
 
 
@@ -26,7 +27,7 @@ def print_once(line: str) -> None:
 
 
 def is_direct(tensor: Tensor) -> bool:
-    """The library can use such a tensor where it is. All others are staged in host memory.
+    """True if the library can use the tensor where it is. All others are staged in host memory.
 
     A subclass may only wrap other tensors, and then has no memory at its data_ptr().
     """
@@ -34,117 +35,144 @@ def is_direct(tensor: Tensor) -> bool:
         type(tensor) in (Tensor, torch.nn.Parameter)
         and tensor.device.type == "cpu"
         and tensor.is_contiguous()
-        and not (tensor.is_conj() or tensor.is_neg())
+        and not tensor.is_conj()
+        and not tensor.is_neg()
     )
 
 
 def size_of(tensors: List[Tensor]) -> int:
+    """Return the bytes of all elements."""
     return sum(tensor.numel() * tensor.element_size() for tensor in tensors)
 
 
 class Host:
-    """Tensors of one type as consecutive bytes in host memory. All copies block, so no CUDA stream needs an event."""
+    """Tensors of one type as consecutive bytes in host memory. ctypes accepts it as their address.
+
+    `memory` is the tensor itself if the library can use it, and otherwise a staging buffer.
+    All copies block, so no CUDA stream needs an event.
+    """
 
     def __init__(self, tensors: List[Tensor], staging: Optional[Tensor] = None) -> None:
         first = tensors[0]
         self.memory = first
-        self._pairs: List[Tuple[Tensor, Tensor]] = []
+        self._pairs: List[Tuple[Tensor, Tensor]] = []  # each tensor, and its part of the buffer
         if len(tensors) > 1 or not is_direct(first):
             lengths = [tensor.numel() for tensor in tensors]
             if staging is None:
                 staging = torch.empty(
                     sum(lengths), dtype=first.dtype, device="cpu", pin_memory=first.is_cuda
                 )
-            self.memory, parts = staging, staging.split(lengths)
-            self._pairs = [
-                (tensor.data, part.view(tensor.shape)) for tensor, part in zip(tensors, parts)
-            ]
-        self._as_parameter_ = self.memory.data_ptr()  # ctypes passes this address.
+            self.memory = staging
+            for tensor, part in zip(tensors, staging.split(lengths)):
+                self._pairs.append((tensor.data, part.view(tensor.shape)))
+        self._as_parameter_ = self.memory.data_ptr()
 
     @property
     def is_staged(self) -> bool:
         return bool(self._pairs)
 
     def load(self) -> "Host":
+        """Copy the tensors into the staging buffer, if there is one."""
         for tensor, part in self._pairs:
             part.copy_(tensor)
         return self
 
     def store(self) -> None:
+        """Copy the staging buffer, if there is one, into the tensors. Any thread may do this."""
         for tensor, part in self._pairs:
-            with (
-                torch.inference_mode()
-            ):  # The caller may be in this mode, which does not extend to other threads.
+            # The collective's caller may be in this mode, which does not extend to other threads.
+            with torch.inference_mode():
                 tensor.copy_(part)
 
 
-class Buckets:
-    """Lasting host memory for DDP's buckets: shared memory for CPU buckets, and a staging buffer for others.
+class _Bucket(NamedTuple):
+    """The host memory of one of DDP's buckets. At most one of the last two fields is set."""
 
-    Only buckets move to shared memory, because NumPy or C code may hold the address of any other tensor. The library
-    gets its own mapping of a bucket, so torch may free the bucket at any time.
+    storage: StorageWeakRef
+    address: int  # The entry is valid only while the storage keeps this address.
+    mapping: Optional[memoryview]  # the library's own view of the bucket in shared memory
+    staging: Optional[Tensor]
+
+
+class Buckets:
+    """Keeps host memory for DDP's buckets: shared memory on the CPU, and else a staging buffer.
+
+    Only buckets move to shared memory, because NumPy or C code may hold the address of any other
+    tensor. The library gets its own mapping of a bucket, so torch may free the bucket at any time.
     """
 
     def __init__(self, group: chorale.Group, share: bool) -> None:
-        self._group, self._share = group, share
-        self._known: Dict[int, tuple] = {}
+        self._group = group
+        self._share = share
+        self._known: Dict[int, _Bucket] = {}  # by the address of the storage's C++ object
 
     def host(self, bucket: Tensor) -> Host:
-        storage = (
-            bucket.untyped_storage()
-            if hasattr(bucket, "untyped_storage")
-            else bucket.storage().untyped()
-        )
-        if storage.nbytes() != size_of([bucket]):
+        if hasattr(bucket, "untyped_storage"):
+            storage = bucket.untyped_storage()
+        else:  # torch 1.13
+            storage = bucket.storage().untyped()
+        if storage.nbytes() != size_of([bucket]):  # The tensor is only a part of its storage.
             return Host([bucket])
-        if storage._cdata not in self._known:
-            self._release_expired()
-            mapping = self._move(storage) if is_direct(bucket) else None
-            staging = None if is_direct(bucket) else Host([bucket]).memory
-            self._known[storage._cdata] = (
-                StorageWeakRef(storage),
-                storage.data_ptr(),
-                mapping,
-                staging,
-            )
-        _, address, mapping, staging = self._known[storage._cdata]
-        if address != storage.data_ptr():
+        known = self._known.get(storage._cdata)
+        if known is None:
+            known = self._add(bucket, storage)
+        if known.address != storage.data_ptr():
             return Host([bucket])
-        return Host(
-            [bucket if mapping is None else torch.frombuffer(mapping, dtype=bucket.dtype)], staging
-        )
+        if known.mapping is None:
+            return Host([bucket], known.staging)
+        return Host([torch.frombuffer(known.mapping, dtype=bucket.dtype)])
 
-    def _move(self, storage: Any) -> Optional[memoryview]:
-        if not self._share or self._group.size == 1 or storage.nbytes() < _SMALLEST_SHARED:
+    def _add(self, bucket: Tensor, storage: Any) -> _Bucket:
+        self._release_expired()
+        mapping = None
+        staging = None
+        if is_direct(bucket):
+            mapping = self._move_to_shared_memory(storage)
+        else:
+            staging = Host([bucket]).memory
+        known = _Bucket(StorageWeakRef(storage), storage.data_ptr(), mapping, staging)
+        self._known[storage._cdata] = known
+        return known
+
+    def _move_to_shared_memory(self, storage: Any) -> Optional[memoryview]:
+        """Return the library's mapping, or None if the storage stays where it is."""
+        saves_time = self._group.size > 1 and storage.nbytes() >= _SMALLEST_SHARED
+        if not self._share or not saves_time:
             return None
-        workers = int(os.environ.get("LOCAL_WORLD_SIZE", self._group.size))
-        if shutil.disk_usage("/dev/shm").free < 2 * workers * storage.nbytes():
+        local_workers = int(os.environ.get("LOCAL_WORLD_SIZE", self._group.size))
+        if shutil.disk_usage("/dev/shm").free < _SHM_MARGIN * local_workers * storage.nbytes():
             print_once(
                 "a bucket stays in slower, ordinary memory: /dev/shm is too small: enlarge it"
             )
             return None
-        return self._group._map(*storage._share_fd_cpu_())
+        descriptor, size = storage._share_fd_cpu_()
+        return self._group._map(descriptor, size)
 
     def _release_expired(self) -> None:
-        for key, (reference, _, mapping, _) in list(self._known.items()):
-            if reference.expired():
+        for key, known in list(self._known.items()):
+            if known.storage.expired():
                 del self._known[key]
-                if mapping is not None:
-                    self._group.free(mapping)
+                if known.mapping is not None:
+                    self._group.free(known.mapping)
 
 
 def local_pids(group: chorale.Group) -> List[int]:
-    host = zlib.crc32(f"{os.uname().nodename} {os.readlink('/proc/self/ns/pid')}".encode())
-    pairs = group.allgather(
-        array.array("q", [host, os.getpid()]), array.array("q", [0, 0] * group.size)
-    )
-    return [pid for other, pid in zip(pairs[::2], pairs[1::2]) if other == host]
+    """Return the process ids of the workers that this process can see. This is collective."""
+    pid_namespace = os.readlink("/proc/self/ns/pid")
+    own_host = zlib.crc32(f"{os.uname().nodename} {pid_namespace}".encode())
+    own_pair = array.array("q", [own_host, os.getpid()])
+    pairs = group.allgather(own_pair, array.array("q", [0, 0] * group.size))
+    return [pid for host, pid in zip(pairs[0::2], pairs[1::2]) if host == own_host]
 
 
 def remove_leftovers(pids: List[int]) -> None:
-    """A bucket's file has a name while torch creates it. A worker that is killed just then leaves the file behind."""
+    """Remove the files in /dev/shm of those workers that have died.
+
+    A bucket's file has a name only while torch creates it. A kill in that moment leaves it behind.
+    """
     for pid in pids:
-        if not os.path.exists(f"/proc/{pid}/exe"):
-            for path in glob.glob(f"/dev/shm/torch_{pid}_*"):
-                with contextlib.suppress(OSError):
-                    os.unlink(path)
+        if os.path.exists(f"/proc/{pid}/exe"):
+            continue
+        for path in glob.glob(f"/dev/shm/torch_{pid}_*"):
+            with contextlib.suppress(OSError):
+                os.unlink(path)

@@ -1,11 +1,14 @@
 """chorale as a whole ProcessGroup, which is all that torch before 2.14 lets Python provide.
 
-Such a group bypasses torch's dispatcher, and older versions pass it too little. It reads the rest from their frames.
+Such a group bypasses torch's dispatcher, and older versions pass it too little. It reads the rest
+from their frames, so an added function between torch and these methods changes their behaviour.
+
+Before torch 2.7, importing this module replaces torch's table of group names; see _GroupNames.
 """
 
+import functools
 import sys
 from datetime import timedelta
-from types import FrameType
 from typing import Any, Callable, List, Optional
 
 import torch
@@ -15,27 +18,17 @@ from torch._C import _distributed_c10d as _c10d
 
 import chorale
 
-from ._calls import Calls, Options, is_in, is_reducer
+from . import _callers
+from ._calls import NO_SCHEDULE, Calls, Options
 from ._torch_backend import calls_below
 from ._work import TORCH, Work, never_compiled
 
-_C10D = dist.distributed_c10d.__name__
+# Before torch 2.7, a C++ caller does not keep a work's Python object alive. Without that object,
+# it would wait for ever.
+_MUST_KEEP_WORKS_ALIVE = TORCH < (2, 7)
+
+# This is true while compiled code may wait for the outputs of eager calls, by wait_tensor().
 _wants_registration = getattr(_c10d, "_allow_inflight_collective_as_graph_input", lambda: False)
-
-
-def _calls_directly(frame: Optional[FrameType]) -> bool:
-    """These callers reach the process group without passing through C++, and may never wait for their work."""
-    return is_in(frame, _C10D) or (
-        frame is not None and frame.f_code.co_name == "_match_unused_params_allreduce"
-    )
-
-
-def _is_join(frame: Optional[FrameType]) -> bool:
-    while frame and is_in(
-        frame, _C10D, "torch.distributed.c10d_logger", "torch.distributed.c10d_error_logger"
-    ):
-        frame = frame.f_back
-    return frame is not None and frame.f_code.co_name == "notify_join_context"
 
 
 def _listed(tensors: Any) -> List[Any]:
@@ -43,37 +36,61 @@ def _listed(tensors: Any) -> List[Any]:
 
 
 def _by_torch(group: "ProcessGroup", name: str, *arguments: Any, **named: Any) -> _c10d.Work:
-    """torch converts its other forms of a call, such as `op=` and `timeout=`, and calls the group again."""
-    return getattr(dist.ProcessGroup, name)(
-        group, *(part for part in arguments if part is not None), **named
-    )
+    """torch converts its other forms of a call, such as `op=`, and then calls the group again."""
+    given = [argument for argument in arguments if argument is not None]
+    return getattr(dist.ProcessGroup, name)(group, *given, **named)
 
 
 def _by_gloo(name: str) -> Callable[..., _c10d.Work]:
+    """Return a method of ProcessGroup that passes its call to gloo."""
+
     def call(self: "ProcessGroup", *arguments: Any, **named: Any) -> _c10d.Work:
-        work = self._calls.fall_back(name, "no schedule", *arguments, **named)
-        return self._issue(work, arguments[0] if arguments and work is not None else [])
+        work = self._calls.fall_back(name, NO_SCHEDULE, *arguments, **named)
+        has_outputs = work is not None and len(arguments) > 0
+        return self._issue(work, arguments[0] if has_outputs else [])
 
     return call
 
 
+def _wait_for_tensors(tensors: List[Tensor]) -> None:
+    for tensor in tensors:
+        torch.ops._c10d_functional.wait_tensor(tensor)
+
+
+def _register(work: Any, outputs: Any) -> None:
+    """Let wait_tensor() find the work of each output. `outputs` may be a list of lists."""
+    tensors = []
+    for part in _listed(outputs):
+        tensors += _listed(part)
+    for tensor in tensors:
+        _c10d._register_work(tensor, work)
+    if type(work) is Work:  # Only wait_tensor() removes the entries of a Python work.
+        work._after_wait = functools.partial(_wait_for_tensors, tensors)
+
+
 def calls_of(group: Any) -> Optional[Calls]:
-    return group._calls if issubclass(type(group), ProcessGroup) else calls_below(group)
+    """Return the calls of a group with the backend "chorale", or None for any other object."""
+    if issubclass(type(group), ProcessGroup):  # isinstance() also accepts torch's own groups.
+        return group._calls
+    return calls_below(group)
 
 
 class _GroupType(type(dist.ProcessGroup)):  # type: ignore[misc]
+    """Lets torch's own groups count as instances of ProcessGroup if chorale is their backend."""
+
     def __instancecheck__(cls, group: Any) -> bool:
-        return issubclass(type(group), cls) or (
-            cls is ProcessGroup and calls_below(group) is not None
-        )
+        if issubclass(type(group), cls):
+            return True
+        return cls is ProcessGroup and calls_below(group) is not None
 
 
 @never_compiled
 class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     """A process group with the backend "chorale". Use it through torch.distributed.
 
-    `options` holds its settings, and `group` is the chorale.Group below it. From torch 2.14 on, torch creates a group
-    of its own class. That group has both attributes too, and counts as an instance of this class.
+    `options` holds its settings, and `group` is the chorale.Group below it. From torch 2.14 on,
+    torch creates a group of its own class. That group has both attributes too, and counts as an
+    instance of this class.
 
     >>> memory = dist.group.WORLD.group.alloc(1024)
     >>> dist.all_reduce(torch.frombuffer(memory, dtype=torch.float32))
@@ -90,12 +107,10 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
         options: Optional[Options] = None,
     ) -> None:
         super().__init__(rank, size)
-        self._calls, self._store, self._name, self._desc = (
-            Calls(store, rank, size, timeout, options),
-            store,
-            "",
-            "",
-        )
+        self._calls = Calls(store, rank, size, timeout, options)
+        self._store = store
+        self._name = ""
+        self._desc = ""
         self.options = self._calls.options
         self.group: chorale.Group = self._calls.group
 
@@ -105,17 +120,17 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
         if more or named:
             return _by_torch(self, "allreduce", tensors, opts, *more, **named)
         caller = sys._getframe().f_back
-        blocking = (
-            caller is not None
-            and is_in(caller, _C10D)
-            and not caller.f_locals.get("async_op", True)
-        )
-        work = self._calls.allreduce(_listed(tensors), opts, blocking, is_reducer(caller))
-        if not blocking and _is_join(
-            caller
-        ):  # C++ calls this work's result(), which Python cannot override.
+        blocking = False
+        if caller is not None and _callers.is_in(caller, _callers.C10D):
+            blocking = not caller.f_locals.get("async_op", True)  # dist.all_reduce() omits it.
+        is_bucket = _callers.is_reducer(caller)
+        work = self._calls.allreduce(_listed(tensors), opts, blocking, is_bucket)
+        if blocking:
+            return work
+        if _callers.is_join(caller):
+            # C++ calls this work's result(), which Python cannot override.
             return _c10d._create_work_from_future(work.get_future())
-        return work if blocking else self._issue(work, tensors)
+        return self._issue(work, tensors)
 
     def allreduce_coalesced(self, tensors: List[Tensor], opts: Any = None) -> _c10d.Work:
         return self._issue(self._calls.allreduce_coalesced(tensors, opts), tensors)
@@ -125,7 +140,9 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     ) -> _c10d.Work:
         if more or named:
             return _by_torch(self, "broadcast", tensors, opts, *more, **named)
-        return self._issue(self._calls.broadcast(_listed(tensors), opts or 0), tensors)
+        if opts is None:
+            opts = 0  # the default root
+        return self._issue(self._calls.broadcast(_listed(tensors), opts), tensors)
 
     def allgather(
         self, outputs: Any = None, inputs: Any = None, opts: Any = None, **named: Any
@@ -140,7 +157,8 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     def allgather_into_tensor_coalesced(
         self, outputs: List[Tensor], inputs: List[Tensor], opts: Any = None
     ) -> _c10d.Work:
-        return self._issue(self._calls.all_gather_single_coalesced(outputs, inputs, opts), outputs)
+        work = self._calls.all_gather_single_coalesced(outputs, inputs, opts)
+        return self._issue(work, outputs)
 
     def reduce_scatter(
         self, outputs: Any = None, inputs: Any = None, opts: Any = None, *more: Any, **named: Any
@@ -155,9 +173,8 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     def reduce_scatter_tensor_coalesced(
         self, outputs: List[Tensor], inputs: List[Tensor], opts: Any = None
     ) -> _c10d.Work:
-        return self._issue(
-            self._calls.reduce_scatter_single_coalesced(outputs, inputs, opts), outputs
-        )
+        work = self._calls.reduce_scatter_single_coalesced(outputs, inputs, opts)
+        return self._issue(work, outputs)
 
     def alltoall(
         self, output_tensors: List[Tensor], input_tensors: List[Tensor], opts: Any = None
@@ -169,12 +186,13 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
             return _by_torch(self, "barrier", opts, **named)
         return self._issue(self._calls.barrier(opts), [])
 
-    _allgather_base, _reduce_scatter_base = (
-        all_gather_single,
-        reduce_scatter_single,
-    )  # the names before torch 2.14
+    # torch uses these names before 2.14.
+    _allgather_base = all_gather_single
+    _reduce_scatter_base = reduce_scatter_single
+
     allgather_coalesced = _by_gloo("allgather_coalesced")
-    alltoall_base = all_to_all_single = _by_gloo("alltoall_base")
+    alltoall_base = _by_gloo("alltoall_base")
+    all_to_all_single = alltoall_base
     gather = _by_gloo("gather")
     monitored_barrier = _by_gloo("monitored_barrier")
     recv = _by_gloo("recv")
@@ -182,6 +200,19 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     reduce = _by_gloo("reduce")
     scatter = _by_gloo("scatter")
     send = _by_gloo("send")
+
+    def _issue(self, work: Any, outputs: Any) -> _c10d.Work:
+        """Do what torch does for the works of its own groups, and return the work.
+
+        Only the public methods may call this, because it examines the frame of their caller.
+        """
+        if _MUST_KEEP_WORKS_ALIVE and type(work) is Work:
+            caller = sys._getframe(1).f_back
+            if not _callers.is_direct(caller):
+                self._calls._unclaimed.add(work)
+        if _wants_registration() and isinstance(outputs, (Tensor, list)):
+            _register(work, outputs)
+        return work
 
     def set_timeout(self, timeout: timedelta) -> None:
         self._calls.set_timeout(timeout)
@@ -213,28 +244,21 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
         self._desc = desc
 
     group_name = property(getGroupName)
-    group_desc = property(lambda self: self._desc)
-    _device_types = property(lambda self: [torch.device("cpu"), torch.device("cuda")])
 
-    def _issue(self, work: Any, outputs: Any) -> _c10d.Work:
-        """Do what torch does for its own groups' works. Only the public methods call this."""
-        is_ours = type(work) is Work
-        # Before torch 2.7, a C++ caller does not keep the Python object alive, and would wait for ever without it.
-        if TORCH < (2, 7) and is_ours and not _calls_directly(sys._getframe(1).f_back):
-            self._calls._unclaimed.add(work)
-        if _wants_registration() and isinstance(outputs, (Tensor, list)):
-            tensors = [tensor for part in _listed(outputs) for tensor in _listed(part)]
-            for tensor in tensors:
-                _c10d._register_work(tensor, work)
-            if is_ours:  # Only wait_tensor() removes the entries.
-                work._after_wait = lambda: [
-                    torch.ops._c10d_functional.wait_tensor(tensor) for tensor in tensors
-                ]
-        return work
+    @property
+    def group_desc(self) -> str:
+        return self._desc
+
+    @property
+    def _device_types(self) -> List[torch.device]:
+        return [torch.device("cpu"), torch.device("cuda")]
 
 
 class _GroupNames(dict):
-    """Before torch 2.7, destroy_process_group() does not call shutdown(). It only removes groups from this table."""
+    """torch's table of group names, which shuts a chorale group down when torch removes it.
+
+    Before torch 2.7, destroy_process_group() does not call shutdown() itself.
+    """
 
     def __delitem__(self, group: dist.ProcessGroup) -> None:
         super().__delitem__(group)

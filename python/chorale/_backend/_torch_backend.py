@@ -1,13 +1,14 @@
-"""chorale as a Backend below torch's own ProcessGroup. Python can subclass Backend from torch 2.14 on.
+"""chorale as a Backend below torch's own ProcessGroup. Python can subclass it from torch 2.14 on.
 
-torch's dispatcher then sees every call, so torch.compile, the profiler and tensor subclasses work as with gloo.
+torch's dispatcher then sees every call, so torch.compile, the profiler and tensor subclasses work
+as with gloo. The first such backend also patches torch; see _extend_torch().
 """
 
 import functools
 import sys
 import zlib
 from datetime import timedelta
-from typing import Any, Callable, List, Optional, Set
+from typing import Any, Callable, Dict, List, Optional, Set
 
 import torch
 import torch.distributed as dist
@@ -17,26 +18,38 @@ from torch.utils import _pytree
 
 import chorale
 
-from ._calls import Calls, is_reducer
+from ._callers import is_reducer
+from ._calls import NO_SCHEDULE, Calls
 from ._work import TORCH, GlooWork, Work, complete_wrapper, never_compiled
 
 AVAILABLE = TORCH >= (2, 14)
 _Base: Any = _c10d.Backend if AVAILABLE else object
-_open: Set["Backend"] = (
-    set()
-)  # torch's debug wrapper does not keep a backend's Python object alive.
+
+# torch's debug wrapper does not keep a backend's Python object alive, so this set does.
+_open_backends: Set["Backend"] = set()
 
 
-def _ours(work: Any) -> Work:
+def _as_our_work(work: Any) -> Work:
+    # isinstance() would search torch's wrapper, which takes time.
     return work if issubclass(type(work), Work) else GlooWork(work)
 
 
 def _by_calls(name: str) -> Callable[..., Work]:
-    return lambda self, *arguments: _ours(getattr(self.calls, name)(*arguments))
+    """Return a method of Backend that passes its call to the method of Calls with this name."""
+
+    def call(self: "Backend", *arguments: Any) -> Work:
+        return _as_our_work(getattr(self.calls, name)(*arguments))
+
+    return call
 
 
 def _by_gloo(name: str) -> Callable[..., Work]:
-    return lambda self, *arguments: GlooWork(self.calls.fall_back(name, "no schedule", *arguments))
+    """Return a method of Backend that passes its call to gloo."""
+
+    def call(self: "Backend", *arguments: Any) -> Work:
+        return GlooWork(self.calls.fall_back(name, NO_SCHEDULE, *arguments))
+
+    return call
 
 
 @never_compiled
@@ -45,24 +58,28 @@ class Backend(_Base):
 
     supports_splitting = True
     # torch 2.14 recurses if one of these is missing.
-    supports_coalescing = supports_shrinking = supports_reconfigure = supports_window = False
-    supports_time_estimate = _supports_time_estimate = False
+    supports_coalescing = False
+    supports_shrinking = False
+    supports_reconfigure = False
+    supports_window = False
+    supports_time_estimate = False
+    _supports_time_estimate = False
 
     def __init__(
         self, store: dist.Store, rank: int, size: int, timeout: timedelta, options: Any
     ) -> None:
         super().__init__(rank, size)
         _extend_torch()
-        if isinstance(
-            options, _Base.Options
-        ):  # In "cpu:chorale,cuda:nccl", both backends get nccl's options.
+        # In "cpu:chorale,cuda:nccl", both backends get nccl's options.
+        if isinstance(options, _Base.Options):
             options = None
         self.calls = Calls(store, rank, size, timeout, options)
-        _open.add(self)
+        _open_backends.add(self)
 
     def allreduce(self, tensors: List[Tensor], opts: Any) -> Work:
-        bucket = opts.asyncOp and is_reducer(sys._getframe().f_back)
-        return _ours(self.calls.allreduce(tensors, opts, not opts.asyncOp, bucket))
+        blocking = not opts.asyncOp
+        is_bucket = not blocking and is_reducer(sys._getframe().f_back)
+        return _as_our_work(self.calls.allreduce(tensors, opts, blocking, is_bucket))
 
     all_gather_single = _by_calls("all_gather_single")
     all_gather_single_coalesced = _by_calls("all_gather_single_coalesced")
@@ -87,21 +104,21 @@ class Backend(_Base):
     send = _by_gloo("send")
 
     def monitored_barrier(self, opts: Any, wait_all_ranks: bool = False) -> None:
-        self.calls.fall_back(
-            "monitored_barrier", "no schedule", getattr(opts, "timeout", opts), wait_all_ranks
-        )
+        timeout = getattr(opts, "timeout", opts)
+        self.calls.fall_back("monitored_barrier", NO_SCHEDULE, timeout, wait_all_ranks)
 
     def split(self, store: dist.Store, ranks: List[int], opts: Any) -> Optional["Backend"]:
+        """Return the backend of the part with these ranks, or None on a worker outside it."""
         if self.rank() not in ranks:
             if TORCH < (2, 16):
                 raise chorale.Error(
                     "split_group: torch before 2.16 crashes on a worker without a part: give it one"
                 )
             return None
-        keys = dist.PrefixStore(f"split-{zlib.crc32(str(ranks).encode())}", store)
-        return Backend(
-            keys, ranks.index(self.rank()), len(ranks), opts._timeout, self.calls.options
-        )
+        checksum = zlib.crc32(str(ranks).encode())
+        keys_of_part = dist.PrefixStore(f"split-{checksum}", store)
+        rank_in_part = ranks.index(self.rank())
+        return Backend(keys_of_part, rank_in_part, len(ranks), opts._timeout, self.calls.options)
 
     def perform_nocolor_split(self, device: Any) -> None:
         """new_group() calls this on the workers outside the new group, which have nothing to do."""
@@ -129,27 +146,33 @@ class Backend(_Base):
 
     def shutdown(self) -> None:
         self.calls.shutdown()
-        _open.discard(self)
+        _open_backends.discard(self)
 
 
 def calls_below(group: Any) -> Optional[Calls]:
     """Return the calls of the chorale backend in one of torch's own process groups, or None."""
-    if AVAILABLE and type(group) is dist.ProcessGroup:
-        for device in group._device_types:
-            backend = group._get_backend(device)
-            backend = getattr(
-                backend, "wrapped_pg", backend
-            )  # TORCH_DISTRIBUTED_DEBUG=DETAIL adds this wrapper.
-            if isinstance(backend, Backend):
-                return backend.calls
+    if not AVAILABLE or type(group) is not dist.ProcessGroup:
+        return None
+    for device in group._device_types:
+        backend = group._get_backend(device)
+        # TORCH_DISTRIBUTED_DEBUG=DETAIL adds a wrapper.
+        backend = getattr(backend, "wrapped_pg", backend)
+        if isinstance(backend, Backend):
+            return backend.calls
     return None
 
 
-class _Attribute:
-    """An attribute of chorale.torch.ProcessGroup, for those of torch's own groups that have a chorale backend."""
+# ---- patches of torch ----
 
-    def __init__(self, name: str, read: Callable[[Any, Calls], Any]) -> None:
-        self._name, self._read = name, read
+_Reader = Callable[[Any, Calls], Any]  # It gets torch's group and the calls below that.
+
+
+class _Attribute:
+    """An attribute of torch's own groups that exists only in those with a chorale backend."""
+
+    def __init__(self, name: str, read: _Reader) -> None:
+        self._name = name
+        self._read = read
 
     def __get__(self, group: Any, kind: Any = None) -> Any:
         if group is None:
@@ -160,48 +183,73 @@ class _Attribute:
         return self._read(group, calls)
 
 
+def _add_group_attributes() -> None:
+    """Give torch's groups the attributes that scripts know from chorale.torch.ProcessGroup."""
+
+    def backend_name_method(group: Any, calls: Calls) -> Callable[[], str]:
+        return lambda: "chorale"
+
+    def group_name_method(group: Any, calls: Calls) -> Callable[[], str]:
+        return lambda: group.group_name
+
+    readers: Dict[str, _Reader] = {
+        "group": lambda group, calls: calls.group,
+        "options": lambda group, calls: calls.options,
+        "getBackendName": backend_name_method,
+        "getGroupName": group_name_method,
+    }
+    for name, read in readers.items():
+        if not hasattr(dist.ProcessGroup, name):
+            setattr(dist.ProcessGroup, name, _Attribute(name, read))
+
+
+# Each of these operators writes to its first argument.
+_WRITING_OPERATORS = (
+    "allreduce_",
+    "allreduce_coalesced_",
+    "broadcast_",
+    "allgather_",
+    "_allgather_base_",
+    "reduce_scatter_",
+    "_reduce_scatter_base_",
+)
+
+
 @never_compiled
 def _on_negated_views(operator: Any, *arguments: Any, **named: Any) -> Any:
-    """torch passes a backend copies of lazily negated views, and drops their results. Wait, and copy them back."""
+    """Run a collective on tensors of which some are lazily negated.
+
+    torch passes a backend copies of such views, and drops the results in them. So wait for the
+    call, and copy the results back. The calls of other backends do not change.
+    """
     copies = _pytree.tree_map_only(Tensor, Tensor.resolve_neg, arguments)
     result = operator(*copies, **named)
-    if calls_below(
-        dist.ProcessGroup.unbox(
-            next(part for part in arguments if isinstance(part, torch.ScriptObject))
-        )
-    ):
-        _c10d.Work.unbox(result[-1] if isinstance(result, tuple) else result).wait()
-        results = _pytree.tree_leaves(copies[0])
-        for index, output in enumerate(_pytree.tree_leaves(arguments[0])):
-            output.detach().copy_(results[index])
+    boxed_group = next(part for part in arguments if isinstance(part, torch.ScriptObject))
+    if calls_below(dist.ProcessGroup.unbox(boxed_group)) is None:
+        return result
+    boxed_work = result[-1] if isinstance(result, tuple) else result
+    _c10d.Work.unbox(boxed_work).wait()
+    outputs = _pytree.tree_leaves(arguments[0])
+    copied_outputs = _pytree.tree_leaves(copies[0])
+    for output, copy in zip(outputs, copied_outputs):
+        output.detach().copy_(copy)
     return result
+
+
+def _add_kernels_for_negated_views() -> Any:
+    kernels = torch.library.Library("c10d", "IMPL")
+    for name in _WRITING_OPERATORS:
+        operator = getattr(torch.ops.c10d, name).default
+        kernels.impl(name, functools.partial(_on_negated_views, operator), "Negative")
+    return kernels
 
 
 @functools.lru_cache(maxsize=None)
 def _extend_torch() -> Any:
-    """Scripts hold torch's objects, not ours, and torch's objects accept no attributes. So extend their classes."""
+    """Patch torch's classes, once. Scripts hold torch's objects, which accept no attributes.
+
+    The cache also holds the returned kernels, which stay registered only while they are alive.
+    """
     complete_wrapper()
-    for name, read in {
-        "group": lambda _, calls: calls.group,
-        "options": lambda _, calls: calls.options,
-        "getBackendName": lambda *_: lambda: "chorale",
-        "getGroupName": lambda group, _: lambda: group.group_name,
-    }.items():
-        if not hasattr(dist.ProcessGroup, name):
-            setattr(dist.ProcessGroup, name, _Attribute(name, read))
-    kernels = torch.library.Library("c10d", "IMPL")
-    for name in (
-        "allreduce_",
-        "allreduce_coalesced_",
-        "broadcast_",
-        "allgather_",
-        "_allgather_base_",
-        "reduce_scatter_",
-        "_reduce_scatter_base_",
-    ):
-        kernels.impl(
-            name,
-            functools.partial(_on_negated_views, getattr(torch.ops.c10d, name).default),
-            "Negative",
-        )
-    return kernels  # The cache keeps them registered.
+    _add_group_attributes()
+    return _add_kernels_for_negated_views()

@@ -1,10 +1,15 @@
-"""Running calls, as torch.distributed sees them."""
+"""Running calls, as torch.distributed sees them.
+
+From torch 2.7 on, torch can wrap a Python work in a C++ object before the script gets it. That
+wrapper forwards only some methods. inner() finds our work in it, and complete_wrapper() patches
+torch's class Work so that it forwards the others too.
+"""
 
 import concurrent.futures
 import contextlib
 import threading
 from datetime import timedelta
-from typing import Any, Callable, List, Optional, Sequence, TypeVar
+from typing import Any, Callable, List, Optional, Protocol, Sequence, Set, TypeVar
 
 import torch
 from torch import Tensor
@@ -14,64 +19,84 @@ import chorale
 
 from ._memory import remove_leftovers
 
-TORCH = tuple(map(int, torch.__version__.split(".")[:2]))
+TORCH = tuple(map(int, torch.__version__.split(".")[:2]))  # the major and the minor version
 
+_NO_TIMEOUT = timedelta(0)  # as torch's works understand it
 _Marked = TypeVar("_Marked")
-_search = threading.local()  # `found` is a list while inner() runs.
+
+# While inner() runs, `found` is a list to which get_future() only appends its work.
+_search = threading.local()
 
 
 def never_compiled(target: _Marked) -> _Marked:
     """Keep torch.compile from tracing a function, or a class's methods, and all that they call.
 
-    torch.compiler.disable() does the same, but adds a frame to each call and takes seconds to import.
+    torch.compiler.disable() does the same, but adds a frame to each call and is slow to import.
     """
-    frames = getattr(getattr(torch._C, "_dynamo", None), "eval_frame", None)
-    if frames is not None and hasattr(frames, "set_code_exec_strategy"):
-        strategy = frames._FrameExecStrategy(frames._FrameAction.SKIP, frames._FrameAction.SKIP)
-        for function in vars(target).values() if isinstance(target, type) else [target]:
-            if hasattr(function, "__code__"):
-                frames.set_code_exec_strategy(function.__code__, strategy)
+    dynamo = getattr(torch._C, "_dynamo", None)
+    frames = getattr(dynamo, "eval_frame", None)
+    if frames is None or not hasattr(frames, "set_code_exec_strategy"):
+        return target
+    skip = frames._FrameAction.SKIP
+    strategy = frames._FrameExecStrategy(skip, skip)  # for the frame itself, and for its callees
+    members = vars(target).values() if isinstance(target, type) else [target]
+    for member in members:
+        if hasattr(member, "__code__"):
+            frames.set_code_exec_strategy(member.__code__, strategy)
     return target
 
 
-def explained(error: chorale.Error, owner: Any) -> chorale.Error:
+class _Owner(Protocol):
+    """The attributes of _calls.Calls that its works use."""
+
+    _pids: List[int]
+    _unclaimed: Set["Work"]
+
+
+def explained(error: chorale.Error, owner: Optional[_Owner]) -> chorale.Error:
     """Clean up after a failed call, and return the error in torch's terms."""
-    if isinstance(error, chorale.PeerLost):
-        remove_leftovers(getattr(owner, "_pids", []))
+    if isinstance(error, chorale.PeerLost) and owner is not None:
+        remove_leftovers(owner._pids)
     if isinstance(error, chorale.Timeout):
-        return chorale.Timeout(
-            f"{error} (torch's timeout argument sets the deadline)", error.status
-        )
+        message = f"{error} (torch's timeout argument sets the deadline)"
+        return chorale.Timeout(message, error.status)
     return error
 
 
 class _WorkType(type(_c10d.Work)):  # type: ignore[misc]
+    """Lets isinstance(work, Work) see through torch's wrapper."""
+
     def __instancecheck__(cls, work: Any) -> bool:
-        return issubclass(type(inner(work) or work), cls)
+        unwrapped = inner(work) or work
+        return issubclass(type(unwrapped), cls)
 
 
 @never_compiled
 class Work(_c10d.Work, metaclass=_WorkType):
-    """A running call. wait() raises chorale.Error; torch's futures turn that into a RuntimeError with the same text.
+    """A running call.
+
+    wait() raises chorale.Error. torch's futures turn that into a RuntimeError with the same text.
 
     >>> work = dist.all_reduce(torch.ones(2), async_op=True)
     >>> work.wait(), work.result()
     (True, [tensor([1., 1.])])
     """
 
+    # The creator of a work may set these. They are class attributes, so most calls pay nothing.
     _others: Sequence[Any] = ()  # works that must finish too
     _future_fails = True  # If False, only wait() reports a failure.
-    _after_wait: Optional[Callable[[], Any]] = None
+    _after_wait: Optional[Callable[[], Any]] = None  # The first successful wait() calls this.
 
     def __init__(
-        self, call: Optional[concurrent.futures.Future], outputs: List[Tensor], owner: Any
+        self,
+        call: Optional[concurrent.futures.Future],
+        outputs: List[Tensor],
+        owner: Optional[_Owner],
     ) -> None:
         super().__init__()
-        self._call, self._outputs, self._owner = (
-            call,
-            outputs,
-            owner,
-        )  # A blocking call has no future.
+        self._call = call  # None after a blocking call
+        self._outputs = outputs
+        self._owner = owner
 
     def wait(self, timeout: Optional[timedelta] = None) -> bool:
         self._claim()
@@ -81,23 +106,25 @@ class Work(_c10d.Work, metaclass=_WorkType):
         except chorale.Error as error:
             raise explained(error, self._owner) from None
         except concurrent.futures.TimeoutError:
-            raise chorale.Timeout(
-                f"wait: the call is still running after {timeout}: wait again", "timeout"
-            ) from None
+            message = f"wait: the call is still running after {timeout}: wait again"
+            raise chorale.Timeout(message, "timeout") from None
         for other in self._others:
-            other.wait(timeout or timedelta(0))
-        after, self._after_wait = self._after_wait, None
-        if after:
-            after()
+            other.wait(timeout or _NO_TIMEOUT)
+        after_wait = self._after_wait
+        if after_wait:
+            self._after_wait = None  # It may wait for this work again.
+            after_wait()
         return True
 
     def is_completed(self) -> bool:
-        return (self._call is None or self._call.done()) and all(
-            other.is_completed() for other in self._others
-        )
+        if self._call is not None and not self._call.done():
+            return False
+        return all(other.is_completed() for other in self._others)
 
     def exception(self) -> Optional[BaseException]:
-        return self._call.exception() if self._call is not None and self._call.done() else None
+        if self._call is None or not self._call.done():
+            return None
+        return self._call.exception()
 
     def is_success(self) -> bool:
         return self.exception() is None
@@ -108,18 +135,21 @@ class Work(_c10d.Work, metaclass=_WorkType):
 
     def get_future(self) -> torch.futures.Future:
         found = getattr(_search, "found", None)
-        if found is not None:
+        if found is not None:  # The caller is inner(), which ignores the future.
             found.append(self)
             return torch.futures.Future()
         self._claim()
         return self._future()
 
     def _future(self) -> torch.futures.Future:
-        done = torch.futures.Future(
-            devices=list({tensor.device for tensor in self._outputs if tensor.is_cuda})
-        )
-        # C++ reads set_exception() as a value. A future only fails if the callback that computes it raises.
-        future = done.then(lambda _: self.result() if self._future_fails else self._outputs)
+        """C++ reads set_exception() as a value. A future fails only if its callback raises."""
+
+        def outputs(_: torch.futures.Future) -> List[Tensor]:
+            return self.result() if self._future_fails else self._outputs
+
+        gpus = {tensor.device for tensor in self._outputs if tensor.is_cuda}
+        done = torch.futures.Future(devices=list(gpus))
+        future = done.then(outputs)
         if self._call is None:
             done.set_result(None)
         else:
@@ -127,7 +157,9 @@ class Work(_c10d.Work, metaclass=_WorkType):
         return future
 
     def _claim(self) -> None:
-        getattr(self._owner, "_unclaimed", set()).discard(self)
+        """The caller has reached this work, so its owner need not keep it alive any longer."""
+        if self._owner is not None:
+            self._owner._unclaimed.discard(self)
 
 
 @never_compiled
@@ -139,7 +171,7 @@ class GlooWork(Work):
         self._work = work
 
     def wait(self, timeout: Optional[timedelta] = None) -> bool:
-        return self._work.wait(timeout or timedelta(0))
+        return self._work.wait(timeout or _NO_TIMEOUT)
 
     def is_completed(self) -> bool:
         return self._work.is_completed()
@@ -164,12 +196,14 @@ class GlooWork(Work):
 
 @never_compiled
 def inner(work: Any) -> Optional[Work]:
-    """Return our work if torch has wrapped it in `work`. Every version of that wrapper forwards get_future()."""
-    if (
-        type(work) is not _c10d.Work
-        or TORCH < (2, 7)
-        or work._get_op_type() != int(_c10d.OpType.UNKNOWN)
-    ):
+    """Return our work if torch has wrapped it in `work`, and otherwise None.
+
+    The wrapper does not expose its content. But every version of it forwards get_future(), so our
+    work can reveal itself in that method.
+    """
+    if TORCH < (2, 7) or type(work) is not _c10d.Work:
+        return None
+    if work._get_op_type() != int(_c10d.OpType.UNKNOWN):  # The wrapper has no type of operation.
         return None
     found: List[Work] = []
     _search.found = found
@@ -182,20 +216,30 @@ def inner(work: Any) -> Optional[Work]:
 
 
 def _forward(name: str) -> None:
+    """Replace a method of torch's Work by one that asks our work, if the object wraps one."""
     original = getattr(_c10d.Work, name)
 
     def method(self: _c10d.Work) -> Any:
         work = inner(self)
-        return original(self) if work is None else getattr(work, name)()
+        if work is None:
+            return original(self)
+        return getattr(work, name)()
 
-    # pybind11 recognises a call of the base class by the frame's name. Without it, other subclasses would recurse.
+    # pybind11 recognises a call of the base class by the frame's name. With another name, other
+    # Python subclasses of Work would recurse.
     method.__code__ = method.__code__.replace(co_name=name)
-    method.__name__, method.__doc__ = name, original.__doc__
+    method.__name__ = name
+    method.__doc__ = original.__doc__
     setattr(_c10d.Work, name, never_compiled(method))
 
 
 def complete_wrapper() -> None:
-    """Make torch's wrapper forward the methods that it drops. Call this once. Other backends' works do not change."""
-    dropped = ["is_completed", "result", "source_rank", "_source_rank"] if TORCH < (2, 16) else []
-    for name in ["exception", "is_success", *dropped]:
+    """Make torch's wrapper forward the methods that it drops.
+
+    Call this once. The works of other backends do not change.
+    """
+    dropped = ["exception", "is_success"]
+    if TORCH < (2, 16):
+        dropped += ["is_completed", "result", "source_rank", "_source_rank"]
+    for name in dropped:
         _forward(name)

@@ -1,0 +1,39 @@
+"""Finds out which part of torch makes a call, because torch passes a backend no argument for that.
+
+The functions take the frame of the Python caller. It is None if C++ calls from a thread of its own.
+"""
+
+from types import FrameType
+from typing import Optional
+
+import torch.distributed as dist
+
+C10D = dist.distributed_c10d.__name__
+_C10D_AND_ITS_DECORATORS = (
+    C10D,
+    "torch.distributed.c10d_logger",
+    "torch.distributed.c10d_error_logger",
+)
+
+
+def is_in(frame: Optional[FrameType], *modules: str) -> bool:
+    return frame is not None and frame.f_globals.get("__name__") in modules
+
+
+def is_reducer(caller: Optional[FrameType]) -> bool:
+    """True for DDP's reducer. It is C++ code within backward(), or in autograd's device threads."""
+    return caller is None or is_in(caller, "torch.autograd", "torch.autograd.graph")
+
+
+def is_direct(caller: Optional[FrameType]) -> bool:
+    """True if the call does not pass through C++. Such a caller may never wait for its work."""
+    if is_in(caller, C10D):
+        return True
+    return caller is not None and caller.f_code.co_name == "_match_unused_params_allreduce"
+
+
+def is_join(caller: Optional[FrameType]) -> bool:
+    """True for the allreduce by which DDP's join() learns that this worker is still training."""
+    while caller and is_in(caller, *_C10D_AND_ITS_DECORATORS):
+        caller = caller.f_back
+    return caller is not None and caller.f_code.co_name == "notify_join_context"
