@@ -1,4 +1,4 @@
-"""The command `chorale` of a wheel: replaces this process with the program that the package holds."""
+"""The command `chorale` of a wheel. It replaces this process with the program in the package."""
 
 import os
 import signal
@@ -6,19 +6,19 @@ import sys
 
 from ._places import PACKAGE
 
+_PYTHON_COMMANDS = ("sweep", "plot")
+
 
 def main() -> None:
     program = PACKAGE / "lib/chorale/chorale"
-    if sys.argv[1:2] in (["sweep"], ["plot"]):
-        os.environ.setdefault(
-            "PYTHON", sys.executable
-        )  # This interpreter has the wheel's dependencies.
-    for number in (
-        signal.SIGPIPE,
-        signal.SIGXFSZ,
-    ):  # Python ignores these, and exec would pass that on.
+    arguments = sys.argv[1:]
+    if arguments and arguments[0] in _PYTHON_COMMANDS:
+        # This interpreter has the wheel's dependencies.
+        os.environ.setdefault("PYTHON", sys.executable)
+    # Python ignores these signals, and the program would inherit that.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)
     try:
-        os.execv(program, ["chorale", *sys.argv[1:]])
+        os.execv(program, ["chorale", *arguments])
     except OSError as error:
         sys.exit(f"chorale: {program}: {error.strerror}: install the package again")

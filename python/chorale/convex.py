@@ -1,6 +1,7 @@
-"""Runs a method of the catalogue on a problem that is written in NumPy. All workers share this process.
+"""Runs a method of the catalogue on a problem that is written in NumPy.
 
-Convex problems need neither PyTorch nor a launcher. The library does the exchanges, as it does in real training.
+All workers share this process, so convex problems need neither PyTorch nor a launcher. The library
+does the exchanges, as it does in real training.
 """
 
 import ctypes
@@ -14,6 +15,16 @@ from ._bindings import _turns
 __all__ = ["iterates"]
 
 
+def _check_partners(method: str, workers: int, length: int, wire: Optional[str]) -> None:
+    """Refuse an asynchronous method, because this module has no clock."""
+    with _turns.Loop(None, [length], method=method, workers=workers, wire=wire) as loop:
+        if loop.facts.asynchronous:
+            raise Error(
+                f"{loop.facts.method}: its partners meet by time: "
+                "use chorale.simulate, or fixed partners"
+            )
+
+
 def iterates(
     method: str,
     workers: int,
@@ -25,50 +36,53 @@ def iterates(
     wire: Optional[str] = None,
     seed: int = 1,
 ) -> Iterator[Any]:
-    """Yield the workers' models after each step of SGD, without end, as a new array with one row per worker.
+    """Yield the models after each step of SGD, without end, as a new array with a row per worker.
 
     method    such as "gossip:graph=ring"; its partners must not depend on time
     start     the initial model of all workers, a vector; models and messages are float32
-    gradient  gradient(rank, x) returns that worker's gradient at x; in each step the ranks come in ascending order
+    gradient  gradient(rank, x) returns that worker's gradient at x;
+              in each step the ranks come in ascending order
     wire      compression, such as "top-k:ratio=0.1"; default: the method's own
     seed      for random graphs and random compression
 
     A model that is no longer finite raises chorale.Error.
 
     >>> import chorale.convex
-    >>> next(chorale.convex.iterates("synchronous", 2, [0], lambda rank, x: x - rank, rate=1)).tolist()
+    >>> steps = chorale.convex.iterates("synchronous", 2, [0], lambda rank, x: x - rank, rate=1)
+    >>> next(steps).tolist()
     [[0.5], [0.5]]
     """
-    first = numpy.ascontiguousarray(start, dtype=numpy.float32)
-    if first.ndim != 1:
-        raise Error(f"iterates: start has the shape {first.shape}: pass a vector")
-    kind = ctypes.c_float * len(first)
+    initial = numpy.ascontiguousarray(start, dtype=numpy.float32)
+    if initial.ndim != 1:
+        raise Error(f"iterates: start has the shape {initial.shape}: pass a vector")
+    length = len(initial)
+    _check_partners(method, workers, length, wire)
+    c_vector = ctypes.c_float * length
 
-    def vector(address: int) -> Any:
-        return numpy.frombuffer(kind.from_address(address), numpy.float32)
+    def vector_at(address: int) -> Any:
+        """Return one of the library's vectors as an array that shares its memory."""
+        return numpy.frombuffer(c_vector.from_address(address), numpy.float32)
 
-    with _turns.Loop(None, [len(first)], method=method, workers=workers, wire=wire) as loop:
-        if loop.facts.asynchronous:
-            raise Error(
-                f"{loop.facts.method}: its partners meet by time: use chorale.simulate, or fixed partners"
-            )
     with _turns.Loop(
-        None, [len(first)], seed, method=method, workers=workers, wire=wire, start=first.ctypes.data
+        None, [length], seed, method=method, workers=workers, wire=wire, start=initial.ctypes.data
     ) as loop:
-        velocities = numpy.zeros((workers, len(first)), numpy.float32)
+        velocities = numpy.zeros((workers, length), numpy.float32)
         while True:
             turn = loop.next(rate)
             if turn.kind == _turns.PASS:
-                vector(turn.gradient)[:] = gradient(turn.rank, vector(turn.parameters).copy())
+                parameters = vector_at(turn.parameters).copy()
+                vector_at(turn.gradient)[:] = gradient(turn.rank, parameters)
             elif turn.kind == _turns.UPDATE:
-                velocity = vector(turn.momentum) if turn.momentum else velocities[turn.rank]
-                velocity[:] = momentum * velocity + vector(turn.gradient)
-                vector(turn.parameters)[:] -= turn.rate * velocity
+                # The library holds the momentum only if the method reads or writes it.
+                velocity = vector_at(turn.momentum) if turn.momentum else velocities[turn.rank]
+                velocity[:] = momentum * velocity + vector_at(turn.gradient)
+                vector_at(turn.parameters)[:] -= turn.rate * velocity
             else:
-                models = numpy.array([vector(loop.parameters(rank)) for rank in range(workers)])
+                models = numpy.array([vector_at(loop.parameters(rank)) for rank in range(workers)])
                 if not numpy.isfinite(models).all():
                     raise Error(
-                        f"{loop.facts.method}: step {turn.step}: a model is not finite: lower the rate",
+                        f"{loop.facts.method}: step {turn.step}: a model is not finite: "
+                        "lower the rate",
                         "format",
                     )
                 yield models
