@@ -17,7 +17,7 @@ import launchers  # noqa: F401 (It imports what every run needs.)
 from support import DEADLINE, Job, execute
 
 from chorale.results import _curves
-from chorale._simulate import _jobs
+from chorale._simulate import _memory, _processes, _queue, _units
 from chorale import simulate
 from chorale.plots import simulate_figure
 
@@ -109,8 +109,40 @@ class Command(unittest.TestCase):
 
     def test_a_rate_names_its_assumptions(self):
         output = self.launch("-n 2 --pass=1 --platform=ideal,940Mbps,1Gbit/s s.py")
-        self.assertEqual(output.count("assumes 25 us between nodes, sums at 4 GB/s, and one worker per node"), 1)
         self.assertIn("chorale parse network 940Mbps", output)
+        (latency, sums), = re.findall(r"assumes (\S+) us between nodes, sums at (\S+) GB/s, and one worker per node", output)
+        # The program prints its own note, and then the platform that a rate really gives.
+        network = execute("chorale", "parse", "network", "940Mbps")
+        self.assertIn(f"assumes {latency} us between nodes, sums at {sums} GB/s, and one worker per node", network)
+        self.assertIn(f"link inter latency={latency}us ", network)
+        self.assertIn(f"reduce cost={1 / float(sums):g}ns/B", network)
+        self.assertRegex(network, r"node workers=1\b")
+        (latency, rate), = re.findall(r"assumes (\S+) us and (\S+) GB/s within a node", network)
+        self.assertIn(f"link intra latency={latency}us bandwidth={rate}GB/s", network)
+
+    def test_a_file_is_no_rate_whatever_its_name(self):
+        (self.folder / "p.txt").write_text(execute("chorale", "parse", "network", "ethernet-1g").replace("ethernet-1g", "1Gbit/s"))
+        self.assertNotIn("assumes", self.launch("-n 2 --pass=1 --platform=p.txt,10GbE s.py"))
+
+    def test_the_worker_that_fails_first_is_the_cause(self):
+        """Worker 1 closes its connections before its exception leaves the script, so its peers report theirs earlier."""
+        script = """
+import os, time, torch, torch.distributed as dist
+dist.init_process_group("gloo")
+try:
+    dist.barrier()
+    if dist.get_rank() == 1:
+        raise ValueError("bad label")
+    dist.all_reduce(torch.ones(1))
+except RuntimeError:
+    raise RuntimeError("any wording") from None
+finally:
+    dist.destroy_process_group()
+    time.sleep(0.1 if os.environ["RANK"] == "1" else 0)
+"""
+        with mock.patch.object(_processes, "GRACE_SECONDS", DEADLINE):
+            output = self.launch("-n 3 --pass=1 s.py", script, code=1)
+        self.assertRegex(output, "(?s)worker 1 raised.*bad label")
 
     def test_script_without_method(self):
         for given in "", "--pass=1":
@@ -159,8 +191,8 @@ class Command(unittest.TestCase):
 
     def test_stopped_worker_is_named(self):
         def work(*_):
-            job = _jobs.Job("a", 3, lambda _, rank, *__:
-                            signal.raise_signal(signal.SIGSTOP) if rank == 1 else time.sleep(DEADLINE))
+            job = _processes.Job("a", 3, lambda context:
+                                 signal.raise_signal(signal.SIGSTOP) if context.rank == 1 else time.sleep(DEADLINE))
             job.start()
             os.waitid(os.P_PID, job.processes[1].pid, os.WSTOPPED | os.WNOWAIT)
             text = job.delay()
@@ -193,12 +225,12 @@ class Command(unittest.TestCase):
         self.assertIn(name, (self.folder / "a.svg").read_text())
 
     def test_sizes_are_powers_of_1024(self):
-        self.assertEqual({simulate._bytes(text) for text in ("8GB", "8G", "8 GiB", "8589934592")}, {8 << 30})
+        self.assertEqual({_units.size(text) for text in ("8GB", "8G", "8 GiB", "8589934592")}, {8 << 30})
 
     def test_pass_leaves_out_the_method_in_any_order(self):
         """The script's own clock makes a pass take 3 s, an update 2 s, and the method's work 100 s."""
         script = ("import time, chorale.results._record as record; now = [0]; time.perf_counter = lambda: now[0]; time.now = now\n"
-                  "record.current._schedstat = None" + SCRIPT.replace("optimizer.step()", "now[0] += 3; optimizer.step()"))
+                  "record.current._clock._schedstat = None" + SCRIPT.replace("optimizer.step()", "now[0] += 3; optimizer.step()"))
         script = script.replace("optimizer = torch.optim.SGD(", "class Slow(torch.optim.SGD):\n    def step(self):\n"
                                 "        now[0] += 2\noptimizer = Slow(")
         (self.folder / "m.py").write_text("import time\ndef step(worker):\n    time.now[0] += 100\n")
@@ -253,8 +285,8 @@ for step in range(5):
         def work(*_):
             signal.signal(signal.SIGINT, signal.default_int_handler)
             os.register_at_fork(after_in_parent=lambda: signal.raise_signal(signal.SIGINT))
-            job = _jobs.Job("a", 3, lambda *_: time.sleep(DEADLINE))
-            self.assertRaises(KeyboardInterrupt, list, _jobs.Queue([job], 1))
+            job = _processes.Job("a", 3, lambda *_: time.sleep(DEADLINE))
+            self.assertRaises(KeyboardInterrupt, list, _queue.Queue([job], 1))
             return [process.exitcode for process in job.processes]
         self.assertEqual(Job(1, work).results, [[-signal.SIGKILL] * 3])
 
@@ -326,7 +358,7 @@ class Presentation(unittest.TestCase):
         self.assertLess(sent.get_ylim()[1], 5)
 
     def test_time_left_and_memory_limit(self):
-        queue, job = _jobs.Queue([None], 2), _jobs.Job("a", 4, None)
+        queue, job = _queue.Queue([None], 2), _processes.Job("a", 4, None)
         queue.running.append(job)
         self.assertFalse(queue.has_room())
         job.run.steps, job.step_seconds, job.run.private_bytes = 40, 0.5, 25
@@ -334,5 +366,5 @@ class Presentation(unittest.TestCase):
         job.run.parts[0] = mock.Mock(declared=100)
         self.assertEqual(queue.status(), "0 of 2 done, about 80 s left; a at step 40")
         for free, room in (200, False), (400, True):
-            with mock.patch.object(_jobs, "free_bytes", return_value=free):
+            with mock.patch.object(_memory, "free_bytes", return_value=free):
                 self.assertEqual(queue.has_room(), room)

@@ -522,7 +522,7 @@ class Refusals(unittest.TestCase):
             loop(rank, size, steps=2 + rank)
             dist.barrier()
 
-        with mock.patch("chorale._simulate._jobs.DEADLOCK_SECONDS", 1):
+        with mock.patch("chorale._simulate._processes.DEADLOCK_SECONDS", 1):
             output = simulated(2, work, "local:period=1", code=1).output
         self.assertRegex(output, "worker . waits in the method, and worker . in a collective")
 

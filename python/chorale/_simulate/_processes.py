@@ -1,298 +1,299 @@
-"""Runs the trainings of chorale.simulate, each on its own forked workers, and prints their progress."""
+"""Starts, watches and stops the forked worker processes of one training.
+
+The workers reach the launcher in four ways: by files of events and of error messages in a temporary
+folder, by a pipe for the script's output, by an array of wait states, and by their exit codes.
+"""
 
 import contextlib
 import mmap
 import multiprocessing
-import multiprocessing.connection
 import os
 import pickle
 import re
 import shutil
 import signal
 import socket
-import sys
+import struct
 import tempfile
 import time
 from pathlib import Path
-from typing import Any, Callable, Iterator, List, Optional, Tuple
+from typing import Any, Callable, List, NamedTuple, Optional
 
 from .._common.text import duration
-from ..results._record import IN_METHOD, IN_SCRIPT, WARM_STEPS
+from ..results._record import IN_METHOD, IN_SCRIPT, NOT_WAITING, place_of
+from . import _memory
 from ._run import Run
 
 DEADLOCK_SECONDS = 30
-ENDING_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
-GRACE_SECONDS = 1  # After a failure, the worker that caused it has so long to say why.
+GRACE_SECONDS = 1  # After a failure, the worker that caused it has this long to report the cause.
 LEAST_FREE_BYTES = 64 << 20
-POLL_SECONDS = 0.1
-_FRAME = re.compile(r"\s*(frame )?#\d+")  # The stack of a C++ error would hide its message.
+
+TERMINATING_SIGNALS = (signal.SIGTERM, signal.SIGHUP)  # The launcher treats these like Ctrl-C.
+ENDING_SIGNALS = (signal.SIGINT, *TERMINATING_SIGNALS)
+
+_READ_BYTES = 1 << 16
+_MOST_READS = 64  # at a time, so that a script that prints without end cannot stall the launcher
+_ERROR_LINES = 10  # A message shows so many of a dead worker's last lines.
+_STACK_FRAME = re.compile(r"\s*(frame )?#\d+")  # The stack of a C++ error would hide its message.
+
+Show = Callable[[str], None]  # prints one line of the script's output
 
 
-def free_bytes() -> int:
-    free = 1024 * int(re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0])
-    with contextlib.suppress(OSError, ValueError):  # A container can have a lower limit.
-        limit, used = (
-            int(Path("/sys/fs/cgroup", name).read_text())
-            for name in ("memory.max", "memory.current")
-        )
-        cached = re.search(
-            r"^inactive_file (\d+)", Path("/sys/fs/cgroup/memory.stat").read_text(), re.M
-        )
-        free = min(free, limit - used + (int(cached[1]) if cached else 0))
-    return free
+def _events_path(folder: Path, rank: int) -> Path:
+    return folder / f"events{rank}"
+
+
+def _errors_path(folder: Path, rank: int) -> Path:
+    return folder / f"errors{rank}"
+
+
+class WorkerContext(NamedTuple):
+    """What a worker gets from its launcher."""
+
+    rank: int
+    workers: int
+    folder: Path
+    port: int  # for the store of torch.distributed
+    launcher_pid: int
+    output: int  # the writing end of the pipe
+    wait_states: Any  # see results/_record.py
+
+    @property
+    def events_path(self) -> Path:
+        return _events_path(self.folder, self.rank)
+
+    @property
+    def errors_path(self) -> Path:
+        return _errors_path(self.folder, self.rank)
+
+
+class Cause(NamedTuple):
+    """Why a job failed."""
+
+    status: Optional[str]  # as in chorale.Error; None if the script raised or a worker died
+    text: str
+
+
+class _Progress(NamedTuple):
+    time: float
+    steps: int
+
+
+def _is_stopped(pid: int) -> bool:
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
+    except OSError:
+        return False
+    _, _, after_name = stat.rpartition(") ")
+    return after_name.startswith("T")
 
 
 class Job:
-    """Calls work(folder, rank, size, port, launcher, output, places) in `workers` processes, and collects their events in `run`.
+    """Calls work(context) in `workers` processes, and collects their events in `run`.
 
-    After stop(), `failure` is None, or a chorale.Error's status and a text.
+    Call start(), then poll() until it returns True, and then stop(). After that, `failure` is None
+    if the job has succeeded.
     """
 
-    def __init__(self, name: str, workers: int, work: Callable, subject: Any = None) -> None:
-        self.name, self.work, self.subject, self.run = name, work, subject, Run(workers)
+    output: int  # the reading end of the pipe, which start() opens
+    _folder: Path  # start() creates it.
+
+    def __init__(self, name: str, workers: int, work: Callable[[WorkerContext], None]) -> None:
+        self.name = name
+        self.run = Run(workers)
         self.processes: List[Any] = []
-        self.failure: Optional[Tuple[Optional[str], str]] = None
-        self.step_seconds = 0.0
+        self.failure: Optional[Cause] = None
+        self.step_seconds = 0.0  # the real time of a step; 0 until it is known
+        self._work = work
         self._resources = contextlib.ExitStack()
-        self._offsets, self._text = [0] * workers, b""
-        self._first: Optional[Tuple[float, int]] = None
+        self._event_offsets = [0] * workers
+        self._partial_line = b""
+        self._first_progress: Optional[_Progress] = None
         self._failed_at: Optional[float] = None
-        self._places = memoryview(mmap.mmap(-1, 8 * workers)).cast("q")
-        self._seen: Tuple[List[int], float] = [], 0.0
+        shared_memory = mmap.mmap(-1, workers * struct.calcsize("q"))
+        self._wait_states = memoryview(shared_memory).cast("q")
+        self._seen_states: List[int] = []
+        self._states_changed_at = 0.0
+
+    # ---- starting ----
 
     def start(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="chorale-simulate-"))
         self._resources.callback(shutil.rmtree, self._folder, ignore_errors=True)
-        holder = self._resources.enter_context(
-            socket.socket()
-        )  # It keeps the port free, but lets a server listen there.
-        holder.bind(("127.0.0.1", 0))
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.output, sender = os.pipe()
-        self._resources.callback(os.close, self.output)
-        self._resources.callback(
-            os.close, sender
-        )  # Without a writer the pipe would always be ready.
-        os.set_blocking(self.output, False)
+        port = self._reserve_port()
+        writing_end = self._open_pipe()
         for rank in range(self.run.workers):
-            arguments = (
-                str(self._folder),
-                rank,
-                self.run.workers,
-                holder.getsockname()[1],
-                os.getpid(),
-                sender,
-                self._places,
+            context = WorkerContext(
+                rank=rank,
+                workers=self.run.workers,
+                folder=self._folder,
+                port=port,
+                launcher_pid=os.getpid(),
+                output=writing_end,
+                wait_states=self._wait_states,
             )
-            process = multiprocessing.get_context("fork").Process(target=self.work, args=arguments)
+            process = multiprocessing.get_context("fork").Process(target=self._work, args=[context])
             process.start()
             self.processes.append(process)
 
-    def _read_events(self, rank: int) -> None:
-        """The last record may be incomplete."""
-        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError), open(
-            self._folder / f"events{rank}", "rb"
-        ) as file:
-            file.seek(self._offsets[rank])
-            while True:
-                events, self._offsets[rank] = pickle.load(file), file.tell()
-                for event in events:
-                    self.run.add(rank, *event)
+    def _reserve_port(self) -> int:
+        """Keep the kernel from assigning a port to others. A server can still listen there."""
+        holder = self._resources.enter_context(socket.socket())
+        holder.bind(("127.0.0.1", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        _, port = holder.getsockname()
+        return port
 
-    def _read_output(self, show: Callable[[str], None], last: bool = False) -> None:
+    def _open_pipe(self) -> int:
+        """Return the writing end. It stays open here too, or else the pipe would poll as ready."""
+        self.output, writing_end = os.pipe()
+        self._resources.callback(os.close, self.output)
+        self._resources.callback(os.close, writing_end)
+        os.set_blocking(self.output, False)
+        return writing_end
+
+    # ---- watching ----
+
+    def poll(self, show: Show) -> bool:
+        """Read what the workers have written, and return whether the job has ended."""
+        codes = self._exit_codes()
+        now = time.monotonic()
+        self._read_output(show)
+        self._read_events(0)
+        self._measure_pace(now)
+
+        some_run = None in codes
+        if any(codes):
+            if self._failed_at is None:
+                self._failed_at = now
+        else:
+            self._note_wait_states(now)
+            self.failure = self._deadlock(now)
+            if self.failure is None and some_run:
+                self.failure = self._lack_of_memory()
+
+        grace_is_over = self._failed_at is not None and now > self._failed_at + GRACE_SECONDS
+        return not some_run or self.run.has_enough or self.failure is not None or grace_is_over
+
+    def delay(self) -> str:
+        """Name the worker that holds up the others, as an addition to the status, or return ""."""
+        for rank, process in enumerate(self.processes):
+            if _is_stopped(process.pid):
+                return f" (worker {rank} is stopped: continue it with kill -CONT {process.pid})"
+        busy = [rank for rank, state in enumerate(self._seen_states) if state == NOT_WAITING]
+        others_wait = 0 < len(busy) < self.run.workers
+        seconds = time.monotonic() - self._states_changed_at
+        if others_wait and seconds > DEADLOCK_SECONDS:
+            return f" (the others have waited {duration(seconds)} for worker {busy[0]})"
+        return ""
+
+    def _exit_codes(self) -> List[Optional[int]]:
+        """A code is None while its worker runs, and negative after a signal."""
+        return [process.exitcode for process in self.processes]
+
+    def _read_events(self, rank: int) -> None:
+        """The file may not exist yet, and its last batch of events may be incomplete."""
+        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError):
+            with open(_events_path(self._folder, rank), "rb") as file:
+                file.seek(self._event_offsets[rank])
+                while True:
+                    events = pickle.load(file)
+                    self._event_offsets[rank] = file.tell()
+                    for event in events:
+                        self.run.add(rank, *event)
+
+    def _read_output(self, show: Show, is_last: bool = False) -> None:
+        text = self._partial_line
         with contextlib.suppress(BlockingIOError):
-            for _ in range(64):
-                self._text += os.read(self.output, 1 << 16)
-        *lines, self._text = (self._text + b"\n" * (last and self._text[-1:] not in b"\n")).split(
-            b"\n"
-        )
+            for _ in range(_MOST_READS):
+                text += os.read(self.output, _READ_BYTES)
+        *lines, self._partial_line = text.split(b"\n")
+        if is_last and self._partial_line:
+            lines.append(self._partial_line)
         for line in lines:
             show(f"[{self.name}] {line.decode(errors='replace')}")
 
-    def _deadlock(self, now: float) -> Optional[str]:
-        """The method and the script wait in different libraries, so neither notices that the other's call is missing."""
-        places = self._places.tolist()
-        self._seen = self._seen if places == self._seen[0] else (places, now)
-        kinds = [place & 3 for place in places]
-        if set(kinds) != {IN_METHOD, IN_SCRIPT} or now < self._seen[1] + DEADLOCK_SECONDS:
+    def _measure_pace(self, now: float) -> None:
+        """The time before the first step is left out, because the script starts in it."""
+        if not self.run.steps:
+            return
+        if self._first_progress is None:
+            self._first_progress = _Progress(now, self.run.steps)
+        steps = self.run.steps - self._first_progress.steps
+        self.step_seconds = (now - self._first_progress.time) / max(1, steps)
+
+    def _note_wait_states(self, now: float) -> None:
+        states = self._wait_states.tolist()
+        if states != self._seen_states:
+            self._seen_states = states
+            self._states_changed_at = now
+
+    def _deadlock(self, now: float) -> Optional[Cause]:
+        """The method and the script wait in different libraries, so neither can notice this."""
+        places = [place_of(state) for state in self._seen_states]
+        wait_for_each_other = set(places) == {IN_METHOD, IN_SCRIPT}
+        if not wait_for_each_other or now < self._states_changed_at + DEADLOCK_SECONDS:
             return None
-        return (
-            f"worker {kinds.index(IN_METHOD)} waits in the method, and worker {kinds.index(IN_SCRIPT)} in a collective "
-            "of the script: give all workers the same number of steps and exchanges"
+        return Cause(
+            "mismatch",
+            f"worker {places.index(IN_METHOD)} waits in the method, "
+            f"and worker {places.index(IN_SCRIPT)} in a collective of the script: "
+            "give all workers the same number of steps and exchanges",
         )
 
-    def delay(self) -> str:
-        """Name the worker that holds up the others, if there is one."""
-        for rank, process in enumerate(self.processes):
-            with contextlib.suppress(OSError):
-                if (
-                    Path(f"/proc/{process.pid}/stat")
-                    .read_text(errors="replace")
-                    .rpartition(") ")[2][:1]
-                    == "T"
-                ):
-                    return f" (worker {rank} is stopped: continue it with kill -CONT {process.pid})"
-        places, seconds = self._seen[0], time.monotonic() - self._seen[1]
-        if any(places) and not all(places) and seconds > DEADLOCK_SECONDS:
-            return f" (the others have waited {duration(seconds)} for worker {places.index(0)})"
-        return ""
+    def _lack_of_memory(self) -> Optional[Cause]:
+        if _memory.free_bytes() >= LEAST_FREE_BYTES:
+            return None
+        return Cause("memory", "the workers have filled the memory: use fewer workers, or --jobs=1")
 
-    def receive(self, show: Callable[[str], None]) -> bool:
-        """Read what the workers have written, and return whether the job has ended."""
-        codes, now = [process.exitcode for process in self.processes], time.monotonic()
-        self._read_output(show)
-        self._read_events(0)
-        if self.run.steps:
-            self._first = self._first or (now, self.run.steps)
-            self.step_seconds = (now - self._first[0]) / max(1, self.run.steps - self._first[1])
-        if any(codes):
-            self._failed_at = self._failed_at or now
-        elif deadlock := self._deadlock(now):
-            self.failure = "mismatch", deadlock
-        elif None in codes and free_bytes() < LEAST_FREE_BYTES:
-            self.failure = (
-                "memory",
-                "the workers have filled the memory: use fewer workers, or --jobs=1",
-            )
-        return (
-            None not in codes
-            or self.run.has_enough
-            or self.failure is not None
-            or (self._failed_at is not None and now > self._failed_at + GRACE_SECONDS)
-        )
+    # ---- stopping ----
 
-    def stop(self, show: Callable[[str], None]) -> None:
-        codes = [process.exitcode for process in self.processes]
+    def stop(self, show: Show) -> None:
+        """Kill the workers and their children, read their last events, and set `failure`."""
+        codes = self._exit_codes()
+        self._kill()
+        with self._resources:
+            if not self.processes:
+                return
+            self._read_output(show, is_last=True)
+            for rank in range(self.run.workers):
+                self._read_events(rank)
+            if self.failure is None and not self.run.has_enough:
+                self.failure = self._find_cause(codes)
+
+    def _kill(self) -> None:
         for process in self.processes:
             process.kill()
         for process in self.processes:
             process.join()
-            with contextlib.suppress(
-                ProcessLookupError, PermissionError
-            ):  # The group keeps the id while it has members.
+            # Each worker leads a process group. Its id is not reused while the group has members.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid, signal.SIGKILL)
-        with self._resources:
-            if self.processes:
-                self._read_output(show, last=True)
-                for rank in range(self.run.workers):
-                    self._read_events(rank)
-                self.failure = self.failure or (None if self.run.has_enough else self._cause(codes))
 
-    def _cause(self, codes: List[Optional[int]]) -> Optional[Tuple[Optional[str], str]]:
-        """Prefer a worker that died silently, and then the first failure that is no symptom of another."""
-        failure = min(self.run.failures, key=lambda each: each[:2], default=None)
+    def _find_cause(self, codes: List[Optional[int]]) -> Optional[Cause]:
+        """One failure makes the other workers fail too, so choose the likeliest origin.
+
+        A death by a signal explains all exceptions. Next comes the earliest exception that is no
+        symptom. Without any exception, a worker that exited early is the cause.
+        """
         for rank, code in enumerate(codes):
-            if (
-                code is not None
-                and (code < 0 or not failure)
-                and (code or rank not in self.run.ended)
-            ):
-                errors = self._folder / f"errors{rank}"
-                lines = errors.read_text(errors="replace").splitlines() if errors.exists() else []
-                tail = [line for line in lines if line and not _FRAME.match(line)][-10:]
-                return None, "\n".join(
-                    [
-                        f"worker {rank} was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
-                        if code == -signal.SIGKILL
-                        else f"worker {rank} ended with code {code}: check that the script runs under torchrun",
-                        *tail,
-                    ]
-                )
-        return failure[2:] if failure else None
+            if code is None:
+                continue
+            has_finished = code == 0 and rank in self.run.finished_ranks
+            exited_silently = not has_finished and not self.run.errors
+            if code < 0 or exited_silently:
+                return Cause(None, self._describe_death(rank, code))
+        if not self.run.errors:
+            return None
+        first = min(self.run.errors, key=lambda error: (error.is_symptom, error.time))
+        return Cause(first.status, first.text)
 
-
-class Queue:
-    """Yields jobs as they end. The caller may change `waiting` in between."""
-
-    def __init__(self, jobs: List[Job], most: int) -> None:
-        self.waiting, self.most = list(jobs), most
-        self.later = 0  # jobs that the caller will add
-        self.running: List[Job] = []
-        self.ended: List[Job] = []
-        self.next_report, self.line_is_open = time.monotonic() + 2, False
-
-    def has_room(self) -> bool:
-        """Another method can need three times the memory."""
-        return len(self.running) < self.most and all(
-            job.run.steps >= WARM_STEPS
-            and 3 * job.run.workers * job.run.private_bytes < free_bytes()
-            for job in self.running
-        )
-
-    def status(self) -> str:
-        text = f"{len(self.ended)} of {len(self.ended + self.running + self.waiting) + self.later} done"
-        length = max(job.run.declared or 0 for job in self.running) or max(
-            [0] + [job.run.steps for job in self.ended]
-        )
-        pace = (
-            0
-            if any(job.delay() for job in self.running)
-            else max(job.step_seconds for job in self.running)
-        )
-        if length and pace:
-            lanes = [max(0, length - job.run.steps) for job in self.running]
-            for _ in range(len(self.waiting) + self.later):
-                lanes[lanes.index(min(lanes))] += length
-            text += f", about {duration(max(lanes) * pace)} left"
-        elif pace:
-            text += ", time left unknown without --steps"
-        return text + "".join(
-            f"; {job.name} at step {job.run.steps}{job.delay()}" for job in self.running
-        )
-
-    def _clear(self) -> None:
-        with contextlib.suppress(
-            OSError
-        ):  # After a hang-up the terminal is gone, but the workers must still be stopped.
-            print("\r\033[K" * self.line_is_open, end="", file=sys.stderr, flush=True)
-        self.line_is_open = False
-
-    def _show(self, line: str) -> None:
-        self._clear()
-        print(line, flush=True)
-
-    def _report(self) -> None:
-        if time.monotonic() < self.next_report or not any(
-            job.run.steps > WARM_STEPS or job.delay() for job in self.running
-        ):
-            return
-        self._clear()
-        self.line_is_open = terminal = sys.stderr.isatty()
-        text = (
-            self.status()[: shutil.get_terminal_size().columns - 1]
-            if terminal
-            else self.status() + "\n"
-        )
-        print(text, end="", file=sys.stderr, flush=True)
-        self.next_report = time.monotonic() + (0.5 if terminal else 30)
-
-    @contextlib.contextmanager
-    def _uninterrupted(self) -> Iterator[None]:
-        """Delay Ctrl-C. Python's fork handlers would swallow it, or some processes would not be stopped."""
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
-        try:
-            yield
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-    def __iter__(self) -> Iterator[Job]:
-        try:
-            while self.waiting or self.running:
-                if self.waiting and self.has_room():
-                    with self._uninterrupted():
-                        self.running.append(self.waiting.pop(0))
-                        self.running[-1].start()
-                multiprocessing.connection.wait([job.output for job in self.running], POLL_SECONDS)
-                for job in [job for job in self.running if job.receive(self._show)]:
-                    with self._uninterrupted():
-                        self.running.remove(job)
-                        job.stop(self._show)
-                    self.ended.append(job)
-                    self._clear()
-                    yield job
-                self._report()
-        finally:
-            with self._uninterrupted():
-                self._clear()
-                while self.running:
-                    self.running.pop().stop(self._show)
+    def _describe_death(self, rank: int, code: int) -> str:
+        if code == -signal.SIGKILL:
+            summary = "was killed, perhaps for lack of memory: use fewer workers, or --jobs=1"
+        else:
+            summary = f"ended with code {code}: check that the script runs under torchrun"
+        path = _errors_path(self._folder, rank)
+        lines = path.read_text(errors="replace").splitlines() if path.exists() else []
+        messages = [line for line in lines if line and not _STACK_FRAME.match(line)]
+        return "\n".join([f"worker {rank} {summary}", *messages[-_ERROR_LINES:]])

@@ -1,70 +1,86 @@
-"""The profile that chorale.simulate writes: a script's pass, and the order in which it computes its gradients.
+"""The profile that chorale.simulate writes: a script's pass, and the order of its gradients.
 
-docs/simulation.md describes the format. _record.py takes the times on worker 0.
+docs/simulation.md describes the format. results/_record.py measures the times on worker 0.
 """
 
 import re
 import statistics
-from typing import Dict, List, NamedTuple, Sequence, Tuple
+from typing import Dict, List, NamedTuple, Optional, Sequence
+
+from ._run import Parameter, Pass, Run
 
 BACKWARD_SHARE = 2 / 3  # of a pass that was not measured
-_NAME_BYTES = 63
+_NAME_BYTES = 63  # the limit of struct profile_layer
 
 
-class Pass(NamedTuple):
-    """The times of one measured pass, in seconds."""
-
-    seconds: float
-    leads: List[float]  # how long before the last of DDP's buckets each one was ready
-    gradients: Dict[
-        int, float
-    ]  # how long after the start of backward each was ready, by the key of its parameter
+class _Layer(NamedTuple):
+    tensor: Parameter
+    share: float  # of the pass, between the previous gradient and this one
 
 
-def _layers(
-    passes: Sequence[Pass], tensors: Dict[int, Tuple[str, int]]
-) -> List[Tuple[str, int, float]]:
-    """Return each tensor's name, size and share of the pass, in the order of the gradients. DDP sends unused ones last."""
-    ready = {
-        key: statistics.median_low(
-            each.gradients[key] / each.seconds for each in passes if key in each.gradients
-        )
-        for key in tensors
-        if any(key in each.gradients for each in passes)
-    }
-    layers, before = [], 0.0
-    for key in sorted(tensors, key=lambda key: ready.get(key, 1)) if ready else ():
-        share = min(1.0, ready.get(key, before))
-        layers.append((*tensors[key], share - before))
-        before = share
+def _ready_shares(passes: Sequence[Pass], tensors: Dict[int, Parameter]) -> Dict[int, float]:
+    """Return when each gradient is ready, as a share of the pass from the start of backward."""
+    ready = {}
+    for key in tensors:
+        shares = [each.gradients[key] / each.seconds for each in passes if key in each.gradients]
+        if shares:
+            ready[key] = statistics.median_low(shares)
+    return ready
+
+
+def _layers(run: Run) -> List[_Layer]:
+    """Return the tensors in the order of their gradients, or nothing if no gradient was seen."""
+    tensors = run.tensors
+    ready = _ready_shares([each for each in run.warm_passes() if each.seconds > 0], tensors)
+    if not ready:
+        return []
+    layers = []
+    previous = 0.0
+    # An unused tensor takes no time, and DDP sends it last.
+    for key in sorted(tensors, key=lambda key: ready.get(key, 1)):
+        share = min(1.0, ready.get(key, previous))
+        layers.append(_Layer(tensors[key], share - previous))
+        previous = share
     return layers
 
 
-def text(
-    passes: Sequence[Pass], tensors: Dict[int, Tuple[str, int]], seconds: float, source: str
-) -> str:
-    """Describe a pass of `seconds`. `tensors` has the parameters' names and sizes, and `source` says where the time is from."""
+def _layer_lines(layers: List[_Layer], seconds: float) -> List[str]:
     lines = [
-        f"model script parameters={sum(size for _, size in tensors.values())} batch=0",
+        "# The last line's gradient is ready first. "
+        "The first line's forward time is all time outside backward."
+    ]
+    microseconds = 1e6 * seconds
+    forward_share = max(0.0, 1 - sum(layer.share for layer in layers))
+    for layer in reversed(layers):
+        name = re.sub(r"[^\w.-]", "_", layer.tensor.name, flags=re.ASCII)[-_NAME_BYTES:]
+        lines.append(
+            f"layer {name} parameters={layer.tensor.elements} "
+            f"forward={microseconds * forward_share:.3f}us "
+            f"backward={microseconds * layer.share:.3f}us"
+        )
+        forward_share = 0
+    return lines
+
+
+def _lines_without_layers(seconds: float) -> List[str]:
+    return [
+        "# The order of the gradients was not seen, "
+        "so they are assumed to come evenly during backward.",
+        f"step fixed={seconds!r}s per_image=0s backward={BACKWARD_SHARE:.3f}",
+    ]
+
+
+def text(run: Run, seconds: float, measured_on: Optional[str]) -> str:
+    """Describe a pass of `seconds`. `measured_on` is torch's type of device, or None for --pass."""
+    source = "given" if measured_on is None else f"measured on {measured_on}"
+    lines = [
+        f"model script parameters={run.parameters} batch=0",
         f"device a pass of {1e3 * seconds:g} ms ({source})",
         "buckets ddp",
     ]
-    layers = _layers([each for each in passes if each.seconds > 0], tensors)
-    if not layers:
-        lines += [
-            "# The order of the gradients was not seen, so they are assumed to come evenly during backward.",
-            f"step fixed={seconds!r}s per_image=0s backward={BACKWARD_SHARE:.3f}",
-        ]
+    layers = _layers(run)
+    if layers:
+        lines += _layer_lines(layers, seconds)
     else:
-        lines.append(
-            "# The last line's gradient is ready first. The first line's forward time is all time outside backward."
-        )
-    forward = max(0.0, 1 - sum(share for _, _, share in layers))
-    for name, size, share in reversed(layers):
-        word = re.sub(r"[^\w.-]", "_", name, flags=re.ASCII)[-_NAME_BYTES:]
-        lines.append(
-            f"layer {word} parameters={size} forward={1e6 * seconds * forward:.3f}us "
-            f"backward={1e6 * seconds * share:.3f}us"
-        )
-        forward = 0
+        lines += _lines_without_layers(seconds)
     return "\n".join(lines) + "\n"

@@ -1,14 +1,46 @@
-"""The record of one training on simulated workers, and its times on a platform. _record.py writes the events."""
+"""Collects the events of one training on simulated workers. results/_record.py writes them."""
 
 import collections
 import dataclasses
-import itertools
 import statistics
-from typing import Any, DefaultDict, Dict, List, Optional, Sequence, Tuple
+from typing import Any, Callable, DefaultDict, Dict, List, NamedTuple, Optional, Set
 
-from .._bindings import _turns
-from ..results._record import ALLREDUCE, MIX, Call
-from ._profile import BACKWARD_SHARE, Pass
+from ..results._record import Call
+
+_COLD_PASSES = 2  # The first passes include the start of the script.
+_SHARE_DIGITS = 3
+
+
+class Parameter(NamedTuple):
+    """One whole tensor of the model."""
+
+    name: str
+    elements: int
+
+
+class Pass(NamedTuple):
+    """The times of one measured pass, in seconds."""
+
+    seconds: float
+    leads: List[float]  # how long before the last of DDP's buckets each one was ready
+    gradients: Dict[int, float]  # the time into backward when each was ready, by parameter key
+
+
+class WorkerError(NamedTuple):
+    """The exception that ended a worker."""
+
+    is_symptom: bool  # Its type shows that another worker failed first.
+    time: float  # of time.monotonic()
+    status: Optional[str]  # that of a chorale.Error
+    text: str
+
+
+class _Sample(NamedTuple):
+    rank: int
+    value: float
+
+
+_Series = DefaultDict[int, List[_Sample]]  # by step
 
 
 @dataclasses.dataclass
@@ -20,247 +52,172 @@ class Part:
     clock: str  # the method of the catalogue whose exchanges it made
     sizes: List[int]
     replicas: int
-    spacing: int  # between their ranks
+    spacing: int  # between the ranks of the replicas
     start: int  # the checksum of the initial parameters
-    meetings: Optional[str]
-    declared: Optional[int]  # the length of the loop
+    meetings: Optional[str]  # of an asynchronous run
+    declared: Optional[int]  # the length of the script's loop
     first_step: int  # more than 0 after a resume
-    tensors: Dict[
-        int, Tuple[str, int]
-    ]  # the name and the elements of each whole parameter, by a key that all parts share
-    device: str  # its type, such as "cpu"
-    steps: List[int] = dataclasses.field(
-        default_factory=list
-    )  # the steps of the run in which it stepped
+    tensors: Dict[int, Parameter]  # by a key that all parts share
+    device: str  # torch's type of device, such as "cpu"
+    # The optimizer stepped in these steps of the run.
+    steps: List[int] = dataclasses.field(default_factory=list)
+
+    @property
+    def step_count(self) -> int:
+        """The optimizer's own steps, including those before a resume."""
+        return self.first_step + len(self.steps)
 
 
-@dataclasses.dataclass
-class Timing:
-    """What turns a run into times."""
-
-    pass_seconds: Optional[float] = None
-    ready: Optional[List[float]] = (
-        None  # the share of a pass after which each of DDP's buckets is computed
-    )
-    inject: Optional[str] = None
-    wire: Optional[str] = None
-    seed: int = 1
+def _new_series() -> _Series:
+    return collections.defaultdict(list)
 
 
-def _means(values: Dict[int, List[Tuple[int, float]]], steps: int) -> Dict[int, float]:
-    return {
-        step: sum(value for _, value in sorted(own)) / len(own)
-        for step, own in sorted(values.items())
-        if step <= steps
-    }
+def _means(series: _Series, last_step: int) -> Dict[int, float]:
+    """Return each step's mean. The sum goes by rank, so that it is repeatable."""
+    means = {}
+    for step, samples in sorted(series.items()):
+        if step <= last_step:
+            means[step] = sum(sample.value for sample in sorted(samples)) / len(samples)
+    return means
 
 
 class Run:
-    """A step of an asynchronous run is `workers` passes, whichever workers made them."""
+    """All that the workers have reported so far.
+
+    A step of an asynchronous run is `workers` passes, whichever workers made them.
+    """
 
     def __init__(self, workers: int) -> None:
-        self.workers, self.steps, self.private_bytes, self.has_enough = workers, 0, 0, False
+        self.workers = workers
+        self.steps = 0
+        self.private_bytes = 0  # the peak of rank 0
+        self.has_enough = False  # The run was only a measurement, and that is complete.
         self.backwards = 0  # the most calls of backward() in one pass
-        self.parts: Dict[int, Part] = {}
-        self.evaluations: Dict[int, float] = {}
-        self.failures: List[
-            Tuple[bool, float, Optional[str], str]
-        ] = []  # is a symptom, time, status, text
-        self.ended: List[int] = []
-        self._losses: DefaultDict[int, list] = collections.defaultdict(list)
-        self._logs: DefaultDict[str, DefaultDict[int, list]] = collections.defaultdict(
-            lambda: collections.defaultdict(list)
-        )
-        self._calls: DefaultDict[int, List[Call]] = collections.defaultdict(list)
-        self._buckets: DefaultDict[int, List[Call]] = collections.defaultdict(list)
+        self.parts: Dict[int, Part] = {}  # by the number of their training
+        self.evaluations: Dict[int, float] = {}  # by step
+        self.errors: List[WorkerError] = []
+        self.finished_ranks: Set[int] = set()  # These reached the end of the script.
+        # Both are by step. The buckets overlap with backward, and the other calls follow the pass.
+        self.buckets: DefaultDict[int, List[Call]] = collections.defaultdict(list)
+        self.calls: DefaultDict[int, List[Call]] = collections.defaultdict(list)
+        self._losses = _new_series()
+        self._logs: DefaultDict[str, _Series] = collections.defaultdict(_new_series)
         self._passes: List[Pass] = []
 
+    # ---- events ----
+
     def add(self, rank: int, kind: str, *values: Any) -> None:
-        if kind == "opened":
-            self.parts[values[0]] = Part(**values[1])
-        elif kind == "stepped":
-            self.parts[values[0]].steps.append(values[1])
-        elif kind == "step":
-            (self.steps,) = values
-        elif kind == "loss":
-            self._losses[values[0]].append((rank, values[1]))
-            self.backwards = max(self.backwards, values[2])
-        elif kind == "log":
-            self._logs[values[1]][values[0]].append((rank, values[2]))
-        elif kind == "evaluation":
-            self.evaluations[values[0]] = values[1]
-        elif kind == "call":
-            self._calls[values[0]].append(values[1])
-        elif kind == "buckets":
-            self._calls[values[0]] += self._buckets[
-                values[0]
-            ]  # Only one backward of a step overlaps.
-            self._buckets[values[0]] = values[1]
-        elif kind == "pass":
-            self._passes.append(Pass(*values))
-        elif kind == "memory":
-            self.private_bytes = max(self.private_bytes, values[0])
-        elif kind == "failure":
-            self.failures.append((values[0], values[1], values[2], values[3]))
-        elif kind == "ended":
-            self.ended.append(rank)
-        self.has_enough |= kind == "enough" and rank == 0
+        """Pass an event's values to the method _on_KIND."""
+        handler: Callable[..., None] = getattr(self, f"_on_{kind}")
+        handler(rank, *values)
+
+    def _on_opened(self, rank: int, training: int, fields: Dict[str, Any]) -> None:
+        fields["tensors"] = {key: Parameter(*pair) for key, pair in fields["tensors"].items()}
+        self.parts[training] = Part(**fields)
+
+    def _on_stepped(self, rank: int, training: int, step: int) -> None:
+        self.parts[training].steps.append(step)
+
+    def _on_step(self, rank: int, steps: int) -> None:
+        self.steps = steps
+
+    def _on_loss(self, rank: int, step: int, loss: float, backwards: int) -> None:
+        self._losses[step].append(_Sample(rank, loss))
+        self.backwards = max(self.backwards, backwards)
+
+    def _on_log(self, rank: int, step: int, name: str, value: float) -> None:
+        self._logs[name][step].append(_Sample(rank, value))
+
+    def _on_evaluation(self, rank: int, step: int, value: float) -> None:
+        self.evaluations[step] = value
+
+    def _on_call(self, rank: int, step: int, call: Call) -> None:
+        self.calls[step].append(call)
+
+    def _on_buckets(self, rank: int, step: int, buckets: List[Call]) -> None:
+        self.calls[step] += self.buckets[step]  # Only the last backward of a step overlaps.
+        self.buckets[step] = buckets
+
+    def _on_pass(
+        self, rank: int, seconds: float, leads: List[float], gradients: Dict[int, float]
+    ) -> None:
+        self._passes.append(Pass(seconds, leads, gradients))
+
+    def _on_memory(self, rank: int, private_bytes: int) -> None:
+        self.private_bytes = max(self.private_bytes, private_bytes)
+
+    def _on_failure(self, rank: int, error: WorkerError) -> None:
+        self.errors.append(error)
+
+    def _on_ended(self, rank: int) -> None:
+        self.finished_ranks.add(rank)
+
+    def _on_enough(self, rank: int) -> None:
+        if rank == 0:
+            self.has_enough = True
+
+    # ---- the model and its curves ----
 
     @property
     def first(self) -> Part:
+        """The part of the first optimizer. It exists if the run has made a step."""
         return next(iter(self.parts.values()))
 
     @property
-    def tensors(self) -> Dict[int, Tuple[str, int]]:
-        return {key: tensor for part in self.parts.values() for key, tensor in part.tensors.items()}
+    def tensors(self) -> Dict[int, Parameter]:
+        tensors = {}
+        for part in self.parts.values():
+            tensors.update(part.tensors)
+        return tensors
 
     @property
     def parameters(self) -> int:
-        return sum(count for _, count in self.tensors.values())
+        return sum(tensor.elements for tensor in self.tensors.values())
 
     @property
     def declared(self) -> Optional[int]:
+        """The length of the script's loop, if the script or --steps gives it."""
         return self.first.declared if self.parts else None
 
     def losses(self) -> Dict[int, float]:
-        """A step's loss is the mean over its passes. A pass's is the sum of the values that backward() was called on."""
+        """Return each step's loss, which is the mean over its passes.
+
+        The loss of a pass is the sum of the values on which it called backward().
+        """
         return _means(self._losses, self.steps)
 
     def logs(self) -> Dict[str, Dict[int, float]]:
-        return {name: _means(values, self.steps) for name, values in self._logs.items()}
+        return {name: _means(series, self.steps) for name, series in self._logs.items()}
 
     # ---- the pass ----
 
     def warm_passes(self) -> List[Pass]:
-        """The first pass includes the start of the script."""
-        return self._passes[2:] or self._passes[-1:]
+        """Return the passes after the cold ones. A shorter run offers its last pass."""
+        if len(self._passes) > _COLD_PASSES:
+            return self._passes[_COLD_PASSES:]
+        return self._passes[-1:]
 
     def pass_seconds(self) -> Optional[float]:
-        return (
-            statistics.median_low(each.seconds for each in self.warm_passes())
-            if self._passes
-            else None
-        )
+        if not self._passes:
+            return None
+        return statistics.median_low(each.seconds for each in self.warm_passes())
 
     def ready(self) -> Optional[List[float]]:
-        """The work after the last bucket cannot hide an exchange, so it counts as the start of the next pass."""
-        count = len(self._passes[-1].leads) if self._passes else 0
-        shares = [
-            [max(0.0, 1 - lead / seconds) for lead in leads]
-            for seconds, leads, _ in self.warm_passes()
-            if len(leads) == count and seconds > 0
-        ]
-        return (
-            [round(statistics.median_low(column), 3) for column in zip(*shares)]
-            if count > 1 and shares
-            else None
-        )
+        """Return the share of the pass after which each bucket is ready, if there are several.
 
-    # ---- times ----
-
-    def _loop(self, part: Part, platform: str, timing: Timing, **options: Any) -> _turns.Loop:
-        defaults = dict(
-            method=part.clock,
-            workers=part.replicas,
-            platform=platform,
-            pass_seconds=timing.pass_seconds,
-            inject=timing.inject,
-            wire=timing.wire,
-            seed=timing.seed,
-            meetings=part.meetings,
-        )
-        return _turns.Loop(None, options.pop("sizes", part.sizes), **{**defaults, **options})
-
-    def schedules(self, platform: str, timing: Timing) -> list:
-        """Return a value that is equal for platforms on which a training would compute the same bits."""
-        own = {
-            (call.spec, call.length, call.collective)
-            for calls in (*self._calls.values(), *self._buckets.values())
-            for call in calls
-            if call.spec
-        }
-        loops = [self._loop(part, platform, timing) for part in self.parts.values()]
-        loops += [
-            self._loop(self.first, platform, timing, method=spec, sizes=[length])
-            for spec, length, collective in sorted(own)
-            if collective == ALLREDUCE and length
-        ]
-        found = [loop.facts.schedules for loop in loops]
-        if self.first.spacing > 1 or any(collective == MIX for _, _, collective in own):
-            found.append(min(loops[0].facts.node_workers, self.workers))
-            with self._loop(
-                self.first, platform, timing, method="gossip:graph=[ring:over=sites]", wire="f32"
-            ) as sites:
-                found.append(sites.facts.schedules)
-        for loop in loops:
-            loop.close()
-        return found
-
-    def _timed_calls(self, ready: Optional[Sequence[float]]) -> List[_turns.Call]:
-        timed = []
-        for step in sorted({*self._calls, *self._buckets}):
-            buckets, shares = self._buckets[step], ready
-            if shares is None or len(shares) != len(buckets):
-                done = list(itertools.accumulate(call.length for call in buckets))
-                shares = [1 - BACKWARD_SHARE * (1 - length / max(1, done[-1])) for length in done]
-            for at, call in [*zip(shares, buckets), *((1, call) for call in self._calls[step])]:
-                timed.append(
-                    _turns.Call(
-                        min(max(step - 1, 0), self.steps),
-                        at,
-                        call.collective,
-                        call.spec.encode() if call.spec else None,
-                        call.dtype,
-                        call.length,
-                        call.turn,
-                        call.compressed,
-                        call.workers,
-                        call.spacing,
-                    )
-                )
-        return timed
-
-    def times(self, platform: str, timing: Timing) -> Tuple[List[float], List[float]]:
-        """Return the simulated seconds, and the mean bytes that a worker sent, after 0 to `steps` steps.
-
-        The last values include the final acts. The exchanges of further optimizers add the time that they expose.
+        The work after the last bucket cannot hide an exchange, so it counts as the start of the
+        next pass. The last bucket's share is therefore 1.
         """
-        if self.first.meetings:
-            with self._loop(self.first, platform, timing) as loop:
-                seconds, sent = loop.times()
-            rows = self.steps + 1
-            return [0.0, *seconds[:-2], seconds[-1]][:rows], [0.0, *sent[:-2], sent[-1]][:rows]
-        main = next(
-            (
-                part
-                for part in self.parts.values()
-                if part.first_step + len(part.steps) >= self.steps
-            ),
-            None,
-        )
-        base = main or dataclasses.replace(self.first, clock="none")
-        with self._loop(base, platform, timing, steps=self.steps) as loop:
-            seconds, sent = loop.times(self._timed_calls(timing.ready), self._shards(base))
-        for part in self.parts.values():
-            if part is not main and part.clock != "none" and part.steps:
-                self._add(part, platform, timing, seconds, sent)
-        return [0.0, *seconds[:-2], seconds[-1]], [0.0, *sent[:-2], sent[-1]]
-
-    def _shards(self, part: Part) -> int:
-        return self.workers // part.replicas
-
-    def _add(
-        self, part: Part, platform: str, timing: Timing, seconds: List[float], sent: List[float]
-    ) -> None:
-        count = part.first_step + len(part.steps)
-        with self._loop(part, platform, timing, steps=count, inject=None) as loop:
-            own_seconds, own_sent = loop.times((), self._shards(part))
-        stepped, made = collections.Counter(part.steps), part.first_step
-        for row in range(len(seconds)):
-            made += stepped[row + 1]
-            own_row = count if row == self.steps else made - 1
-            if own_row >= 0:
-                seconds[row] += own_seconds[own_row] - min(own_row + 1, count) * (
-                    timing.pass_seconds or 0
-                )
-                sent[row] += own_sent[own_row]
+        if not self._passes:
+            return None
+        buckets = len(self._passes[-1].leads)
+        passes = [
+            each for each in self.warm_passes() if len(each.leads) == buckets and each.seconds > 0
+        ]
+        if buckets < 2 or not passes:
+            return None
+        ready = []
+        for bucket in range(buckets):
+            shares = [max(0.0, 1 - each.leads[bucket] / each.seconds) for each in passes]
+            ready.append(round(statistics.median_low(shares), _SHARE_DIGITS))
+        return ready

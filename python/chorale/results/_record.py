@@ -1,22 +1,50 @@
-"""What a simulated worker tells its launcher: steps, losses, collectives and the time of its passes.
+"""What a simulated worker reports to its launcher: steps, losses, collectives and its passes.
 
-The training reports to `current`, which ignores everything on a real worker. _run.py reads the events.
+A pass is a worker's own time per step: forward, backward and the optimizer's update.
+
+The training reports to `current`, which ignores everything on a real worker. On a simulated worker,
+it appends events to a file. An event is a tuple of its kind and its values. The class Run in
+_simulate/_run.py reads the events, and has one method for each kind.
 """
 
 import contextlib
+import enum
 import functools
 import os
 import pickle
 import re
 import time
 from pathlib import Path
-from typing import Any, ContextManager, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, ContextManager, Dict, Iterator, List, NamedTuple, Optional, Set
 
-ALLREDUCE, BROADCAST, ALLGATHER, REDUCE_SCATTER, MIX = range(5)
-IN_METHOD, IN_SCRIPT = 1, 2  # where a worker waits for its peers
-TIMED_STEPS = 50
+ALLREDUCE, BROADCAST, ALLGATHER, REDUCE_SCATTER, MIX = range(5)  # chorale_collective
+
+# A worker can wait for its peers in these places.
+ELSEWHERE = 0
+IN_METHOD = 1
+IN_SCRIPT = 2
+
+# A worker's wait state is NOT_WAITING, or else a count of its waits with the place in the low bits.
+# The count lets the launcher distinguish one long wait from many short ones.
+NOT_WAITING = 0
+_PLACE_BITS = 2
+
+TIMED_STEPS = 50  # Only the first passes are measured.
 TRIAL_STEPS = 14
 WARM_STEPS = 3  # After these steps, the optimizers have allocated their state.
+
+
+def place_of(wait_state: int) -> int:
+    """Return IN_METHOD, IN_SCRIPT or ELSEWHERE."""
+    return wait_state % (1 << _PLACE_BITS)
+
+
+class Purpose(enum.Enum):
+    """Why the script runs. All runs but a training end as soon as they have measured enough."""
+
+    TRAINING = "training"
+    MEMORY = "memory"  # One worker makes one step, which shows its need for memory.
+    TRIAL = "trial"  # A run without exchanges measures the pass and the length of the loop.
 
 
 class Call(NamedTuple):
@@ -33,224 +61,303 @@ class Call(NamedTuple):
 
 
 class Silence:
-    """The record of a real worker."""
+    """The record of a real worker. It defines the interface, and ignores every report."""
 
     simulates = False
-    waits = 0  # the depth of waiting()
-    losses: List[Any] = []  # the tensors of the current pass
+    waits = 0  # the nesting depth of waiting()
+    losses: List[Any] = []  # the tensors on which the current pass has called backward()
 
     def write(self, kind: str, *values: Any) -> None:
-        pass
+        """Add an event."""
 
     def opened(self, training: int, trained: List[Any], model: Any, **facts: Any) -> None:
-        """A training of these parameters begins, with the other fields of _run.Part."""
+        """A training of these parameters begins. `facts` has the other fields of _run.Part."""
 
     def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
-        """The training has made `steps` steps, and its next pass is over."""
+        """The training has made `steps` steps, and its next pass is over.
+
+        `lane` identifies its optimizer among those that can share a step.
+        """
 
     def end_step(self, steps: Optional[int] = None) -> None:
-        """An asynchronous run counts its own `steps`."""
+        """The method's work is done. An asynchronous run passes its own count of `steps`."""
 
     def call(self, call: Call) -> None:
-        pass
+        """The worker makes a collective call, besides the exchanges of the catalogue's method."""
 
     def bucket(self, last: bool) -> ContextManager[None]:
         """The calls in this context send one of DDP's buckets, which backward has just computed."""
         return contextlib.nullcontext()
 
     def log(self, name: str, value: float) -> None:
-        pass
+        """The script has called chorale.log()."""
 
     def stepping(self) -> ContextManager[None]:
-        """The time in this context depends on the method, so only the optimizer's counts as part of a pass."""
+        """The method works in this context. Only the optimizer's time in it belongs to the pass."""
         return contextlib.nullcontext()
 
-    def waiting(self, place: int = 0) -> ContextManager[None]:
+    def waiting(self, place: int = ELSEWHERE) -> ContextManager[None]:
         """The time in this context is no part of a pass."""
         return contextlib.nullcontext()
 
 
+def _memory_field(file: str, name: str) -> int:
+    """Return the bytes of a line such as "VmRSS: 1234 kB" in /proc/self/FILE, or 0 without it."""
+    text = Path("/proc/self", file).read_text()
+    found = re.search(rf"^{name}:[ \t]*(\d+)", text, re.MULTILINE)
+    return 1024 * int(found[1]) if found else 0
+
+
 def private_bytes() -> int:
-    """Return the peak of the memory that this process shares with no other."""
-
-    def field(file: str, name: str) -> int:
-        found = re.search(rf"^{name}: *\t? *(\d+)", Path("/proc/self", file).read_text(), re.M)
-        return 1024 * int(found[1]) if found else 0
-
+    """Return the peak of the memory that this process shares with no other, or 0 without /proc."""
     try:
-        return (
-            field("smaps_rollup", "Private_Dirty")
-            + field("status", "VmHWM")
-            - field("status", "VmRSS")
-        )
+        private = _memory_field("smaps_rollup", "Private_Dirty")
+        freed_since_peak = _memory_field("status", "VmHWM") - _memory_field("status", "VmRSS")
     except OSError:
         return 0
+    return private + freed_since_peak
 
 
-class Record(Silence):
-    """Appends events to a file, which never blocks the worker. Rank 0 speaks for all about calls and times.
+class _PassClock:
+    """Measures passes. It stands still while the process waits for a free core."""
 
-    A step ends when an optimizer steps for the second time, so several optimizers share one step.
-    `purpose` is "training", or else "memory" or "trial", which end the process as soon as they know enough.
-    The launcher shares the array `places`. While a worker waits, its element has the place, and 4 times a count.
-    """
-
-    simulates = True
-    times_gradients = False  # Only a profile needs their order.
-
-    def __init__(self, path: Path, rank: int, purpose: str, places: Any) -> None:
-        self.rank, self.purpose, self._places, self._entered = rank, purpose, places, 0
-        self.steps = 0
-        self.losses = []
-        self.declared: Optional[int] = None
-        self._file, self._pid = open(path, "ab", buffering=0), os.getpid()
-        self._events: List[tuple] = []
-        self._stepped: Set[int] = set()
-        self._calls: List[Call] = []
-        self._buckets: List[Tuple[Call, float]] = []
-        self._in_bucket = self._backward_ended = False
-        self._own_steps, self._waited = 0, 0.0
-        self._gradients: Dict[int, float] = {}
+    def __init__(self, runs: bool) -> None:
+        self.runs = runs  # Otherwise it shows 0, and needs no system call.
+        self._excluded = 0.0
         self._schedstat: Optional[int] = None
         with contextlib.suppress(OSError):
             self._schedstat = os.open("/proc/self/schedstat", os.O_RDONLY)
-        self._began = self._backward_began = self._busy()
-        self._updated = 0.0  # the part of the current step that belongs to the pass
+
+    def now(self) -> float:
+        if not self.runs:
+            return 0.0
+        queued = self._seconds_in_run_queue()
+        return time.perf_counter() - queued - self._excluded
+
+    def exclude(self, seconds: float) -> None:
+        """Set the clock back by a time that was no part of a pass."""
+        self._excluded += seconds
+
+    def _seconds_in_run_queue(self) -> float:
+        """The file's second number is that time in nanoseconds. Not all kernels provide it."""
+        if self._schedstat is None:
+            return 0.0
+        try:
+            numbers = os.pread(self._schedstat, 80, 0).split()
+            return int(numbers[1]) / 1e9
+        except (OSError, IndexError, ValueError):
+            return 0.0
+
+
+class _Bucket(NamedTuple):
+    """A call that sends one of DDP's buckets."""
+
+    call: Call
+    ready_at: float  # on the pass's clock
+
+
+class Record(Silence):
+    """Appends events to a file, which never blocks the worker.
+
+    All workers report their losses, logs and failures. Only rank 0 reports calls and times.
+    Several optimizers can share a step: the next step begins when one of them steps again.
+
+    The launcher shares the array `wait_states`, which has one element per worker. With
+    `times_gradients`, each pass also reports when each gradient was ready, which a profile needs.
+    """
+
+    simulates = True
+
+    def __init__(
+        self, path: Path, rank: int, purpose: Purpose, wait_states: Any, times_gradients: bool
+    ) -> None:
+        self.rank = rank
+        self.purpose = purpose
+        self.steps = 0  # of the run, including those before a resume
+        self.declared: Optional[int] = None  # the length of the script's loop
+        self.losses = []
+        self._times_gradients = times_gradients
+        self._own_steps = 0  # of this process
+
+        self._file = open(path, "ab", buffering=0)
+        self._pid = os.getpid()
+        self._events: List[tuple] = []
+
+        self._wait_states = wait_states
+        self._wait_count = 0
+
+        # The rest describes the current step and pass.
+        self._stepped_lanes: Set[int] = set()
+        self._calls: List[Call] = []
+        self._buckets: List[_Bucket] = []
+        self._in_bucket = False
+        self._backward_ended = False
+        self._gradients: Dict[int, float] = {}  # the seconds into backward, by the parameter's id()
+        self._clock = _PassClock(runs=rank == 0)
+        self._pass_began = self._clock.now()
+        self._backward_began = self._pass_began
+        self._update_seconds = 0.0  # the time within stepping() that belongs to the pass
+
+    # ---- events ----
 
     def write(self, kind: str, *values: Any) -> None:
         self._events.append((kind, *values))
 
     def flush(self) -> None:
-        events, self._events = self._events, []
-        if os.getpid() == self._pid:  # A loader's process has a copy.
+        events = self._events
+        self._events = []
+        if os.getpid() == self._pid:  # A data loader's forked process has a copy of the record.
             self._file.write(pickle.dumps(events))
 
-    def _busy(self) -> float:
-        """Return a clock that stands while the worker waits for its peers or for a free core, and while a method works."""
-        if self.rank or self._own_steps > TIMED_STEPS:
-            return 0.0
-        queued = 0
-        with contextlib.suppress(OSError, IndexError, ValueError):
-            queued = (
-                int(os.pread(self._schedstat, 80, 0).split()[1])
-                if self._schedstat is not None
-                else 0
-            )
-        return time.perf_counter() - queued / 1e9 - self._waited
-
-    @contextlib.contextmanager
-    def _waiting(self, place: int) -> Iterator[None]:
-        began = self._busy()
-        self.waits += 1
-        self._entered += 1
-        self._places[self.rank] = self._entered << 2 | place
-        try:
-            yield
-        finally:
-            self._places[self.rank] = 0
-            self.waits -= 1
-            self._waited += self._busy() - began
-
-    def waiting(self, place: int = 0) -> ContextManager[None]:
-        return contextlib.nullcontext() if self.waits else self._waiting(place)
-
     def opened(self, training: int, trained: List[Any], model: Any, **facts: Any) -> None:
-        self.declared = self.declared or facts["declared"]
-        if self.rank == 0:
-            names = {id(p): name for name, p in model.named_parameters()}
-            tensors = {id(p): (names.get(id(p), "unnamed"), p.numel()) for p in trained}
-            self.write(
-                "opened",
-                training,
-                {**facts, "tensors": tensors, "device": trained[0].device.type if trained else ""},
-            )
-            for p in (p for p in trained if self.times_gradients and p.requires_grad):
-                p.register_hook(functools.partial(self._gradient, id(p)))
+        if not self.declared:
+            self.declared = facts["declared"]
+        if self.rank != 0:
+            return
+        names = {id(parameter): name for name, parameter in model.named_parameters()}
+        tensors = {}
+        for parameter in trained:
+            key = id(parameter)
+            tensors[key] = (names.get(key, "unnamed"), parameter.numel())
+            if self._times_gradients and parameter.requires_grad:
+                parameter.register_hook(functools.partial(self._gradient_is_ready, key))
+        device = trained[0].device.type if trained else ""
+        self.write("opened", training, {**facts, "tensors": tensors, "device": device})
 
     def call(self, call: Call) -> None:
-        if self.rank:
+        if self.rank != 0:
             return
+        belongs_to_next_step = bool(self.losses) or not self._stepped_lanes
         if self._in_bucket:
-            self._buckets.append((call, self._busy()))
-        elif self.losses or not self._stepped:
+            self._buckets.append(_Bucket(call, self._clock.now()))
+        elif belongs_to_next_step:
             self._calls.append(call)
         else:
             self.write("call", self.steps, call)
 
+    def log(self, name: str, value: float) -> None:
+        # A value that follows backward() belongs to the step that is about to be made.
+        step = self.steps + 1 if self.losses else self.steps
+        self.write("log", step, name, value)
+
+    # ---- the time of a pass ----
+
+    def waiting(self, place: int = ELSEWHERE) -> ContextManager[None]:
+        if self.waits:  # The outermost context counts the time.
+            return contextlib.nullcontext()
+        return self._waiting(place)
+
+    @contextlib.contextmanager
+    def _waiting(self, place: int) -> Iterator[None]:
+        began = self._clock.now()
+        self.waits += 1
+        self._wait_count += 1
+        self._wait_states[self.rank] = (self._wait_count << _PLACE_BITS) | place
+        try:
+            yield
+        finally:
+            self._wait_states[self.rank] = NOT_WAITING
+            self.waits -= 1
+            self._clock.exclude(self._clock.now() - began)
+
+    @contextlib.contextmanager
+    def stepping(self) -> Iterator[None]:
+        began = self._clock.now()
+        self._update_seconds = 0.0
+        yield
+        self._clock.exclude(self._clock.now() - began - self._update_seconds)
+
+    @contextlib.contextmanager
+    def updating(self) -> Iterator[None]:
+        """The time in this context belongs to the pass, although it is within stepping()."""
+        began = self._clock.now()
+        yield
+        self._update_seconds += self._clock.now() - began
+
     @contextlib.contextmanager
     def bucket(self, last: bool) -> Iterator[None]:
-        if self._backward_ended:  # Only the buckets of a step's last backward overlap.
-            self._calls += [earlier for earlier, _ in self._buckets]
+        if self._backward_ended:
+            # Only the buckets of a step's last backward overlap with it. Earlier ones are calls.
+            self._calls += [bucket.call for bucket in self._buckets]
             self._buckets = []
         self._in_bucket = True
         try:
             yield
         finally:
-            self._in_bucket, self._backward_ended = False, last
+            self._in_bucket = False
+            self._backward_ended = last
 
     def begin_backward(self) -> None:
-        self._gradients, self._backward_began = {}, self._busy()
+        self._gradients = {}
+        self._backward_began = self._clock.now()
 
-    def _gradient(self, key: int, _: Any) -> None:
-        """Backward has computed the gradient of the parameter with this id()."""
-        self._gradients[key] = self._busy() - self._backward_began
+    def _gradient_is_ready(self, key: int, gradient: Any) -> None:
+        self._gradients[key] = self._clock.now() - self._backward_began
 
-    @contextlib.contextmanager
-    def stepping(self) -> Iterator[None]:
-        began, self._updated = self._busy(), 0.0
-        yield
-        self._waited += self._busy() - began - self._updated
+    def _end_pass(self) -> None:
+        now = self._clock.now()
+        if self._clock.runs:
+            leads = [self._buckets[-1].ready_at - bucket.ready_at for bucket in self._buckets]
+            self.write("pass", now - self._pass_began, leads, self._gradients)
+        self._gradients = {}
+        self._pass_began = now
+        self._own_steps += 1
+        if self._own_steps > TIMED_STEPS:
+            self._clock.runs = False
 
-    @contextlib.contextmanager
-    def updating(self) -> Iterator[None]:
-        """The time in this context belongs to the pass, although it is within stepping()."""
-        began = self._busy()
-        yield
-        self._updated += self._busy() - began
-
-    def log(self, name: str, value: float) -> None:
-        self.write("log", self.steps + bool(self.losses), name, value)
+    # ---- steps ----
 
     def begin_step(self, training: int, lane: int, steps: int, asynchronous: bool) -> None:
         with self.updating():  # Reading the losses waits until a GPU has finished the pass.
             loss = sum(map(float, self.losses))
-        if lane in self._stepped or not self._stepped:
-            now = self._busy()
-            if self.rank == 0 and self._own_steps <= TIMED_STEPS:
-                self.write(
-                    "pass",
-                    now - self._began,
-                    [self._buckets[-1][1] - at for _, at in self._buckets],
-                    self._gradients,
-                )
-            self._gradients = {}
-            self.steps = (self.steps if self._stepped else steps) + (not asynchronous)
-            self._began, self._stepped, self._own_steps = now, set(), self._own_steps + 1
-        self._stepped.add(lane)
+
+        is_first_step = not self._stepped_lanes
+        if is_first_step:
+            self.steps = steps  # The training may have resumed.
+        if is_first_step or lane in self._stepped_lanes:
+            self._end_pass()
+            self._stepped_lanes = set()
+            if not asynchronous:  # An asynchronous run passes its count to end_step().
+                self.steps += 1
+        self._stepped_lanes.add(lane)
+
         if self.losses:
-            self.write("loss", self.steps + asynchronous, loss, len(self.losses))
-        if self._buckets:
-            self.write("buckets", self.steps, [call for call, _ in self._buckets])
-        self._events += [("call", self.steps, call) for call in self._calls]
-        self.losses, self._buckets, self._calls = [], [], []
+            step_of_loss = self.steps + 1 if asynchronous else self.steps
+            self.write("loss", step_of_loss, loss, len(self.losses))
+            self.losses = []
+        self._write_calls()
         if self.rank == 0 and not asynchronous:
             self.write("stepped", training, self.steps)
 
+    def _write_calls(self) -> None:
+        """Assign the calls of the pass to the step that has just begun."""
+        if self._buckets:
+            self.write("buckets", self.steps, [bucket.call for bucket in self._buckets])
+        for call in self._calls:
+            self.write("call", self.steps, call)
+        self._buckets = []
+        self._calls = []
+
     def end_step(self, steps: Optional[int] = None) -> None:
-        self.steps = steps or self.steps
-        enough = self.purpose == "memory" or (
-            self.purpose == "trial" and self.declared and self._own_steps >= TRIAL_STEPS
-        )
+        if steps:
+            self.steps = steps
+        has_enough = self._has_measured_enough()
         with self.waiting():
             if self.rank == 0:
                 self.write("step", self.steps)
                 if self._own_steps <= WARM_STEPS:
                     self.write("memory", private_bytes())
-            if enough:
+            if has_enough:
                 self.write("enough")
             self.flush()
-        if enough and self.rank == 0:
-            os._exit(0)
+        if has_enough and self.rank == 0:
+            os._exit(0)  # The launcher then stops the other workers.
+
+    def _has_measured_enough(self) -> bool:
+        if self.purpose is Purpose.TRIAL:
+            # If the script declares no length, the trial must run to the end to count its steps.
+            return bool(self.declared) and self._own_steps >= TRIAL_STEPS
+        return self.purpose is Purpose.MEMORY
 
 
 current = Silence()
@@ -263,10 +370,13 @@ def log(**values: Any) -> None:
 
     >>> chorale.log(accuracy=0.9)
     """
-    for name, value in values.items() if current.simulates else ():
+    if not current.simulates:
+        return
+    for name, value in values.items():
         try:
-            current.log(name, float(value.detach() if hasattr(value, "detach") else value))
+            number = float(value.detach() if hasattr(value, "detach") else value)
         except (TypeError, ValueError, RuntimeError):
             raise TypeError(
                 f"chorale.log: {name} is a {type(value).__name__}: pass one number"
             ) from None
+        current.log(name, number)

@@ -1,0 +1,63 @@
+"""Compares the memory that simulated workers need with the memory of this machine."""
+
+import contextlib
+import re
+from pathlib import Path
+from typing import Sequence
+
+from .. import Error
+from .._bindings import _turns
+from ._options import Options
+from ._run import Run
+from ._tasks import STAND_IN_TENSORS, Task
+
+_GIB = 2**30
+_FLOAT_BYTES = 4
+_WORKING_VECTORS = 3  # A worker needs about so many copies of the model besides the method's state.
+_CGROUP = Path("/sys/fs/cgroup")
+
+
+def _free_in_cgroup() -> int:
+    """Raises OSError or ValueError if the process has no limit."""
+    limit = int((_CGROUP / "memory.max").read_text())
+    used = int((_CGROUP / "memory.current").read_text())
+    statistics = (_CGROUP / "memory.stat").read_text()
+    cached = re.search(r"^inactive_file (\d+)", statistics, re.MULTILINE)
+    reclaimable = int(cached[1]) if cached else 0
+    return limit - used + reclaimable
+
+
+def free_bytes() -> int:
+    kibibytes = re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0]
+    free = 1024 * int(kibibytes)
+    with contextlib.suppress(OSError, ValueError):  # A container can have a lower limit.
+        free = min(free, _free_in_cgroup())
+    return free
+
+
+def _state_vectors(options: Options, method: str) -> float:
+    """Return the size of a worker's state, as a multiple of the model's size."""
+    try:
+        with _turns.Loop(
+            None, STAND_IN_TENSORS, method=method, wire=options.wire, workers=options.workers
+        ) as loop:
+            return loop.facts.state_bytes / _FLOAT_BYTES / loop.facts.count
+    except Error:  # The library does not know a method that is written in Python.
+        return 0.0
+
+
+def check_need(options: Options, tasks: Sequence[Task], measured: Run) -> None:
+    """Print the need of the largest training, or raise Error. `measured` is one worker's run."""
+    vectors = max(_state_vectors(options, task.method) for task in tasks) + _WORKING_VECTORS
+    worker_bytes = measured.private_bytes + _FLOAT_BYTES * measured.parameters * vectors
+    total_bytes = options.workers * worker_bytes
+    need = f"{options.workers} workers need about {total_bytes / _GIB:.3g} GiB"
+
+    limit = options.memory or free_bytes()
+    if total_bytes > limit:
+        kind_of_limit = "allowed" if options.memory else "free"
+        raise Error(
+            f"{need}, but {limit / _GIB:.3g} GiB are {kind_of_limit}: "
+            f"use -n {int(limit // worker_bytes)} or fewer, a smaller batch, or a larger --memory"
+        )
+    print(f"{need} of memory.")

@@ -1,0 +1,205 @@
+"""Collects the curves of finished trainings, and presents them as a table, files and a figure."""
+
+import math
+import re
+import shlex
+import textwrap
+from pathlib import Path
+from typing import List, NamedTuple, Optional, Set
+
+from .. import Error
+from ..plots import canvas, simulate_figure
+from ..results import _curves
+from . import _profile
+from ._options import Options
+from ._output import Files, note
+from ._processes import Job
+from ._run import Run
+from ._tasks import Task
+from ._times import Replay, Timing
+
+_TEXT_WIDTH = 100
+
+
+class _Outcome(NamedTuple):
+    status: str  # as in the CSV file: "ok", "diverged" or "failed"
+    cause: str = ""
+
+
+def _outcome(job: Job) -> _Outcome:
+    if job.failure:
+        # The library reports a gradient or a sum that is not finite as CHORALE_FORMAT.
+        status = "diverged" if job.failure.status == "format" else "failed"
+        return _Outcome(status, job.failure.text)
+    run = job.run
+    last_values = (run.losses().get(run.steps, 0), run.evaluations.get(run.steps, 0))
+    if not all(map(math.isfinite, last_values)):
+        return _Outcome("diverged", "the last loss is not finite: lower the learning rate")
+    return _Outcome("ok")
+
+
+def _curve(run: Run, method: str, platform: str, timing: Timing, status: str) -> _curves.Curve:
+    totals = Replay(run, platform, timing).totals()
+    return _curves.Curve(
+        method=method,
+        platform=platform,
+        spec=run.first.name,
+        wire=run.first.wire,
+        seconds=totals.seconds,
+        bytes=totals.sent,
+        losses=run.losses(),
+        evaluations=run.evaluations,
+        status=status,
+        logs=run.logs(),
+    )
+
+
+def _empty_curve(method: str, platform: str, status: str) -> _curves.Curve:
+    return _curves.Curve(
+        method=method,
+        platform=platform,
+        spec="",
+        wire="",
+        seconds=[0.0],
+        bytes=[0.0],
+        losses={},
+        evaluations={},
+        status=status,
+    )
+
+
+def _platforms_with_other_schedules(run: Run, task: Task, timing: Timing) -> List[str]:
+    """The run was made for the task's first platform. It is not valid for those returned here."""
+    trained_on, *others = task.platforms
+    if not others:
+        return []
+    schedules = Replay(run, trained_on, timing).schedules()
+    return [other for other in others if Replay(run, other, timing).schedules() != schedules]
+
+
+class Report:
+    """The results so far. The CSV file is rewritten after each training, so a crash loses none."""
+
+    def __init__(self, options: Options) -> None:
+        self.parameters = 0  # of the model; 0 until a training has made a step
+        self.has_failures = False
+        self._options = options
+        self._pass_source = "given" if options.pass_seconds else "measured"
+        self._curves: List[_curves.Curve] = []
+        self._backwards = 0  # the most calls of backward() in one pass
+        self._initial_checksums: Set[int] = set()
+        self._files = Files()
+
+    # ---- after each training ----
+
+    def add(self, job: Job, task: Task, timing: Timing) -> List[str]:
+        """Add a job's curves, even if it has failed. Return the platforms that need another job."""
+        run = job.run
+        outcome = _outcome(job)
+        if outcome.cause:
+            note(f"{job.name} {outcome.status}: {outcome.cause}")
+        if outcome.status != "ok":
+            self.has_failures = True
+
+        unserved: List[str] = []
+        if run.steps:
+            unserved = _platforms_with_other_schedules(run, task, timing)
+            for platform in task.platforms:
+                if platform not in unserved:
+                    self._add_curve(_curve(run, task.method, platform, timing, outcome.status))
+            self._note_model(run)
+        else:
+            for platform in task.platforms:
+                self._add_curve(_empty_curve(task.method, platform, outcome.status))
+
+        if self.parameters:
+            self._write_csv(timing)
+        if run.steps and run.first.meetings:
+            self._write_meetings(job.name, run.first.meetings)
+        return unserved
+
+    def _add_curve(self, curve: _curves.Curve) -> None:
+        """The curves keep the order of the options, whichever training ends first."""
+        platforms = self._options.platforms
+        methods = self._options.methods
+        self._curves.append(curve)
+        self._curves.sort(
+            key=lambda each: (platforms.index(each.platform), methods.index(each.method))
+        )
+
+    def _note_model(self, run: Run) -> None:
+        if not self.parameters:
+            self.parameters = run.parameters
+        self._backwards = max(self._backwards, run.backwards)
+        self._initial_checksums.add(run.first.start)
+
+    def _write_csv(self, timing: Timing) -> None:
+        options = self._options
+        settings = {
+            "workers": options.workers,
+            "pass_s": timing.pass_seconds,
+            "pass_source": self._pass_source,
+            "inject": options.inject,
+            "seed": options.seed,
+            "script": shlex.join(options.flags_that_change_the_script() + options.command),
+            "ready": " ".join(map(str, timing.ready or ())),
+        }
+        self._files.write(options.csv, _curves.csv_text(self._curves, settings))
+
+    def _write_meetings(self, job_name: str, meetings: str) -> None:
+        name = re.sub(r"[^\w.=-]+", "_", job_name)
+        self._files.write(self._options.csv.with_suffix(f".{name}.meetings.txt"), meetings)
+
+    # ---- at the end ----
+
+    def present(self, timing: Timing, profiled: Optional[Run]) -> None:
+        """Print the table, and write the other files. `profiled` is the run for --profile-out."""
+        options = self._options
+        title = self._title(timing)
+        explanation = _curves.explanation(self._curves, self._backwards)
+        print(f"\n{title}\n{_curves.table(self._curves)}\n")
+        print(textwrap.fill(explanation, _TEXT_WIDTH), flush=True)
+        self._warn()
+        if options.profile_out and profiled and timing.pass_seconds:
+            measured_on = None if options.pass_seconds else profiled.first.device
+            profile = _profile.text(profiled, timing.pass_seconds, measured_on)
+            self._files.write(options.profile_out, profile)
+        if options.figure:
+            self._write_figure(options.figure, title)
+        if self._files.written:
+            print(f"Wrote {', '.join(map(str, self._files.written))}")
+
+    def _title(self, timing: Timing) -> str:
+        options = self._options
+        script = Path(options.command[0]).name
+        milliseconds = 1e3 * (timing.pass_seconds or 0)
+        details = [
+            f"{self.parameters:,} parameters",
+            f"{milliseconds:g} ms per pass ({self._pass_source})",
+        ]
+        details += [setting for setting in (options.wire, options.inject) if setting]
+        details += options.flags_that_change_the_script()
+        return f"{script} on {options.workers} simulated workers: {', '.join(details)}"
+
+    def _warn(self) -> None:
+        if len(self._initial_checksums) > 1:
+            note(
+                "warning: the trainings started from different weights: "
+                "one may have loaded another's checkpoint: turn off resuming, and use a fixed seed"
+            )
+        if not any(curve.evaluations or curve.logs for curve in self._curves):
+            note(
+                "the script has no evaluation: "
+                "training losses favour workers that fit their own data: "
+                "call chorale.log(test_loss=...), "
+                "or use Method(model, optimizer, evaluate=test_loss, every=20)"
+            )
+
+    def _write_figure(self, path: Path, title: str) -> None:
+        if not any(curve.values() or curve.logs for curve in self._curves):
+            raise Error(
+                "cannot draw the figure: the script never calls loss.backward(): "
+                "call chorale.log(loss=...)"
+            )
+        figure = simulate_figure.figure(self._curves, title)
+        self._files.write(path, canvas.rendered(figure, path.suffix))

@@ -1,0 +1,87 @@
+"""Checks the methods and platforms before the script runs, and lists the trainings that they need.
+
+A method with fixed partners usually computes the same bits on all platforms, so it trains once.
+An asynchronous method trains on each platform, because its partners depend on the times.
+"""
+
+import re
+import shlex
+from typing import Any, List, NamedTuple
+
+from .. import Error
+from .._bindings import _turns
+from .._training import _command
+from ._options import Options
+from ._output import note
+
+# The script has not run yet, so the checks use this model and this loop.
+STAND_IN_TENSORS = [64] * 256
+_STAND_IN_STEPS = 100
+_STAND_IN_PASS_SECONDS = 0.01
+
+NO_EXCHANGES = "none"  # the catalogue's method in which each worker trains alone
+_METHOD_IN_PYTHON = re.compile(r"[^:]+\.py(:.*)?")
+
+
+class Task(NamedTuple):
+    """One training. It serves all its platforms on which it would compute the same bits."""
+
+    method: str
+    platforms: List[str]
+    asynchronous: bool = False
+
+
+def platform_facts(platform: str) -> Any:
+    """Return a chorale_method_facts, of which only the fields about the platform matter."""
+    with _turns.Loop(None, [1], workers=1, platform=platform) as loop:
+        return loop.facts
+
+
+def _checked_facts(options: Options, method: str, platform: str) -> Any:
+    """Simulate the clock of the stand-in, which raises Error for any option that cannot work."""
+    with _turns.Loop(
+        None,
+        STAND_IN_TENSORS,
+        method=NO_EXCHANGES if _METHOD_IN_PYTHON.fullmatch(method) else method,
+        platform=platform,
+        workers=options.workers,
+        steps=_STAND_IN_STEPS,
+        pass_seconds=options.pass_seconds or _STAND_IN_PASS_SECONDS,
+        inject=options.inject,
+        wire=options.wire,
+        seed=options.seed,
+    ) as loop:
+        loop.times()
+    replica_size = _command.replica_size(options.replica, loop.facts.node_workers, options.workers)
+    if replica_size > 1 and loop.facts.asynchronous:
+        raise Error(
+            f"--replica={options.replica}: the meetings of {method} cannot include DDP: "
+            "use fixed partners"
+        )
+    return loop.facts
+
+
+def plan(options: Options) -> List[Task]:
+    """Check every method on every platform, and return the trainings."""
+    tasks = []
+    for method in options.methods:
+        facts = [_checked_facts(options, method, platform) for platform in options.platforms]
+        asynchronous = any(each.asynchronous for each in facts)
+        replicas_depend_on_platform = options.replica == "node"
+        if asynchronous or replicas_depend_on_platform:
+            tasks += [Task(method, [platform], asynchronous) for platform in options.platforms]
+        else:
+            tasks.append(Task(method, options.platforms))
+    return tasks
+
+
+def note_assumptions(platforms: List[str]) -> None:
+    """Print once which figures a platform assumes that is given only as a rate."""
+    for platform in platforms:
+        assumptions = platform_facts(platform).platform_note
+        if assumptions:
+            note(
+                f"{assumptions}. For larger nodes, edit the output of "
+                f"`chorale parse network {shlex.quote(platform)}`, and pass that file"
+            )
+            return
