@@ -26,7 +26,7 @@ LAYERS = [
     ["chorale._simulate"],
     ["chorale.lab"],
     ["chorale.torch", "chorale.plots.plot", "chorale._program"],
-    ["chorale.launch", "chorale.simulate", "chorale.__main__"],
+    ["chorale._autoload", "chorale.launch", "chorale.simulate", "chorale.__main__"],
     ["sweep"],
 ]
 RANKS = {name: rank for rank, names in enumerate(LAYERS) for name in names}

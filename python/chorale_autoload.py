@@ -27,7 +27,7 @@ class _Finder:
 
 def _register():
     try:
-        from chorale._backend import register
+        from chorale._autoload import register
         register()
     except Exception as error:  # Programs that never use chorale must still be able to import torch.
         print(f"chorale: cannot register with torch: {error!r}: run python3 -m chorale", file=sys.stderr)

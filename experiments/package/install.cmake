@@ -133,7 +133,7 @@ install(DIRECTORY package/example DESTINATION share/doc/libchorale-dev)
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME python)
 set(metadata ${generated}/chorale-${PROJECT_VERSION}.dist-info)
 configure_file(package/METADATA.in ${metadata}/METADATA @ONLY)
-file(WRITE ${metadata}/entry_points.txt "[torch.distributed.backends]\nchorale = chorale._backend:register\n")
+file(WRITE ${metadata}/entry_points.txt "[torch.distributed.backends]\nchorale = chorale._autoload:register\n")
 install(DIRECTORY ${metadata} DESTINATION lib/python3/dist-packages)
 install_python_package(lib/python3/dist-packages)
 

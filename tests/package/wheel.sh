@@ -16,7 +16,7 @@ PYTHON=$builder CMAKE_ARGS=-DCHORALE_CUDA=OFF shows 'Successfully built' cmake -
 shows OK "$python" -m wheel unpack "$wheel" # This checks the hashes.
 shows Successfully "$python" -m pip install --no-index --no-deps --target=site "$wheel"
 shows 'Requires-Dist: matplotlib' cat "site/chorale-$version.dist-info/METADATA"
-shows 'chorale._backend:register' cat "site/chorale-$version.dist-info/entry_points.txt"
+shows 'chorale._autoload:register' cat "site/chorale-$version.dist-info/entry_points.txt"
 shows True "$python" -c 'import site, sys; site.addsitedir("site"); print("chorale_autoload" in sys.modules)'
 
 export PYTHONPATH=$scratch/site PATH=$scratch/site/bin:$PATH

@@ -371,6 +371,20 @@ class Backend(unittest.TestCase):
                 runner.run(example)
         assert runner.tries >= 5 and runner.failures == 0
 
+    def test_installed_backend_needs_no_import_of_chorale_torch(self):
+        """chorale.pth imports chorale_autoload. DDP must then notice a method that nothing runs."""
+        script = inspect.cleandoc("""
+            import chorale_autoload, sys, torch, torch.distributed as dist, chorale
+            assert "chorale.torch" not in sys.modules
+            dist.init_process_group("chorale", store=dist.HashStore(), rank=0, world_size=1)
+            dist.all_reduce(torch.ones(1))
+            print("calls:", chorale.torch.counts["allreduce", "chorale"])
+            model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1))
+            model(torch.ones(1)).backward()""")
+        output = execute(sys.executable, "-c", script, code=1, CHORALE_METHOD="diloco")
+        self.assertIn("calls: 1", output)
+        self.assertIn("CHORALE_METHOD=diloco: nothing applies it", output)
+
     def test_script_may_end_without_destroying_the_group(self):
         script = inspect.cleandoc("""
             import torch, torch.distributed as dist, chorale.torch

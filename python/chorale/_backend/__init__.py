@@ -1,5 +1,5 @@
 """The backend "chorale" of torch.distributed. Importing this package does not import torch."""
 
-from ._backend import register
+from ._backend import before_creation, register
 
-__all__ = ["register"]
+__all__ = ["before_creation", "register"]

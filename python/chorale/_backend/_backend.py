@@ -3,8 +3,12 @@ import importlib
 import inspect
 import sys
 
+before_creation: list = []  # Each new group first calls these functions, which later layers add.
+
 
 def _create(group, options):
+    for function in before_creation:
+        function()
     from . import _torch_backend
     from ._memory import print_once
     from ._process_group import ProcessGroup
