@@ -7,10 +7,9 @@ It makes two hosts with hosts.sh. Other options go to chorale bench. A frame of 
 from __future__ import annotations
 
 import json
-import re
 import sys
 from statistics import median
-from typing import Iterator, Sequence
+from typing import Any, Iterator, Sequence
 
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment, alternate
@@ -18,77 +17,70 @@ from chorale.lab.options import Option, plain, whole
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
+BENCH = "bench --allreduce=ring --sizes=16M --iters=8 -w2 --in-place=only --json".split()
+# The arguments that this script keeps. All others go to chorale bench.
+OWN_FLAGS = ("--record", "-h")
+OWN_PREFIXES = ("--rate=", "--mtu=", "--rounds=", "--out=", "--program=", "--help")
 
-def bits_per_s(text: str) -> float:
-    found = re.fullmatch(r"([1-9][0-9]*)([kmg]?)bit", text)  # as tc spells rates
-    return (
-        int(found[1]) * 1000.0 ** ("", "k", "m", "g").index(found[2])
-        if found
-        else float(plain("rate", text)[0])
-    )
+
+def parse_rate(text: str) -> float:
+    """Return bit/s."""
+    return float(plain("rate", text)[0])
+
+
+def is_own_argument(word: str) -> bool:
+    return word in OWN_FLAGS or word.startswith(OWN_PREFIXES)
 
 
 class Link(Experiment):
     options = (
-        Option("rate", "1gbit", "the link's rate in each direction", bits_per_s),
+        Option("rate", "1gbit", "the link's rate in each direction", parse_rate),
         Option("mtu", "1500", "bytes per packet", whole(68)),
         Option("rounds", "5", "repetitions", whole(1)),
     )
-    kind, arguments = "Emulated", "[BENCH OPTION...]"
-    folder, rows_file, table_file = "peers", "link.csv", "link.md"
+    arguments = "[BENCH OPTION...]"
+    kind = "Emulated"
+    folder = "peers"
+    rows_file = "link.csv"
+    table_file = "link.md"
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        own = [
-            word
-            for word in arguments
-            if re.match(r"--(rate|mtu|rounds|out|program)=|--record$|--help|-h$", word)
-        ]
-        others = [word for word in arguments if word not in own]
-        super().__init__([*own, "--", *others] if others else own)
+        """Move the options of chorale bench behind `--`, so that they arrive in args.words."""
+        reordered = [word for word in arguments if is_own_argument(word)]
+        for_bench = [word for word in arguments if not is_own_argument(word)]
+        if for_bench:
+            reordered += ["--", *for_bench]
+        super().__init__(reordered)
 
     def cases(self) -> Iterator[Row]:
-        return (
-            {"round": number, "sender": sender}
-            for number, sender in alternate(self.args.rounds, ["stream", "ring"])
-        )
+        for number, sender in alternate(self.args.rounds, ["stream", "ring"]):
+            yield {"round": number, "sender": sender}
+
+    def on_two_hosts(self, *command: Any) -> str:
+        link = [f"--rate={self.args.rate:.0f}bit", f"--mtu={self.args.mtu}"]
+        return self.output(EXPERIMENTS / "hosts.sh", "once", 2, *link, "--", *command)
+
+    def stream_mb_per_s(self) -> float:
+        return float(self.on_two_hosts(sys.executable, EXPERIMENTS / "bench/stream.py"))
+
+    def ring_mb_per_s(self) -> float:
+        """The bus bandwidth, which bench prints in GB/s, is the rate in each direction."""
+        result = json.loads(self.on_two_hosts(self.program, *BENCH, *self.args.words))
+        return 1e3 * result["rows"][0]["busbw"]
 
     def measure(self, round: int, sender: str) -> Row:
-        hosts = (
-            EXPERIMENTS / "hosts.sh",
-            "once",
-            2,
-            f"--rate={self.args.rate:.0f}bit",
-            f"--mtu={self.args.mtu}",
-            "--",
-        )
-        if sender == "stream":
-            speed = float(self.output(*hosts, sys.executable, EXPERIMENTS / "bench/stream.py"))
-        else:
-            bench = (
-                "bench --allreduce=ring --sizes=16M --iters=8 -w2 --in-place=only --json".split()
-            )
-            speed = (
-                json.loads(self.output(*hosts, self.program, *bench, *self.args.words))["rows"][0][
-                    "busbw"
-                ]
-                * 1e3
-            )
-        return {"mb_per_s": f"{speed:.2f}", "link_mb_per_s": self.args.rate / 8e6}
+        mb_per_s = self.stream_mb_per_s() if sender == "stream" else self.ring_mb_per_s()
+        return {"mb_per_s": f"{mb_per_s:.2f}", "link_mb_per_s": self.args.rate / 8e6}
 
     @staticmethod
     def table(rows: Rows) -> str:
-        link = rows[0]["link_mb_per_s"]
-        speeds = {
-            sender: list(map(float, column(own, "mb_per_s")))
-            for sender, own in groups(rows, "sender").items()
-        }
-        return markdown(
-            ["sender", "MB/s per direction", f"share of {link:g} MB/s"],
-            (
-                [sender, spread(own, ".1f"), f"{100 * median(own) / link:.1f} %"]
-                for sender, own in speeds.items()
-            ),
-        )
+        link_mb_per_s = rows[0]["link_mb_per_s"]
+        lines = []
+        for sender, sender_rows in groups(rows, "sender").items():
+            speeds = [float(speed) for speed in column(sender_rows, "mb_per_s")]
+            percent = 100 * median(speeds) / link_mb_per_s
+            lines.append([sender, spread(speeds, ".1f"), f"{percent:.1f} %"])
+        return markdown(["sender", "MB/s per direction", f"share of {link_mb_per_s:g} MB/s"], lines)
 
 
 if __name__ == "__main__":

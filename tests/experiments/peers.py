@@ -12,6 +12,7 @@ import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TABLE = os.path.join(ROOT, "experiments", "peers", "table.py")
+PROGRAM = os.environ.get("CHORALE_PROGRAM", os.path.join(ROOT, "build", "release", "chorale"))
 COLUMNS = ["started", "round", "system", "network", "workers", "cores", "bytes", "in_place", "calls", "time_us", "wrong",
            "reason", "version", "load", "machine", "operation"]
 K, M = 1 << 10, 1 << 20
@@ -274,7 +275,7 @@ case "$*" in
 esac
 """)
         os.chmod(self.path("experiments/hosts.sh"), 0o755)
-        done = self.bash(self.path("experiments/bench/link.sh"), "--rounds=2", "--program=/bin/true")
+        done = self.bash(self.path("experiments/bench/link.sh"), "--rounds=2", "--program=" + PROGRAM)
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertIn("| stream | 118.5 (118.5..118.5) | 94.8 % |\n| ring | 99.5 (99.5..99.5) | 79.6 % |", done.stdout)
 
