@@ -3,185 +3,237 @@
 
 One host has half the rate, and only chorale calibrate's platform tells chorale invent which. It is
 drawn at random from the inner ranks: at either end, dbt:chunks=64 already comes near the bound.
-The catalogue's best is chosen by running the same task, among several algorithms and segment sizes."""
+The catalogue's best is chosen by running the same task, among several algorithms and segment
+sizes."""
+
+# The two sides then run in turn, and each run is one row. The table's gain is the catalogue's
+# median time divided by the invention's.
 
 from __future__ import annotations
 
 import json
+import pathlib
 import random
 import re
 import shutil
 from statistics import median
-from typing import Any, Iterator
+from typing import Any, Iterator, NamedTuple
 
+from chorale._common import program
+from chorale._common.errors import FAILED, SKIPPED, WRONG_USAGE, Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.emulated import Namespaces, link_name
-from chorale.lab.experiment import Experiment, Failure, alternate
+from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, plain, whole
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
+
+class Task(NamedTuple):
+    bits_per_s: float  # of each host but the slow one
+    size: str  # of the vector, or of a bucket
+    trains: bool  # The task is a training step, and not one allreduce.
+
+
 HOSTS = 8
 TASKS = {
-    "allreduce of 8 MiB": (1e8, "8M"),
-    "ResNet-50 step": (1e9, "25M"),
-}  # bit/s, and the vector or bucket
-USUAL = ["ring", "rhd", "dual-root:chunks=256", "binary-tree:chunks=64"]
-SEGMENTS = ["32K", "1M"]
+    "allreduce of 8 MiB": Task(bits_per_s=1e8, size="8M", trains=False),
+    "ResNet-50 step": Task(bits_per_s=1e9, size="25M", trains=True),
+}
+# These compete for the catalogue's side, with the algorithms that chorale invent has simulated.
+USUAL_ALGORITHMS = ("ring", "rhd", "dual-root:chunks=256", "binary-tree:chunks=64")
+SEGMENTS = ("32K", "1M")  # The fastest algorithm also tries these, beside the default.
 
 
-def gain(rows: Rows) -> float:
-    return float(
-        median(column(rows, "ms", side="catalogue")) / median(column(rows, "ms", side="invented"))
-    )
+class Testbed:
+    """The emulated hosts of one task."""
 
+    def __init__(self, experiment: Experiment, task: Task, slow_host: int) -> None:
+        self.experiment = experiment
+        self.task = task
+        self.slow_host = slow_host
+        self.rates = [task.bits_per_s] * HOSTS
+        self.rates[slow_host] /= 2
+        self.platform = experiment.out / f"{task.size}.txt"
 
-class Invent(Experiment):
-    options = (Option("rounds", "5", "repetitions", whole(1)),)
-    kind, patience_s = "Emulated", 300
+    def command(self, *words: str) -> list[Any]:
+        """Return the command that runs chorale with these words on every host."""
+        rates = ",".join(f"{rate:.0f}bit" for rate in self.rates)
+        launcher = [EXPERIMENTS / "hosts.sh", "once", HOSTS, f"--rate={rates}", "--"]
+        return [*launcher, self.experiment.program, *words, "--interface=eth0"]
 
-    def cases(self) -> Iterator[Row]:
-        return ({"task": task} for task in TASKS)
+    def launch(self, *words: str) -> str:
+        return self.experiment.output(*self.command(*words))
 
-    def measure(self, task: str) -> Rows:
-        (rate, size), slow = TASKS[task], random.randrange(1, HOSTS - 1)
-        rates = ",".join(f"{rate / (1 + (host == slow)):.0f}bit" for host in range(HOSTS))
-        platform, run = self.out / f"{size}.txt", self.out / "run"
+    def calibrate(self) -> str:
+        """Write the platform. Return "accepted", or "forced" if calibrate refused its own fit."""
+        out = f"--out={self.platform}"
+        done = self.experiment.attempt(*self.command("calibrate", out))
+        if done.returncode == 0:
+            return "accepted"
+        if done.returncode == WRONG_USAGE:
+            # calibrate advises --force for a poor fit. Any other refusal recurs, and is raised.
+            self.launch("calibrate", "--force", out)
+            return "forced"
+        code = SKIPPED if done.returncode == SKIPPED else FAILED
+        log = self.experiment.log
+        raise Failure(f"{program.cause(done)}: the command is at the end of {log}", code)
 
-        def launch(*words: str) -> str:
-            hosts = EXPERIMENTS / "hosts.sh", "once", HOSTS, f"--rate={rates}", "--"
-            return self.output(*hosts, self.program, *words, "--interface=eth0")
-
-        def bench(*words: str) -> Any:
-            return json.loads(
-                launch("bench", f"--sizes={size}", "-w1", "--in-place=only", "--json", *words)
-            )["rows"]
-
-        def time_ms(words: list[str]) -> float:
-            if task.startswith("allreduce"):
-                return float(bench("--iters=2", *words)[0]["time_us"] / 1e3)
-            shutil.rmtree(run, ignore_errors=True)
-            launch(
-                "train",
-                *words,
-                f"--device=replay:{EXPERIMENTS / 'profiles/a100-amp.txt'}",
-                f"--bucket={size}",
-                "--steps=3",
-                "--threads=1",
-                "--eval=never",
-                "--checkpoint=never",
-                f"--out={run}",
-            )
-            steps = (
-                (run / "metrics.jsonl").read_text(encoding="utf-8").splitlines()[1:]
-            )  # The first opens connections.
-            return float(median(json.loads(step)["step_ms"] for step in steps))
-
-        forced = False
-        try:
-            launch("calibrate", f"--out={platform}")
-        except (
-            Failure
-        ) as refusal:  # Follow the advice of a refused fit, as a user would. The table says so.
-            if "--force" not in str(refusal):
-                raise
-            forced = True
-            launch("calibrate", "--force", f"--out={platform}")
-        found = re.findall(
-            r"^link inter node=(\S+) .*?bandwidth=(\S+)", platform.read_text(encoding="utf-8"), re.M
-        )
-        if [node for node, _ in found] != [str(slow)]:
+    def calibrated_share(self) -> float:
+        """Divide the slow host's rate in the platform by its true rate of payload."""
+        slow_links = slow_links_of(self.platform)
+        if [node for node, _ in slow_links] != [str(self.slow_host)]:
             raise Failure(
-                f"calibrate did not name node {slow} alone: see {platform}, and use an idle machine"
+                f"calibrate did not name node {self.slow_host} alone: "
+                f"see {self.platform}, and use an idle machine"
             )
-        invention = json.loads(
-            launch(
-                "invent",
-                f"--platform={platform}",
-                f"--bytes={size}",
-                f"--out={self.out / size}.trees",
-                "--json",
-            )
+        _, bandwidth = slow_links[0]
+        calibrated = float(plain("rate", bandwidth)[0])
+        return calibrated / (self.rates[self.slow_host] * Namespaces.payload_share)
+
+    def invent(self) -> Any:
+        """Return the JSON of chorale invent."""
+        trees = self.experiment.out / f"{self.task.size}.trees"
+        printed = self.launch(
+            "invent",
+            f"--platform={self.platform}",
+            f"--bytes={self.task.size}",
+            f"--out={trees}",
+            "--json",
         )
+        invention = json.loads(printed)
         if invention["shape"] is None:
             raise Failure(
                 f"nothing was invented, because {invention['reason']}: use an idle machine"
             )
-        ours = [f"--allreduce={invention['allreduce']}"]
-        wrong = bench("--iters=1", "--check", *ours)[0]["wrong"]
-        specs = dict.fromkeys(
-            [one["allreduce"] for one in invention["candidates"] if one["shape"] is None] + USUAL
+        return invention
+
+    def bench(self, *options: str) -> Row:
+        printed = self.launch(
+            "bench", f"--sizes={self.task.size}", "-w1", "--in-place=only", "--json", *options
         )
-        best = min((time_ms(form), form) for form in ([f"--allreduce={spec}"] for spec in specs))
-        best = min(
-            best,
-            *(
-                (time_ms(form), form)
-                for form in ([*best[1], f"--segment={size}"] for size in SEGMENTS)
-            ),
+        return json.loads(printed)["rows"][0]
+
+    def step_ms(self, options: list[str]) -> float:
+        folder = self.experiment.out / "run"
+        shutil.rmtree(folder, ignore_errors=True)
+        self.launch(
+            "train",
+            *options,
+            f"--device=replay:{EXPERIMENTS / 'profiles/a100-amp.txt'}",
+            f"--bucket={self.task.size}",
+            "--steps=3",
+            "--threads=1",
+            "--eval=never",
+            "--checkpoint=never",
+            f"--out={folder}",
         )
-        sides = {"catalogue": best[1], "invented": ours}
-        shared = {
-            "rate": link_name(rate),
-            "slow": slow,
-            "wrong": wrong,
-            "best": " ".join(sides["catalogue"]).partition("=")[2],
-            "shape": invention["shape"],
-            "fit": "forced" if forced else "accepted",
-            "found": round(
-                float(plain("rate", found[0][1])[0]) / (rate / 2 * Namespaces.payload_share), 3
-            ),
-        }
-        return [
-            {**shared, "round": number, "side": side, "ms": round(time_ms(sides[side]), 1)}
-            for number, side in alternate(self.args.rounds, list(sides))
-        ]
+        steps = (folder / "metrics.jsonl").read_text(encoding="utf-8").splitlines()
+        timed_steps = steps[1:]  # The first step opens connections.
+        return float(median(json.loads(step)["step_ms"] for step in timed_steps))
+
+    def time_ms(self, options: list[str]) -> float:
+        """Run the task once, with the algorithm that these options select."""
+        if self.task.trains:
+            return self.step_ms(options)
+        return self.bench("--iters=2", *options)["time_us"] / 1e3
+
+    def best_of_catalogue(self, invention: Any) -> list[str]:
+        """Return the options of the fastest algorithm, with its fastest segment size."""
+        simulated = [one["allreduce"] for one in invention["candidates"] if one["shape"] is None]
+        times = {}
+        for spec in dict.fromkeys([*simulated, *USUAL_ALGORITHMS]):
+            times[spec] = self.time_ms([f"--allreduce={spec}"])
+        fastest = min(times, key=lambda spec: times[spec])
+        best = [f"--allreduce={fastest}"]
+        best_ms = times[fastest]
+        for segment in SEGMENTS:
+            options = [f"--allreduce={fastest}", f"--segment={segment}"]
+            time_ms = self.time_ms(options)
+            if time_ms < best_ms:
+                best = options
+                best_ms = time_ms
+        return best
+
+
+def slow_links_of(platform: pathlib.Path) -> list[tuple[str, str]]:
+    """Return the node and the bandwidth of each link that has its own line in a platform."""
+    pattern = r"^link inter node=(\S+) .*?bandwidth=(\S+)"
+    return re.findall(pattern, platform.read_text(encoding="utf-8"), re.MULTILINE)
+
+
+def gain(rows: Rows) -> float:
+    catalogue_ms = median(column(rows, "ms", side="catalogue"))
+    invented_ms = median(column(rows, "ms", side="invented"))
+    return catalogue_ms / invented_ms
+
+
+def table_line(rows: Rows) -> dict[str, Any]:
+    """Return the cells for the rows of one task, by heading."""
+    first = rows[0]
+    return {
+        "task": f"{first['task']}, {first['rate']}",
+        "catalogue's best": f"`{first['best']}`",
+        "slow host": first["slow"],
+        "calibrated ÷ true rate": f"{first['found']:.2f}",
+        "fit": first["fit"],
+        "wrong sums": first["wrong"],
+        "catalogue": spread(column(rows, "ms", side="catalogue")),
+        "invented": spread(column(rows, "ms", side="invented")),
+        "gain": f"{gain(rows):.2f}",
+    }
+
+
+class Invent(Experiment):
+    options = (Option("rounds", "5", "repetitions", whole(1)),)
+    kind = "Emulated"
+    patience_s = 300
+
+    def cases(self) -> Iterator[Row]:
+        for task in TASKS:
+            yield {"task": task}
+
+    def measure(self, task: str) -> Iterator[Row]:
+        testbed = Testbed(self, TASKS[task], slow_host=random.randrange(1, HOSTS - 1))
+        fit = testbed.calibrate()
+        calibrated_share = testbed.calibrated_share()
+        invention = testbed.invent()
+        invented = [f"--allreduce={invention['allreduce']}"]
+        wrong_sums = testbed.bench("--iters=1", "--check", *invented)["wrong"]
+        catalogue = testbed.best_of_catalogue(invention)
+        sides = {"catalogue": catalogue, "invented": invented}
+        for number, side in alternate(self.args.rounds, list(sides)):
+            yield {
+                "rate": link_name(testbed.task.bits_per_s),
+                "slow": testbed.slow_host,
+                "wrong": wrong_sums,
+                "best": " ".join(catalogue)[len("--allreduce=") :],
+                "shape": invention["shape"],
+                "fit": fit,
+                "found": round(calibrated_share, 3),
+                "round": number,
+                "side": side,
+                "ms": round(testbed.time_ms(sides[side]), 1),
+            }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return (
-            f"Times are ms: medians of {rows[-1]['round']} alternating runs (smallest..largest).\n\n"
-            + markdown(
-                [
-                    "task",
-                    "catalogue's best",
-                    "slow host",
-                    "calibrated ÷ true rate",
-                    "fit",
-                    "wrong sums",
-                    "catalogue",
-                    "invented",
-                    "gain",
-                ],
-                (
-                    [
-                        f"{task}, {own[0]['rate']}",
-                        f"`{own[0]['best']}`",
-                        own[0]["slow"],
-                        f"{own[0]['found']:.2f}",
-                        own[0]["fit"],
-                        own[0]["wrong"],
-                        *(
-                            spread(column(own, "ms", side=side))
-                            for side in ("catalogue", "invented")
-                        ),
-                        f"{gain(own):.2f}",
-                    ]
-                    for task, own in groups(rows, "task").items()
-                ),
-                texts=2,
-            )
-        )
+        rounds = max(column(rows, "round"))
+        legend = f"Times are ms: medians of {rounds} alternating runs (smallest..largest).\n\n"
+        lines = [table_line(task_rows) for task_rows in groups(rows, "task").values()]
+        head = list(lines[0])
+        return legend + markdown(head, [list(line.values()) for line in lines], texts=2)
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        gains = ", ".join(
-            f"**{gain(own):.2f}** times ({task})" for task, own in groups(rows, "task").items()
-        )
+        gains = [
+            f"**{gain(task_rows):.2f}** times ({task})"
+            for task, task_rows in groups(rows, "task").items()
+        ]
         return [
             (
                 "invented allreduce, 8 hosts, one at half rate, emulated",
-                f"faster than the catalogue's best by {gains}",
+                f"faster than the catalogue's best by {', '.join(gains)}",
                 "little or none on equal links, or if the slow host is the first or the last",
             )
         ]
