@@ -8,12 +8,16 @@ calibrate found close, and the winners and the usual algorithms with each of --b
 them make a short run. The winners, and all that may be the fastest, then take turns at
 --repeats longer runs. Finished runs are not repeated."""
 
+# Each candidate becomes one row. Its column `wins` counts the plans that put it first. The table
+# compares each such winner with the fastest row of the same rate, layout and model.
+
 from __future__ import annotations
 
 import itertools
 import json
 import pathlib
 import re
+from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
@@ -22,251 +26,360 @@ from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import SIZES, Option, choice, plain, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write
 
-# Each layer's parameters, and its milliseconds for forward. Backward takes twice as long.
+
+class Layer(NamedTuple):
+    parameters: int
+    forward_ms: float  # Backward takes twice as long.
+
+
 MODELS = {
-    "even": [(1 << 16, 1.25)] * 16,  # like a transformer
-    "top-heavy": [(1 << 14, 4.0)] * 4
-    + [(1 << 16, 2.0)] * 4
-    + [(1 << 20, 1.0), (1 << 18, 0.5)],  # like VGG
+    # Equal layers resemble a transformer.
+    "even": [Layer(1 << 16, 1.25)] * 16,
+    # As in VGG, the first layers have most of the work, and the last have most of the parameters.
+    "top-heavy": [
+        *[Layer(1 << 14, 4.0)] * 4,
+        *[Layer(1 << 16, 2.0)] * 4,
+        Layer(1 << 20, 1.0),
+        Layer(1 << 18, 0.5),
+    ],
 }
-USUAL = ("ring", "recursive-halving-doubling", "double-binary-tree", "hierarchical")
+USUAL_ALGORITHMS = ("ring", "recursive-halving-doubling", "double-binary-tree", "hierarchical")
 LEADERS = 4  # algorithms from the top of plan's ranking
-SKIPPED = 1  # The first step opens connections and touches memory.
-SHORT = 3  # timed steps of a candidate's first run
-BEHIND = 1.02  # A candidate stops once even its best step exceeds this multiple of the best median.
-GOOD = 5  # A winner may lose this many percent against the fastest run.
+UNTIMED_STEPS = 1  # The first step opens connections and touches memory.
+SHORT_RUN_STEPS = 3  # timed steps of a candidate's first run
+# A candidate gets no further run once even its best step exceeds this multiple of the best median.
+CUTOFF = 1.02
+GOOD_LOSS_PERCENT = 5  # A good winner loses at most this much against the fastest candidate.
 
 
-class Choice(NamedTuple):
+# ---- The measurement ----
+
+
+class Candidate(NamedTuple):
+    """One way to train."""
+
     allreduce: str
     bucket: int | str  # bytes, or "all", which runs without overlap
 
-    def words(self) -> list[str]:
+    def options(self) -> list[str]:
         overlap = "none" if self.bucket == "all" else "bucket"
         return [f"--allreduce={self.allreduce}", f"--bucket={self.bucket}", f"--overlap={overlap}"]
 
 
-def layouts(text: str) -> list[str]:
-    if not re.fullmatch(r"[1-9][0-9]?x[1-9](,[1-9][0-9]?x[1-9])*", text):
+@dataclass
+class Timing:
+    """The times of one candidate, in milliseconds."""
+
+    steps: list[float]  # of all runs
+    run_medians: list[float] = field(default_factory=list)  # of the longer runs
+
+    def spread(self) -> float | None:
+        """Return the share by which the slowest of the longer runs exceeds the fastest."""
+        if len(self.run_medians) < 2:
+            return None
+        return max(self.run_medians) / min(self.run_medians) - 1
+
+
+def parse_rates(text: str) -> list[float]:
+    return [float(bits_per_s) for bits_per_s in plain("rates", text)]
+
+
+def parse_layouts(text: str) -> list[str]:
+    layouts = text.split(",")
+    if not all(re.fullmatch(r"[1-9][0-9]?x[1-9]", layout) for layout in layouts):
         raise ValueError("use hosts x workers, as in 4x1,2x2")
-    return text.split(",")
+    return layouts
 
 
-def profile_of(model: str) -> str:
+def parse_models(text: str) -> list[str]:
+    parse_model = choice(*MODELS)
+    return [parse_model(name) for name in text.split(",")]
+
+
+def profile_text(model: str) -> str:
     layers = MODELS[model]
-    lines = [
-        f"model {model} parameters={sum(size for size, _ in layers)} batch=1",
-        "device emulated",
-    ]
-    lines += [
-        f"layer l{k} parameters={size} forward={ms}ms backward={2 * ms}ms"
-        for k, (size, ms) in enumerate(layers)
-    ]
-    return "\n".join(lines) + "\n"
+    parameters = sum(layer.parameters for layer in layers)
+    text = f"model {model} parameters={parameters} batch=1\ndevice emulated\n"
+    for index, layer in enumerate(layers):
+        times = f"forward={layer.forward_ms}ms backward={2 * layer.forward_ms}ms"
+        text += f"layer l{index} parameters={layer.parameters} {times}\n"
+    return text
 
 
-def named(row: Row) -> str:
-    return f"`{row['allreduce']}` {size_name(row['bucket']) if row['bucket'] != 'all' else 'all'}"
+def leaders(ranking: Rows) -> list[Candidate]:
+    """Return the leading algorithms of a plan, each with its best bucket."""
+    best: dict[str, Candidate] = {}
+    for row in ranking:
+        bucket = row["bucket_bytes"] if row["overlap"] == "bucket" else "all"
+        best.setdefault(row["allreduce"], Candidate(row["allreduce"], bucket))
+    return list(best.values())[:LEADERS]
+
+
+def close_schedules(platform: pathlib.Path) -> list[str]:
+    """Return the algorithms for which calibrate wrote a line `schedule` into the platform."""
+    return re.findall(r"^schedule (\S+)", platform.read_text(encoding="utf-8"), re.MULTILINE)
+
+
+class Testbed:
+    """The emulated hosts and the model of one case."""
+
+    def __init__(self, experiment: Advice, rate: str, layout: str, model: str) -> None:
+        self.experiment = experiment
+        self.layout = layout
+        host_count, self.per_host = map(int, layout.split("x"))
+        self.workers = host_count * self.per_host
+        self.bits_per_s = float(plain("rate", rate)[0])
+        self.hosts = experiment.emulation(self.bits_per_s, self.per_host)
+        self.profile = experiment.out / f"{model}.txt"
+        write(self.profile, profile_text(model))
+
+    def launch(self, repetition: int, *words: str) -> tuple[str, pathlib.Path]:
+        """Run chorale on the hosts, unless that run is cached. Return its output and its folder.
+
+        The word --out gets that folder as its value. It is bare here, because the words are part
+        of the key from which the folder's name follows.
+        """
+
+        def run_in(folder: pathlib.Path) -> str:
+            filled = [f"--out={folder}" if word == "--out" else word for word in words]
+            command = self.hosts.command(str(self.experiment.program), filled, self.workers)
+            return self.experiment.output(*command)
+
+        return self.experiment.cached([self.hosts, self.layout, repetition, words], run_in)
+
+    def calibrate(self, repetition: int) -> pathlib.Path:
+        """Measure the hosts, and return the platform file. A poor fit must count, too."""
+        text, _ = self.launch(repetition, "calibrate", "--force")
+        platform = self.experiment.out / f"{self.bits_per_s:.0f}-{self.layout}-{repetition + 1}.txt"
+        write(platform, text)
+        return platform
+
+    def predict(self, platform: pathlib.Path, *words: str) -> Any:
+        """Return the JSON of `chorale plan` or `chorale sim train` for this case."""
+        return self.experiment.chorale(
+            *words,
+            f"--platform={platform}",
+            f"--profile={self.profile}",
+            f"--nodes={self.layout}",
+            f"-n{self.workers}",
+            "--batch=1",
+        )
+
+    def train(self, candidate: Candidate, repetition: int, steps: int) -> list[float]:
+        """Return the milliseconds of each timed step."""
+        _, folder = self.launch(
+            repetition,
+            "train",
+            *candidate.options(),
+            f"--device=replay:{self.profile}",
+            "--batch=1",
+            "--threads=1",
+            "--eval=never",
+            f"--steps={UNTIMED_STEPS + steps}",
+            "--checkpoint=never",
+            "--out",
+        )
+        lines = (folder / "metrics.jsonl").read_text(encoding="utf-8").splitlines()
+        return [json.loads(line)["step_ms"] for line in lines[UNTIMED_STEPS:]]
+
+
+# ---- The table ----
+
+
+class Verdict(NamedTuple):
+    """A candidate that won a plan, beside the fastest candidate of its case."""
+
+    case: str
+    winner: Row
+    fastest: Row
+
+    @property
+    def loss_percent(self) -> float:
+        return 100 * (self.winner["measured_ms"] / self.fastest["measured_ms"] - 1)
+
+
+def verdicts(rows: Rows) -> Iterator[Verdict]:
+    for case, candidates in groups(rows, "rate", "layout", "model").items():
+        fastest = min(candidates, key=lambda row: row["measured_ms"])
+        for row in candidates:
+            if row["wins"] > 0:
+                yield Verdict(", ".join(case), row, fastest)
+
+
+def good_plans_text(rows: Rows) -> str:
+    plans = 0
+    good_plans = 0
+    for verdict in verdicts(rows):
+        plans += verdict.winner["wins"]
+        if verdict.loss_percent <= GOOD_LOSS_PERCENT:
+            good_plans += verdict.winner["wins"]
+    return f"within {GOOD_LOSS_PERCENT} % of the fastest in {good_plans} of {plans} plans"
+
+
+def largest_loss_percent(rows: Rows) -> float:
+    return max(verdict.loss_percent for verdict in verdicts(rows))
 
 
 def errors(rows: Rows) -> tuple[str, str]:
+    """Return the median and the 95th percentile of the simulator's error."""
     return stats.errors((row["predicted_ms"], row["measured_ms"]) for row in rows)
 
 
-def verdicts(rows: Rows) -> Iterator[tuple[str, Row, Row, float]]:
-    """Yield each case's name, one of its winners, its fastest candidate, and the percent that this winner loses."""
-    for case, runs in groups(rows, "rate", "layout", "model").items():
-        fastest = min(runs, key=lambda row: row["measured_ms"])
-        for row in runs:
-            if row["wins"]:
-                yield (
-                    ", ".join(case),
-                    row,
-                    fastest,
-                    100 * (row["measured_ms"] / fastest["measured_ms"] - 1),
-                )
+def candidate_name(row: Row) -> str:
+    bucket = "all" if row["bucket"] == "all" else size_name(row["bucket"])
+    return f"`{row['allreduce']}` {bucket}"
 
 
-def summary(rows: Rows) -> tuple[str, float]:
-    """Return how many plans were good, in words, and the largest loss."""
-    losses = [loss for _, winner, _, loss in verdicts(rows) for _ in range(winner["wins"])]
-    return (
-        f"within {GOOD} % of the fastest in {sum(loss <= GOOD for loss in losses)} of {len(losses)} plans",
-        max(losses),
-    )
-
-
-def leaders(plan: Rows) -> list[Choice]:
-    """Return the leading algorithms, each with its best bucket."""
-    best: dict[str, Choice] = {}
-    for row in plan:
-        best.setdefault(
-            row["allreduce"],
-            Choice(row["allreduce"], row["bucket_bytes"] if row["overlap"] == "bucket" else "all"),
+def introduction(rows: Rows) -> str:
+    sentences = [
+        f"Hosts: {rows[0]['hosts']}.",
+        f"A winner's time is the median of {rows[0]['steps']} steps.",
+    ]
+    spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
+    if spreads:
+        sentences.append(
+            f"The longer runs of one candidate differ by {median(spreads):.1f} % in the median."
         )
-    return list(best.values())[:LEADERS]
+    sentences.append("The calibrations take turns at predicting the candidates.")
+    return " ".join(sentences)
+
+
+def winners_table(rows: Rows) -> str:
+    head = [
+        "case",
+        "plan's winner",
+        "fastest measured",
+        "plans",
+        "winner, predicted ms",
+        "winner, ms",
+        "fastest, ms",
+        "winner loses",
+    ]
+    lines = [
+        [
+            verdict.case,
+            candidate_name(verdict.winner),
+            candidate_name(verdict.fastest),
+            verdict.winner["wins"],
+            f"{verdict.winner['predicted_ms']:.1f}",
+            f"{verdict.winner['measured_ms']:.1f}",
+            f"{verdict.fastest['measured_ms']:.1f}",
+            f"{verdict.loss_percent:.1f} %",
+        ]
+        for verdict in verdicts(rows)
+    ]
+    return markdown(head, lines, texts=3)
+
+
+def conclusion(rows: Rows) -> str:
+    median_error, tail_error = errors(rows)
+    return (
+        f"Plan's winner is {good_plans_text(rows)}, "
+        f"and loses at most {largest_loss_percent(rows):.1f} %. "
+        f"The step times of the {len(rows)} candidates have a median error of {median_error}, "
+        f"and a 95th percentile of {tail_error}."
+    )
 
 
 class Advice(Experiment):
     options = (
-        Option(
-            "rates",
-            "300Mbit/s",
-            "rates of the hosts' links",
-            lambda text: list(map(float, plain("rates", text))),
-        ),
-        Option("layouts", "2x3,3x3,4x2", "hosts x workers per host", layouts),
-        Option(
-            "models",
-            "even,top-heavy",
-            "models to train",
-            lambda text: list(map(choice(*MODELS), text.split(","))),
-        ),
+        Option("rates", "300Mbit/s", "rates of the hosts' links", parse_rates),
+        Option("layouts", "2x3,3x3,4x2", "hosts x workers per host", parse_layouts),
+        Option("models", "even,top-heavy", "models to train", parse_models),
         Option("buckets", "256K,1M", "bucket sizes of the usual algorithms", SIZES),
         Option("calibrations", "5", "calibrations of each rate and layout", whole(1, 99)),
         Option("repeats", "2", "longer runs of each close candidate", whole(1, 99)),
         Option("steps", "5", "timed steps per longer run", whole(1, 9999)),
     )
-    kind, patience_s = "Emulated", 600
+    kind = "Emulated"
+    patience_s = 600
+
+    emulation: type[emulated.Namespaces] | type[emulated.Loopback]  # prepare() chooses it.
+
+    def prepare(self) -> None:
+        self.emulation, _ = emulated.choose("auto")
 
     def cases(self) -> Iterator[Row]:
-        self.way, _ = emulated.choose("auto")
-        for rate, layout, model in itertools.product(
-            self.args.rates, self.args.layouts, self.args.models
-        ):
+        args = self.args
+        for rate, layout, model in itertools.product(args.rates, args.layouts, args.models):
             yield {"rate": emulated.link_name(rate), "layout": layout, "model": model}
 
-    def measure(self, rate: str, layout: str, model: str) -> Rows:
-        nodes, per_host = map(int, layout.split("x"))
-        hosts, workers = self.way(float(plain("rate", rate)[0]), per_host), nodes * per_host
-        platforms = [
-            self.out / f"{hosts.rates()[0]:.0f}-{layout}-{k + 1}.txt"
-            for k in range(self.args.calibrations)
-        ]
-        profile = self.out / f"{model}.txt"
-
-        def launch(number: int, *words: str) -> tuple[str, pathlib.Path]:
-            def compute(folder: pathlib.Path) -> str:
-                filled = [f"--out={folder}" if word == "--out" else word for word in words]
-                return self.output(*hosts.command(str(self.program), filled, workers))
-
-            return self.cached([hosts, layout, number, words], compute)
-
-        def ask(platform: pathlib.Path, *words: str) -> Any:
-            return self.chorale(
-                *words,
-                f"--platform={platform}",
-                f"--profile={profile}",
-                f"--nodes={layout}",
-                f"-n{workers}",
-                "--batch=1",
-            )
-
-        def run(one: Choice, number: int, count: int) -> list[float]:
-            _, folder = launch(
-                number,
-                "train",
-                *one.words(),
-                f"--device=replay:{profile}",
-                "--batch=1",
-                "--threads=1",
-                "--eval=never",
-                f"--steps={SKIPPED + count}",
-                "--checkpoint=never",
-                "--out",
-            )
-            lines = (folder / "metrics.jsonl").read_text(encoding="utf-8").splitlines()[SKIPPED:]
-            return [json.loads(line)["step_ms"] for line in lines]
-
-        write(profile, profile_of(model))
-        for number, platform in enumerate(platforms):
-            write(
-                platform, launch(number, "calibrate", "--force")[0]
-            )  # A poor fit must count, too.
-        plans = [leaders(ask(platform, "plan")["exact"]) for platform in platforms]
+    def candidates(
+        self, testbed: Testbed, platforms: list[pathlib.Path], plans: list[list[Candidate]]
+    ) -> list[Candidate]:
+        """Return each candidate once. The winners come first."""
         winners = [plan[0] for plan in plans]
-        usual = itertools.product(
-            [name for name in USUAL if name != "hierarchical" or per_host > 1], self.args.buckets
-        )
-        wanted = [
-            *winners,
-            *itertools.chain(*plans),
-            *(one._replace(bucket="all") for one in winners),
-        ]
-        close = [
-            name
-            for platform in platforms
-            for name in re.findall(r"^schedule (\S+)", platform.read_text("utf-8"), re.M)
-        ]
-        wanted += [winners[0]._replace(allreduce=name) for name in close]
-        wanted += [one._replace(bucket=bucket) for one in winners for bucket in self.args.buckets]
-        wanted += itertools.starmap(Choice, usual)
-        steps = {one: run(one, 0, min(SHORT, self.args.steps)) for one in dict.fromkeys(wanted)}
-        medians: dict[Choice, list[float]] = {one: [] for one in steps}
-        for number, one in alternate(self.args.repeats, list(steps)):
-            if one in winners or min(steps[one]) <= BEHIND * min(map(median, steps.values())):
-                more = run(one, number, self.args.steps)
-                steps[one] += more
-                medians[one].append(median(more))
-        return [
-            {
-                **one._asdict(),
-                "wins": winners.count(one),
-                "measured_ms": median(times),
-                "predicted_ms": ask(platform, "sim", "train", *one.words())["step_ms"],
-                "spread": max(medians[one]) / min(medians[one]) - 1
-                if len(medians[one]) > 1
-                else None,
-                "hosts": hosts.name,
-                "steps": len(times),
+        found = list(winners)
+        for plan in plans:
+            found += plan
+        found += [Candidate(winner.allreduce, "all") for winner in winners]
+        for platform in platforms:
+            found += [Candidate(name, winners[0].bucket) for name in close_schedules(platform)]
+        usual = list(USUAL_ALGORITHMS)
+        if testbed.per_host == 1:
+            usual.remove("hierarchical")
+        for allreduce in [winner.allreduce for winner in winners] + usual:
+            found += [Candidate(allreduce, bucket) for bucket in self.args.buckets]
+        return list(dict.fromkeys(found))
+
+    def time_candidates(
+        self, testbed: Testbed, candidates: list[Candidate], winners: list[Candidate]
+    ) -> dict[Candidate, Timing]:
+        """Run all candidates briefly, and then the winners and the close ones for longer."""
+        short_steps = min(SHORT_RUN_STEPS, self.args.steps)
+        timings = {}
+        for candidate in candidates:
+            timings[candidate] = Timing(testbed.train(candidate, repetition=0, steps=short_steps))
+        for repetition, candidate in alternate(self.args.repeats, candidates):
+            timing = timings[candidate]
+            best_median = min(median(other.steps) for other in timings.values())
+            may_be_fastest = min(timing.steps) <= CUTOFF * best_median
+            if candidate in winners or may_be_fastest:
+                steps = testbed.train(candidate, repetition, self.args.steps)
+                timing.steps += steps
+                timing.run_medians.append(median(steps))
+        return timings
+
+    def measure(self, rate: str, layout: str, model: str) -> Iterator[Row]:
+        testbed = Testbed(self, rate, layout, model)
+        platforms = [testbed.calibrate(repetition) for repetition in range(self.args.calibrations)]
+        plans = [leaders(testbed.predict(platform, "plan")["exact"]) for platform in platforms]
+        winners = [plan[0] for plan in plans]
+        candidates = self.candidates(testbed, platforms, plans)
+        timings = self.time_candidates(testbed, candidates, winners)
+        # Each candidate is predicted from the next calibration, so that the errors cover them all.
+        for candidate, platform in zip(candidates, itertools.cycle(platforms)):
+            timing = timings[candidate]
+            prediction = testbed.predict(platform, "sim", "train", *candidate.options())
+            yield {
+                "allreduce": candidate.allreduce,
+                "bucket": candidate.bucket,
+                "wins": winners.count(candidate),
+                "measured_ms": median(timing.steps),
+                "predicted_ms": prediction["step_ms"],
+                "spread": timing.spread(),
+                "hosts": testbed.hosts.name,
+                "steps": len(timing.steps),
             }
-            for (one, times), platform in zip(steps.items(), itertools.cycle(platforms))
-        ]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        head = "case|plan's winner|fastest measured|plans|winner, predicted ms|winner, ms|fastest, ms|winner loses"
-        lines = (
-            [
-                name,
-                named(winner),
-                named(fastest),
-                winner["wins"],
-                f"{winner['predicted_ms']:.1f}",
-                f"{winner['measured_ms']:.1f}",
-                f"{fastest['measured_ms']:.1f}",
-                f"{loss:.1f} %",
-            ]
-            for name, winner, fastest, loss in verdicts(rows)
-        )
-        spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
-        noise = (
-            f" The longer runs of one candidate differ by {median(spreads):.1f} % in the median."
-            if spreads
-            else ""
-        )
-        return (
-            f"Hosts: {rows[0]['hosts']}. A winner's time is the median of {rows[0]['steps']} steps.{noise} The calibrations "
-            f"take turns at predicting the candidates.\n\n{markdown(head.split('|'), lines, texts=3)}\n"
-            + "Plan's winner is {}, and loses at most {:.1f} %. ".format(*summary(rows))
-            + "The step times of the {} candidates have a median error of {}, and a 95th percentile of {}.\n".format(
-                len(rows), *errors(rows)
-            )
-        )
+        return f"{introduction(rows)}\n\n{winners_table(rows)}\n{conclusion(rows)}\n"
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        good, worst = summary(rows)
+        loss = largest_loss_percent(rows)
+        median_error, tail_error = errors(rows)
         return [
             (
                 "`plan`'s winner, emulated hosts",
-                good,
-                f"loses up to **{worst:.0f} %**; the fit was developed on such hosts",
+                good_plans_text(rows),
+                f"loses up to **{loss:.0f} %**; the fit was developed on such hosts",
             ),
             (
                 "simulator against emulated hosts",
-                f"{errors(rows)[0]} median error of a step",
-                f"95th percentile: {errors(rows)[1]}; the same hosts",
+                f"{median_error} median error of a step",
+                f"95th percentile: {tail_error}; the same hosts",
             ),
         ]
 

@@ -7,213 +7,373 @@ installed from Debian. To measure the newest ones:
   python3 -m venv build/env && build/env/bin/pip install torch    # --python=build/env/bin/python
 The rows go to DATE.csv. Exits with 1 if a run failed."""
 
+# A run times one system on one network and worker count, at several sizes. Each round repeats all
+# runs, and starts with another system. A cell of a table is the median over the rounds, and a
+# ratio divides two such medians. This file has the tables first, and then the measurement.
+
 from __future__ import annotations
 
+import bisect
 import contextlib
+import json
 import os
 import pathlib
 import re
 import subprocess
 from statistics import median
-from typing import Any, Dict, Iterator, List, Sequence, Tuple
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Sequence
 
+from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
 from chorale.lab import peers
-from chorale.lab.experiment import Failure, alternate
+from chorale.lab.experiment import alternate
 from chorale.lab.machine import CORES
 from chorale.lab.options import COUNTS, FILE, FLAG, SIZES, Option, choice, whole
-from chorale.lab.tables import Row, Rows, markdown, size_name
+from chorale.lab.tables import Row, Rows, markdown, size_name, where
 from chorale.lab.verdicts import joined
 
-K, M = 1 << 10, 1 << 20
+K = 1 << 10
+M = 1 << 20
+F32_BYTES = 4
+
+# These map the values of the column `system` to their headings.
 MPIS = {"openmpi": "Open MPI", "mpich": "MPICH"}
 PEERS = {**MPIS, "gloo": "Gloo"}
-OURS = {"ordinary": "chorale", "own": "chorale, own memory"}
-LIMITS = {"bare": "bare exchange"}  # shown, but not compared
-EARLIER = {
-    "earlier-ordinary": "earlier chorale",
-    "earlier-own": "earlier, own memory",
-}  # the program of --earlier
-SYSTEMS = (*PEERS, *OURS, *LIMITS)
-# Beside a busy process, each size must run for many time slices. These are the calls up to 4K, 64K, 1M, and above.
-BUSY_CALLS = {"shm": (50_000, 3000, 300, 12), "tcp": (3000, 800, 80, 6)}
+OURS = {"ordinary": "chorale", "own": "chorale, own memory"}  # The keys are values of --memory.
+BARE = {"bare": "bare exchange"}  # This is a lower limit, and no peer.
+EARLIER = {"earlier-ordinary": "earlier chorale", "earlier-own": "earlier, own memory"}
+UNDER_TORCH = {"torch-ordinary": "torch: chorale", "torch-own": "torch: chorale, own"}
+SYSTEMS = (*PEERS, *OURS, *BARE)  # the choices of --systems
+
 NETWORKS = {"shm": "In shared memory", "tcp": "Over tcp on 127.0.0.1"}
+PLACEMENTS = {"false": "out of place", "true": "in place"}  # by the column `in_place`
+
+# Sizes fall into classes, and all sizes of a class get the same number of timed calls. A limit is
+# the largest size of its class. The last class has no limit.
+IDLE_CLASS_LIMITS = (4 * K, M)
+IDLE_CALLS = (5000, 200, 8)
+# Beside a busy process, each size must run for many time slices.
+BUSY_CLASS_LIMITS = (4 * K, 64 * K, M)
+BUSY_CALLS = {"shm": (50_000, 3000, 300, 12), "tcp": (3000, 800, 80, 6)}
+SPINNING_CALLS = 3  # With too few cores, MPICH spins, and each call costs several time slices.
+EARLIER_BUSY_CALLS = 200  # Up to release 0.3.0, a call beside a busy process costs a time slice.
+BARE_SHM_LARGEST = 8 * K  # In shared memory, bench/bare_exchange.c refuses larger sizes.
+
+DEBIAN_MPIS = {"openmpi": ("openmpi-bin", "libopenmpi-dev"), "mpich": ("mpich", "libmpich-dev")}
+MPI_VERSIONS = {  # These patterns find the number in the output of `mpiexec --version`.
+    "openmpi": r"^mpiexec\S* \(Open(?: MPI|RTE)\) (\S+)",
+    "mpich": r"^ *Version: *(\S+)",
+}
+OPENMPI_OVER_TCP = "--mca pml ob1 --mca btl tcp,self --mca btl_tcp_if_include lo".split()
+MPICH_OVER_TCP = (
+    "MPIR_CVAR_NOLOCAL=1 UCX_TLS=tcp,self UCX_NET_DEVICES=lo FI_PROVIDER=tcp FI_TCP_IFACE=lo"
+).split()
+
+
+# ---- The tables ----
+
+
+class Point(NamedTuple):
+    """One line of a table."""
+
+    workers: int
+    size: int
+
+
+class RatioColumn(NamedTuple):
+    """A column that divides the time of `system` by that of the fastest of `references`."""
+
+    heading: str
+    system: str
+    references: Sequence[str]
+    marks_losses: bool = True
+
+
 Times = Dict[str, List[float]]  # each system's microseconds in each round
-Cells = Dict[Tuple[int, int], Times]  # by workers and bytes
+Cells = Dict[Point, Times]
+
+
+def belongs_to_table(row: Row, network: str, in_place: str) -> bool:
+    if not row.get("bytes"):
+        return False
+    if row["system"] == "gloo":  # It runs only over tcp and in place, and appears in every table.
+        return True
+    # A run that failed has no placement, and appears under both.
+    return row["network"] == network and row["in_place"] in ("", in_place)
 
 
 def cells_of(rows: Rows, network: str, in_place: str) -> Cells:
-    """Gloo is over tcp and in place only, and appears in every table."""
+    """Collect the times of one table. A system whose runs all failed gets an empty list."""
     cells: Cells = {}
     for row in rows:
-        if row.get("bytes") and (
-            row["system"] == "gloo"
-            or (row["network"], row["in_place"] or in_place) == (network, in_place)
-        ):
-            times = cells.setdefault((int(row["workers"]), int(row["bytes"])), {}).setdefault(
-                row["system"], []
-            )
-            times += [] if row["reason"] else [float(row["time_us"])]
+        if not belongs_to_table(row, network, in_place):
+            continue
+        times = cells.setdefault(Point(int(row["workers"]), int(row["bytes"])), {})
+        rounds = times.setdefault(row["system"], [])
+        if not row["reason"]:
+            rounds.append(float(row["time_us"]))
     return dict(sorted(cells.items()))
 
 
-def ratio(times: Times, ours: Sequence[str], theirs: Sequence[str] = tuple(PEERS)) -> float | None:
-    """Return the best median of our systems, divided by the best of theirs."""
-    mine, best = (
-        min((median(times[name]) for name in names if times.get(name)), default=0)
-        for names in (ours, theirs)
-    )
-    return round(mine / best, 2) if mine and best else None
+def best_median(times: Times, systems: Iterable[str]) -> float | None:
+    return min((median(times[name]) for name in systems if times.get(name)), default=None)
 
 
-def marked(value: float | None, bold: bool = True) -> str:
-    return "-" if value is None else f"**{value:.2f}**" if bold and value > 1 else f"{value:.2f}"
+def ratio(times: Times, ours: Iterable[str], theirs: Iterable[str]) -> float | None:
+    """Divide the best median of our systems by the best of theirs. None if a side has no time."""
+    our_best = best_median(times, ours)
+    their_best = best_median(times, theirs)
+    if not our_best or not their_best:
+        return None
+    return round(our_best / their_best, 2)
 
 
-@contextlib.contextmanager
-def busy_processes(count: int, seconds: int) -> Iterator[None]:
-    """Each loop also ends by itself, after `seconds` or with this process."""
-    loop = [
-        "timeout",
-        "--foreground",
-        str(seconds),
-        "sh",
-        "-c",
-        f"while kill -0 {os.getpid()}; do :; done",
-    ]
-    with contextlib.ExitStack() as stack:
-        for _ in range(count):
-            stack.callback(
-                stack.enter_context(subprocess.Popen(loop, stderr=subprocess.DEVNULL)).terminate
-            )
-        yield
+def ratio_text(value: float | None, marks_losses: bool = True) -> str:
+    if value is None:
+        return "-"
+    if marks_losses and value > 1:
+        return f"**{value:.2f}**"
+    return f"{value:.2f}"
 
 
-def neighbours(rows: Rows) -> str:
+def table_lines(
+    cells: Cells, systems: Iterable[str], ratios: Sequence[RatioColumn]
+) -> Iterator[list[Any]]:
+    """Yield each point's workers, its size, the times of these systems, and these ratios."""
+    for point, times in cells.items():
+        line = [point.workers, size_name(point.size)]
+        for system in systems:
+            line.append(peers.spread(times.get(system, [])))
+        for column in ratios:
+            value = ratio(times, [column.system], column.references)
+            line.append(ratio_text(value, column.marks_losses))
+        yield line
+
+
+def busy_processes_text(rows: Rows) -> str:
+    """Return a text such as "2 busy processes", or "" for an idle machine."""
     count = int(rows[0].get("busy") or 0)
-    return f"{count} busy process{'es' * (count > 1)}" if count else ""
+    if count == 0:
+        return ""
+    return "1 busy process" if count == 1 else f"{count} busy processes"
+
+
+def legend(rows: Rows) -> str:
+    systems = {row["system"] for row in rows}
+    sentences = [
+        "Times are µs per call of an f32 sum; every element is checked.",
+        "chorale uses `auto`, in ordinary memory (malloc) or its own (comm_alloc).",
+    ]
+    if systems & set(EARLIER):
+        sentences.append("**Bold**: slower than the best peer, or than the earlier chorale.")
+    else:
+        sentences.append("**Bold**: slower than the best peer.")
+    if "bare" in systems:
+        sentences.append(
+            "In the bare exchange, two processes only swap the bytes, without a library or a sum."
+        )
+    busy = busy_processes_text(rows)
+    if busy:
+        sentences.append(f"The workers share the machine with {busy}.")
+    return " ".join(sentences) + "\n"
+
+
+def our_systems(measured: set[str]) -> dict[str, str]:
+    """Return the heading of each measured system that is this chorale."""
+    ours = {name: heading for name, heading in OURS.items() if name in measured}
+    # The rows of the first release name an algorithm as their system.
+    for algorithm in sorted(measured - {*SYSTEMS, *EARLIER, *UNDER_TORCH}):
+        ours[algorithm] = algorithm
+    return ours
+
+
+def ratio_columns(measured: set[str], network: str) -> list[RatioColumn]:
+    columns = []
+    if measured & set(PEERS):
+        for name, heading in our_systems(measured).items():
+            columns.append(RatioColumn(f"{heading} ÷ best peer", name, list(PEERS)))
+    for name, heading in OURS.items():
+        if f"earlier-{name}" in measured:
+            columns.append(RatioColumn(f"{heading} ÷ earlier", name, [f"earlier-{name}"]))
+    if network == "tcp" and "bare" in measured:
+        columns.append(RatioColumn("chorale ÷ bare", "ordinary", ["bare"], marks_losses=False))
+    return columns
+
+
+def explains(cause: Row, network: str, point: Point) -> bool:
+    return (
+        cause["network"] == network
+        and cause["workers"] in ("any", point.workers)
+        and cause["from"] <= point.size <= cause["to"]
+    )
+
+
+def known_causes(cells: Cells, ours: Iterable[str], network: str, causes: Sequence[Row]) -> str:
+    """List the rows of peers/causes.csv for the points at which a peer is the fastest."""
+    items = []
+    for point, times in cells.items():
+        against_peers = ratio(times, ours, PEERS)
+        if against_peers is None or against_peers <= 1:
+            continue
+        place = f"{point.workers} workers, {size_name(point.size)}"
+        for cause in causes:
+            if explains(cause, network, point):
+                items.append(f"- {place}: {cause['cause']} ({cause['date']})\n")
+    if not items:
+        return ""
+    return "\nKnown causes where chorale is slower:\n\n" + "".join(items)
+
+
+def comparison(rows: Rows, network: str, in_place: str, causes: Sequence[Row]) -> str:
+    """Return the table of one network and placement, or "" if chorale did not run there."""
+    cells = cells_of(rows, network, in_place)
+    measured: set[str] = set()
+    for times in cells.values():
+        measured.update(times)
+    ours = our_systems(measured)
+    if not ours:
+        return ""
+    headings = {**BARE, **PEERS, **EARLIER, **ours}
+    shown = [name for name in headings if name in measured]
+    ratios = ratio_columns(measured, network)
+    head = ["workers", "bytes"]
+    head += [headings[name] for name in shown]
+    head += [column.heading for column in ratios]
+    title = f"\n### {NETWORKS[network]}, {PLACEMENTS[in_place]}\n\n"
+    table = markdown(head, table_lines(cells, shown, ratios), texts=0)
+    return title + table + known_causes(cells, ours, network, causes)
 
 
 def comparisons(rows: Rows, causes: Sequence[Row] = ()) -> str:
-    text = (
-        "Times are µs per call of an f32 sum; every element is checked. chorale uses `auto`, in ordinary memory (malloc) "
-        "or its own (comm_alloc). **Bold**: slower than the best peer."
-    )
-    if any(row["system"] in EARLIER for row in rows):
-        text = text[:-1] + ", or than the earlier chorale."
-    if any(row["system"] in LIMITS for row in rows):
-        text += (
-            " In the bare exchange, two processes only swap the bytes, without a library or a sum."
-        )
-    text += (
-        f" The workers share the machine with {neighbours(rows)}.\n" if neighbours(rows) else "\n"
-    )
-    for in_place, how in ("false", "out of place"), ("true", "in place"):
-        for network, title in NETWORKS.items():
-            cells = cells_of(rows, network, in_place)
-            found = {system for times in cells.values() for system in times}
-            # The rows of the first release name an algorithm as their system.
-            others = sorted(
-                name for name in found - {*SYSTEMS, *EARLIER} if not name.startswith("torch-")
-            )
-            ours = {name: OURS.get(name, name) for name in (*OURS, *others) if name in found}
-            shown = {
-                name: heading
-                for name, heading in {**LIMITS, **PEERS, **EARLIER, **ours}.items()
-                if name in found
-            }
-            ratios = {
-                f"{heading} ÷ best peer": (name, list(PEERS))
-                for name, heading in ours.items()
-                if found & set(PEERS)
-            }
-            ratios.update(
-                {
-                    f"{OURS[name]} ÷ earlier": (name, [f"earlier-{name}"])
-                    for name in OURS
-                    if f"earlier-{name}" in found
-                }
-            )
-            if ours and network == "tcp" and "bare" in found:
-                ratios["chorale ÷ bare"] = "ordinary", ["bare"]
-            if ours:
-                text += f"\n### {title}, {how}\n\n" + markdown(
-                    ["workers", "bytes", *shown.values(), *ratios],
-                    (
-                        [
-                            workers,
-                            size_name(size),
-                            *(peers.spread(times.get(name, [])) for name in shown),
-                            *(
-                                marked(ratio(times, [name], theirs), bold=theirs != ["bare"])
-                                for name, theirs in ratios.values()
-                            ),
-                        ]
-                        for (workers, size), times in cells.items()
-                    ),
-                    texts=0,
-                )
-            known = [
-                f"- {workers} workers, {size_name(size)}: {cause['cause']} ({cause['date']})\n"
-                for (workers, size), times in cells.items()
-                if (ratio(times, list(ours)) or 0) > 1
-                for cause in causes
-                if cause["network"] == network
-                and cause["workers"] in ("any", workers)
-                and cause["from"] <= size <= cause["to"]
-            ]
-            text += "\nKnown causes where chorale is slower:\n\n" + "".join(known) if known else ""
+    """Return the tables of a measurement without --pytorch."""
+    text = legend(rows)
+    for in_place in PLACEMENTS:
+        for network in NETWORKS:
+            text += comparison(rows, network, in_place, causes)
     return peers.framed(rows, text)
 
 
 def under_pytorch(rows: Rows) -> str:
-    shown = {
+    """Return the table of a measurement with --pytorch."""
+    headings = {
         **MPIS,
         "ordinary": "chorale",
         "own": "chorale, own",
         "gloo": "torch: Gloo",
-        "torch-ordinary": "torch: chorale",
-        "torch-own": "torch: chorale, own",
+        **UNDER_TORCH,
     }
+    ratios = [
+        RatioColumn("torch: chorale ÷ Gloo", "torch-ordinary", ["gloo"]),
+        RatioColumn("own ÷ Gloo", "torch-own", ["gloo"]),
+    ]
     lines = []
     for operation in "allreduce", "DDP step":
-        cells = cells_of(
-            [row for row in rows if (row.get("operation") or "allreduce") == operation],
-            "shm",
-            "true",
-        )
-        lines += [
-            [
-                operation,
-                workers,
-                size_name(size),
-                *(peers.spread(times.get(name, [])) for name in shown),
-                *(
-                    marked(ratio(times, [name], ["gloo"]))
-                    for name in ("torch-ordinary", "torch-own")
-                ),
-            ]
-            for (workers, size), times in cells.items()
-        ]
-    return peers.framed(
-        rows,
-        (
-            "Times are µs per in-place f32 sum or per training step; every element is checked. chorale uses `auto`, in ordinary "
-            "memory or its own. Gloo uses tcp; the others use shared memory. The torch columns call torch.distributed and do not "
-            "rewrite the input between sums. **Bold**: slower than Gloo.\n\n"
-        )
-        + markdown(
-            [
-                "operation",
-                "workers",
-                "bytes",
-                *shown.values(),
-                "torch: chorale ÷ Gloo",
-                "own ÷ Gloo",
-            ],
-            lines,
-        ),
+        # chorale bench prints no operation, because it times only the allreduce.
+        selected = [row for row in rows if (row.get("operation") or "allreduce") == operation]
+        cells = cells_of(selected, network="shm", in_place="true")
+        lines += [[operation, *line] for line in table_lines(cells, headings, ratios)]
+    head = ["operation", "workers", "bytes", *headings.values()]
+    head += [column.heading for column in ratios]
+    text = (
+        "Times are µs per in-place f32 sum or per training step; every element is checked. "
+        "chorale uses `auto`, in ordinary memory or its own. Gloo uses tcp; the others use shared "
+        "memory. The torch columns call torch.distributed and do not rewrite the input between "
+        "sums. **Bold**: slower than Gloo.\n\n"
     )
+    return peers.framed(rows, text + markdown(head, lines))
+
+
+def is_under_pytorch(rows: Rows) -> bool:
+    return any(row["system"] in UNDER_TORCH for row in rows)
+
+
+def ratios_to_mpi(rows: Rows, networks: Sequence[str]) -> list[tuple[Point, float]]:
+    """Divide chorale's time in ordinary memory by the best MPI's, in every table."""
+    ratios = []
+    for network in networks:
+        for in_place in PLACEMENTS:
+            for point, times in cells_of(rows, network, in_place).items():
+                value = ratio(times, ["ordinary"], MPIS)
+                if value is not None:
+                    ratios.append((point, value))
+    return ratios
+
+
+def headline_against_mpi(rows: Rows) -> list[tuple[str, str, str]]:
+    our_networks = {row["network"] for row in rows if row["system"] in OURS}
+    networks = [network for network in NETWORKS if network in our_networks]
+    compared = ratios_to_mpi(rows, networks)
+    if not compared:
+        return []
+    workers = sorted({point.workers for point, _ in compared})
+    sizes = [point.size for point, _ in compared]
+    ratios = [value for _, value in compared]
+    cores = int(rows[0]["cores"])
+    busy = busy_processes_text(rows)
+
+    phrases = {"shm": "in shared memory", "tcp": "over tcp"}
+    title = "allreduce " + " and ".join(phrases[network] for network in networks)
+    if busy:
+        title += f" beside {busy}"
+    result = f"{ratio_text(min(ratios))} to {ratio_text(max(ratios))} of the best MPI's time"
+    host = f"{cores} cores" if busy or max(workers) > cores else "one host"
+    counts = joined([str(count) for count in workers])
+    limits = f"{counts} workers on {host}, {size_name(min(sizes))} to {size_name(max(sizes))} bytes"
+    return [(f"{title}, measured", result, limits)]
+
+
+# ---- The measurement ----
+
+
+class Run(NamedTuple):
+    """One command, which times several sizes."""
+
+    system: str
+    network: str
+    workers: int
+    sizes: list[int]
+
+    def is_possible(self) -> bool:
+        if self.system == "mpich":
+            hangs = self.network == "tcp" and self.workers > CORES
+            return not hangs
+        if self.system == "bare":
+            sizes_fit = self.network == "tcp" or max(self.sizes) <= BARE_SHM_LARGEST
+            return self.workers == 2 and sizes_fit
+        return True
+
+    def size_list(self) -> str:
+        return ",".join(map(str, self.sizes))
+
+
+def warmup_calls(timed_calls: int) -> int:
+    return timed_calls // 10 + 1
+
+
+@contextlib.contextmanager
+def busy_processes(count: int, seconds: int) -> Iterator[None]:
+    """Run endless loops. Each also ends by itself, after `seconds` or with this process."""
+    loop = f"while kill -0 {os.getpid()}; do :; done"
+    command = ["timeout", "--foreground", str(seconds), "sh", "-c", loop]
+    with contextlib.ExitStack() as stack:
+        for _ in range(count):
+            process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+            stack.callback(process.terminate)
+        yield
+
+
+def is_program(path: str) -> bool:
+    return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+def release_and_commit(report: Any) -> tuple[str, str]:
+    """Read them from the JSON of chorale doctor. Raises KeyError or ValueError if it lacks them."""
+    if "commit" in report:
+        return report["version"], report["commit"]
+    # Up to release 0.4.0, only one check's value has the two.
+    (check,) = where(report["checks"], group="build", name="chorale")
+    release, commit = check["value"].split(", ")
+    return release, commit
 
 
 class Allreduce(peers.Comparison):
@@ -256,123 +416,154 @@ class Allreduce(peers.Comparison):
         Option(
             "pytorch",
             None,
-            "add chorale under PyTorch, in place and in shared memory; 5 rounds, 2 workers and sizes up "
-            "to DDP's bucket of 25M, unless given",
+            "add chorale under PyTorch, in place and in shared memory; 5 rounds, 2 workers and "
+            "sizes up to DDP's bucket of 25M, unless given",
             FLAG,
         ),
         Option("no-ddp", None, "leave out the DDP step of --pytorch", FLAG),
-        *(
-            Option(key, None, f"folder in which {title} is installed (default: Debian's)")
-            for key, title in MPIS.items()
-        ),
+        Option("openmpi", None, "folder in which Open MPI is installed (default: Debian's)"),
+        Option("mpich", None, "folder in which MPICH is installed (default: Debian's)"),
         peers.PYTHON,
     )
     patience_s = 300
-    comparisons, under_pytorch = (
-        staticmethod(comparisons),
-        staticmethod(under_pytorch),
-    )  # for peers/table.py
+
+    # peers/table.py calls these two.
+    comparisons = staticmethod(comparisons)
+    under_pytorch = staticmethod(under_pytorch)
+
+    # prepare() sets these.
+    systems: Sequence[str]  # those of --systems
+    versions: dict[str, str]  # of each system that is not this chorale
+    launchers: dict[str, list[Any]]  # the arguments of `env` that start each MPI
+    bare_program: pathlib.Path
+    torch: str  # the interpreter, if a run needs one
 
     @property
     def section(self) -> str:
-        args = self.args
-        kind = "busy" if args.busy else "workers" if min(args.workers) > 2 else args.networks
-        return "pytorch" if args.pytorch else f"allreduce-{kind}"
+        if self.args.pytorch:
+            return "pytorch"
+        if self.args.busy:
+            return "allreduce-busy"
+        if min(self.args.workers) > 2:
+            return "allreduce-workers"
+        return f"allreduce-{self.args.networks}"
 
     def prepare(self) -> None:
-        args, refuse = self.args, self.command.refuse
-        if args.quick:
-            self.default(rounds=1, workers=[2], sizes=[8, 4 * K, 64 * K, M, 16 * M])
-        if args.pytorch:
-            if args.networks or args.in_place:
-                refuse(
-                    "--pytorch measures in place and in shared memory: omit --networks and --in-place"
-                )
-            self.default(
-                rounds=5,
-                workers=[2],
-                sizes=[8, 4 * K, 64 * K, M, 25 * M],
-                networks="shm",
-                **{"in-place": "only"},
-            )
-        self.default(
-            rounds=3,
-            workers=[2, 4],
-            sizes=[8, 64, 512, *(K << shift for shift in range(2, 17, 2))],
-            networks="shm,tcp",
-            **{"in-place": "no"},
-        )
-        self.systems = args.systems.replace(",", " ").split() if args.systems else SYSTEMS
-        if set(self.systems) - set(SYSTEMS) or "ordinary" not in self.systems:
-            refuse(
-                f"--systems={args.systems}: list `ordinary` and any others of {', '.join(SYSTEMS)}"
-            )
-        if args.earlier and not (os.path.isfile(args.earlier) and os.access(args.earlier, os.X_OK)):
-            refuse(
-                f"--earlier={args.earlier}: no such program: name the file `chorale` of another build"
-            )
-        if args.busy and args.pytorch:
-            refuse("--pytorch measures on an idle machine: omit --busy")
-        if args.record and "," in self.section:
-            refuse("--record writes one network's section: add --networks=shm or tcp")
-        if any(size % 4 or not size for size in args.sizes):
-            refuse("--sizes: elements are f32: use positive multiples of 4")
+        self.set_defaults()
+        self.systems = SYSTEMS
+        if self.args.systems:
+            self.systems = self.args.systems.replace(",", " ").split()
+        self.check_options()
+        self.install(*self.debian_packages())
+        self.rows_file = f"{self.started}.csv"
+        self.bare_program = self.program.parent / "experiments/bench_bare_exchange"
+        self.versions = {}
+        self.launchers = {}
         for mpi in MPIS:
-            if args[mpi] and not all(
-                os.access(f"{args[mpi]}/bin/{name}", os.X_OK) for name in ("mpicc", "mpiexec")
-            ):
-                refuse(
-                    f"--{mpi}={args[mpi]}: no bin/mpicc and bin/mpiexec there: name the folder in which that MPI is installed"
-                )
-        debian = {
-            "openmpi": ("openmpi-bin", "libopenmpi-dev"),
-            "mpich": ("mpich", "libmpich-dev"),
-            "python": ("python3-torch",),
-        }
-        wanted = {*self.systems, *["python"] * (args.pytorch or "gloo" in self.systems)}
-        self.install(
-            *(
-                name
-                for key, names in debian.items()
-                if key in wanted and not args[key]
-                for name in names
-            )
-        )
-        self.rows_file, self.bare = (
-            f"{self.started}.csv",
-            self.program.parent / "experiments/bench_bare_exchange",
-        )
-        self.versions: dict[str, str] = {}
-        self.launchers = {mpi: self.launcher(mpi) for mpi in MPIS if mpi in self.systems}
-        if args.earlier:
-            args["earlier"] = os.path.abspath(args.earlier)
-            commit = re.search(
-                r'"value": "([\d.]+, \w{7})',
-                self.attempt(args.earlier, "doctor", "--local", "--json").stdout,
-            )
-            self.versions.update(
-                dict.fromkeys(
-                    EARLIER, f"earlier chorale {commit[1] if commit else 'of unknown version'}"
-                )
-            )
-        if args.pytorch or ("tcp" in args.networks and "gloo" in self.systems):
+            if mpi in self.systems:
+                self.prepare_mpi(mpi)
+        if self.args.earlier:
+            self.args["earlier"] = os.path.abspath(self.args.earlier)
+            version = f"earlier chorale {self.earlier_version()}"
+            self.versions.update(dict.fromkeys(EARLIER, version))
+        if self.needs_torch():
             self.torch = self.python("torch")
             version = self.output(self.torch, "-c", "import torch; print(torch.__version__)")
             self.versions["gloo"] = f"Gloo of PyTorch {version.strip()}"
 
-    def launcher(self, mpi: str) -> list[Any]:
-        """A given MPI gets its own build of chorale's module, because the program's module loads the MPI of its build."""
-        prefix = self.args[mpi] and pathlib.Path(self.args[mpi]).resolve()
-        launcher = prefix / "bin/mpiexec" if prefix else f"mpiexec.{mpi}"
-        pattern = (
-            r"^mpiexec\S* \(Open(?: MPI|RTE)\) (\S+)" if mpi == "openmpi" else r"^ *Version: *(\S+)"
-        )
-        number = re.search(pattern, self.attempt(launcher, "--version").stdout, re.M)
+    def set_defaults(self) -> None:
+        """An option keeps the first value that it gets."""
+        if self.args.quick:
+            self.default(rounds=1, workers=[2], sizes=[8, 4 * K, 64 * K, M, 16 * M])
+        if self.args.pytorch:
+            if self.args.networks or self.args.in_place:
+                self.command.refuse(
+                    "--pytorch measures in place and in shared memory: "
+                    "omit --networks and --in-place"
+                )
+            self.default(rounds=5, workers=[2], sizes=[8, 4 * K, 64 * K, M, 25 * M], networks="shm")
+            self.default(**{"in-place": "only"})
+        sizes = [8, 64, 512, 4 * K, 16 * K, 64 * K, 256 * K, M, 4 * M, 16 * M, 64 * M]
+        self.default(rounds=3, workers=[2, 4], sizes=sizes, networks="shm,tcp")
+        self.default(**{"in-place": "no"})
+
+    def check_options(self) -> None:
+        args = self.args
+        refuse = self.command.refuse
+        unknown_systems = set(self.systems) - set(SYSTEMS)
+        if unknown_systems or "ordinary" not in self.systems:
+            refuse(
+                f"--systems={args.systems}: list `ordinary` and any others of {', '.join(SYSTEMS)}"
+            )
+        if args.earlier and not is_program(args.earlier):
+            refuse(
+                f"--earlier={args.earlier}: no such program: "
+                "name the file `chorale` of another build"
+            )
+        if args.busy and args.pytorch:
+            refuse("--pytorch measures on an idle machine: omit --busy")
+        section_names_two_networks = "," in self.section
+        if args.record and section_names_two_networks:
+            refuse("--record writes one network's section: add --networks=shm or tcp")
+        if any(size == 0 or size % F32_BYTES != 0 for size in args.sizes):
+            refuse("--sizes: elements are f32: use positive multiples of 4")
+        for mpi in MPIS:
+            prefix = args[mpi]
+            if not prefix:
+                continue
+            if not is_program(f"{prefix}/bin/mpicc") or not is_program(f"{prefix}/bin/mpiexec"):
+                refuse(
+                    f"--{mpi}={prefix}: no bin/mpicc and bin/mpiexec there: "
+                    "name the folder in which that MPI is installed"
+                )
+
+    def debian_packages(self) -> list[str]:
+        """Return the packages of the peers for which no option names an installation."""
+        packages: list[str] = []
+        for mpi in MPIS:
+            if mpi in self.systems and not self.args[mpi]:
+                packages += DEBIAN_MPIS[mpi]
+        may_need_torch = self.args.pytorch or "gloo" in self.systems
+        if may_need_torch and not self.args.python:
+            packages.append("python3-torch")
+        return packages
+
+    def needs_torch(self) -> bool:
+        gloo_runs = "gloo" in self.systems and "tcp" in self.args.networks
+        return self.args.pytorch or gloo_runs
+
+    def earlier_version(self) -> str:
+        """Return the release and the commit of --earlier."""
+        # The exit code does not matter, because any other check of `doctor` may fail.
+        printed = self.attempt(self.args.earlier, "doctor", "--local", "--json").stdout
+        try:
+            release, commit = release_and_commit(json.loads(printed))
+        except (ValueError, KeyError):
+            return "of unknown version"
+        return f"{release}, {commit[:7]}"
+
+    def prepare_mpi(self, mpi: str) -> None:
+        """Find an MPI's launcher and its version."""
+        if not self.args[mpi]:
+            debian_launcher = f"mpiexec.{mpi}"
+            self.versions[mpi] = self.mpi_version(mpi, debian_launcher)
+            self.launchers[mpi] = [debian_launcher]
+            return
+        prefix = pathlib.Path(self.args[mpi]).resolve()
+        launcher = str(prefix / "bin/mpiexec")
+        self.versions[mpi] = self.mpi_version(mpi, launcher)
+        self.build_module(mpi, prefix)
+        self.launchers[mpi] = [f"CHORALE_MODULES={self.out}", launcher]
+
+    def mpi_version(self, mpi: str, launcher: str) -> str:
+        printed = self.attempt(launcher, "--version").stdout
+        number = re.search(MPI_VERSIONS[mpi], printed, re.MULTILINE)
         if not number:
             raise Failure(f"{launcher} is not the launcher of {MPIS[mpi]}: correct --{mpi}")
-        self.versions[mpi] = f"{MPIS[mpi]} {number[1]}"
-        if not prefix:
-            return [launcher]
+        return f"{MPIS[mpi]} {number[1]}"
+
+    def build_module(self, mpi: str, prefix: pathlib.Path) -> None:
+        """Build chorale's module for this MPI. The program's own module loads another one."""
         compiler = os.environ.get("CC", "cc")
         self.output(
             prefix / "bin/mpicc",
@@ -389,135 +580,155 @@ class Allreduce(peers.Comparison):
             OMPI_CC=compiler,
             MPICH_CC=compiler,
         )
-        return [f"CHORALE_MODULES={self.out}", launcher]
 
-    def batch(self, size: int) -> int:
-        """One bench measures all sizes of a batch, with the same number of calls."""
-        return sum(size > limit for limit in ((4 * K, 64 * K, M) if self.args.busy else (4 * K, M)))
+    def size_class(self, size: int) -> int:
+        """Return the index of this size into IDLE_CALLS or BUSY_CALLS."""
+        limits = BUSY_CLASS_LIMITS if self.args.busy else IDLE_CLASS_LIMITS
+        return bisect.bisect_left(limits, size)
 
-    def calls(self, system: str, network: str, size: int, workers: int) -> int:
-        number = (BUSY_CALLS[network] if self.args.busy else (5000, 200, 8))[self.batch(size)]
-        if system == "mpich" and workers > CORES:  # It spins, so each call costs time slices.
-            return 3
-        if system in EARLIER and self.args.busy:  # Up to 0.3.0, each call costs a time slice.
-            return min(number, 200)
-        return number // 5 + 4 if workers > CORES else number
+    def native_systems(self) -> list[tuple[str, str]]:
+        """Return the system and the network of each run that needs no torch."""
+        networks = self.args.networks.split(",")
+        possible = []
+        if "shm" in networks:
+            possible += [(system, "shm") for system in (*MPIS, *OURS)]
+        if "tcp" in networks:
+            possible += [(system, "tcp") for system in (*MPIS, "ordinary")]
+        if self.bare_program.exists() and self.args.in_place != "only":
+            possible += [("bare", network) for network in networks]
+        chosen = [(system, network) for system, network in possible if system in self.systems]
+        if not self.args.earlier:
+            return chosen
+        earlier = [(f"earlier-{system}", network) for system, network in chosen if system in OURS]
+        return chosen + earlier
+
+    def torch_systems(self) -> list[tuple[str, str]]:
+        """Return the system and the network of each run under torch."""
+        chosen = []
+        if self.needs_torch() and "gloo" in self.systems:
+            chosen.append(("gloo", "tcp"))
+        if self.args.pytorch:
+            chosen += [(system, "shm") for system in UNDER_TORCH]
+        return chosen
+
+    def run_groups(self) -> Iterator[list[Run]]:
+        """Yield the groups of runs that differ only in system and network, and so take turns."""
+        classes: dict[int, list[int]] = {}
+        for size in self.args.sizes:
+            classes.setdefault(self.size_class(size), []).append(size)
+        for workers in self.args.workers:
+            for sizes in classes.values():
+                yield [Run(*system, workers, sizes) for system in self.native_systems()]
+            # Importing torch is slow, so one run times all sizes.
+            yield [Run(*system, workers, self.args.sizes) for system in self.torch_systems()]
 
     def cases(self) -> Iterator[Row]:
-        args, networks = self.args, self.args.networks.split(",")
-        systems = [(name, "shm") for name in (*MPIS, *OURS) if "shm" in networks]
-        systems += [(name, "tcp") for name in (*MPIS, "ordinary") if "tcp" in networks]
-        systems += [
-            ("bare", network)
-            for network in networks
-            if self.bare.exists() and args.in_place != "only"
-        ]
-        systems = [(name, network) for name, network in systems if name in self.systems]
-        systems += [
-            (f"earlier-{name}", network)
-            for name, network in systems
-            if name in OURS and args.earlier
-        ]
-        torch = [("gloo", "tcp")] * ("gloo" in self.versions and "gloo" in self.systems)
-        torch += [(f"torch-{name}", "shm") for name in OURS if args.pytorch]
-        batches: dict[int, list[int]] = {}
-        for size in args.sizes:
-            batches.setdefault(self.batch(size), []).append(size)
-        runs = [
-            *((systems, sizes) for sizes in batches.values()),
-            (torch, args.sizes),
-        ]  # Importing torch is slow.
-        turns = (
-            [(*system, workers, sizes) for system in some]
-            for workers in args.workers
-            for some, sizes in runs
-        )
-        for number, (system, network, workers, sizes) in alternate(args.rounds, *turns):
-            hangs = system == "mpich" and workers > CORES and network == "tcp"
-            if not hangs and (
-                system != "bare" or (workers == 2 and (network == "tcp" or max(sizes) <= 8 * K))
-            ):
+        for number, run in alternate(self.args.rounds, *self.run_groups()):
+            if run.is_possible():
                 yield {
                     "round": number,
-                    "system": system,
-                    "network": network,
-                    "workers": workers,
-                    "bytes": sizes,
+                    "system": run.system,
+                    "network": run.network,
+                    "workers": run.workers,
+                    "bytes": run.sizes,
                 }
 
-    def words(self, system: str, network: str, workers: int, sizes: str, calls: int) -> list[Any]:
-        warmup, tcp = calls // 10 + 1, network == "tcp"
-        program, system = (
-            (self.args.earlier, system.partition("-")[2])
-            if system in EARLIER
-            else (self.program, system)
-        )
-        bench = [
-            program,
+    def timed_calls(self, run: Run) -> int:
+        if self.args.calls:
+            return self.args.calls
+        calls_by_class = BUSY_CALLS[run.network] if self.args.busy else IDLE_CALLS
+        calls = calls_by_class[self.size_class(run.sizes[0])]
+        lacks_cores = run.workers > CORES
+        if run.system == "mpich" and lacks_cores:
+            return SPINNING_CALLS
+        if run.system in EARLIER and self.args.busy:
+            return min(calls, EARLIER_BUSY_CALLS)
+        if lacks_cores:  # Each call is slower, so fewer calls fill the same time.
+            return calls // 5 + 4
+        return calls
+
+    def bench_arguments(self, run: Run, calls: int) -> list[str]:
+        """Return the arguments that chorale and the MPIs share."""
+        return [
             "bench",
             f"--iters={calls}",
-            f"--warmup={warmup}",
+            f"--warmup={warmup_calls(calls)}",
             f"--in-place={self.args.in_place}",
             "--check",
             "--format=csv",
-            f"--sizes={sizes}",
+            f"--sizes={run.size_list()}",
         ]
-        if system == "bare":
-            return [self.bare, network, sizes, calls, warmup]
-        if system in OURS:
-            return [
-                *bench,
-                "--allreduce=auto",
-                f"--memory={system}",
-                f"--transport={network}",
-                f"--workers={workers}",
-            ]
-        if system not in MPIS:
-            return [
-                self.torch,
-                EXPERIMENTS / "peers/torch_allreduce.py",
-                f"--system={system}",
-                f"--workers={workers}",
-                f"--sizes={sizes}",
-                f"--calls={calls}",
-                f"--warmup={warmup}",
-                "--seconds=0.2",
-                *["--ddp"] * (self.args.pytorch and not self.args.no_ddp),
-            ]
-        if system == "openmpi":
-            variables, flags = "", "--oversubscribe" + " --allow-run-as-root" * (os.geteuid() == 0)
-            flags += " --mca pml ob1 --mca btl tcp,self --mca btl_tcp_if_include lo" * tcp
-        else:  # Open MPI and chorale bind by default.
-            flags = "-bind-to core" * (workers <= CORES)
-            variables = (
-                "MPIR_CVAR_NOLOCAL=1 UCX_TLS=tcp,self UCX_NET_DEVICES=lo FI_PROVIDER=tcp FI_TCP_IFACE=lo"
-                * tcp
-            )
-        # MPICH's workers have their own sessions, so only MPIEXEC_TIMEOUT ends them.
+
+    def chorale_command(self, run: Run, calls: int) -> list[Any]:
+        executable = self.program
+        memory = run.system
+        if run.system in EARLIER:
+            executable = self.args.earlier
+            memory = run.system[len("earlier-") :]
         return [
-            "env",
-            f"MPIEXEC_TIMEOUT={self.patience_s - 10}",
-            *variables.split(),
-            *self.launchers[system],
-            *flags.split(),
-            "-n",
-            workers,
-            *bench,
-            "--allreduce=mpi",
-            "--memory=ordinary",
+            executable,
+            *self.bench_arguments(run, calls),
+            "--allreduce=auto",
+            f"--memory={memory}",
+            f"--transport={run.network}",
+            f"--workers={run.workers}",
         ]
+
+    def mpi_command(self, run: Run, calls: int) -> list[Any]:
+        # MPICH's workers have their own sessions, so only this variable ends them in time.
+        variables = [f"MPIEXEC_TIMEOUT={self.patience_s - 10}"]
+        flags = []
+        if run.system == "openmpi":
+            flags.append("--oversubscribe")
+            if os.geteuid() == 0:
+                flags.append("--allow-run-as-root")
+            if run.network == "tcp":
+                flags += OPENMPI_OVER_TCP
+        else:
+            if run.workers <= CORES:  # Open MPI and chorale bind by default.
+                flags += ["-bind-to", "core"]
+            if run.network == "tcp":
+                variables += MPICH_OVER_TCP
+        launch = ["env", *variables, *self.launchers[run.system], *flags, "-n", run.workers]
+        bench = [self.program, *self.bench_arguments(run, calls)]
+        return [*launch, *bench, "--allreduce=mpi", "--memory=ordinary"]
+
+    def torch_command(self, run: Run, calls: int) -> list[Any]:
+        command = [
+            self.torch,
+            EXPERIMENTS / "peers/torch_allreduce.py",
+            f"--system={run.system}",
+            f"--workers={run.workers}",
+            f"--sizes={run.size_list()}",
+            f"--calls={calls}",
+            f"--warmup={warmup_calls(calls)}",
+            "--seconds=0.2",
+        ]
+        if self.args.pytorch and not self.args.no_ddp:
+            command.append("--ddp")
+        return command
+
+    def command_of(self, run: Run, calls: int) -> list[Any]:
+        """Return the command that prints this run's rows as CSV."""
+        if run.system == "bare":
+            return [self.bare_program, run.network, run.size_list(), calls, warmup_calls(calls)]
+        if run.system in OURS or run.system in EARLIER:
+            return self.chorale_command(run, calls)
+        if run.system in MPIS:
+            return self.mpi_command(run, calls)
+        return self.torch_command(run, calls)
 
     def measure(
         self, round: int, system: str, network: str, workers: int, bytes: list[int]
     ) -> Rows:
-        calls = self.args.calls or self.calls(system, network, bytes[0], workers)
-        words = self.words(system, network, workers, ",".join(map(str, bytes)), calls)
+        run = Run(system, network, workers, sizes=bytes)
+        calls = self.timed_calls(run)
         with busy_processes(self.args.busy, self.patience_s):
-            done = self.attempt(*words, **peers.KEEP_FREED_MEMORY)
+            done = self.attempt(*self.command_of(run, calls), **peers.KEEP_FREED_MEMORY)
         rows = self.rows_of(
             done.stdout,
             done.returncode,
-            bytes,
+            run.sizes,
             round=round,
             system=system,
             network=network,
@@ -526,52 +737,21 @@ class Allreduce(peers.Comparison):
             calls=calls,
             version=self.versions.get(system, f"chorale {self.commit}"),
         )
-        return [{**row, "busy": self.args.busy} for row in rows] if self.args.busy else rows
+        if self.args.busy:
+            return [{**row, "busy": self.args.busy} for row in rows]
+        return rows
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return (
-            under_pytorch(rows)
-            if any(row["system"].startswith("torch-") for row in rows)
-            else comparisons(rows)
-        )
+        if is_under_pytorch(rows):
+            return under_pytorch(rows)
+        return comparisons(rows)
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        if any(row["system"].startswith("torch-") for row in rows):
+        if is_under_pytorch(rows):
             return []
-        networks = [
-            name
-            for name in NETWORKS
-            if any(row["network"] == name and row["system"] in OURS for row in rows)
-        ]
-        cells = [
-            cell
-            for name in networks
-            for in_place in ("false", "true")
-            for cell in cells_of(rows, name, in_place).items()
-        ]
-        found = {
-            (*key, value)
-            for key, times in cells
-            if (value := ratio(times, ["ordinary"], list(MPIS)))
-        }
-        if not found:
-            return []
-        workers, sizes, ratios = (sorted(set(values)) for values in zip(*found))
-        where = " and ".join(NETWORKS[name].lower().partition(" on ")[0] for name in networks)
-        host = (
-            f"{rows[0]['cores']} cores"
-            if workers[-1] > int(rows[0]["cores"]) or neighbours(rows)
-            else "one host"
-        )
-        return [
-            (
-                f"allreduce {where}{neighbours(rows) and ' beside ' + neighbours(rows)}, measured",
-                f"{marked(ratios[0])} to {marked(ratios[-1])} of the best MPI's time",
-                f"{joined(list(map(str, workers)))} workers on {host}, {size_name(sizes[0])} to {size_name(sizes[-1])} bytes",
-            )
-        ]
+        return headline_against_mpi(rows)
 
 
 if __name__ == "__main__":

@@ -5,10 +5,12 @@ The workers train the tiny lenet on Fashion-MNIST in one process, and time is si
   deaths    Three workers die and two of them return, with AD-PSGD and with quorum DiLoCo.
   momentum  Four unequal workers run DiLoCo together, each alone, or with a delayed update."""
 
+# Each part is one table. Each of its cells is one command of chorale study, without tuning.
+
 from __future__ import annotations
 
 from statistics import median
-from typing import Iterator
+from typing import Iterator, NamedTuple
 
 from chorale.lab.grid import Cell
 from chorale.lab.stats import spread
@@ -17,62 +19,96 @@ from chorale.lab.subjects import Outcome
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 from chorale.lab.tuning import Setting
 
-COMMON = "--platform=ethernet-100g --tune=none -- --batch=16 --lr=0.03 --warmup-steps=20 --eval=end --bucket=4M"
+
+class Entry(NamedTuple):
+    """The place of a cell in the tables, and its own options of chorale study."""
+
+    table: str
+    row: str
+    column: str
+    options: str
+
+
+class Event(NamedTuple):
+    kind: str  # as in --inject
+    rank: int
+    share: float  # of the run's nominal time that has passed
+
+
+SHARED_OPTIONS = (
+    "--platform=ethernet-100g --tune=none -- "
+    "--batch=16 --lr=0.03 --warmup-steps=20 --eval=end --bucket=4M"
+)
+# The study knows a cell only by its name, so the name joins the table, the row and the column.
+NAME_SEPARATOR = ": "
+
 PASS_S = 0.1  # The profile needs this time for a batch.
-SURVIVORS = {"AD-PSGD": "ad-psgd", "quorum DiLoCo": "diloco:period=10,momentum=0.6,inner=quorum"}
+TOLERANT_METHODS = {
+    "AD-PSGD": "ad-psgd",
+    "quorum DiLoCo": "diloco:period=10,momentum=0.6,inner=quorum",
+}
 EVENTS = (
-    ("die", 1, 0.2),
-    ("die", 2, 0.3),
-    ("die", 3, 0.4),
-    ("join", 1, 0.6),
-    ("join", 2, 0.7),
-)  # at shares of the run
-OUTER = {
+    Event("die", rank=1, share=0.2),
+    Event("die", rank=2, share=0.3),
+    Event("die", rank=3, share=0.4),
+    Event("join", rank=1, share=0.6),
+    Event("join", rank=2, share=0.7),
+)
+
+OUTER_OPTIMIZERS = {
     "rate 1, no momentum": "rate=1,momentum=0",
     "rate 0.7, Nesterov 0.9": "rate=0.7,momentum=0.9",
 }
-FORMS = {
+DILOCO_FORMS = {
     "synchronous": "inner=ring",
     "asynchronous": "inner=newest",
     "asynchronous, delayed update": "inner=newest,update=delayed",
 }
-STEP_S = (0.58, 0.75, 1.51, 3.33)  # The code of arXiv:2401.09135 uses these step times.
+STEP_S = (0.58, 0.75, 1.51, 3.33)  # The code of arXiv:2401.09135 gives its workers these times.
 
 
-def cell(runs: Rows) -> str:
-    accuracy, seconds = (
-        spread(column(runs, "averaged"), ".1f"),
-        [time for time in column(runs, "seconds") if time],
-    )
-    return f"{accuracy}, {median(seconds):.0f} s" if seconds else accuracy
+def deaths(workers: int, steps: int) -> Iterator[Entry]:
+    table = f"{workers} workers, {steps} steps"
+    events = [f"{event.kind}={event.rank}@{event.share * steps * PASS_S:g}s" for event in EVENTS]
+    injections = {"undisturbed": ["vary=0.1"], "three die, two return": ["vary=0.1", *events]}
+    for method, spec in TOLERANT_METHODS.items():
+        for heading, injected in injections.items():
+            inject = ",".join(injected)
+            options = f"--allreduce={spec} -n {workers} --steps={steps} --inject={inject}"
+            yield Entry(table, method, heading, options)
 
 
-def deaths(workers: int, steps: int) -> Iterator[tuple[str, str, str, str]]:
-    """Yield the table's title, row, column and options of each cell."""
-    events = "".join(f",{kind}={rank}@{share * steps * PASS_S:g}s" for kind, rank, share in EVENTS)
-    run = f"-n {workers} --steps={steps} --inject=vary=0.1"
-    for name, spec in SURVIVORS.items():
-        for title, more in ("undisturbed", ""), ("three die, two return", events):
-            yield (
-                f"{workers} workers, {steps} steps",
-                name,
-                title,
-                f"--allreduce={spec} {run}{more}",
-            )
-
-
-def momentum(workers: int, steps: int) -> Iterator[tuple[str, str, str, str]]:
-    steps = steps * workers // len(STEP_S)  # Both tables train on equally many images.
-    speeds = ",".join(
-        f"straggler={rank}:{time / STEP_S[0]:.3g}" for rank, time in enumerate(STEP_S) if rank > 0
-    )
-    run = f"-n {len(STEP_S)} --steps={steps} --inject={speeds} --allreduce=diloco:period=50"
-    for name, outer in OUTER.items():
-        for title, form in FORMS.items():
-            yield f"DiLoCo, 4 unequal workers, {steps} steps", name, title, f"{run},{outer},{form}"
+def momentum(workers: int, steps: int) -> Iterator[Entry]:
+    """These runs have four workers, but train on as many images as `workers` do in `steps`."""
+    own_workers = len(STEP_S)
+    own_steps = steps * workers // own_workers
+    table = f"DiLoCo, {own_workers} unequal workers, {own_steps} steps"
+    stragglers = [
+        f"straggler={rank}:{STEP_S[rank] / STEP_S[0]:.3g}" for rank in range(1, own_workers)
+    ]
+    run = f"-n {own_workers} --steps={own_steps} --inject={','.join(stragglers)}"
+    for name, outer in OUTER_OPTIMIZERS.items():
+        for heading, form in DILOCO_FORMS.items():
+            yield Entry(table, name, heading, f"{run} --allreduce=diloco:period=50,{outer},{form}")
 
 
 PARTS = {"deaths": deaths, "momentum": momentum}
+
+
+def cell_text(seeds: Rows) -> str:
+    accuracy = spread(column(seeds, "averaged"), ".1f")
+    times = [seconds for seconds in column(seeds, "seconds") if seconds]
+    if not times:
+        return accuracy
+    return f"{accuracy}, {median(times):.0f} s"
+
+
+def part_table(title: str, rows: Rows) -> str:
+    lines = []
+    for name, runs in groups(rows, "row").items():
+        cells = [cell_text(seeds) for seeds in groups(runs, "column").values()]
+        lines.append([name, *cells])
+    return markdown([title, *groups(rows, "column")], lines)
 
 
 class Asynchronous(Described):
@@ -80,12 +116,16 @@ class Asynchronous(Described):
 
     def described(self) -> Iterator[tuple[str, str]]:
         for part in self.args.only or PARTS:
-            for *place, options in PARTS[part](self.args.workers, self.args.steps):
-                yield ": ".join(place), f"{options} {COMMON}"
+            for entry in PARTS[part](self.args.workers, self.args.steps):
+                name = NAME_SEPARATOR.join([entry.table, entry.row, entry.column])
+                yield name, f"{entry.options} {SHARED_OPTIONS}"
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
+        table, row, heading = cell.name.split(NAME_SEPARATOR)
         return {
-            **dict(zip(("table", "row", "column"), cell.name.split(": "))),
+            "table": table,
+            "row": row,
+            "column": heading,
             "averaged": accuracies(outcome)["averaged"],
             "seconds": outcome.seconds if outcome.series else "",
         }
@@ -95,26 +135,15 @@ class Asynchronous(Described):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        head = (
-            "Learnt: lenet on Fashion-MNIST at 16 pixels. Timed: ResNet-50 on a P100 with 100 Gbit/s Ethernet.\n"
-            f"Test accuracy of the averaged model in %, median (range) of {rows[-1]['seed']} seeds, and simulated time.\n"
+        legend = (
+            "Learnt: lenet on Fashion-MNIST at 16 pixels. "
+            "Timed: ResNet-50 on a P100 with 100 Gbit/s Ethernet.\n"
+            "Test accuracy of the averaged model in %, "
+            f"median (range) of {rows[-1]['seed']} seeds, and simulated time.\n"
             "A diverged run counts as 0.\n"
         )
-        return "\n".join(
-            [
-                head,
-                *(
-                    markdown(
-                        [title, *groups(own, "column")],
-                        (
-                            [name, *map(cell, groups(runs, "column").values())]
-                            for name, runs in groups(own, "row").items()
-                        ),
-                    )
-                    for title, own in groups(rows, "table").items()
-                ),
-            ]
-        )
+        tables = [part_table(title, runs) for title, runs in groups(rows, "table").items()]
+        return "\n".join([legend, *tables])
 
 
 if __name__ == "__main__":

@@ -7,58 +7,68 @@ leaves that line out."""
 from __future__ import annotations
 
 import re
+from typing import Iterator
 
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Rows, markdown, write
+from chorale.lab.tables import Row, Rows, markdown, write
 from chorale.plots import published
 
-COLUMNS = {"fitted": "simulated, one point fitted", "unfitted": "simulated, without that point"}
+
+def simulated_cell(efficiency: float, published_efficiency: float) -> str:
+    # A step's time is inversely proportional to the efficiency.
+    step_time_error = published_efficiency / efficiency - 1
+    return f"{100 * efficiency:.0f} % ({100 * step_time_error:+.1f} %)"
 
 
 class Chainermn(Experiment):
+    kind = "Simulated"
+    timed = False
     page = recorded.PUBLISHED
-    kind, timed = "Simulated", False
 
-    def measure(self) -> Rows:
-        profile = published.INPUTS["profile"].read_text(encoding="utf-8")
-        rows = [
-            {"workers": count, "published": round(share, 4)}
-            for count, share in published.points().items()
-        ]
-        for key, text in zip(COLUMNS, (profile, re.sub(r"(?m)^scaling.*", "", profile))):
-            write(self.out / f"{key}.txt", text)
-            one, *many = self.chorale(
-                "sim",
-                "train",
-                *published.SETTINGS,
-                f"--platform={published.PLATFORM}",
-                f"--profile={self.out}/{key}.txt",
-                "-n1," + ",".join(map(str, published.points())),
-            )["rows"]
-            rows = [
-                {**row, key: round(one["step_ms"] / step["step_ms"], 4)}
-                for row, step in zip(rows, many)
-            ]
-        return rows
+    def efficiencies(self, name: str, profile_text: str) -> dict[int, float]:
+        """Simulate each published worker count. Return one worker's step time divided by its."""
+        profile = self.out / f"{name}.txt"
+        write(profile, profile_text)
+        counts = list(published.points())
+        result = self.chorale(
+            "sim",
+            "train",
+            *published.SETTINGS,
+            f"--platform={published.PLATFORM}",
+            f"--profile={profile}",
+            "-n" + ",".join(map(str, [1, *counts])),
+        )
+        alone_ms, *steps_ms = [row["step_ms"] for row in result["rows"]]
+        return {workers: alone_ms / step_ms for workers, step_ms in zip(counts, steps_ms)}
+
+    def measure(self) -> Iterator[Row]:
+        bundled = published.INPUTS["profile"].read_text(encoding="utf-8")
+        without_scaling = re.sub(r"^scaling.*", "", bundled, flags=re.MULTILINE)
+        fitted = self.efficiencies("fitted", bundled)
+        unfitted = self.efficiencies("unfitted", without_scaling)
+        for workers, efficiency in published.points().items():
+            yield {
+                "workers": workers,
+                "published": round(efficiency, 4),
+                "fitted": round(fitted[workers], 4),
+                "unfitted": round(unfitted[workers], 4),
+            }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return "Parallel efficiency, and the error of the simulated step time.\n\n" + markdown(
-            ["GPUs", "published", *COLUMNS.values()],
-            (
-                [
-                    row["workers"],
-                    f"{100 * row['published']:.0f} %",
-                    *(
-                        f"{100 * row[key]:.0f} % ({100 * (row['published'] / row[key] - 1):+.1f} %)"
-                        for key in COLUMNS
-                    ),
-                ]
-                for row in rows
-            ),
-            texts=0,
-        )
+        head = ["GPUs", "published", "simulated, one point fitted", "simulated, without that point"]
+        lines = [
+            [
+                row["workers"],
+                f"{100 * row['published']:.0f} %",
+                simulated_cell(row["fitted"], row["published"]),
+                simulated_cell(row["unfitted"], row["published"]),
+            ]
+            for row in rows
+        ]
+        legend = "Parallel efficiency, and the error of the simulated step time.\n\n"
+        return legend + markdown(head, lines, texts=0)
 
 
 if __name__ == "__main__":

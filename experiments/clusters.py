@@ -7,39 +7,49 @@ whose files are missing are left out.
   allreduce.csv           for lines without a file: cluster, tool, nodes, workers, bytes and time_us
   leonardo_allreduce.csv  Open MPI on Leonardo: nodes, run, algorithm, bytes and median_us"""
 
+# chorale calibrate reads the published times, and fits platforms to some of them. chorale sim
+# predicts the times on those platforms, or on the bundled ones. Each row pairs a published time
+# with a prediction. Its column `part` is a key of PARTS, and each part is one line of the table.
+
 from __future__ import annotations
 
 import csv
 import pathlib
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from typing import Any, Dict, List, NamedTuple
 
+from chorale._common.errors import Failure
 from chorale.lab import pages, recorded, stats
-from chorale.lab.experiment import Experiment, Failure
+from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option
-from chorale.lab.tables import Rows, groups, markdown, where
+from chorale.lab.tables import Rows, column, groups, markdown, where
 from chorale.plots import canvas
 from chorale.plots.bench_figure import time_text
 
-BUNDLED = {
-    "azure-a100": "dgx-a100",
-    "hgx-h100": "dgx-h100",
-}  # The platforms hold the times of these clusters.
-GPUS = {"a100": "dgx-a100", "h100": "dgx-h100"}
-OPEN_MPI = {"ring": "ring", "recursive_doubling": "rd", "rabenseifner": "rabenseifner"}
-SIZES = [4**k for k in range(2, 16)]  # 16 B to 1 GiB
 PARTS = {
     "larger": "NCCL: more nodes, from a cluster's smallest multi-node log",
     "mpi": "MPI: more nodes, from a cluster's smallest multi-node log",
-    "derived": "NCCL by the faster of `ring` and `dbt`: the bundled DGX platforms on their own clusters",
+    "derived": (
+        "NCCL by the faster of `ring` and `dbt`: the bundled DGX platforms on their own clusters"
+    ),
     "unfitted": "NCCL: the bundled DGX platforms on other A100 and H100 clusters",
     "own": "Open MPI's algorithms: each run's fit, on its own rows",
     "doubled": "Open MPI's ring: 1,024 nodes, from the fit on 512",
 }
+# The bundled platforms hold the times of these clusters.
+PLATFORM_OF_CLUSTER = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}
+# Another cluster is predicted on a bundled platform if its name contains the GPU's.
+PLATFORM_OF_GPU = {"a100": "dgx-a100", "h100": "dgx-h100"}
+SPEC_OF_OPEN_MPI = {"ring": "ring", "recursive_doubling": "rd", "rabenseifner": "rabenseifner"}
+DERIVED_SIZES = [4**exponent for exponent in range(2, 16)]  # 16 B to 1 GiB
+SMALLEST_SIZE = 4  # The simulator needs at least one f32.
+MIB = 1 << 20
 
 
-class Row(NamedTuple):
+class Point(NamedTuple):
+    """One published time. The fields become the columns of a row."""
+
     allreduce: str
     nodes: int
     workers: int
@@ -49,110 +59,234 @@ class Row(NamedTuple):
     cluster: str = "leonardo"
 
 
-def table_of(text: str) -> list[dict[str, str]]:
-    return list(csv.DictReader(line for line in text.splitlines() if not line.startswith("#")))
+class Log(NamedTuple):
+    nodes: int
+    options: list[str]  # With these, chorale calibrate reads the log.
 
 
-def log_of(study: Clusters, sources: pathlib.Path, log: dict[str, str]) -> pathlib.Path:
-    """Return a line's log. If its source has only a table, write its rows into a file of their own."""
-    if log["file"]:
-        return sources.parent / log["file"]
-    rows = table_of(sources.with_name("allreduce.csv").read_text(encoding="utf-8"))
-    path = pathlib.Path(tempfile.mkdtemp(dir=study.scratch)) / "rows.csv"
-    lines = [
-        f"{row['bytes']},{row['time_us']},{row.get('in_place_us', '')}\n"
-        for row in rows
-        if (row["cluster"], row["nodes"]) == (log["cluster"], log["nodes"])
-    ]
-    path.write_text("bytes,time_us,in_place_us\n" + "".join(lines), encoding="utf-8")
+Parts = Dict[str, List[Point]]
+
+
+def parse_csv(text: str) -> list[dict[str, str]]:
+    lines = [line for line in text.splitlines() if not line.startswith("#")]
+    return list(csv.DictReader(lines))
+
+
+def find_file(folder: pathlib.Path, name: str) -> pathlib.Path | None:
+    """Look for a file in this folder and in its direct subfolders."""
+    return min([*folder.glob(name), *folder.glob(f"*/{name}")], default=None)
+
+
+class Predictor:
+    """Runs chorale calibrate and chorale sim. Their files go into the folder `scratch`."""
+
+    def __init__(self, experiment: Experiment, scratch: str) -> None:
+        self.experiment = experiment
+        self.scratch = scratch
+
+    def new_file(self, name: str) -> pathlib.Path:
+        return pathlib.Path(tempfile.mkdtemp(dir=self.scratch), name)
+
+    def calibrate(self, *options: str) -> str:
+        return self.experiment.output(self.experiment.program, "calibrate", *options)
+
+    def fit(self, log: Log) -> str:
+        """Fit a platform to a log, and return its path."""
+        platform = self.new_file("platform.txt")
+        self.calibrate(*log.options, f"--out={platform}")
+        return str(platform)
+
+    def read(self, log: Log) -> list[Point]:
+        """Return a log's times. Of a time in place and one out of place, the smaller counts."""
+        points = []
+        for row in parse_csv(self.calibrate(*log.options, "--rows")):
+            times = [float(row[key]) for key in ("time_us", "in_place_us") if row[key]]
+            points.append(
+                Point(
+                    allreduce=row["allreduce"],
+                    nodes=int(row["nodes"]),
+                    workers=int(row["workers"]),
+                    size=int(row["bytes"]),
+                    measured_us=min(times),
+                )
+            )
+        return points
+
+    def predict(self, platform: str, points: list[Point]) -> list[Point]:
+        """Return these points with their predictions, ordered by algorithm, nodes and workers."""
+        jobs: dict[tuple[str, int, int], list[Point]] = {}
+        for point in points:
+            jobs.setdefault((point.allreduce, point.nodes, point.workers), []).append(point)
+        predicted = []
+        for job in sorted(jobs):
+            predicted += self.predict_job(platform, jobs[job])
+        return predicted
+
+    def predict_job(self, platform: str, points: list[Point]) -> list[Point]:
+        """Predict points that differ only in size, by one command."""
+        first = points[0]
+        sizes = sorted({max(SMALLEST_SIZE, point.size) for point in points})
+        result = self.experiment.chorale(
+            "sim",
+            "allreduce",
+            f"--allreduce={first.allreduce}",
+            f"-n{first.workers}",
+            f"--nodes={first.nodes}x{first.workers // first.nodes}",
+            f"--bytes={','.join(map(str, sizes))}",
+            f"--platform={platform}",
+        )
+        rows = result.get("rows", [result])  # The result for a single size is not in a list.
+        times = {size: row["time_us"] for size, row in zip(sizes, rows)}
+        return [
+            point._replace(predicted_us=times[max(SMALLEST_SIZE, point.size)]) for point in points
+        ]
+
+
+# ---- NCCL and MPI, from sources.csv ----
+
+
+def log_file(predictor: Predictor, sources: pathlib.Path, source: dict[str, str]) -> pathlib.Path:
+    """Return the log of a line of sources.csv. A line without one gets it from allreduce.csv."""
+    if source["file"]:
+        return sources.parent / source["file"]
+    text = "bytes,time_us,in_place_us\n"
+    for row in parse_csv(sources.with_name("allreduce.csv").read_text(encoding="utf-8")):
+        if row["cluster"] == source["cluster"] and row["nodes"] == source["nodes"]:
+            text += f"{row['bytes']},{row['time_us']},{row.get('in_place_us', '')}\n"
+    path = predictor.new_file("rows.csv")
+    path.write_text(text, encoding="utf-8")
     return path
 
 
-def ring_or_tree(study: Clusters, platform: str, rows: list[Row]) -> list[Row]:
-    """Predict the rows of SIZES by chorale's own schedules."""
-    rows = [row for row in rows if row.size in SIZES]
-    ring, tree = (
-        study.predict(platform, [row._replace(allreduce=name) for row in rows])
-        for name in ("ring", "dbt")
-    )
-    return [min(pair, key=lambda row: row.predicted_us) for pair in zip(ring, tree)]
-
-
-def library_parts(study: Clusters, sources: pathlib.Path) -> dict[str, list[Row]]:
-    clusters: dict[str, list[tuple[int, list[str]]]] = {}
-    for log in table_of(sources.read_text(encoding="utf-8")):
-        if log["nodes"] and "failed" not in log["file"]:
-            words = [f"--from={log_of(study, sources, log)}", "--keep-wrong", f"-n{log['workers']}"]
-            words += [f"--node-workers={int(log['workers']) // int(log['nodes'])}"]
-            words += [f"--node-rate={log['node_gbit_s']}Gbit/s"] if log["node_gbit_s"] else []
-            clusters.setdefault(log["cluster"], []).append((int(log["nodes"]), words))
-    larger: list[Row] = []
-    unfitted: list[Row] = []
-    derived: list[Row] = []
-    for name, logs in clusters.items():
-        rows = [row._replace(cluster=name) for _, words in logs for row in study.read(*words)]
-        first, words = min((log for log in logs if log[0] > 1), default=(0, []))
-        if first and any(row.nodes > first for row in rows):
-            larger += study.predict(
-                study.calibrate(*words), [row for row in rows if row.nodes > first]
-            )
-        if name in BUNDLED:
-            derived += ring_or_tree(study, BUNDLED[name], rows)
-        for gpu, platform in GPUS.items():
-            if gpu in name and name not in BUNDLED:
-                unfitted += study.predict(platform, rows)
-    nccl, mpi = (
-        [row for row in larger if (row.allreduce == "mpi") == wanted] for wanted in (False, True)
-    )
-    return {"larger": nccl, "mpi": mpi, "derived": derived, "unfitted": unfitted}
-
-
-def leonardo_parts(study: Clusters, path: pathlib.Path) -> dict[str, list[Row]]:
-    runs = {row["run"]: int(row["nodes"]) for row in table_of(path.read_text(encoding="utf-8"))}
-    words = {run: [f"--from={path}", f"--select=run={run}", "--node-workers=1"] for run in runs}
-    rows = {
-        run: [
-            row._replace(allreduce=OPEN_MPI[name])
-            for row in study.read(*words[run])
-            if (name := row.allreduce.rpartition("_")[0]) in OPEN_MPI
+def logs_by_cluster(predictor: Predictor, sources: pathlib.Path) -> dict[str, list[Log]]:
+    clusters: dict[str, list[Log]] = {}
+    for source in parse_csv(sources.read_text(encoding="utf-8")):
+        # No column marks the log of a failed run. Such a file has "failed" in its name.
+        if not source["nodes"] or "failed" in source["file"]:
+            continue
+        nodes = int(source["nodes"])
+        workers = int(source["workers"])
+        options = [
+            f"--from={log_file(predictor, sources, source)}",
+            "--keep-wrong",
+            f"-n{workers}",
+            f"--node-workers={workers // nodes}",
         ]
-        for run in runs
-    }
-    own: list[Row] = []
-    doubled: list[Row] = []
+        if source["node_gbit_s"]:
+            options.append(f"--node-rate={source['node_gbit_s']}Gbit/s")
+        clusters.setdefault(source["cluster"], []).append(Log(nodes, options))
+    return clusters
+
+
+def extrapolate(predictor: Predictor, logs: list[Log], points: list[Point]) -> list[Point]:
+    """Fit a cluster's smallest multi-node log, and predict its points on more nodes."""
+    multi_node = [log for log in logs if log.nodes > 1]
+    if not multi_node:
+        return []
+    smallest = min(multi_node)
+    larger = [point for point in points if point.nodes > smallest.nodes]
+    if not larger:
+        return []
+    return predictor.predict(predictor.fit(smallest), larger)
+
+
+def ring_or_tree(predictor: Predictor, platform: str, points: list[Point]) -> list[Point]:
+    """Predict the points of DERIVED_SIZES by the faster of two of chorale's own schedules."""
+    points = [point for point in points if point.size in DERIVED_SIZES]
+    rings = predictor.predict(platform, [point._replace(allreduce="ring") for point in points])
+    trees = predictor.predict(platform, [point._replace(allreduce="dbt") for point in points])
+    return [min(pair, key=lambda point: point.predicted_us) for pair in zip(rings, trees)]
+
+
+def library_parts(predictor: Predictor, sources: pathlib.Path) -> Parts:
+    parts: Parts = {"larger": [], "mpi": [], "derived": [], "unfitted": []}
+    for cluster, logs in logs_by_cluster(predictor, sources).items():
+        points = []
+        for log in logs:
+            points += [point._replace(cluster=cluster) for point in predictor.read(log)]
+        for point in extrapolate(predictor, logs, points):
+            part = "mpi" if point.allreduce == "mpi" else "larger"
+            parts[part].append(point)
+        if cluster in PLATFORM_OF_CLUSTER:
+            parts["derived"] += ring_or_tree(predictor, PLATFORM_OF_CLUSTER[cluster], points)
+            continue
+        for gpu, platform in PLATFORM_OF_GPU.items():
+            if gpu in cluster:
+                parts["unfitted"] += predictor.predict(platform, points)
+    return parts
+
+
+# ---- Open MPI's algorithms, from leonardo_allreduce.csv ----
+
+
+def known_algorithms(points: list[Point]) -> list[Point]:
+    """Keep the points whose algorithm chorale has, under chorale's name for it."""
+    known = []
+    for point in points:
+        name, _, _suffix = point.allreduce.rpartition("_")
+        if name in SPEC_OF_OPEN_MPI:
+            known.append(point._replace(allreduce=SPEC_OF_OPEN_MPI[name]))
+    return known
+
+
+def leonardo_parts(predictor: Predictor, path: pathlib.Path) -> Parts:
+    logs = {}
+    for row in parse_csv(path.read_text(encoding="utf-8")):
+        options = [f"--from={path}", f"--select=run={row['run']}", "--node-workers=1"]
+        logs[row["run"]] = Log(int(row["nodes"]), options)
+    points = {run: known_algorithms(predictor.read(log)) for run, log in logs.items()}
+    on_1024_nodes = []
+    for run_points in points.values():
+        on_1024_nodes += [point for point in run_points if point.nodes == 1024]
     with ThreadPoolExecutor() as pool:
-        platforms = list(pool.map(lambda run: study.calibrate(*words[run]), runs))
-    for (run, nodes), platform in zip(runs.items(), platforms):
-        own += study.predict(platform, rows[run])
-        if nodes == 512:
-            doubled += study.predict(
-                platform, [row for each in rows.values() for row in each if row.nodes == 1024]
-            )
-    return {"own": own, "doubled": doubled}
+        platforms = list(pool.map(predictor.fit, logs.values()))
+
+    parts: Parts = {"own": [], "doubled": []}
+    for run, platform in zip(logs, platforms):
+        parts["own"] += predictor.predict(platform, points[run])
+        if logs[run].nodes == 512:
+            parts["doubled"] += predictor.predict(platform, on_1024_nodes)
+    return parts
+
+
+# ---- The table and the figure ----
 
 
 def errors(rows: Rows) -> tuple[str, str]:
+    """Return the median and the 95th percentile of the predictions' error."""
     return stats.errors((row["predicted_us"], row["measured_us"]) for row in rows)
 
 
-def draw(parts: dict[str, Rows], picture: str) -> None:
-    drawing: Any = canvas.import_pyplot().figure(figsize=(5.2, 4.6), constrained_layout=True)
-    axes = drawing.subplots()
-    for number, (name, rows) in enumerate(parts.items()):
+def subsets(part: str, rows: Rows) -> dict[str, Rows]:
+    """Return the title and the rows of each line that follows a part's own line."""
+    if part == "larger":
+        large = [row for row in rows if row["size"] >= 16 * MIB and row["nodes"] <= 32]
+        return {"of these, from 16 MiB and up to 32 nodes": large}
+    if part == "own":
+        by_nodes = groups(rows, "nodes")
+        return {f"of these, on {nodes:,} nodes": by_nodes[nodes] for nodes in sorted(by_nodes)}
+    return {}
+
+
+def draw(rows: Rows, picture: str) -> None:
+    """Plot the predicted against the published times. Exact predictions lie on the diagonal."""
+    figure: Any = canvas.import_pyplot().figure(figsize=(5.2, 4.6), constrained_layout=True)
+    axes = figure.subplots()
+    for number, (part, part_rows) in enumerate(groups(rows, "part").items()):
         style = {**canvas.curve_style(number), "linestyle": "none", "markersize": 2.6, "alpha": 0.7}
-        times = ([row[key] for row in rows] for key in ("measured_us", "predicted_us"))
-        axes.loglog(*times, label=PARTS[name].replace("`", ""), **style)
+        measured = column(part_rows, "measured_us")
+        predicted = column(part_rows, "predicted_us")
+        axes.loglog(measured, predicted, label=PARTS[part].replace("`", ""), **style)
     axes.axline((1e2, 1e2), (1e3, 1e3), color="gray", linewidth=0.6, zorder=0)
     axes.set(xlabel="published time of an allreduce", ylabel="predicted time")
     for axis in (axes.xaxis, axes.yaxis):
         axis.set_major_formatter(time_text)
         axis.set_minor_formatter("")
     axes.legend(loc="lower left", bbox_to_anchor=(0, 1), fontsize=6.5, frameon=False)
-    canvas.save(drawing, picture)
+    canvas.save(figure, picture)
 
 
 class Clusters(Experiment):
-    page = recorded.PUBLISHED
     options = (
         Option("plot", None, "draw predicted against published times into this file"),
         Option(
@@ -162,8 +296,10 @@ class Clusters(Experiment):
             pathlib.Path,
         ),
     )
-    kind, timed, arguments = "Simulated", False, "FOLDER"
-    scratch: str  # a folder that exists during measure()
+    arguments = "FOLDER"
+    kind = "Simulated"
+    timed = False
+    page = recorded.PUBLISHED
 
     def prepare(self) -> None:
         if len(self.args.words) != 1:
@@ -171,102 +307,65 @@ class Clusters(Experiment):
         if self.args.plot:
             canvas.import_pyplot()  # This may restart the script, so it comes before the work.
 
-    def calibrate(self, *words: str) -> str:
-        platform = f"{tempfile.mkdtemp(dir=self.scratch)}/platform.txt"
-        self.output(self.program, "calibrate", *words, f"--out={platform}")
-        return platform
-
-    def read(self, *words: str) -> list[Row]:
-        return [
-            Row(
-                row["allreduce"],
-                int(row["nodes"]),
-                int(row["workers"]),
-                int(row["bytes"]),
-                min(float(time) for time in (row["time_us"], row["in_place_us"]) if time),
-            )
-            for row in table_of(self.output(self.program, "calibrate", *words, "--rows"))
-        ]
-
-    def predict(self, platform: str, rows: list[Row]) -> list[Row]:
-        predicted = []
-        for run in sorted({row[:3] for row in rows}):
-            own = [row for row in rows if row[:3] == run]
-            sizes = sorted({max(4, row.size) for row in own})
-            allreduce, nodes, workers = run
-            answer = self.chorale(
-                "sim",
-                "allreduce",
-                f"--allreduce={allreduce}",
-                f"-n{workers}",
-                f"--nodes={nodes}x{workers // nodes}",
-                f"--bytes={','.join(map(str, sizes))}",
-                f"--platform={platform}",
-            )
-            times = dict(zip(sizes, (row["time_us"] for row in answer.get("rows", [answer]))))
-            predicted += [row._replace(predicted_us=times[max(4, row.size)]) for row in own]
-        return predicted
+    def predict_parts(self, folder: pathlib.Path) -> Parts:
+        sources = find_file(folder, "sources.csv")
+        leonardo = find_file(folder, "leonardo_allreduce.csv")
+        parts: Parts = {}
+        with tempfile.TemporaryDirectory() as scratch:
+            predictor = Predictor(self, scratch)
+            if sources:
+                parts.update(library_parts(predictor, sources))
+            if leonardo:
+                parts.update(leonardo_parts(predictor, leonardo))
+        return parts
 
     def measure(self) -> Rows:
-        folder, parts = pathlib.Path(self.args.words[0]), {}
         try:
-            with tempfile.TemporaryDirectory() as self.scratch:
-                for name, compare in (
-                    ("sources.csv", library_parts),
-                    ("leonardo_allreduce.csv", leonardo_parts),
-                ):
-                    for path in sorted([*folder.glob(name), *folder.glob(f"*/{name}")])[:1]:
-                        parts.update(compare(self, path))
+            parts = self.predict_parts(pathlib.Path(self.args.words[0]))
         except KeyError as error:
             raise Failure(f"a table lacks the column {error}: see --help") from None
-        return [{"part": name, **row._asdict()} for name, rows in parts.items() for row in rows]
+        rows = []
+        for part, points in parts.items():
+            rows += [{"part": part, **point._asdict()} for point in points]
+        return rows
 
     @staticmethod
     def table(rows: Rows) -> str:
-        parts = []
-        for name, own in groups(rows, "part").items():
-            parts.append((PARTS[name], own))
-            if name == "larger":
-                large = [row for row in own if row["size"] >= 16 << 20 and row["nodes"] <= 32]
-                parts.append(("of these, from 16 MiB and up to 32 nodes", large))
-            if name == "own":
-                parts += [
-                    (f"of these, on {nodes:,} nodes", run)
-                    for nodes, run in sorted(groups(own, "nodes").items())
-                ]
-        return markdown(
-            ["prediction", "rows", "median error", "95th percentile"],
-            ([title, len(own), *errors(own)] for title, own in parts if own),
-        )
+        lines = []
+        for part, part_rows in groups(rows, "part").items():
+            selections = {PARTS[part]: part_rows, **subsets(part, part_rows)}
+            for title, selected in selections.items():
+                if selected:
+                    lines.append([title, len(selected), *errors(selected)])
+        return markdown(["prediction", "rows", "median error", "95th percentile"], lines)
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        titles = {
-            "larger": (
-                "simulator against real clusters, from their own log",
-                "; the model was chosen on these",
-            ),
-            "unfitted": ("bundled DGX platforms on other clusters, without a log", ""),
-        }
+        nccl_median, nccl_tail = errors(where(rows, part="larger"))
+        unfitted_median, unfitted_tail = errors(where(rows, part="unfitted"))
         return [
             (
-                title,
-                f"**{middle}** median error of an allreduce",
-                f"95th percentile: **{tail}**{more}",
-            )
-            for part, (title, more) in titles.items()
-            for middle, tail in [errors(where(rows, part=part))]
+                "simulator against real clusters, from their own log",
+                f"**{nccl_median}** median error of an allreduce",
+                f"95th percentile: **{nccl_tail}**; the model was chosen on these",
+            ),
+            (
+                "bundled DGX platforms on other clusters, without a log",
+                f"**{unfitted_median}** median error of an allreduce",
+                f"95th percentile: **{unfitted_tail}**",
+            ),
         ]
 
     def finish(self, rows: Rows) -> None:
         if self.args.plot:
-            draw(groups(rows, "part"), self.args.plot)
+            draw(rows, self.args.plot)
 
     def record(self, rows: Rows) -> None:
         # Scripts that were written for release 0.4.0 name the results page.
         if self.args.record.resolve() in (recorded.PUBLISHED, recorded.RESULTS):
-            return super().record(rows)
-        pages.record(self.args.record, self.section, f"\n{self.table(rows)}\n")
+            super().record(rows)
+        else:
+            pages.record(self.args.record, self.section, f"\n{self.table(rows)}\n")
 
 
 if __name__ == "__main__":

@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Times a DDP step of two workers on Gloo and on chorale, on one host and between emulated hosts."""
+"""Times a DDP step of two workers on Gloo and on chorale, on one host and between emulated ones."""
+
+# peers/torch_ddp.py alternates between the two backends. A row holds both times of one round, and
+# the table's ratio is the median of the rounds' ratios.
 
 from __future__ import annotations
 
 import json
 import re
 from statistics import median
-from typing import Iterator
+from typing import Any, Iterator
 
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
@@ -15,16 +18,20 @@ from chorale.lab.peers import KEEP_FREED_MEMORY, PYTHON
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
-
-def ratios(rows: Rows) -> dict[str, list[float]]:
-    return {
-        link: [row["chorale_ms"] / row["gloo_ms"] for row in own]
-        for link, own in groups(rows, "link").items()
-    }
+ONE_HOST = "host"  # This link stands for shared memory. Any other is a rate.
 
 
-def place(link: str) -> str:
-    return "on one host" if link == "host" else f"on two emulated hosts, {link}"
+def ratios(rows: Rows) -> list[float]:
+    return [row["chorale_ms"] / row["gloo_ms"] for row in rows]
+
+
+def placement(link: str) -> str:
+    return "on one host" if link == ONE_HOST else f"on two emulated hosts, {link}"
+
+
+def printed_times(output: str) -> Any:
+    """Return the JSON of torch_ddp.py. Gloo may print messages of its own around it."""
+    return json.loads(re.findall(r'\{"gloo".*\}', output)[0])
 
 
 class Ddp(Experiment):
@@ -39,19 +46,23 @@ class Ddp(Experiment):
         Option("steps", "3", "steps per backend and round", whole(1, 9999)),
         PYTHON,
     )
-    folder, rows_file, table_file = "peers", "ddp.csv", "ddp.md"
+    folder = "peers"
+    rows_file = "ddp.csv"
+    table_file = "ddp.md"
 
     def cases(self) -> Iterator[Row]:
-        return ({"link": link} for link in self.args.links)
+        for link in self.args.links:
+            yield {"link": link}
 
-    def measure(self, link: str) -> Rows:
-        start = (
-            [self.program, "run", "-n2"]
-            if link == "host"
-            else [EXPERIMENTS / "hosts.sh", "once", 2, f"--rate={link}"]
-        )
-        printed = self.output(
-            *start,
+    def measure(self, link: str) -> Iterator[Row]:
+        if link == ONE_HOST:
+            launcher = [self.program, "run", "-n2"]
+            interface = "lo"
+        else:
+            launcher = [EXPERIMENTS / "hosts.sh", "once", "2", f"--rate={link}"]
+            interface = "eth0"
+        output = self.output(
+            *launcher,
             "--",
             self.python("torch"),
             EXPERIMENTS / "peers/torch_ddp.py",
@@ -59,48 +70,46 @@ class Ddp(Experiment):
             f"--rounds={self.args.rounds}",
             f"--steps={self.args.steps}",
             **KEEP_FREED_MEMORY,
-            GLOO_SOCKET_IFNAME="lo" if link == "host" else "eth0",
+            GLOO_SOCKET_IFNAME=interface,
         )
-        times = json.loads(re.findall(r'\{"gloo".*\}', printed)[0])
-        return [
-            {
+        times = printed_times(output)
+        for number, (gloo_ms, chorale_ms) in enumerate(zip(times["gloo"], times["chorale"]), 1):
+            yield {
                 "round": number,
-                "gloo_ms": round(gloo, 3),
-                "chorale_ms": round(ours, 3),
+                "gloo_ms": round(gloo_ms, 3),
+                "chorale_ms": round(chorale_ms, 3),
                 "steps": self.args.steps,
                 "torch": times["torch"],
             }
-            for number, (gloo, ours) in enumerate(zip(times["gloo"], times["chorale"]), 1)
-        ]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return (
-            f"PyTorch {rows[0]['torch']}. Times are ms per step: medians of {rows[-1]['round']} rounds of {rows[0]['steps']} "
-            "steps (smallest..largest).\n\n"
-        ) + markdown(
-            ["workers", "Gloo", "chorale", "chorale ÷ Gloo"],
-            (
-                [
-                    place(link),
-                    *(
-                        spread(column(rows, key, link=link), ".1f")
-                        for key in ("gloo_ms", "chorale_ms")
-                    ),
-                    spread(own, ".2f"),
-                ]
-                for link, own in ratios(rows).items()
-            ),
+        rounds = max(column(rows, "round"))
+        legend = (
+            f"PyTorch {rows[0]['torch']}. Times are ms per step: "
+            f"medians of {rounds} rounds of {rows[0]['steps']} steps (smallest..largest).\n\n"
         )
+        lines = [
+            [
+                placement(link),
+                spread(column(link_rows, "gloo_ms"), ".1f"),
+                spread(column(link_rows, "chorale_ms"), ".1f"),
+                spread(ratios(link_rows), ".2f"),
+            ]
+            for link, link_rows in groups(rows, "link").items()
+        ]
+        return legend + markdown(["workers", "Gloo", "chorale", "chorale ÷ Gloo"], lines)
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        first, *_, last = [(link, median(own)) for link, own in ratios(rows).items()] * 2
+        medians = {link: median(ratios(rounds)) for link, rounds in groups(rows, "link").items()}
+        best = rows[0]["link"]
+        worst = rows[-1]["link"]
         return [
             (
                 "DDP step, 2 CPU workers, measured",
-                f"{first[1]:.2f} of Gloo's time {place(first[0])}",
-                f"**{last[1]:.2f}** {place(last[0])}",
+                f"{medians[best]:.2f} of Gloo's time {placement(best)}",
+                f"**{medians[worst]:.2f}** {placement(worst)}",
             )
         ]
 

@@ -4,62 +4,81 @@
 from __future__ import annotations
 
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Rows, from_csv, markdown, where
+from chorale.lab.tables import Row, Rows, column, from_csv, markdown, where
 
-KEPT = "mode allreduce workers link launcher nodes step_ms predicted_step_ms efficiency efficiency_ci95 doubt".split()
-KEPT += ["schedule", "gossip_over", "step_ms_ci95"]
+KEPT_COLUMNS = (  # of the sweep's runs.csv
+    "mode",
+    "allreduce",
+    "workers",
+    "link",
+    "launcher",
+    "nodes",
+    "step_ms",
+    "predicted_step_ms",
+    "efficiency",
+    "efficiency_ci95",
+    "doubt",
+    "schedule",
+    "gossip_over",
+    "step_ms_ci95",
+)
 
 
-def steps(rows: Rows, heading: str, columns: dict[str, str]) -> str:
-    """Return a table of the largest worker count, or nothing if no row ran between hosts."""
-    linked = [row for row in rows if row["link"]]
-    if not linked:
+def algorithm_name(row: Row) -> str:
+    """Name the algorithm, with the form that it chose at run time."""
+    if row.get("schedule"):
+        return f"{row['allreduce']} ({row['schedule']})"
+    if row.get("gossip_over"):
+        return f"{row['allreduce']} (between {row['gossip_over']})"
+    return row["allreduce"]
+
+
+def step_table(rows: Rows, title: str, headings: dict[str, str]) -> str:
+    """Tabulate the largest worker count, fastest first. Return "" if no row ran between hosts.
+
+    `headings` has the heading of each column to show.
+    """
+    between_hosts = [row for row in rows if row["link"]]
+    if not between_hosts:
         return ""
-    largest = sorted(
-        where(linked, workers=max(row["workers"] for row in linked)),
-        key=lambda row: float(row["step_ms"]),
-    )
+    workers = max(column(between_hosts, "workers"))
+    shown = sorted(where(between_hosts, workers=workers), key=lambda row: float(row["step_ms"]))
     lines = []
-    for row in largest:
-        form = row.get("schedule") or (row.get("gossip_over") and f"between {row['gossip_over']}")
-        lines.append(
-            [
-                row["allreduce"] + (f" ({form})" if form else ""),
-                *(f"{float(row[key]):.0f}" for key in columns),
-            ]
-        )
-    title = (
-        "{} of {workers} workers on hosts of {nodes}, linked at {link} by {launcher}.\n\n".format(
-            heading, **largest[0]
-        )
+    for row in shown:
+        times = [f"{float(row[key]):.0f}" for key in headings]
+        lines.append([algorithm_name(row), *times])
+    first = shown[0]
+    legend = (
+        f"{title} of {workers} workers on hosts of {first['nodes']}, "
+        f"linked at {first['link']} by {first['launcher']}.\n\n"
     )
-    return title + markdown(["algorithm", *columns.values()], lines)
+    return legend + markdown(["algorithm", *headings.values()], lines)
 
 
 class DefaultSweep(Experiment):
-    kind, pictures = "Emulated", {"default/efficiency.png": "plots/efficiency-default.png"}
+    kind = "Emulated"
+    pictures = {"default/efficiency.png": "plots/efficiency-default.png"}
 
     def measure(self) -> Rows:
         self.output(self.program, "sweep", f"--results={self.out}")
         rows = from_csv((self.out / "default/runs.csv").read_text(encoding="utf-8"))
-        return [
-            {key: row[key] for key in KEPT}
-            for row in where(rows, status="ok", program=rows[-1]["program"])
-        ]
+        # The file keeps the rows of earlier builds. Its last row is from this one.
+        current = where(rows, status="ok", program=rows[-1]["program"])
+        return [{key: row[key] for key in KEPT_COLUMNS} for row in current]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        emulated = steps(
+        emulated = step_table(
             where(rows, mode="emulated"),
             "Steps",
             {"step_ms": "emulated, ms", "predicted_step_ms": "simulated, ms"},
         )
-        real = steps(
+        real = step_table(
             where(rows, mode="measured"),
             "Real training",
             {"step_ms": "step, ms", "step_ms_ci95": "±, ms"},
         )
-        return "\n".join(filter(None, (emulated, real)))
+        return "\n".join(table for table in (emulated, real) if table)
 
 
 if __name__ == "__main__":

@@ -1,22 +1,58 @@
 #!/usr/bin/env python3
-"""Times a method's step() beside the plain optimizer's, with 25M parameters, and counts its memory."""
+"""Times a method's step() beside the plain optimizer's at 25M parameters, and counts its memory."""
+
+# Two workers run bench/torch_step.py under chorale.launch, for two of DiLoCo's periods. Each run
+# is one row, and a cell of the table is the median over the rounds.
 
 from __future__ import annotations
 
 import json
 import pathlib
 from statistics import median
-from typing import Iterator
+from typing import Iterator, NamedTuple
 
+from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
-from chorale.lab.experiment import Experiment, Failure, alternate
+from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import FILE, Option, whole
 from chorale.lab.peers import PYTHON
 from chorale.lab.stats import spread
-from chorale.lab.tables import Row, Rows, column, markdown
+from chorale.lab.tables import Row, Rows, column, groups, markdown
+
+
+class Column(NamedTuple):
+    key: str
+    heading: str
+    form: str
+
 
 PERIOD = 5
-CASES = ("diloco", "sgd"), ("diloco", "adamw"), ("gossip", "adamw")
+SPECS = {"diloco": f"diloco:period={PERIOD}", "gossip": "gossip"}
+METHODS_AND_OPTIMIZERS = (("diloco", "sgd"), ("diloco", "adamw"), ("gossip", "adamw"))
+CASE_KEYS = ("method", "optimizer", "checkout")
+COLUMNS = (
+    Column("plain_ms", "plain step, ms", ".1f"),
+    Column("ms", "step, ms", ".1f"),
+    Column("ratio", "step ÷ plain", ".2f"),
+    Column("last_ms", "step with exchange, ms", ".0f"),
+    Column("held", "vectors held", ".2f"),
+    Column("peak", "peak vectors", ".2f"),
+)
+
+
+def ordinary_steps(steps: Rows) -> Rows:
+    """Leave out the first step, which sets up, and the steps that end a period of DiLoCo."""
+    return [step for number, step in enumerate(steps, 1) if number > 1 and number % PERIOD != 0]
+
+
+def variables_for(checkout: pathlib.Path) -> dict[str, str]:
+    """Return the environment variables with which Python imports another checkout's chorale."""
+    library = checkout / "build/release/libchorale.so.0"
+    if not library.exists():
+        raise Failure(f"--other={checkout}: it has no libchorale: run its experiments/setup.sh")
+    # Release 0.3.0 has its package in the second folder.
+    search_path = f"{checkout}/python:{checkout}/comm/python"
+    return {"PYTHONPATH": search_path, "CHORALE_LIBRARY": str(library)}
 
 
 class MethodStep(Experiment):
@@ -39,87 +75,43 @@ class MethodStep(Experiment):
 
     def cases(self) -> Iterator[Row]:
         checkouts = ["this", "other"] if self.args.other else ["this"]
-        for number, turn in alternate(
-            self.args.rounds, *([(*case, each) for each in checkouts] for case in CASES)
-        ):
-            yield dict(zip(("round", "method", "optimizer", "checkout"), (number, *turn)))
+        turns = []
+        for method, optimizer in METHODS_AND_OPTIMIZERS:
+            case = {"method": method, "optimizer": optimizer}
+            turns.append([{**case, "checkout": checkout} for checkout in checkouts])
+        for number, turn in alternate(self.args.rounds, *turns):
+            yield {"round": number, **turn}
 
-    def measure(self, method: str, optimizer: str, checkout: str, **_: int) -> Row:
+    def measure(self, method: str, optimizer: str, checkout: str, **_round: int) -> Row:
         variables = {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo"}
         if checkout == "other":
-            root = pathlib.Path(self.args.other).resolve()
-            variables.update(
-                PYTHONPATH=f"{root}/python:{root}/comm/python",  # Release 0.3.0 has the second folder.
-                CHORALE_LIBRARY=f"{root}/build/release/libchorale.so.0",
-            )
-            if not pathlib.Path(variables["CHORALE_LIBRARY"]).exists():
-                raise Failure(f"--other={root}: it has no libchorale: run its experiments/setup.sh")
-        spec = f"diloco:period={PERIOD}" if method == "diloco" else method
-        found = json.loads(
-            self.output(
-                self.program,
-                "run",
-                "-n2",
-                "--",
-                self.python("torch"),
-                "-m",
-                "chorale.launch",
-                f"--method={spec}",
-                EXPERIMENTS / "bench/torch_step.py",
-                optimizer,
-                2 * PERIOD,
-                self.args.width,
-                **variables,
-            )
-        )
-        steps = [
-            step for number, step in enumerate(found["steps"], 1) if number > 1 and number % PERIOD
-        ]
+            variables.update(variables_for(pathlib.Path(self.args.other).resolve()))
+        two_workers = [self.program, "run", "-n2", "--"]
+        launch = [self.python("torch"), "-m", "chorale.launch", f"--method={SPECS[method]}"]
+        script = [EXPERIMENTS / "bench/torch_step.py", optimizer, 2 * PERIOD, self.args.width]
+        result = json.loads(self.output(*two_workers, *launch, *script, **variables))
+        steps = result["steps"]
+        ordinary = ordinary_steps(steps)
         return {
-            **{key: round(median(step[key] for step in steps), 2) for key in ("plain_ms", "ms")},
-            "last_ms": round(found["steps"][-1]["ms"], 2),
-            "held": round(max(step["held"] for step in found["steps"]), 2),
-            "peak": round(found["peak"], 2),
-            "torch": found["torch"],
+            "plain_ms": round(median(column(ordinary, "plain_ms")), 2),
+            "ms": round(median(column(ordinary, "ms")), 2),
+            "last_ms": round(steps[-1]["ms"], 2),  # This step ends a period.
+            "held": round(max(column(steps, "held")), 2),
+            "peak": round(result["peak"], 2),
+            "torch": result["torch"],
         }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        keys, rows = (
-            ("method", "optimizer", "checkout"),
-            [{**row, "ratio": row["ms"] / row["plain_ms"]} for row in rows],
-        )
-        forms = {
-            "plain_ms": ".1f",
-            "ms": ".1f",
-            "ratio": ".2f",
-            "last_ms": ".0f",
-            "held": ".2f",
-            "peak": ".2f",
-        }
-        return (
-            f"PyTorch {rows[0]['torch']}. Medians of {rows[-1]['round']} rounds (smallest..largest).\n\n"
-        ) + markdown(
-            [
-                *keys,
-                "plain step, ms",
-                "step, ms",
-                "step ÷ plain",
-                "step with exchange, ms",
-                "vectors held",
-                "peak vectors",
-            ],
-            (
-                [
-                    *case,
-                    *(
-                        spread(column(rows, key, **dict(zip(keys, case))), form)
-                        for key, form in forms.items()
-                    ),
-                ]
-                for case in dict.fromkeys(tuple(row[key] for key in keys) for row in rows)
-            ),
-        )
+        rows = [{**row, "ratio": row["ms"] / row["plain_ms"]} for row in rows]
+        lines = []
+        for case, runs in groups(rows, *CASE_KEYS).items():
+            cells = [spread(column(runs, shown.key), shown.form) for shown in COLUMNS]
+            lines.append([*case, *cells])
+        rounds = max(column(rows, "round"))
+        legend = f"PyTorch {rows[0]['torch']}. Medians of {rounds} rounds (smallest..largest).\n\n"
+        head = [*CASE_KEYS, *(shown.heading for shown in COLUMNS)]
+        return legend + markdown(head, lines)
 
 
 if __name__ == "__main__":

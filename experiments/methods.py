@@ -4,10 +4,13 @@
 The workers train the tiny lenet on Fashion-MNIST. All methods take equal steps, and `chorale study`
 tunes their rate and momentum. runs.csv also has the tuning runs, and the figure is methods.png."""
 
+# Each method is one command of chorale study. The table and the figure use only the rows whose
+# purpose is "result". These repeat the best setting with new seeds.
+
 from __future__ import annotations
 
 from statistics import mean
-from typing import Iterator
+from typing import Any, Iterator, NamedTuple
 
 from chorale.lab import verdicts
 from chorale.lab.grid import Cell
@@ -17,57 +20,121 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.lab.tuning import Setting
 from chorale.plots import canvas
 
-BATCH = 16
-DATA = {"global": "equal data", "dirichlet:0.1": "Dirichlet 0.1"}
-ALONE = "diloco-1-worker"  # It computes the whole batch, and shows what the outer optimizer gains by itself.
 
-# Each method's spec, and the momentum at which its tuning starts. DiLoCo and NoLoCo tune their outer momentum. Where the
-# authors' code differs from a default, the spec selects their form.
+class Method(NamedTuple):
+    spec: str  # Where the authors' code differs from a default, this selects their form.
+    momentum: float  # Tuning starts here.
+    has_outer_optimizer: bool = False  # Then `momentum` is the outer one.
+    bucket: str = "4M"
+
+    def first_rate(self) -> float:
+        """Return the learning rate at which tuning starts."""
+        if self.has_outer_optimizer:
+            return 0.06
+        # Momentum lengthens a step by 1 / (1 - momentum), so this starts all with equal steps.
+        return 1.2 * (1 - self.momentum)
+
+
+BATCH = 16
+DATA = {"global": "equal data", "dirichlet:0.1": "Dirichlet 0.1"}  # by the value of --shard
+# This worker computes the whole batch, and shows what the outer optimizer gains by itself.
+ALONE = "diloco-1-worker"
 METHODS = {
-    "synchronous": ("ring", 0.9),
-    ALONE: ("diloco:period=10", 0.6),
-    "gossip-ring": ("gossip:graph=ring", 0.9),
-    "tracking-ring": ("gradient-tracking:graph=ring", 0.9),
-    "quasi-global-ring": ("quasi-global:graph=ring,momentum=0.9", 0.8),
-    "d2-ring": ("d2:gamma=1", 0.9),
-    "relay-sum": ("relay-sum-trees", 0.8),
-    "push-sum-exponential": ("sgp", 0.9),
-    "choco-ring": ("choco:order=overlapped", 0.9),
-    "local": ("local:period=10,inner=ring", 0.9),
-    "diloco": ("diloco:period=10,inner=ring", 0.6),
-    "noloco": ("noloco:period=10", 0.5),
+    "synchronous": Method("ring", 0.9),
+    ALONE: Method("diloco:period=10", 0.6, has_outer_optimizer=True),
+    "gossip-ring": Method("gossip:graph=ring", 0.9),
+    "tracking-ring": Method("gradient-tracking:graph=ring", 0.9),
+    "quasi-global-ring": Method("quasi-global:graph=ring,momentum=0.9", 0.8),
+    "d2-ring": Method("d2:gamma=1", 0.9),
+    "relay-sum": Method("relay-sum-trees", 0.8),
+    "push-sum-exponential": Method("sgp", 0.9),
+    "choco-ring": Method("choco:order=overlapped", 0.9, bucket="tensor"),
+    "local": Method("local:period=10,inner=ring", 0.9),
+    "diloco": Method("diloco:period=10,inner=ring", 0.6, has_outer_optimizer=True),
+    "noloco": Method("noloco:period=10", 0.5, has_outer_optimizer=True),
 }
 
 
-def setting(rows: Rows) -> str:
+def conditions(rows: Rows) -> str:
     workers = max(column(rows, "workers"))
-    return f"{workers} workers, lenet on Fashion-MNIST at 16 pixels, {rows[0]['steps']} steps of {BATCH} images"
+    steps = rows[0]["steps"]
+    return (
+        f"{workers} workers, lenet on Fashion-MNIST at 16 pixels, {steps} steps of {BATCH} images"
+    )
 
 
 def megabytes(rows: Rows, method: str) -> float:
+    """A diverged run has sent fewer bytes, so the largest count is the method's."""
     return float(max(column(rows, "megabytes", method=method)))
 
 
+def result_cells(summary: Row, seeds: Rows) -> list[str]:
+    """Return the cells of one method on one kind of data."""
+    mean_worker = mean(column(seeds, "mean"))
+    worst_worker = mean(column(seeds, "worst"))
+    tuned = f"{seeds[0]['lr']:g}, {seeds[0]['momentum']:g}"
+    return [verdicts.spread(summary), f"{mean_worker:.1f} / {worst_worker:.1f}", tuned]
+
+
+def results_table(results: Rows) -> str:
+    """Tabulate a line for each method. Each panel of the study is one kind of data."""
+    head = ["method", "MB sent"]
+    lines = {name: [name, f"{megabytes(results, name):.1f}"] for name in groups(results, "method")}
+    for panel, summaries in verdicts.panels(results).items():
+        runs = where(results, panel=panel)
+        head += [f"{runs[0]['data']}: averaged model", "mean / worst worker", "rate, momentum"]
+        for summary in summaries:
+            name = summary["allreduce"]
+            lines[name] += result_cells(summary, where(runs, method=name))
+    return markdown(head, lines.values())
+
+
+def draw_panel(axes: Any, results: Rows, data: str) -> None:
+    """Plot each method's mean accuracy and its range against its bytes."""
+    for index, method in enumerate(groups(results, "method")):
+        scores = column(results, "averaged", method=method, data=data, status="ok")
+        if not scores:
+            continue
+        average = mean(scores)
+        if method == ALONE:  # It sends nothing, which has no place on a logarithmic axis.
+            axes.axhline(average, color=canvas.QUIET, linestyle=":", linewidth=1, label=method)
+            continue
+        shift = 1.05 ** (index % 4 - 1.5)  # This keeps methods with equal bytes apart.
+        below = max(0, average - min(scores))
+        above = max(0, max(scores) - average)
+        style = {**canvas.curve_style(index), "linestyle": "none", "elinewidth": 0.7}
+        position = megabytes(results, method) * shift
+        axes.errorbar(position, average, [[below], [above]], label=method, **style)
+    axes.set(title=data, xscale="log", xlabel="MB sent per worker")
+    axes.grid(color=canvas.GRID)
+
+
 class Methods(Described):
-    options, kind = options_of(METHODS, workers=8, steps=600), "Measured"
+    options = options_of(METHODS, workers=8, steps=600)
+    kind = "Measured"
     pictures = {"methods.png": "plots/methods.png"}
 
     def described(self) -> Iterator[tuple[str, str]]:
+        steps = self.args.steps
+        global_batch = BATCH * self.args.workers
         for name in self.args.only or METHODS:
-            (spec, momentum), steps = METHODS[name], self.args.steps
-            workers, rate = (
-                1 if name == ALONE else self.args.workers,
-                0.06 if "loco" in spec else 1.2 * (1 - momentum),
-            )
-            yield (
-                name,
-                (
-                    f"--allreduce={spec} -n {workers} --platform=ideal --steps={steps} --vary=shard={','.join(DATA)} "
-                    f"--tune=lr={rate:.3g},momentum={momentum} -- --batch={BATCH * self.args.workers // workers} "
-                    f"--bucket={'tensor' if 'choco' in spec else '4M'} --warmup-steps={steps // 20} --eval=end "
-                    "--eval-workers=8"
-                ),
-            )
+            method = METHODS[name]
+            workers = 1 if name == ALONE else self.args.workers
+            words = [
+                f"--allreduce={method.spec}",
+                f"-n {workers}",
+                "--platform=ideal",
+                f"--steps={steps}",
+                f"--vary=shard={','.join(DATA)}",
+                f"--tune=lr={method.first_rate():.3g},momentum={method.momentum}",
+                "--",
+                f"--batch={global_batch // workers}",
+                f"--bucket={method.bucket}",
+                f"--warmup-steps={steps // 20}",
+                "--eval=end",
+                "--eval-workers=8",
+            ]
+            yield name, " ".join(words)
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
         return {
@@ -80,57 +147,27 @@ class Methods(Described):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        rows = where(rows, purpose="result")
-        head, lines = (
-            ["method", "MB sent"],
-            {name: [name, f"{megabytes(rows, name):.1f}"] for name in groups(rows, "method")},
+        results = where(rows, purpose="result")
+        trial_counts = sorted(set(column(results, "trials")))
+        trials = " or ".join(map(str, trial_counts))
+        legend = (
+            f"{conditions(results)}. "
+            f"All methods take **equal steps**, and get {trials} tuning runs.\n"
+            f"Test accuracy in %, mean (range) of {results[-1]['seed']} seeds. "
+            "Bytes are the mean over the workers.\n\n"
         )
-        for title, panel in verdicts.panels(rows).items():
-            data = where(rows, panel=title)[0]["data"]
-            head += [f"{data}: averaged model", "mean / worst worker", "rate, momentum"]
-            for row in panel:
-                runs = where(rows, panel=title, method=row["allreduce"])
-                workers = f"{mean(column(runs, 'mean')):.1f} / {mean(column(runs, 'worst')):.1f}"
-                tuned = "{lr:g}, {momentum:g}".format(**runs[0])
-                lines[row["allreduce"]] += [verdicts.spread(row), workers, tuned]
-        trials = " or ".join(map(str, sorted(set(column(rows, "trials")))))
-        return (
-            f"{setting(rows)}. All methods take **equal steps**, and get {trials} tuning runs.\n"
-            f"Test accuracy in %, mean (range) of {rows[-1]['seed']} seeds. Bytes are the mean over the workers.\n\n"
-            + markdown(head, lines.values())
-        )
+        return legend + results_table(results)
 
     def finish(self, rows: Rows) -> None:
-        rows = where(rows, purpose="result")
-        pyplot = canvas.import_pyplot()
-        figure, panels = pyplot.subplots(
+        results = where(rows, purpose="result")
+        figure, panels = canvas.import_pyplot().subplots(
             1, len(DATA), figsize=(7, 3), sharex=True, sharey=True, layout="constrained"
         )
         for axes, data in zip(panels, DATA.values()):
-            for index, method in enumerate(groups(rows, "method")):
-                if not (scores := column(rows, "averaged", method=method, data=data, status="ok")):
-                    continue
-                middle = mean(scores)
-                if method == ALONE:
-                    axes.axhline(
-                        middle, color=canvas.QUIET, linestyle=":", linewidth=1, label=method
-                    )
-                    continue
-                aside = 1.05 ** (index % 4 - 1.5)  # keeps methods with equal bytes apart
-                errors = [[max(0, middle - min(scores))], [max(0, max(scores) - middle)]]
-                axes.errorbar(
-                    megabytes(rows, method) * aside,
-                    middle,
-                    errors,
-                    **{**canvas.curve_style(index), "linestyle": "none"},
-                    elinewidth=0.7,
-                    label=method,
-                )
-            axes.set(title=data, xscale="log", xlabel="MB sent per worker")
-            axes.grid(color=canvas.GRID)
+            draw_panel(axes, results, data)
         panels[0].set_ylabel("test accuracy of the averaged model, %")
         panels[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
-        figure.suptitle(f"Measured: {setting(rows)}; range of {self.seeds} seeds")
+        figure.suptitle(f"Measured: {conditions(results)}; range of {self.seeds} seeds")
         figure.savefig(self.out / "methods.png", dpi=170)
 
 

@@ -14,18 +14,42 @@ from typing import Iterator
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option
 from chorale.lab.stats import spread
-from chorale.lab.tables import Row, Rows, column, groups, markdown
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
-ALLREDUCE, BUCKET = os.environ.get("ALLREDUCE") or "ring", os.environ.get("BUCKET") or "4M"
+ALLREDUCE = os.environ.get("ALLREDUCE") or "ring"
+BUCKET = os.environ.get("BUCKET") or "4M"
+POSITIONAL_DEFAULTS = (5, 8, 2)  # rounds, steps and workers
+
 ALONE = "1 worker"
-RUNS = {
-    ALONE: "--allreduce=none",
-    "none: no exchange": "--allreduce=none",
-    f"{ALLREDUCE}, all at once after backward": f"--allreduce={ALLREDUCE} --overlap=none --bucket=all",
-    f"{ALLREDUCE}, buckets after backward": f"--allreduce={ALLREDUCE} --overlap=none --bucket={BUCKET}",
-    f"{ALLREDUCE}, buckets during backward": f"--allreduce={ALLREDUCE} --overlap=bucket --bucket={BUCKET}",
+RUNS = {  # each run's name, and its options of chorale train
+    ALONE: ["--allreduce=none"],
+    "none: no exchange": ["--allreduce=none"],
+    f"{ALLREDUCE}, all at once after backward": [
+        f"--allreduce={ALLREDUCE}",
+        "--overlap=none",
+        "--bucket=all",
+    ],
+    f"{ALLREDUCE}, buckets after backward": [
+        f"--allreduce={ALLREDUCE}",
+        "--overlap=none",
+        f"--bucket={BUCKET}",
+    ],
+    f"{ALLREDUCE}, buckets during backward": [
+        f"--allreduce={ALLREDUCE}",
+        "--overlap=bucket",
+        f"--bucket={BUCKET}",
+    ],
 }
-TIMES = {
+TRAINING = (
+    "--model=resnet50",
+    "--image-size=64",
+    "--batch=16",
+    "--threads=1",
+    "--data=synthetic",
+    "--eval=never",
+    "--checkpoint=never",
+)
+TIMES = {  # fields of a training's summary, and their headings
     "step_ms_p50": "step, ms",
     "compute_ms": "compute, ms",
     "comm_ms": "in flight, ms",
@@ -33,54 +57,57 @@ TIMES = {
 }
 
 
+def is_positive_number(word: str) -> bool:
+    return word.isdigit() and int(word) > 0
+
+
 class Overlap(Experiment):
-    options = [
+    options = (
         Option(
             "program",
             os.environ.get("CHORALE"),
             "chorale to run (default: builds build/release/chorale)",
-        )
-    ]
+        ),
+    )
     arguments = "[ROUNDS [STEPS [WORKERS]]]"
 
-    def cases(self) -> Iterator[Row]:
+    def positional_values(self) -> list[int]:
+        """Return the rounds, steps and workers. A missing or empty word selects the default."""
         words = self.args.words
-        if len(words) > 3 or not all(word.isdigit() and int(word) > 0 for word in words if word):
+        values = list(POSITIONAL_DEFAULTS)
+        are_numbers = all(is_positive_number(word) for word in words if word)
+        if len(words) > len(values) or not are_numbers:
             self.command.refuse(
                 f"{' '.join(words)}: use up to three positive numbers: {self.arguments}"
             )
-        rounds, steps, workers = (
-            int(word or usual) for word, usual in zip([*words, "", "", ""], (5, 8, 2))
-        )
-        return (
-            {"round": number, "run": run, "steps": steps, "workers": 1 if run == ALONE else workers}
-            for number, run in alternate(rounds, list(RUNS))
-        )
+        for position, word in enumerate(words):
+            if word:
+                values[position] = int(word)
+        return values
+
+    def cases(self) -> Iterator[Row]:
+        rounds, steps, workers = self.positional_values()
+        for number, run in alternate(rounds, list(RUNS)):
+            run_workers = 1 if run == ALONE else workers
+            yield {"round": number, "run": run, "steps": steps, "workers": run_workers}
 
     def measure(self, round: int, run: str, steps: int, workers: int) -> Row:
+        options = [f"-n{workers}", f"--steps={steps}", *RUNS[run], *TRAINING]
         with tempfile.TemporaryDirectory() as folder:
-            summary = self.chorale(
-                *f"train -n{workers} --steps={steps} {RUNS[run]} --model=resnet50 --image-size=64 --batch=16 "
-                "--threads=1 --data=synthetic --eval=never --checkpoint=never".split(),
-                f"--out={folder}",
-            )
+            summary = self.chorale("train", *options, f"--out={folder}")
         return {key: summary[key] for key in ("global_batch", *TIMES)}
 
     @staticmethod
     def table(rows: Rows) -> str:
-        alone, lines = column(rows, "step_ms_p50", run=ALONE), []
-        for run, own in groups(rows, "run").items():
-            lines.append(
-                [
-                    run,
-                    f"{median(1e3 * row['global_batch'] / row['step_ms_p50'] for row in own):.1f}",
-                    spread([alone[row["round"] - 1] / row["step_ms_p50"] for row in own], ".2f"),
-                    *(f"{median(column(own, key)):.1f}" for key in TIMES),
-                ]
-            )
-        return f"Medians of {len(alone)} rounds.\n\n" + markdown(
-            ["run", "images/s", "efficiency", *TIMES.values()], lines
-        )
+        alone_ms = {row["round"]: row["step_ms_p50"] for row in where(rows, run=ALONE)}
+        lines = []
+        for run, rounds in groups(rows, "run").items():
+            images_per_s = [1e3 * row["global_batch"] / row["step_ms_p50"] for row in rounds]
+            efficiencies = [alone_ms[row["round"]] / row["step_ms_p50"] for row in rounds]
+            times = [f"{median(column(rounds, key)):.1f}" for key in TIMES]
+            lines.append([run, f"{median(images_per_s):.1f}", spread(efficiencies, ".2f"), *times])
+        head = ["run", "images/s", "efficiency", *TIMES.values()]
+        return f"Medians of {len(alone_ms)} rounds.\n\n" + markdown(head, lines)
 
 
 if __name__ == "__main__":

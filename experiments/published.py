@@ -3,208 +3,242 @@
 
 That page names the source of each number. The training runs need NumPy."""
 
+# Each paper is one part. A row holds one quantity twice, in the columns `theirs` and `ours`. The
+# properties of graphs come from chorale explain, and the trainings from chorale.lab.papers.
+
 from __future__ import annotations
 
 import json
 import math
 from statistics import mean
+from typing import Any, Iterable, Iterator
 
+from chorale._common import spec
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.recorded import PUBLISHED
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where, write
 
-# For each k: the length of the graph that the code of Takezawa et al. builds for 2, 3, ... 40 workers.
+PARTS = ("relay-sum", "base-k", "exponential", "beyond-gap", "choco")
+
+# For each k, the lengths of the graphs that the code of Takezawa et al. builds for 2 to 40 workers.
 BASE_K = {
     1: "1 3 2 5 4 5 3 7 6 7 5 7 6 7 4 9 8 9 7 9 8 9 6 9 8 9 7 9 8 9 5 11 10 11 9 11 10 11 8",
     2: "1 1 2 3 2 4 3 2 4 5 3 5 5 4 4 5 3 6 5 5 6 6 4 6 6 3 6 7 5 7 5 6 6 7 4 7 7 6 6",
     3: "1 1 1 3 2 3 2 2 4 4 2 4 4 4 2 5 3 5 4 4 5 5 3 5 5 3 4 5 5 5 3 5 6 6 3 6 6 5 5",
     4: "1 1 1 1 2 3 2 2 2 4 2 4 4 2 2 4 3 4 2 4 4 4 3 2 5 3 4 5 3 5 3 5 5 4 3 5 5 5 3",
 }
+BASE_K_SHOWN = (5, 6, 7, 16, 21, 25, 33, 40)  # the worker counts in the table of details
+EXPONENTIAL_WORKERS = "4..40,64,128,255,256,290,1024"
+EXPONENTIAL_SHOWN = (6, 7, 16, 33, 255, 256, 290, 1024)
+GAP_DECIMALS = 9
 TRACKING = "gradient-tracking:graph=ring"
 
 
-def equal(rows: Rows) -> str:
-    return f"{sum(row['ours'] == row['theirs'] for row in rows)} of {len(rows)} equal"
+# ---- The summary ----
 
 
-def apart(rows: Rows) -> float:
-    return float(max(abs(row["ours"] - row["theirs"]) for row in rows))
+def equal_text(rows: Rows) -> str:
+    equal = [row for row in rows if row["ours"] == row["theirs"]]
+    return f"{len(equal)} of {len(rows)} equal"
 
 
-def percent_apart(rows: Rows, *keys: str) -> str:
-    """Return the largest relative difference of the mean of a case's seeds."""
-    largest = max(
-        abs(mean(column(own, "ours")) / own[0]["theirs"] - 1)
-        for own in groups(rows, *keys).values()
-    )
-    return f"at most {100 * largest:.1f} % apart"
+def percent_apart_text(rows: Rows, *case_keys: str) -> str:
+    """State the largest relative difference. Our value of a case is the mean of its seeds."""
+    differences = []
+    for seeds in groups(rows, *case_keys).values():
+        ours = mean(column(seeds, "ours"))
+        differences.append(abs(ours / seeds[0]["theirs"] - 1))
+    return f"at most {100 * max(differences):.1f} % apart"
 
 
-def beside(row: Row) -> str:
+def relay_sum_outcome(rows: Rows) -> str:
+    return equal_text([row for row in rows if row["spec"] != TRACKING])
+
+
+def tracking_outcome(rows: Rows) -> str:
+    tracking = where(rows, spec=TRACKING)
+    return f"{equal_text(tracking)}; {percent_apart_text(tracking, 'workers', 'setting')}"
+
+
+def exponential_outcome(rows: Rows) -> str:
+    """The formula is exact for even worker counts, and a lower bound for odd ones."""
+    even = [row for row in rows if row["workers"] % 2 == 0]
+    odd = [row for row in rows if row["workers"] % 2 == 1]
+    above = [row for row in odd if row["ours"] > row["theirs"]]
     return (
-        str(row["ours"]) if row["ours"] == row["theirs"] else f"**{row['ours']}** ({row['theirs']})"
+        f"even n: {equal_text(even)} to {GAP_DECIMALS} decimals; "
+        f"odd n: {len(above)} of {len(odd)} above it"
     )
+
+
+def choco_outcome(rows: Rows) -> str:
+    """Only order=overlapped is the form of the authors' code."""
+    differences = []
+    for row in rows:
+        _, options = spec.parse(row["spec"])
+        if options.get("order") == "overlapped":
+            differences.append(abs(row["ours"] - row["theirs"]))
+    return f"at most {max(differences):.0e} apart"
+
+
+def summary_table(rows: Rows) -> str:
+    parts = groups(rows, "part")
+    lines = [
+        [
+            "RelaySum",
+            "steps of allreduce, RelaySum and D²",
+            "published numbers",
+            relay_sum_outcome(parts["relay-sum"]),
+        ],
+        [
+            "RelaySum",
+            "steps of gradient tracking, in another form",
+            "published numbers",
+            tracking_outcome(parts["relay-sum"]),
+        ],
+        ["Base-(k+1)", "steps to the exact mean", "their code", equal_text(parts["base-k"])],
+        [
+            "Exponential graph",
+            "spectral gap",
+            "a published formula",
+            exponential_outcome(parts["exponential"]),
+        ],
+        [
+            "Beyond spectral gap",
+            "rate of convergence",
+            "a published formula",
+            percent_apart_text(parts["beyond-gap"], "spec", "setting"),
+        ],
+        ["CHOCO-SGD", "loss, on our data", "their code", choco_outcome(parts["choco"])],
+    ]
+    return markdown(["paper", "quantity", "their side", "outcome"], lines, texts=4)
+
+
+# ---- The details of each part ----
+
+
+def steps_cell(row: Row) -> str:
+    """Show our value, and theirs too if it differs."""
+    if row["ours"] == row["theirs"]:
+        return str(row["ours"])
+    return f"**{row['ours']}** ({row['theirs']})"
+
+
+def relay_sum_table(rows: Rows) -> str:
+    counts = sorted(set(column(rows, "workers")))
+    lines = []
+    for (method, heterogeneity), runs in groups(rows, "spec", "setting").items():
+        cells = [steps_cell(row) for row in runs]
+        cells += ["-"] * (len(counts) - len(runs))  # Some methods lack the largest counts.
+        lines.append([f"`{method}`", heterogeneity, *cells])
+    return markdown(["method", "ζ²", *(f"n = {count}" for count in counts)], lines)
+
+
+def base_k_table(rows: Rows) -> str:
+    shown = [row for row in rows if row["workers"] in BASE_K_SHOWN]
+    lines = []
+    for graph, graph_rows in groups(shown, "spec").items():
+        lines.append([f"`{graph}`", *map(steps_cell, graph_rows)])
+    return markdown(["graph", *(f"n = {count}" for count in BASE_K_SHOWN)], lines)
+
+
+def exponential_table(rows: Rows) -> str:
+    shown = [row for row in rows if row["workers"] in EXPONENTIAL_SHOWN]
+    lines = [
+        ["formula", *(f"{gap:.6f}" for gap in column(shown, "theirs"))],
+        ["chorale", *(f"{gap:.6f}" for gap in column(shown, "ours"))],
+    ]
+    return markdown(["n", *column(shown, "workers")], lines)
+
+
+def beyond_gap_table(rows: Rows) -> str:
+    lines = []
+    for (graph, learning_rate), seeds in groups(rows, "spec", "setting").items():
+        formula = f"{seeds[0]['theirs']:.4f}"
+        lines.append([f"`{graph}`", learning_rate, formula, spread(column(seeds, "ours"), ".4f")])
+    return markdown(["graph", "η", "formula", "chorale"], lines)
+
+
+def choco_table(rows: Rows) -> str:
+    lines = []
+    for coordinates, (overlapped, default) in groups(rows, "setting").items():
+        losses = [overlapped["theirs"], overlapped["ours"], default["ours"]]
+        lines.append([coordinates, *(f"{loss:.7f}" for loss in losses)])
+    head = ["coordinates sent", "their code", "`order=overlapped`", "default order"]
+    return markdown(head, lines, texts=0)
 
 
 class Published(Experiment):
-    kind, timed, page = "Simulated", False, PUBLISHED
-    options = [
+    options = (
         Option("most-workers", "96", "the largest case of RelaySum's figure", whole(6)),
         Option("seeds", "3", "runs of each noisy case", whole(1)),
-    ]
+    )
+    kind = "Simulated"
+    timed = False
+    page = PUBLISHED
 
     def cases(self) -> Rows:
-        return [
-            {"part": part} for part in ("relay-sum", "base-k", "exponential", "beyond-gap", "choco")
-        ]
+        return [{"part": part} for part in PARTS]
 
-    def graph_figure(self, graph: str, workers: str, key: str) -> dict[int, float]:
-        rows = self.chorale(
-            "explain", f"--allreduce=gossip:graph=[{graph}]", f"--workers={workers}"
-        )["rows"]
-        return {row["workers"]: row["exchanges"][0][key] for row in rows}
-
-    def measure(self, part: str) -> Rows:
+    def measure(self, part: str) -> Iterable[Row]:
         if part == "base-k":
-            return [
-                {
-                    "spec": f"base-k:k={k}",
-                    "workers": workers,
-                    "theirs": int(text.split()[workers - 2]),
-                    "ours": steps,
-                }
-                for k, text in BASE_K.items()
-                for workers, steps in self.graph_figure(
-                    f"base-k:k={k}", "2..40", "exact_after"
-                ).items()
-            ]
+            return self.base_k_lengths()
         if part == "exponential":
-            gaps = self.graph_figure("exponential", "4..40,64,128,255,256,290,1024", "gap")
-            return [
-                {
-                    "spec": "exponential",
-                    "workers": workers,
-                    "theirs": round(2 / (1 + math.ceil(math.log2(workers))), 9),
-                    "ours": round(gap, 9),
-                }
-                for workers, gap in gaps.items()
-            ]
-        size = {"relay-sum": [self.args.most_workers], "beyond-gap": [self.args.seeds]}.get(
-            part, []
+            return self.exponential_gaps()
+        if part == "relay-sum":
+            return self.train(part, self.args.most_workers)
+        if part == "beyond-gap":
+            return self.train(part, self.args.seeds)
+        return self.train(part)
+
+    def train(self, part: str, *arguments: int) -> Rows:
+        python = self.python("numpy")  # This need not be the interpreter that runs this script.
+        return json.loads(self.output(python, "-m", "chorale.lab.papers", part, *arguments))
+
+    def explain(self, graph: str, workers: str, field: str) -> dict[int, Any]:
+        """Return a property of a gossip graph for each of these worker counts."""
+        result = self.chorale(
+            "explain", f"--allreduce=gossip:graph=[{graph}]", f"--workers={workers}"
         )
-        return list(
-            json.loads(self.output(self.python("numpy"), "-m", "chorale.lab.papers", part, *size))
-        )
+        return {row["workers"]: row["exchanges"][0][field] for row in result["rows"]}
+
+    def base_k_lengths(self) -> Iterator[Row]:
+        for k, lengths in BASE_K.items():
+            graph = f"base-k:k={k}"
+            theirs = dict(enumerate(map(int, lengths.split()), start=2))
+            for workers, ours in self.explain(graph, "2..40", "exact_after").items():
+                yield {"spec": graph, "workers": workers, "theirs": theirs[workers], "ours": ours}
+
+    def exponential_gaps(self) -> Iterator[Row]:
+        for workers, gap in self.explain("exponential", EXPONENTIAL_WORKERS, "gap").items():
+            formula = 2 / (1 + math.ceil(math.log2(workers)))
+            yield {
+                "spec": "exponential",
+                "workers": workers,
+                "theirs": round(formula, GAP_DECIMALS),
+                "ours": round(gap, GAP_DECIMALS),
+            }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        of = groups(rows, "part")
-        tracking = where(of["relay-sum"], spec=TRACKING)
-        even, odd = (
-            [row for row in of["exponential"] if row["workers"] % 2 == rest] for rest in (0, 1)
-        )
-        return markdown(
-            ["paper", "quantity", "their side", "outcome"],
-            [
-                [
-                    "RelaySum",
-                    "steps of allreduce, RelaySum and D²",
-                    "published numbers",
-                    equal([row for row in of["relay-sum"] if row not in tracking]),
-                ],
-                [
-                    "RelaySum",
-                    "steps of gradient tracking, in another form",
-                    "published numbers",
-                    f"{equal(tracking)}; {percent_apart(tracking, 'workers', 'setting')}",
-                ],
-                ["Base-(k+1)", "steps to the exact mean", "their code", equal(of["base-k"])],
-                [
-                    "Exponential graph",
-                    "spectral gap",
-                    "a published formula",
-                    f"even n: {equal(even)} to 9 decimals; "
-                    f"odd n: {sum(row['ours'] > row['theirs'] for row in odd)} of {len(odd)} above it",
-                ],
-                [
-                    "Beyond spectral gap",
-                    "rate of convergence",
-                    "a published formula",
-                    percent_apart(of["beyond-gap"], "spec", "setting"),
-                ],
-                [
-                    "CHOCO-SGD",
-                    "loss, on our data",
-                    "their code",
-                    f"at most {apart([row for row in of['choco'] if 'overlapped' in row['spec']]):.0e} apart",
-                ],
-            ],
-            texts=4,
-        )
+        return summary_table(rows)
 
     @staticmethod
     def details(rows: Rows) -> dict[str, str]:
-        of = groups(rows, "part")
-        counts, shown = (
-            sorted(set(column(of["relay-sum"], "workers"))),
-            (5, 6, 7, 16, 21, 25, 33, 40),
-        )
-        gaps = [
-            row
-            for row in of["exponential"]
-            if row["workers"] in (6, 7, 16, 33, 255, 256, 290, 1024)
-        ]
+        parts = groups(rows, "part")
         return {
-            "relay-sum": markdown(
-                ["method", "ζ²", *(f"n = {count}" for count in counts)],
-                (
-                    [f"`{spec}`", setting, *map(beside, own), *["-"] * (len(counts) - len(own))]
-                    for (spec, setting), own in groups(of["relay-sum"], "spec", "setting").items()
-                ),
-            ),
-            "base-k": markdown(
-                ["graph", *(f"n = {count}" for count in shown)],
-                (
-                    [f"`{spec}`", *(beside(row) for row in own if row["workers"] in shown)]
-                    for spec, own in groups(of["base-k"], "spec").items()
-                ),
-            ),
-            "exponential": markdown(
-                ["n", *column(gaps, "workers")],
-                (
-                    [name, *(f"{row[key]:.6f}" for row in gaps)]
-                    for name, key in (("formula", "theirs"), ("chorale", "ours"))
-                ),
-            ),
-            "beyond-gap": markdown(
-                ["graph", "η", "formula", "chorale"],
-                (
-                    [
-                        f"`{spec}`",
-                        rate,
-                        f"{own[0]['theirs']:.4f}",
-                        spread(column(own, "ours"), ".4f"),
-                    ]
-                    for (spec, rate), own in groups(of["beyond-gap"], "spec", "setting").items()
-                ),
-            ),
-            "choco": markdown(
-                ["coordinates sent", "their code", "`order=overlapped`", "default order"],
-                (
-                    [kept, *(f"{loss:.7f}" for loss in (own[0]["theirs"], *column(own, "ours")))]
-                    for kept, own in groups(of["choco"], "setting").items()
-                ),
-                texts=0,
-            ),
+            "relay-sum": relay_sum_table(parts["relay-sum"]),
+            "base-k": base_k_table(parts["base-k"]),
+            "exponential": exponential_table(parts["exponential"]),
+            "beyond-gap": beyond_gap_table(parts["beyond-gap"]),
+            "choco": choco_table(parts["choco"]),
         }
 
     def finish(self, rows: Rows) -> None:
-        write(
-            self.out / "details.md",
-            "\n".join(f"## {part}\n\n{text}" for part, text in self.details(rows).items()),
-        )
+        sections = [f"## {part}\n\n{table}" for part, table in self.details(rows).items()]
+        write(self.out / "details.md", "\n".join(sections))
 
 
 if __name__ == "__main__":

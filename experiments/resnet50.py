@@ -6,6 +6,9 @@ The ratio refers to PyTorch's fastest variant. To measure the newest PyTorch:
 The rows go to train-DEVICE-DATE.csv, and the table to train-DEVICE.md. For cuda, resnet50-DATE.csv
 and resnet50.md are copies of the two. Exits with 1 if a run failed."""
 
+# Each training is one row. The table has a line for each case, with the median speed of each system
+# over the rounds. Its last column is the median of the rounds' ratios.
+
 from __future__ import annotations
 
 import json
@@ -14,7 +17,7 @@ import re
 import shutil
 import tempfile
 from statistics import median
-from typing import Dict, Iterator, List, Tuple
+from typing import Any, Dict, Iterator, NamedTuple
 
 from chorale._places import EXPERIMENTS
 from chorale.lab import machine, peers
@@ -22,98 +25,189 @@ from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, choice, whole
 from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, to_csv
 
-TORCH = EXPERIMENTS / "bench/torch_train.py"
-# Each variant of PyTorch has a title, and options of torch_train.py.
+
+class Case(NamedTuple):
+    """The fields are columns of the rows, and options of both trainers."""
+
+    image_size: int
+    batch: int  # per worker
+    workers: int
+    threads: int  # per worker
+
+
+class Variant(NamedTuple):
+    system: str  # its name in the rows and in the table
+    options: tuple[str, ...]  # of torch_train.py
+
+
+class Training(NamedTuple):
+    """The end of one run."""
+
+    exit_code: int
+    csv: str  # its measurements, or "" if it has none
+    version: str
+
+
+TORCH_TRAIN = EXPERIMENTS / "bench/torch_train.py"
+AUTOCAST = Variant("PyTorch, bf16 autocast", ("--channels-last", "--autocast"))
 VARIANTS = {
-    "nchw": ("PyTorch, NCHW", ""),
-    "nhwc": ("PyTorch, NHWC", "--channels-last"),
-    "compiled": ("PyTorch, compiled", "--channels-last --compile"),
-    "autocast": ("PyTorch, bf16 autocast", "--channels-last --autocast"),
+    "nchw": Variant("PyTorch, NCHW", ()),
+    "nhwc": Variant("PyTorch, NHWC", ("--channels-last",)),
+    "compiled": Variant("PyTorch, compiled", ("--channels-last", "--compile")),
+    "autocast": AUTOCAST,
 }
-CASE, MEASURED = (
-    ("image_size", "batch", "workers", "threads"),
-    ("images_per_s", "bytes_moved_per_step"),
-)
-# Multiplications and additions of ResNet-50's training for one image of 224 x 224: 4.09e9 products forward (He et al.
-# 2015, with the stride in the 3x3), twice that backward but for the first layer's images (0.12e9).
-FLOP_224 = 2 * (3 * 4.09e9 - 0.12e9)
-Speeds = Dict[str, Dict[int, float]]  # each system's images/s by round
+GPU_CASES = "224:64:1,224:256:1"
+CPU_CASES = "64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2"
+UNTIMED_STEPS = {"cuda": 20, "cpu": 2}
+PRECISIONS = {"cuda": "bf16", "cpu": "f32"}
+# The multiplications and additions that train on one image of 224 x 224 pixels. Forward has 4.09e9
+# products (He et al. 2015, with the stride in the 3x3). Backward has twice as many, but the first
+# layer needs no gradient of its input, which saves 0.12e9.
+FLOP_AT_224 = 2 * (3 * 4.09e9 - 0.12e9)
+
+Speeds = Dict[str, Dict[int, float]]  # each system's images/s, by round
 
 
-def read_cases(text: str) -> list[list[int]]:
-    if not all(re.fullmatch(r"[1-9]\d{0,4}(:[1-9]\d{0,4}){2,3}", case) for case in text.split(",")):
+def parse_case(text: str) -> Case:
+    if not re.fullmatch(r"[1-9]\d{0,4}(:[1-9]\d{0,4}){2,3}", text):
         raise ValueError("use pixels:batch[:workers]:threads, as in 224:64:1")
-    cases = [list(map(int, case.split(":"))) for case in text.split(",")]
-    return [case if len(case) == 4 else [*case[:2], 1, case[2]] for case in cases]
+    numbers = [int(number) for number in text.split(":")]
+    if len(numbers) == 4:
+        return Case(*numbers)
+    image_size, batch, threads = numbers
+    return Case(image_size, batch, workers=1, threads=threads)
 
 
-def case_of(row: Row) -> Tuple[int, ...]:
-    return tuple(int(row.get(key) or 1) for key in CASE)
+def parse_cases(text: str) -> list[Case]:
+    return [parse_case(case) for case in text.split(",")]
 
 
-def speeds_of(rows: Rows) -> dict[Tuple[int, ...], Speeds]:
-    good = [row for row in rows if not row["reason"]]
-    systems = sorted({row["system"] for row in good}, key=lambda name: (name != "chorale", name))
-    cases: dict[Tuple[int, ...], Speeds] = {
-        case: {name: {} for name in systems} for case in sorted(map(case_of, good))
-    }
-    for row in good:
-        cases[case_of(row)][row["system"]][row["round"]] = float(row["images_per_s"])
-    return cases
+def parse_variants(text: str) -> list[str]:
+    parse_variant = choice(*VARIANTS)
+    return [parse_variant(name) for name in text.split(",")]
 
 
-def ratios(speeds: Speeds) -> List[float]:
-    """Return our speed divided by that of PyTorch's fastest variant, for each round."""
-    theirs = [rounds for name, rounds in speeds.items() if name != "chorale" and rounds]
-    best = max(theirs, key=lambda rounds: median(rounds.values()), default={})
-    return [
-        speed / best[number]
-        for number, speed in speeds.get("chorale", {}).items()
-        if number in best
-    ]
+# ---- The tables ----
 
 
-def lead(speeds: Speeds) -> str:
+def case_of(row: Row) -> Case:
+    """The rows of early releases lack the workers or the threads, and had one of each."""
+    return Case(*(int(row.get(key) or 1) for key in Case._fields))
+
+
+def usable(rows: Rows) -> Rows:
+    return [row for row in rows if not row["reason"]]
+
+
+def systems_of(rows: Rows) -> list[str]:
+    """Return the systems that have a time, with chorale first."""
+    systems = {row["system"] for row in usable(rows)}
+    return sorted(systems, key=lambda system: (system != "chorale", system))
+
+
+def speeds_of(rows: Rows) -> dict[Case, Speeds]:
+    """Collect the speeds. Every case has an entry for every system, which may be empty."""
+    systems = systems_of(rows)
+    cases: dict[Case, Speeds] = {}
+    for row in usable(rows):
+        case = case_of(row)
+        if case not in cases:
+            cases[case] = {system: {} for system in systems}
+        cases[case][row["system"]][row["round"]] = float(row["images_per_s"])
+    return dict(sorted(cases.items()))
+
+
+def ratios(speeds: Speeds) -> list[float]:
+    """Divide our speed by that of PyTorch's fastest variant, in each round that has both."""
+    ours = speeds.get("chorale", {})
+    variants = [rounds for system, rounds in speeds.items() if system != "chorale" and rounds]
+    if not variants:
+        return []
+    fastest = max(variants, key=lambda rounds: median(rounds.values()))
+    return [ours[number] / fastest[number] for number in ours if number in fastest]
+
+
+def ratio_cell(speeds: Speeds) -> str:
     values = ratios(speeds)
-    return f"**{peers.spread(values)}**" if values and median(values) < 1 else peers.spread(values)
-
-
-def shares(rows: Rows) -> str:
-    """Return the shares of a GPU's measured peaks: of its arithmetic, and of its memory by the traffic of chorale's plan."""
-
-    def table(head: str, peak: float, rates: list[tuple[tuple[object, ...], float]]) -> str:
-        return markdown(
-            head.split(),
-            ([*key, f"{rate:.4g}", f"{100 * rate / peak:.3g} %"] for key, rate in rates),
-            texts=0,
-        )
-
-    peak, copy = (float(rows[0].get(key) or 0) for key in ("bf16_tflops", "copy_gb_per_s"))
-    text = f"\nThis GPU's measured peak is {peak:.4g} TFLOP/s in bf16 matrix products.\n\n" + table(
-        "pixels batch system TFLOP/s share",
-        peak,
-        [
-            ((*case[:2], name), median(rounds.values()) * FLOP_224 * (case[0] / 224) ** 2 / 1e12)
-            for case, speeds in speeds_of(rows).items()
-            for name, rounds in speeds.items()
-            if rounds
-        ],
-    )
-    moved: dict[Tuple[int, ...], list[float]] = {}
-    for row in rows:
-        if copy and row.get("bytes_moved_per_step") and not row["reason"]:
-            _, batch, workers, _ = case = case_of(row)
-            steps_per_s = float(row["images_per_s"]) / batch / workers
-            moved.setdefault(case[:2], []).append(steps_per_s * float(row["bytes_moved_per_step"]))
-    if moved:
-        text += f"\nA copy on this GPU reads and writes {copy:.4g} GB/s. "
-        text += "chorale's bytes are counted from its plan, not measured.\n\n"
-        text += table(
-            "pixels batch GB/s share",
-            copy,
-            [(case, median(rates) / 1e9) for case, rates in moved.items()],
-        )
+    text = peers.spread(values)
+    if values and median(values) < 1:
+        return f"**{text}**"
     return text
+
+
+def speed_table(rows: Rows) -> str:
+    # The heading of the autocast variant states its own precision.
+    precisions = {row.get("precision") or "f32" for row in rows if row["system"] != AUTOCAST.system}
+    legend = (
+        f"Images/s of all workers, ResNet-50 in {', '.join(sorted(precisions))}. "
+        "Batch and threads are per worker. chorale loads and resizes its images; "
+        "PyTorch gets a prepared batch. **Bold**: slower than PyTorch.\n\n"
+    )
+    head = ["pixels", "batch", "workers", "threads", *systems_of(rows), "ours ÷ best PyTorch"]
+    lines = []
+    for case, speeds in speeds_of(rows).items():
+        cells = [peers.spread(list(rounds.values())) for rounds in speeds.values()]
+        lines.append([*case, *cells, ratio_cell(speeds)])
+    return legend + markdown(head, lines, texts=0)
+
+
+def share_cells(rate: float, peak: float) -> list[str]:
+    return [f"{rate:.4g}", f"{100 * rate / peak:.3g} %"]
+
+
+def arithmetic_table(rows: Rows) -> str:
+    """Tabulate each system's share of the GPU's peak arithmetic. Return "" without a GPU."""
+    peak = float(rows[0].get("bf16_tflops") or 0)
+    if peak == 0:
+        return ""
+    lines = []
+    for case, speeds in speeds_of(rows).items():
+        for system, rounds in speeds.items():
+            if rounds:
+                images_per_s = median(rounds.values())
+                tflops = images_per_s * FLOP_AT_224 * (case.image_size / 224) ** 2 / 1e12
+                lines.append([case.image_size, case.batch, system, *share_cells(tflops, peak)])
+    legend = f"\nThis GPU's measured peak is {peak:.4g} TFLOP/s in bf16 matrix products.\n\n"
+    return legend + markdown(["pixels", "batch", "system", "TFLOP/s", "share"], lines, texts=0)
+
+
+def memory_table(rows: Rows) -> str:
+    """Tabulate chorale's share of the GPU's copy rate. Return "" if the rows lack a figure."""
+    peak = float(rows[0].get("copy_gb_per_s") or 0)
+    counted = [row for row in usable(rows) if row.get("bytes_moved_per_step")]
+    if peak == 0 or not counted:
+        return ""
+    lines = []
+    for (image_size, batch), runs in groups(counted, "image_size", "batch").items():
+        gb_per_s = median(bytes_per_s(row) for row in runs) / 1e9
+        lines.append([image_size, batch, *share_cells(gb_per_s, peak)])
+    legend = (
+        f"\nA copy on this GPU reads and writes {peak:.4g} GB/s. "
+        "chorale's bytes are counted from its plan, not measured.\n\n"
+    )
+    return legend + markdown(["pixels", "batch", "GB/s", "share"], lines, texts=0)
+
+
+def bytes_per_s(row: Row) -> float:
+    """Return the memory traffic of one worker."""
+    case = case_of(row)
+    steps_per_s = float(row["images_per_s"]) / case.batch / case.workers
+    return steps_per_s * float(row["bytes_moved_per_step"])
+
+
+def hardware_text(row: Row) -> str:
+    """Name the GPU, or else the processor's vector instructions."""
+    if row.get("gpu"):
+        return row["gpu"]
+    instructions = re.search(r"AVX-512|AVX2", row["machine"])
+    return instructions[0] if instructions else row["machine"]
+
+
+def threads_text(rows: Rows) -> str:
+    counts = sorted({row["threads"] for row in rows})
+    if counts == [1]:
+        return "1 thread"
+    return " or ".join(map(str, counts)) + " threads"
 
 
 class Resnet50(peers.Comparison):
@@ -128,9 +222,8 @@ class Resnet50(peers.Comparison):
         Option(
             "cases",
             None,
-            "list of pixels:batch[:workers]:threads (default 224:64:1,224:256:1; "
-            "cpu: 64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2)",
-            read_cases,
+            f"list of pixels:batch[:workers]:threads (default {GPU_CASES}; cpu: {CPU_CASES})",
+            parse_cases,
         ),
         Option(
             "steps",
@@ -141,164 +234,169 @@ class Resnet50(peers.Comparison):
         Option(
             "variants",
             None,
-            "PyTorch's variants: nchw, nhwc, compiled (nhwc under torch.compile) or autocast (nhwc in "
-            "bf16). Default nhwc,compiled; cpu: nchw,nhwc, and autocast if the processor has bf16",
-            lambda text: list(map(choice(*VARIANTS), text.split(","))),
+            "PyTorch's variants: nchw, nhwc, compiled (nhwc under torch.compile) or autocast "
+            "(nhwc in bf16). Default nhwc,compiled; cpu: nchw,nhwc, and autocast if the processor "
+            "has bf16",
+            parse_variants,
         ),
         peers.PYTHON,
     )
     patience_s = 3600
 
+    # prepare() sets these.
+    torch: str  # the interpreter
+    torch_version: str
+    ceilings: Row  # the GPU's name and its measured peaks, which every row repeats
+
     @property
     def section(self) -> str:
         return f"train-{self.args.device}"
 
+    @property
+    def on_gpu(self) -> bool:
+        return self.args.device == "cuda"
+
+    @property
+    def untimed_steps(self) -> int:
+        return UNTIMED_STEPS[self.args.device]
+
     def prepare(self) -> None:
-        self.cuda = self.args.device == "cuda"
-        self.skip, self.precision = (20, "bf16") if self.cuda else (2, "f32")
-        if self.cuda:
-            self.default(
-                rounds=5,
-                cases=read_cases("224:64:1,224:256:1"),
-                steps=120,
-                variants=["nhwc", "compiled"],
+        self.set_defaults()
+        if self.args.steps <= self.untimed_steps:
+            self.command.refuse(
+                f"--steps={self.args.steps}: use a number above {self.untimed_steps}"
             )
-        self.default(
-            rounds=3,
-            cases=read_cases("64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2"),
-            steps=12,
-            variants=["nchw", "nhwc", *["autocast"] * machine.has_bf16()],
-        )
-        if self.args.steps <= self.skip:
-            self.command.refuse(f"--steps={self.args.steps}: use a number above {self.skip}")
-        self.install(
-            "dataset-fashion-mnist", needed=False
-        )  # chorale train names other ways to get it.
-        if not self.cuda and not self.args.python:
-            self.install(
-                "python3-torch", "python3-torchvision", "libopenblas0-openmp"
-            )  # The reference BLAS is far slower.
+        # Without this package, chorale train names other ways to get the images.
+        self.install("dataset-fashion-mnist", needed=False)
+        if not self.on_gpu and not self.args.python:
+            # With the reference BLAS in place of OpenBLAS, PyTorch would be far slower.
+            self.install("python3-torch", "python3-torchvision", "libopenblas0-openmp")
         self.torch = self.python("torch", "torchvision")
-        self.version = (
-            "PyTorch "
-            + self.output(self.torch, "-c", "import torch; print(torch.__version__)").strip()
-        )
-        self.ceilings = (
-            from_csv(self.output(self.torch, TORCH, "--ceilings"))[0] if self.cuda else {}
-        )
-        self.machine = f"{self.ceilings['gpu']}, {self.machine}" if self.cuda else self.machine
-        self.rows_file, self.table_file = f"{self.section}-{self.started}.csv", f"{self.section}.md"
+        number = self.output(self.torch, "-c", "import torch; print(torch.__version__)").strip()
+        self.torch_version = f"PyTorch {number}"
+        self.ceilings = {}
+        if self.on_gpu:
+            self.ceilings = from_csv(self.output(self.torch, TORCH_TRAIN, "--ceilings"))[0]
+            self.machine = f"{self.ceilings['gpu']}, {self.machine}"
+        self.rows_file = f"{self.section}-{self.started}.csv"
+        self.table_file = f"{self.section}.md"
+
+    def set_defaults(self) -> None:
+        if self.on_gpu:
+            variants = ["nhwc", "compiled"]
+            self.default(rounds=5, cases=parse_cases(GPU_CASES), steps=120, variants=variants)
+            return
+        variants = ["nchw", "nhwc"]
+        if machine.has_bf16():
+            variants.append("autocast")
+        self.default(rounds=3, cases=parse_cases(CPU_CASES), steps=12, variants=variants)
 
     def cases(self) -> Iterator[Row]:
-        systems = [
-            "chorale",
-            *(title for name, (title, _) in VARIANTS.items() if name in self.args.variants),
-        ]
-        turns = (
-            [{"system": system, **dict(zip(CASE, case))} for system in systems]
-            for case in self.args.cases
-        )
-        return ({"round": number, **case} for number, case in alternate(self.args.rounds, *turns))
+        systems = ["chorale"]
+        systems += [VARIANTS[name].system for name in VARIANTS if name in self.args.variants]
+        turns = []
+        for case in self.args.cases:
+            turns.append([{"system": system, **case._asdict()} for system in systems])
+        for number, turn in alternate(self.args.rounds, *turns):
+            yield {"round": number, **turn}
 
-    def measure(self, round: int, system: str, **case: int) -> Rows:
-        """On the processor, a run gets one core per thread."""
-        cores = sorted(os.sched_getaffinity(0))[: case["workers"] * case["threads"]]
-        start = [] if self.cuda else ["taskset", "-c", ",".join(map(str, cores))]
-        words = [f"--{key.replace('_', '-')}={value}" for key, value in case.items()]
-        words += [f"--device={self.args.device}", f"--steps={self.args.steps}"]
-        if system == "chorale":
-            with tempfile.TemporaryDirectory() as folder:
-                done = self.attempt(
-                    *start,
-                    self.program,
-                    "train",
-                    "--allreduce=ring",
-                    "--model=resnet50",
-                    *words,
-                    "--json",
-                    f"--timing-skip={self.skip}",
-                    f"--precision={self.precision}",
-                    "--eval=never",
-                    "--checkpoint=never",
-                    f"--out={folder}",
-                )
-            summary = json.loads(done.stdout) if done.returncode == 0 else None
-            version = f"chorale {self.commit}" + (
-                f" with {summary['versions']['backend'].split(',')[0]}" if summary else ""
-            )
-            printed = to_csv([{key: summary.get(key) or "" for key in MEASURED}]) if summary else ""
-        else:  # chorale's tensors are in huge pages, so PyTorch's malloc gets them too (glibc 2.35 and later).
-            words += dict(VARIANTS.values())[system].split()
+    def pinning(self, case: Case) -> list[str]:
+        """Return the words that give a run on the processor one core per thread."""
+        if self.on_gpu:
+            return []
+        cores = sorted(os.sched_getaffinity(0))[: case.workers * case.threads]
+        return ["taskset", "-c", ",".join(map(str, cores))]
+
+    def shared_options(self, case: Case) -> list[str]:
+        """Return the options that both trainers take."""
+        return [
+            f"--image-size={case.image_size}",
+            f"--batch={case.batch}",
+            f"--workers={case.workers}",
+            f"--threads={case.threads}",
+            f"--device={self.args.device}",
+            f"--steps={self.args.steps}",
+        ]
+
+    def train_chorale(self, case: Case) -> Training:
+        with tempfile.TemporaryDirectory() as folder:
             done = self.attempt(
-                *start,
-                self.torch,
-                TORCH,
-                "--speed",
-                f"--skip={self.skip}",
-                *words,
-                **peers.KEEP_FREED_MEMORY,
-                GLIBC_TUNABLES="glibc.malloc.hugetlb=1",
-                OMP_NUM_THREADS=case["threads"],
+                *self.pinning(case),
+                self.program,
+                "train",
+                "--allreduce=ring",
+                "--model=resnet50",
+                *self.shared_options(case),
+                "--json",
+                f"--timing-skip={self.untimed_steps}",
+                f"--precision={PRECISIONS[self.args.device]}",
+                "--eval=never",
+                "--checkpoint=never",
+                f"--out={folder}",
             )
-            version, printed = self.version, done.stdout
-        keys = {
-            "round": round,
-            "system": system,
-            "steps": self.args.steps,
-            "version": version,
-            **case,
-        }
+        version = f"chorale {self.commit}"
+        if done.returncode != 0:
+            return Training(done.returncode, csv="", version=version)
+        summary = json.loads(done.stdout)
+        library = summary["versions"]["backend"].split(",")[0]
+        row = {key: summary.get(key) or "" for key in ("images_per_s", "bytes_moved_per_step")}
+        return Training(done.returncode, to_csv([row]), f"{version} with {library}")
+
+    def train_pytorch(self, case: Case, system: str) -> Training:
+        (variant,) = [variant for variant in VARIANTS.values() if variant.system == system]
+        done = self.attempt(
+            *self.pinning(case),
+            self.torch,
+            TORCH_TRAIN,
+            "--speed",
+            f"--skip={self.untimed_steps}",
+            *self.shared_options(case),
+            *variant.options,
+            **peers.KEEP_FREED_MEMORY,
+            # chorale's tensors are in huge pages, so PyTorch gets them too (from glibc 2.35).
+            GLIBC_TUNABLES="glibc.malloc.hugetlb=1",
+            OMP_NUM_THREADS=case.threads,
+        )
+        return Training(done.returncode, done.stdout, self.torch_version)
+
+    def measure(self, round: int, system: str, **case: Any) -> Rows:
+        if system == "chorale":
+            training = self.train_chorale(Case(**case))
+        else:
+            training = self.train_pytorch(Case(**case), system)
         rows = self.rows_of(
-            printed,
-            done.returncode,
-            (),
-            precision="bf16" if "bf16" in system else self.precision,
-            **keys,
+            training.csv,
+            training.exit_code,
+            round=round,
+            system=system,
+            steps=self.args.steps,
+            precision="bf16" if system == AUTOCAST.system else PRECISIONS[self.args.device],
+            version=training.version,
+            **case,
         )
         return [{**row, **self.ceilings} for row in rows]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        cases = speeds_of(rows)
-        precisions = sorted(
-            {row.get("precision") or "f32" for row in rows if "bf16" not in row["system"]}
-        )
-        text = (
-            f"Images/s of all workers, ResNet-50 in {', '.join(precisions)}. Batch and threads are per worker. chorale loads "
-            "and resizes its images; PyTorch gets a prepared batch. **Bold**: slower than PyTorch.\n\n"
-        )
-        text += markdown(
-            ["pixels", *CASE[1:], *next(iter(cases.values()), ()), "ours ÷ best PyTorch"],
-            (
-                [
-                    *case,
-                    *(peers.spread(list(rounds.values())) for rounds in speeds.values()),
-                    lead(speeds),
-                ]
-                for case, speeds in cases.items()
-            ),
-            texts=0,
-        )
-        return peers.framed(rows, text + (shares(rows) if rows[0].get("bf16_tflops") else ""))
+        return peers.framed(rows, speed_table(rows) + arithmetic_table(rows) + memory_table(rows))
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        leads = sorted(median(ratios(speeds)) for speeds in speeds_of(rows).values())
-        version = next(row["version"] for row in rows if row["system"] != "chorale").partition("+")[
-            0
-        ]
-        place = rows[0].get("gpu") or re.sub(r".*(AVX-512|AVX2).*", r"\1", rows[0]["machine"])
-        threads = " or ".join(map(str, sorted({row["threads"] for row in rows})))
+        medians = [median(ratios(speeds)) for speeds in speeds_of(rows).values()]
+        pytorch_rows = [row for row in rows if row["system"] != "chorale"]
+        version, _, _build = pytorch_rows[0]["version"].partition("+")
+        device = "a GPU" if rows[0].get("gpu") else "the CPU"
+        precisions = " and ".join(groups(rows, "precision"))
         return [
             (
-                f"ResNet-50 on {'a GPU' if rows[0].get('gpu') else 'the CPU'}, measured",
-                f"{leads[0]:.1f} to {leads[-1]:.1f} times the speed of {version}",
-                f"{place}, {' and '.join(groups(rows, 'precision'))}, {threads} thread{'s' * (threads != '1')}",
+                f"ResNet-50 on {device}, measured",
+                f"{min(medians):.1f} to {max(medians):.1f} times the speed of {version}",
+                f"{hardware_text(rows[0])}, {precisions}, {threads_text(rows)}",
             )
         ]
 
     def finish(self, rows: Rows) -> None:
-        if self.cuda:
+        if self.on_gpu:  # Earlier releases wrote these names.
             shutil.copyfile(self.out / self.rows_file, self.out / f"resnet50-{self.started}.csv")
             shutil.copyfile(self.out / self.table_file, self.out / "resnet50.md")
         super().finish(rows)

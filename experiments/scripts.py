@@ -6,16 +6,35 @@ pytorch/paced.py. PYTHON selects the interpreter, and thus the torch."""
 
 from __future__ import annotations
 
+import pathlib
 import re
-from typing import Iterator
+from typing import Any, Iterator
 
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option
 from chorale.lab.tables import Row, Rows, from_csv, markdown
 
+HOSTS = 4
 SCRIPT = EXPERIMENTS / "pytorch/paced.py"
-FIRST, LAST = 5, 25  # The script times the steps between these.
+# The script prints its mean time per step between the ends of these steps, in this form.
+FIRST_STEP = 5
+LAST_STEP = 25
+PRINTED_TIME = r"seconds per step: (\S+)"
+
+
+def on_hosts(link: str) -> list[Any]:
+    """Return the words that run a command on every emulated host."""
+    return [EXPERIMENTS / "hosts.sh", "once", HOSTS, f"--rate={link}", "--"]
+
+
+def milliseconds(seconds: float) -> float:
+    return round(1e3 * seconds, 1)
+
+
+def simulated_step_s(steps: Rows, method: str) -> float:
+    ends = {row["step"]: float(row["simulated_s"]) for row in steps if row["method"] == method}
+    return (ends[LAST_STEP] - ends[FIRST_STEP]) / (LAST_STEP - FIRST_STEP)
 
 
 class Scripts(Experiment):
@@ -30,74 +49,51 @@ class Scripts(Experiment):
     kind = "Emulated"
 
     def cases(self) -> Iterator[Row]:
-        return ({"link": rate} for rate in self.args.rates)
+        for rate in self.args.rates:
+            yield {"link": rate}
 
-    def measure(self, link: str) -> Rows:
-        python, platform, curves = (
-            self.python("torch"),
-            self.out / "platform.txt",
-            self.out / "curves.csv",
+    def calibrate(self, link: str) -> pathlib.Path:
+        platform = self.out / "platform.txt"
+        options = ["--largest=4M", "--force", f"--out={platform}"]
+        self.output(*on_hosts(link), self.program, "calibrate", *options)
+        return platform
+
+    def simulate(self, python: str, platform: pathlib.Path) -> Rows:
+        """Simulate the script under all methods. Return one row for each method and step."""
+        curves = self.out / "curves.csv"
+        methods = [f"--method={method}" for method in self.args.methods]
+        options = [f"-n{HOSTS}", *methods, f"--platform={platform}", f"--csv={curves}"]
+        self.output(python, "-m", "chorale.simulate", *options, SCRIPT, OMP_NUM_THREADS=1)
+        return from_csv(curves.read_text(encoding="utf-8"))
+
+    def emulated_step_s(self, python: str, link: str, method: str) -> float:
+        launch = [python, "-m", "chorale.launch", f"--method={method}", SCRIPT]
+        # Gloo cannot resolve the hosts' names, so it gets their interface.
+        printed = self.output(
+            *on_hosts(link), *launch, OMP_NUM_THREADS=1, GLOO_SOCKET_IFNAME="eth0"
         )
-        hosts = EXPERIMENTS / "hosts.sh", "once", 4, f"--rate={link}", "--"
-        self.output(
-            *hosts, self.program, "calibrate", "--largest=4M", "--force", f"--out={platform}"
-        )
-        self.output(
-            python,
-            "-m",
-            "chorale.simulate",
-            "-n4",
-            *(f"--method={spec}" for spec in self.args.methods),
-            f"--platform={platform}",
-            f"--csv={curves}",
-            SCRIPT,
-            OMP_NUM_THREADS=1,
-        )
-        steps, rows = from_csv(curves.read_text(encoding="utf-8")), []
-        ends = {(row["method"], row["step"]): float(row["simulated_s"]) for row in steps}
-        for (
-            spec
-        ) in self.args.methods:  # gloo cannot resolve the hosts' names, so it gets their interface.
-            printed = self.output(
-                *hosts,
-                python,
-                "-m",
-                "chorale.launch",
-                f"--method={spec}",
-                SCRIPT,
-                OMP_NUM_THREADS=1,
-                GLOO_SOCKET_IFNAME="eth0",
-            )
-            seconds = {
-                "pass_ms": steps[0]["pass_s"],
-                "emulated_ms": re.findall(r"seconds per step: (\S+)", printed)[0],
-                "simulated_ms": (ends[spec, LAST] - ends[spec, FIRST]) / (LAST - FIRST),
+        return float(re.findall(PRINTED_TIME, printed)[0])
+
+    def measure(self, link: str) -> Iterator[Row]:
+        python = self.python("torch")
+        steps = self.simulate(python, self.calibrate(link))
+        for method in self.args.methods:
+            yield {
+                "method": method,
+                "pass_ms": milliseconds(float(steps[0]["pass_s"])),
+                "emulated_ms": milliseconds(self.emulated_step_s(python, link, method)),
+                "simulated_ms": milliseconds(simulated_step_s(steps, method)),
             }
-            rows.append(
-                {
-                    "method": spec,
-                    **{key: round(1e3 * float(value), 1) for key, value in seconds.items()},
-                }
-            )
-        return rows
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return markdown(
-            ["link", "method", "pass, ms", "emulated step, ms", "simulated step, ms", "error, %"],
-            (
-                [
-                    row["link"],
-                    f"`{row['method']}`",
-                    row["pass_ms"],
-                    row["emulated_ms"],
-                    row["simulated_ms"],
-                    f"{100 * (row['simulated_ms'] / row['emulated_ms'] - 1):+.1f}",
-                ]
-                for row in rows
-            ),
-            texts=2,
-        )
+        head = ["link", "method", "pass, ms", "emulated step, ms", "simulated step, ms", "error, %"]
+        lines = []
+        for row in rows:
+            times = [row["pass_ms"], row["emulated_ms"], row["simulated_ms"]]
+            error_percent = 100 * (row["simulated_ms"] / row["emulated_ms"] - 1)
+            lines.append([row["link"], f"`{row['method']}`", *times, f"{error_percent:+.1f}"])
+        return markdown(head, lines, texts=2)
 
 
 if __name__ == "__main__":

@@ -7,15 +7,32 @@ other sizes. It also writes measured.json, fit.json and platform.txt."""
 from __future__ import annotations
 
 import json
+import pathlib
+from typing import Iterator
 
 from chorale.lab import stats
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Rows, groups, markdown, size_name, write
+from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write
 
 
 def errors(rows: Rows) -> tuple[str, str]:
+    """Return the median and the 95th percentile of the simulator's error."""
     return stats.errors((row["simulated_us"], row["measured_us"]) for row in rows)
+
+
+def error_table(rows: Rows) -> str:
+    """Tabulate the signed errors, with a line for each size and a column for each algorithm."""
+    algorithms = list(groups(rows, "allreduce"))
+    by_size = groups(rows, "bytes")
+    lines = []
+    for size in sorted(by_size):
+        cells = dict.fromkeys(algorithms, "-")
+        for row in by_size[size]:
+            error = row["simulated_us"] / row["measured_us"] - 1
+            cells[row["allreduce"]] = f"{error:+.0%}"
+        lines.append([size_name(size), *cells.values()])
+    return markdown(["bytes", *algorithms], lines, texts=0)
 
 
 class Simulator(Experiment):
@@ -27,80 +44,77 @@ class Simulator(Experiment):
     )
     folder = "accuracy"
 
-    def measure(self) -> Rows:
-        workers, transport, platform = (
-            self.args.workers,
-            self.args.transport,
-            self.out / "platform.txt",
-        )
-        measured = self.chorale(
+    def bench(self) -> Rows:
+        """Time all algorithms at all sizes. Return the rows of chorale bench that have a time."""
+        result = self.chorale(
             "bench",
-            f"-n{workers}",
+            f"-n{self.args.workers}",
             f"--allreduce={self.args.allreduce}",
-            f"--transport={transport}",
+            f"--transport={self.args.transport}",
             "--sizes=1K..64M:x2",
             "--in-place=only",
             f"--iters={self.args.iters}",
             "--check",
         )
-        rows = [row for row in measured["rows"] if row["time_us"]]
-        held_out = sorted({row["bytes"] for row in rows})[1::2]
-        write(self.out / "measured.json", json.dumps(measured))
-        write(
-            self.out / "fit.json",
-            json.dumps({"rows": [row for row in rows if row["bytes"] not in held_out]}),
-        )
-        words = [f"--from={self.out}/fit.json", f"--out={platform}", f"--name={transport}"]
-        self.output(self.program, "calibrate", *words, "--force")  # A bad fit is a result here.
-        simulate = (
+        write(self.out / "measured.json", json.dumps(result))
+        return [row for row in result["rows"] if row["time_us"]]
+
+    def fit(self, rows: Rows) -> pathlib.Path:
+        """Fit a platform to these rows of chorale bench, and return its file."""
+        source = self.out / "fit.json"
+        platform = self.out / "platform.txt"
+        write(source, json.dumps({"rows": rows}))
+        options = [f"--from={source}", f"--out={platform}", f"--name={self.args.transport}"]
+        self.output(self.program, "calibrate", *options, "--force")  # A bad fit is a result here.
+        return platform
+
+    def simulated_us(self, platform: pathlib.Path, allreduce: str, size: int) -> float:
+        result = self.chorale(
             "sim",
             "allreduce",
-            f"-n{workers}",
+            f"-n{self.args.workers}",
             f"--platform={platform}",
-            f"--nodes=1x{workers}",
+            f"--nodes=1x{self.args.workers}",
+            f"--allreduce={allreduce}",
+            f"--bytes={size}",
         )
-        return [
-            {
-                "workers": workers,
-                "transport": transport,
-                "allreduce": row["allreduce"],
-                "bytes": row["bytes"],
-                "measured_us": row["time_us"],
-                "simulated_us": self.chorale(
-                    *simulate, f"--allreduce={row['allreduce']}", f"--bytes={row['bytes']}"
-                )["time_us"],
-            }
-            for row in rows
-            if row["bytes"] in held_out
-        ]
+        return result["time_us"]
+
+    def measure(self) -> Iterator[Row]:
+        measured = self.bench()
+        sizes = sorted({row["bytes"] for row in measured})
+        held_out = sizes[1::2]
+        platform = self.fit([row for row in measured if row["bytes"] not in held_out])
+        for row in measured:
+            if row["bytes"] in held_out:
+                yield {
+                    "workers": self.args.workers,
+                    "transport": self.args.transport,
+                    "allreduce": row["allreduce"],
+                    "bytes": row["bytes"],
+                    "measured_us": row["time_us"],
+                    "simulated_us": self.simulated_us(platform, row["allreduce"], row["bytes"]),
+                }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        names = list(groups(rows, "allreduce"))
-        error = {
-            (row["allreduce"], row["bytes"]): f"{row['simulated_us'] / row['measured_us'] - 1:+.0%}"
-            for row in rows
-        }
-        lines = (
-            [size_name(size), *(error.get((name, size), "-") for name in names)]
-            for size in sorted(groups(rows, "bytes"))
-        )
+        median_error, tail_error = errors(rows)
         return (
-            f"Simulated / measured - 1 for {rows[0]['workers']} workers over {rows[0]['transport']}, at sizes that the "
-            f"platform was not fitted to.\n\n{markdown(['bytes', *names], lines, texts=0)}\n"
-            "The {} errors have a median size of {}, and a 95th percentile of {}.\n".format(
-                len(rows), *errors(rows)
-            )
+            f"Simulated / measured - 1 for {rows[0]['workers']} workers over "
+            f"{rows[0]['transport']}, at sizes that the platform was not fitted to.\n\n"
+            f"{error_table(rows)}\n"
+            f"The {len(rows)} errors have a median size of {median_error}, "
+            f"and a 95th percentile of {tail_error}.\n"
         )
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        middle, tail = errors(rows)
+        median_error, tail_error = errors(rows)
         return [
             (
                 "simulator against one host",
-                f"{middle} median error of an allreduce",
-                f"95th percentile: **{tail}**",
+                f"{median_error} median error of an allreduce",
+                f"95th percentile: **{tail_error}**",
             )
         ]
 

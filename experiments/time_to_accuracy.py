@@ -5,11 +5,15 @@ The tiny lenet learns Fashion-MNIST, while the simulator times ResNet-50 on P100
 has a short and a long budget. `chorale study` tunes rate, momentum and period, and then checks its
 ranking with twice the tuning and new seeds. The figures are time.png and time-short.png."""
 
+# Each scenario and method is one command of chorale study. A panel of the study is one scenario
+# with one budget, and becomes one line of each table. verdicts.panels() summarises the seeds of
+# each method in a panel. A summary has the method's name in its field `allreduce`.
+
 from __future__ import annotations
 
 import math
 from statistics import mean
-from typing import Iterator
+from typing import Collection, Iterator, NamedTuple
 
 from chorale.lab import verdicts
 from chorale.lab.grid import Cell
@@ -20,77 +24,130 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.lab.tuning import Setting
 from chorale.plots import canvas, curves
 
+
+class Scenario(NamedTuple):
+    platform: str
+    budgets: str
+    inject: str = ""
+
+
+class Method(NamedTuple):
+    """A spec, and the values at which its tuning starts."""
+
+    spec: str  # {quorum} stands for QUORUM_SHARE of the workers.
+    rate: float
+    momentum: float  # For DiLoCo and NoLoCo, this is the outer momentum.
+    period: int | None = None
+
+    def tuning_start(self) -> str:
+        start = f"lr={self.rate},momentum={self.momentum}"
+        if self.period is not None:
+            start += f",period={self.period}"
+        return start
+
+
 BATCH = 8
-STRAGGLER = "straggler=0:4"
-# A network, what is injected, and the budgets. A slower network needs more time for as many synchronous steps.
-CASES = [
-    ("ethernet-1g", "", "40s,120s"),
-    ("ethernet-10g", "", "10s,30s"),
-    ("ethernet-100g", "", "8s,24s"),
-    ("ethernet-10g", STRAGGLER, "30s"),
-]
-BASELINE, ALONE = "synchronous", "diloco-1-worker"
-USUAL = (BASELINE, "double-buffered", "gossip", "ad-psgd", "diloco")
-# Each method's spec, and the rate and momentum at which its tuning starts. DiLoCo and NoLoCo tune their outer momentum.
+SCENARIOS = (  # A slower network needs more time for as many synchronous steps.
+    Scenario("ethernet-1g", budgets="40s,120s"),
+    Scenario("ethernet-10g", budgets="10s,30s"),
+    Scenario("ethernet-100g", budgets="8s,24s"),
+    Scenario("ethernet-10g", budgets="30s", inject="straggler=0:4"),
+)
+BASELINE = "synchronous"
+# This worker computes the whole batch, and shows what the outer optimizer gains by itself.
+ALONE = "diloco-1-worker"
 METHODS = {
-    BASELINE: ("synchronous", 0.1, 0.9),
-    "double-buffered": ("double-buffered", 0.1, 0.6),
-    "gossip": ("gossip", 0.1, 0.9),
-    "ad-psgd": ("ad-psgd", 0.1, 0.9),
-    "diloco": ("diloco", 0.05, 0.8),
-    "quorum-diloco": ("diloco:inner=[quorum:count={quorum},grace=100ms]", 0.05, 0.8),
-    "noloco": ("noloco", 0.05, 0.5),
-    ALONE: (
-        "diloco",
-        0.05,
-        0.8,
-    ),  # It computes the whole batch, and shows what the outer optimizer gains by itself.
+    BASELINE: Method("synchronous", 0.1, 0.9),
+    "double-buffered": Method("double-buffered", 0.1, 0.6),
+    "gossip": Method("gossip", 0.1, 0.9),
+    "ad-psgd": Method("ad-psgd", 0.1, 0.9),
+    "diloco": Method("diloco", 0.05, 0.8, period=10),
+    "quorum-diloco": Method(
+        "diloco:inner=[quorum:count={quorum},grace=100ms]", 0.05, 0.8, period=10
+    ),
+    "noloco": Method("noloco", 0.05, 0.5, period=10),
+    ALONE: Method("diloco", 0.05, 0.8, period=10),
 }
-TARGET, CLOSE = (
-    0.78,
-    0.01,
-)  # runs.csv has the times to TARGET, and to CLOSE below the accuracy of synchronous training.
+DEFAULT_METHODS = (BASELINE, "double-buffered", "gossip", "ad-psgd", "diloco")
+QUORUM_SHARE = 0.75
+# runs.csv has the times to two accuracies: this target, and this margin below the baseline's.
+FIXED_TARGET = 0.78
+CLOSE_MARGIN = 0.01
 
 
-def conditions(row: Row) -> str:
+def first_point_at(curve: Rows, accuracy: float) -> Row:
+    """Return the first point that reaches this accuracy. Without one, the costs are infinite."""
+    for point in curve:
+        if point["value"] >= accuracy:
+            return point
+    return {"simulated_s": math.inf, "bytes_per_worker": math.inf}
+
+
+def costs_of_targets(curve: Rows, close_target: float) -> Row:
+    """Return the columns with the time and the bytes that one run needs for the two targets."""
+    at_fixed = first_point_at(curve, FIXED_TARGET)
+    at_close = first_point_at(curve, close_target)
+    return {
+        "seconds": at_fixed["simulated_s"],
+        "gigabytes": at_fixed["bytes_per_worker"] / 1e9,
+        "close_target": round(100 * close_target, 1),
+        "close_seconds": at_close["simulated_s"],
+    }
+
+
+# ---- The tables ----
+
+
+def network_text(row: Row) -> str:
+    """Turn a platform such as ethernet-10g into "10 Gbit/s", and mention the straggler."""
     rate = row["platform"].replace("ethernet-", "").replace("g", " Gbit/s")
-    return rate + ", one worker 4 times slower" * bool(row["vary"])
+    if row["vary"]:
+        return f"{rate}, one worker 4 times slower"
+    return rate
 
 
-def length(row: Row) -> str:
+def budget_text(row: Row) -> str:
     return f"{row['budget_s']:g} s" if row["budget_s"] else "equal steps"
 
 
-def score_of(row: Row) -> str:
-    mark = "**" * (row["verdict"] in ("best", "no difference"))
-    return (
-        mark + verdicts.spread(row) + mark + f", {row['verdict']}" * (not verdicts.is_ranked(row))
-    )
+def score_cell(summary: Row) -> str:
+    text = verdicts.spread(summary)
+    if summary["verdict"] in ("best", "no difference"):
+        return f"**{text}**"
+    if not verdicts.is_ranked(summary):
+        return f"{text}, {summary['verdict']}"
+    return text
 
 
-def steps_of(row: Row) -> str:
-    periods = dict.fromkeys(
-        text.partition("period=")[2] for text in row["tuned"] if "period=" in text
-    )
-    return str(row["steps"]) + f", period {' or '.join(periods)}" * bool(periods)
+def steps_cell(summary: Row) -> str:
+    """Show the steps, and each period that tuning chose. The period ends a setting's text."""
+    periods = []
+    for setting in summary["tuned"]:
+        _, _, period = setting.partition("period=")
+        if period and period not in periods:
+            periods.append(period)
+    if not periods:
+        return str(summary["steps"])
+    return f"{summary['steps']}, period {' or '.join(periods)}"
 
 
-def lasting(panels: list[Rows]) -> str:
-    """Return what holds for one network with every budget. Synchronous training is the reference."""
-    winners = {tuple(verdicts.leaders(panel)) for panel in panels}
-    if len(winners) == 1 and len(names := winners.pop()) == 1:
-        return f"{names[0]} ends highest"
-    ahead = [
-        {
-            row["allreduce"]
-            for row in panel
-            for base in where(panel, allreduce=BASELINE)
-            if verdicts.is_ranked(row) and verdicts.is_ranked(base) and verdicts.ahead(row, base)
-        }
-        for panel in panels
-    ]
-    always = sorted(set.intersection(*ahead))
-    return f"{verdicts.joined(always) if always else 'no method'} stays ahead of {BASELINE}"
+def ahead_of_baseline(summaries: Rows) -> set[str]:
+    ranked = [summary for summary in summaries if verdicts.is_ranked(summary)]
+    baselines = where(ranked, allreduce=BASELINE)
+    if not baselines:
+        return set()
+    return {summary["allreduce"] for summary in ranked if verdicts.ahead(summary, baselines[0])}
+
+
+def finding_for_all_budgets(panels: list[Rows]) -> str:
+    """State what holds in each of these panels, which have one network."""
+    leaders = [verdicts.leaders(panel) for panel in panels]
+    same_leaders = all(names == leaders[0] for names in leaders)
+    if same_leaders and len(leaders[0]) == 1:
+        return f"{leaders[0][0]} ends highest"
+    always_ahead = set.intersection(*(ahead_of_baseline(panel) for panel in panels))
+    subject = verdicts.joined(sorted(always_ahead)) if always_ahead else "no method"
+    return f"{subject} stays ahead of {BASELINE}"
 
 
 class TimeToAccuracy(Described):
@@ -98,106 +155,121 @@ class TimeToAccuracy(Described):
         *options_of(METHODS, workers=16, steps=None),
         Option("wire", "f16", "wire format of all methods", choice("f16", "f32")),
     ]
-    folder, pictures = "time", {name: f"plots/{name}" for name in ("time.png", "time-short.png")}
+    folder = "time"
+    pictures = {"time.png": "plots/time.png", "time-short.png": "plots/time-short.png"}
+
+    def shown_methods(self) -> Collection[str]:
+        return self.args.only or DEFAULT_METHODS
+
+    def study_options(self, scenario: Scenario, name: str) -> str:
+        method = METHODS[name]
+        workers = 1 if name == ALONE else self.args.workers
+        global_batch = BATCH * self.args.workers
+        spec = method.spec.format(quorum=math.ceil(QUORUM_SHARE * workers))
+        words = [f"--allreduce={spec}", f"-n {workers}", f"--platform={scenario.platform}"]
+        if self.args.steps:
+            words.append(f"--steps={self.args.steps}")
+        else:
+            words += [f"--budget={scenario.budgets}", "--recheck"]
+        if scenario.inject:
+            words.append(f"--vary=inject={scenario.inject}")
+        words += [f"--wire={self.args.wire}", f"--tune={method.tuning_start()}"]
+        training = [
+            f"--batch={global_batch // workers}",
+            "--warmup-steps={steps/20}",  # The study fills this in.
+            "--eval-workers=4",
+        ]
+        return " ".join([*words, "--", *training])
 
     def described(self) -> Iterator[tuple[str, str]]:
-        for platform, inject, budgets in CASES:
-            for name in dict.fromkeys([BASELINE, *(self.args.only or USUAL)]):
-                (spec, rate, momentum), workers = (
-                    METHODS[name],
-                    1 if name == ALONE else self.args.workers,
-                )
-                span = (
-                    f"--steps={self.args.steps}"
-                    if self.args.steps
-                    else f"--budget={budgets} --recheck"
-                )
-                tune = f"lr={rate},momentum={momentum}" + ",period=10" * ("loco" in spec)
-                yield (
-                    name,
-                    (
-                        f"--allreduce={spec.format(quorum=math.ceil(0.75 * workers))} -n {workers} --platform={platform} "
-                        f"{span} {inject and '--vary=inject=' + inject} --wire={self.args.wire} --tune={tune} -- "
-                        f"--batch={BATCH * self.args.workers // workers} --warmup-steps={{steps/20}} --eval-workers=4"
-                    ),
-                )
+        """The baseline always runs, because it sets the second target."""
+        names = dict.fromkeys([BASELINE, *self.shown_methods()])
+        for scenario in SCENARIOS:
+            for name in names:
+                yield name, self.study_options(scenario, name)
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
         spec = outcome.summary.get("allreduce", "")
+        _, _, inner = spec.partition("inner=")
         return {
             "allreduce": spec,
             **dict(setting),
             "case": "+".join([cell.platform, *cell.varied.values()]),
             **accuracies(outcome),
-            "schedule": spec if cell.name == BASELINE else spec.partition("inner=")[2],
+            "schedule": spec if cell.name == BASELINE else inner,
         }
 
     def measure_all(self) -> Rows:
-        """Synchronous training always runs, because it sets the second target."""
-        rows = where(super().measure_all(), purpose="result")
-        for panel, runs in groups(rows, "panel").items():
-            close = mean(column(runs, "averaged", method=BASELINE)) / 100 - CLOSE
+        """Return the reported runs of the shown methods, with their costs for the two targets."""
+        results = where(super().measure_all(), purpose="result")
+        for panel, runs in groups(results, "panel").items():
+            baseline_accuracy = mean(column(runs, "averaged", method=BASELINE)) / 100
+            points = where(self.points, panel=panel, status="ok")
             for run in runs:
-                points = where(
-                    self.points, panel=panel, method=run["method"], seed=run["seed"], status="ok"
-                )
-                first, second = (
-                    next((at for at in points if at["value"] >= target), {})
-                    for target in (TARGET, close)
-                )
-                run.update(
-                    seconds=first.get("simulated_s", math.inf),
-                    gigabytes=first.get("bytes_per_worker", math.inf) / 1e9,
-                    close_target=round(100 * close, 1),
-                    close_seconds=second.get("simulated_s", math.inf),
-                )
-        return [row for row in rows if row["method"] in (self.args.only or USUAL)]
+                curve = where(points, method=run["method"], seed=run["seed"])
+                run.update(costs_of_targets(curve, baseline_accuracy - CLOSE_MARGIN))
+        return [row for row in results if row["method"] in self.shown_methods()]
 
     @staticmethod
     def table(rows: Rows) -> str:
-        names, scores, steps = list(groups(rows, "method")), [], []
+        names = list(groups(rows, "method"))
+        score_lines = []
+        step_lines = []
         for panel in verdicts.panels(rows).values():
-            own = [where(panel, allreduce=name)[0] for name in names]
-            scores.append([conditions(own[0]), length(own[0]), *map(score_of, own)])
-            steps.append(
-                [conditions(own[0]), length(own[0]), *map(steps_of, own), own[0]["trials"]]
-            )
+            summaries = [where(panel, allreduce=name)[0] for name in names]
+            first = summaries[0]
+            labels = [network_text(first), budget_text(first)]
+            score_lines.append([*labels, *map(score_cell, summaries)])
+            step_lines.append([*labels, *map(steps_cell, summaries), first["trials"]])
+        scores = markdown(["network", "budget", *names], score_lines, texts=2)
+        steps = markdown(["steps made", "budget", *names, "tuning runs"], step_lines, texts=2)
+        workers = max(column(rows, "workers"))
         return (
-            f"{max(column(rows, 'workers'))} workers with {BATCH} images each. {verdicts.method_of(rows)}"
-            f"Bold methods are not behind any other.\n\n{markdown(['network', 'budget', *names], scores, 2)}\n"
-            + markdown(["steps made", "budget", *names, "tuning runs"], steps, 2)
+            f"{workers} workers with {BATCH} images each. {verdicts.method_of(rows)}"
+            f"Bold methods are not behind any other.\n\n{scores}\n{steps}"
         )
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        networks: dict[str, list[Rows]] = {}
-        for panel in verdicts.panels(where(rows, vary="")).values():
-            networks.setdefault(conditions(panel[0]), []).append(panel)
-        results: dict[str, list[str]] = {}
-        for name, panels in networks.items():
-            results.setdefault(lasting(panels), []).append(name)
+        without_straggler = where(rows, vary="")
+        panels_by_network: dict[str, list[Rows]] = {}
+        for panel in verdicts.panels(without_straggler).values():
+            panels_by_network.setdefault(network_text(panel[0]), []).append(panel)
+        networks_by_finding: dict[str, list[str]] = {}
+        for network, panels in panels_by_network.items():
+            networks_by_finding.setdefault(finding_for_all_budgets(panels), []).append(network)
+        findings = [
+            f"at {verdicts.joined(networks)}, {finding}"
+            for finding, networks in networks_by_finding.items()
+        ]
+        workers = max(column(rows, "workers"))
         return [
             (
                 "accuracy of lenet in equal simulated time",
-                "; ".join(
-                    f"at {verdicts.joined(names)}, {text}" for text, names in results.items()
-                ),
-                f"ResNet-50's times; {max(column(rows, 'workers'))} workers; short trainings; two budgets",
+                "; ".join(findings),
+                f"ResNet-50's times; {workers} workers; short trainings; two budgets",
             )
         ]
 
-    def finish(self, rows: Rows) -> None:
+    def draw(self, rows: Rows, picture: str) -> None:
+        """Draw the curves of these rows' methods, in their panels and in their order."""
+        titles = {row["panel"]: f"{network_text(row)}, {budget_text(row)}" for row in rows}
+        methods = set(column(rows, "method"))
         traces = curves.load(str(self.out / "curves.csv"))
-        titles = {row["panel"]: f"{conditions(row)}, {length(row)}" for row in rows}
-        longest = {own[-1]["panel"] for own in groups(where(rows, vary=""), "platform").values()}
-        for name, shown in ("time.png", titles), ("time-short.png", longest):
-            chosen = [
-                trace._replace(panel=titles[trace.panel])
-                for trace in traces
-                if trace.panel in shown and where(rows, method=trace.method)
-            ]
-            chosen.sort(key=lambda trace: list(titles.values()).index(trace.panel))
-            canvas.save(curves.figure(chosen), str(self.out / name))
+        shown = []
+        for panel, title in titles.items():
+            for trace in traces:
+                if trace.panel == panel and trace.method in methods:
+                    shown.append(trace._replace(panel=title))
+        canvas.save(curves.figure(shown), str(self.out / picture))
+
+    def finish(self, rows: Rows) -> None:
+        self.draw(rows, "time.png")
+        # The short figure has each network once: without a straggler, and with its last budget.
+        short = []
+        for runs in groups(where(rows, vary=""), "platform").values():
+            short += where(runs, panel=runs[-1]["panel"])
+        self.draw(short, "time-short.png")
 
 
 if __name__ == "__main__":

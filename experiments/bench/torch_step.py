@@ -1,4 +1,10 @@
-"""Times step() under chorale.launch, in turn with the plain optimizer's. method_step.py runs this."""
+"""Times step() under chorale.launch, in turn with the plain optimizer's. method_step.py runs this.
+
+    torch_step.py sgd|adamw STEPS WIDTH
+
+Rank 0 prints JSON. Memory is counted in vectors of the model's size, beyond the memory that the
+process has before the method's first step.
+"""
 
 import json
 import re
@@ -10,52 +16,74 @@ from typing import Any, Callable
 import torch
 import torch.distributed as dist
 
-WIDTH, LAYERS = int(sys.argv[3]), 50
-RULES: dict = {"sgd": (torch.optim.SGD, {"momentum": 0.9}), "adamw": (torch.optim.AdamW, {})}
+OPTIMIZER = sys.argv[1]
+STEPS = int(sys.argv[2])
+WIDTH = int(sys.argv[3])
+LAYERS = 50
+VECTOR_BYTES = 4 * LAYERS * WIDTH * (WIDTH + 1)  # the weights and biases in float32
+OPTIMIZERS: dict = {"sgd": (torch.optim.SGD, {"momentum": 0.9}), "adamw": (torch.optim.AdamW, {})}
 
 
-def vectors(file: str, field: str) -> float:
-    """Return a field of the process's memory, in sizes of the model."""
-    kibibytes = int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self", file).read_text())[0])
-    return 1024 * kibibytes / (4 * LAYERS * WIDTH * (WIDTH + 1))
+def memory_in_vectors(file: str, field: str) -> float:
+    """Read a field of a file in /proc/self."""
+    text = Path("/proc/self", file).read_text()
+    kibibytes = int(re.findall(rf"{field}:\s*(\d+)", text)[0])
+    return 1024 * kibibytes / VECTOR_BYTES
 
 
-def timed(step: Callable[[], Any]) -> float:
+def held_vectors() -> float:
+    """The proportional set size divides shared memory among the workers."""
+    return memory_in_vectors("smaps_rollup", "Pss")
+
+
+def reset_peak_memory() -> None:
+    Path("/proc/self/clear_refs").write_text("5")  # proc(5) defines this number.
+
+
+def time_ms(step: Callable[[], Any]) -> float:
     dist.barrier()
     began = time.perf_counter()
     step()
     return 1e3 * (time.perf_counter() - began)
 
 
-dist.init_process_group("gloo")
-rule, options = RULES[sys.argv[1]]
-plain_step = rule.step  # chorale wraps this function when the first optimizer is created.
-models = [
-    torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS))) for _ in range(2)
-]
-wrapped = torch.nn.parallel.DistributedDataParallel(models[0])
-optimizer, plain = (rule(model.parameters(), 1e-3, **options) for model in models)
-for model, each in zip(models, (optimizer, plain)):
-    for p in model.parameters():
-        p.grad = torch.randn_like(p)
-    plain_step(each)
-Path("/proc/self/clear_refs").write_text("5")  # This resets the peak.
-own, resident = vectors("smaps_rollup", "Pss"), vectors("status", "VmRSS")
-steps = [
-    {
-        "plain_ms": timed(lambda: plain_step(plain)),
-        "ms": timed(optimizer.step),
-        "held": vectors("smaps_rollup", "Pss") - own,
-    }
-    for _ in range(int(sys.argv[2]))
-]
-if dist.get_rank() == 0:
-    print(
-        json.dumps(
-            {
-                "steps": steps,
-                "peak": vectors("status", "VmHWM") - resident,
-                "torch": torch.__version__,
-            }
-        )
-    )
+def new_model() -> torch.nn.Module:
+    return torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS)))
+
+
+def set_random_gradients(model: torch.nn.Module) -> None:
+    """With these, no step needs a backward pass."""
+    for parameter in model.parameters():
+        parameter.grad = torch.randn_like(parameter)
+
+
+def main() -> None:
+    dist.init_process_group("gloo")
+    optimizer_class, options = OPTIMIZERS[OPTIMIZER]
+    # chorale wraps this function when the first optimizer is created.
+    plain_step = optimizer_class.step
+
+    # The method applies only to the model under DDP.
+    method_model = torch.nn.parallel.DistributedDataParallel(new_model())
+    plain_model = new_model()
+    method_optimizer = optimizer_class(method_model.parameters(), 1e-3, **options)
+    plain_optimizer = optimizer_class(plain_model.parameters(), 1e-3, **options)
+    for model, optimizer in (method_model, method_optimizer), (plain_model, plain_optimizer):
+        set_random_gradients(model)
+        plain_step(optimizer)  # This allocates the optimizer's state, which must not be counted.
+
+    reset_peak_memory()
+    held_before = held_vectors()
+    resident_before = memory_in_vectors("status", "VmRSS")
+    steps = []
+    for _ in range(STEPS):
+        plain_ms = time_ms(lambda: plain_step(plain_optimizer))
+        method_ms = time_ms(method_optimizer.step)
+        steps.append({"plain_ms": plain_ms, "ms": method_ms, "held": held_vectors() - held_before})
+    peak = memory_in_vectors("status", "VmHWM") - resident_before
+    if dist.get_rank() == 0:
+        print(json.dumps({"steps": steps, "peak": peak, "torch": torch.__version__}))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Times a DDP step on gloo and on chorale, for the experiment ddp.py. A launcher starts one copy per worker.
+"""Times a DDP step on gloo and on chorale, for the experiment ddp.py.
 
-The backends alternate within the same processes, so a change in the machine's load affects both.
+A launcher starts one copy per worker. The backends alternate within the same processes, so a change
+in the machine's load affects both.
 Rank 0 prints one row of a table, and with --json the milliseconds of each round.
 Exits with 1 if the backends trained different models.
 """
@@ -10,7 +11,7 @@ import argparse
 import json
 import sys
 import time
-from typing import Callable, Dict, List
+from typing import Dict, List
 
 import torch
 import torch.distributed as dist
@@ -20,32 +21,52 @@ import chorale.torch  # noqa: F401
 from chorale.lab.experiment import alternate
 from chorale.lab.stats import spread
 
-WARMUP = 3  # DDP rebuilds its buckets in the second step.
+BACKENDS = ("gloo", "chorale")
+WARMUP_STEPS = 3  # DDP rebuilds its buckets in the second step.
+TOLERANCE = 1e-4  # The backends' gradients may differ by this share of the largest element.
 
 
-def trainer(model: torch.nn.Module, backend: str) -> Callable[[int], float]:
-    """Return a function that makes some steps, and returns the milliseconds of one."""
-    parallel = torch.nn.parallel.DistributedDataParallel(
-        model, process_group=dist.new_group(backend=backend)
-    )
-    optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-    batch = torch.randn(BATCH, WIDTH, generator=torch.Generator().manual_seed(dist.get_rank()))
+class Trainer:
+    """Trains under DDP on one backend. All trainers of a worker have equal models and batches."""
 
-    def train(steps: int) -> float:
+    def __init__(self, backend: str) -> None:
+        torch.manual_seed(1)
+        layers = [torch.nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS)]
+        self.model = torch.nn.parallel.DistributedDataParallel(
+            torch.nn.Sequential(*layers), process_group=dist.new_group(backend=backend)
+        )
+        self.optimizer = torch.optim.SGD(self.model.parameters(), lr=0.01)
+        generator = torch.Generator().manual_seed(dist.get_rank())
+        self.batch = torch.randn(BATCH, WIDTH, generator=generator)
+
+    def train(self, steps: int) -> float:
+        """Return the slowest worker's milliseconds per step."""
         dist.barrier()
         begin = time.perf_counter()
         for _ in range(steps):
-            optimizer.zero_grad()
-            parallel(batch).square().mean().backward()
-            optimizer.step()
+            self.optimizer.zero_grad()
+            self.model(self.batch).square().mean().backward()
+            self.optimizer.step()
         seconds = torch.tensor(time.perf_counter() - begin)
         dist.all_reduce(seconds, dist.ReduceOp.MAX)
         return 1e3 * seconds.item() / steps
 
-    return train
+    def gradient(self) -> torch.Tensor:
+        return torch.cat([parameter.grad.flatten() for parameter in self.model.parameters()])
 
 
-def main() -> int:
+def agree(reference: torch.Tensor, other: torch.Tensor) -> bool:
+    return bool((reference - other).abs().max() <= TOLERANCE * reference.abs().max())
+
+
+def table_row(title: str, times: Dict[str, List[float]]) -> str:
+    ratios = [ours / theirs for ours, theirs in zip(times["chorale"], times["gloo"])]
+    gloo = spread(times["gloo"], ".1f")
+    ours = spread(times["chorale"], ".1f")
+    return f"| {title} | {gloo} | {ours} | {spread(ratios, '.2f')} |"
+
+
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -56,42 +77,34 @@ def main() -> int:
     options = parser.parse_args()
     if min(options.rounds, options.steps) < 1:
         parser.error("--rounds and --steps: use at least 1")
+    return options
+
+
+def main() -> int:
+    options = parse_options()
     torch.set_num_threads(1)
     dist.init_process_group("gloo")
-    models, trainers = {}, {}
-    times: Dict[str, List[float]] = {"gloo": [], "chorale": []}
-    for backend in times:
-        torch.manual_seed(1)
-        models[backend] = torch.nn.Sequential(
-            *(torch.nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS))
-        )
-        trainers[backend] = trainer(models[backend], backend)
-        trainers[backend](WARMUP)
-    for _, backend in alternate(options.rounds, sorted(times)):
-        times[backend].append(trainers[backend](options.steps))
-    gradients = [
-        torch.cat([part.grad.flatten() for part in model.parameters()]) for model in models.values()
-    ]
-    equal = bool((gradients[0] - gradients[1]).abs().max() <= 1e-4 * gradients[0].abs().max())
-    if equal and dist.get_rank() == 0:
-        ratios = [ours / times["gloo"][turn] for turn, ours in enumerate(times["chorale"])]
-        cells = (
-            options.title,
-            spread(times["gloo"], ".1f"),
-            spread(times["chorale"], ".1f"),
-            spread(ratios, ".2f"),
-        )
-        print(
-            json.dumps({**times, "torch": torch.__version__})
-            if options.json
-            else f"| {' | '.join(cells)} |"
-        )
+    trainers = {}
+    for backend in BACKENDS:
+        trainers[backend] = Trainer(backend)
+        trainers[backend].train(WARMUP_STEPS)
+
+    times: Dict[str, List[float]] = {backend: [] for backend in BACKENDS}
+    for _, backend in alternate(options.rounds, sorted(BACKENDS)):
+        times[backend].append(trainers[backend].train(options.steps))
+
+    gradients_agree = agree(trainers["gloo"].gradient(), trainers["chorale"].gradient())
+    if gradients_agree and dist.get_rank() == 0:
+        if options.json:  # ddp.py finds this line by its first key.
+            print(json.dumps({**times, "torch": torch.__version__}))
+        else:
+            print(table_row(options.title, times))
     dist.destroy_process_group()
-    if not equal:
-        print(
-            "torch_ddp.py: the backends' gradients differ: don't use these times", file=sys.stderr
-        )
-    return 0 if equal else 1
+    if not gradients_agree:
+        message = "the backends' gradients differ: don't use these times"
+        print(f"torch_ddp.py: {message}", file=sys.stderr)
+        return 1
+    return 0
 
 
 if __name__ == "__main__":

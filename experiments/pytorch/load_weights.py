@@ -18,21 +18,32 @@ from torchvision import transforms
 
 if len(sys.argv) < 3:
     sys.exit(__doc__)
-with safe_open(sys.argv[1], "pt") as file:
-    about = file.metadata()
-model = torchvision.models.get_model(about["chorale_model"], num_classes=int(about["classes"]))
-model.load_state_dict(load_file(sys.argv[1]), strict=True)
+weights_path = sys.argv[1]
+image_paths = sys.argv[2:]
+
+with safe_open(weights_path, "pt") as file:
+    metadata = file.metadata()
+classes = int(metadata["classes"])
+size = int(metadata["image_size"])
+names = json.loads(metadata["class_names"]) if "class_names" in metadata else range(classes)
+normalise = transforms.Normalize(json.loads(metadata["mean"]), json.loads(metadata["std"]))
+
+model = torchvision.models.get_model(metadata["chorale_model"], num_classes=classes)
+model.load_state_dict(load_file(weights_path), strict=True)
 model.eval()
 
-size = int(about["image_size"])
-names = json.loads(about["class_names"]) if "class_names" in about else range(int(about["classes"]))
-normalise = transforms.Normalize(json.loads(about["mean"]), json.loads(about["std"]))
-for path in sys.argv[2:]:
-    image = Image.open(path).convert("RGB")
-    shorter = size if min(image.size) <= size else size * 256 // 224  # as in chorale's evaluation
-    prepare = transforms.Compose(
-        [transforms.Resize(shorter), transforms.CenterCrop(size), transforms.ToTensor(), normalise]
-    )
+
+def prepare(image: Image.Image) -> torch.Tensor:
+    """Resize, crop and normalise as chorale's evaluation does. Only a large image loses its rim."""
+    shorter_side = size if min(image.size) <= size else size * 256 // 224
+    image = transforms.Resize(shorter_side)(image)
+    image = transforms.CenterCrop(size)(image)
+    return normalise(transforms.ToTensor()(image))
+
+
+for path in image_paths:
+    batch = prepare(Image.open(path).convert("RGB")).unsqueeze(0)
     with torch.no_grad():
-        probability, label = model(prepare(image)[None])[0].softmax(0).max(0)
+        probabilities = model(batch)[0].softmax(0)
+    probability, label = probabilities.max(0)
     print(f"{path}: {names[int(label)]} ({float(probability):.4f})")

@@ -18,5 +18,6 @@ def step(worker: Any, period: int = 30, rate: float = 0.7, momentum: float = 0.9
 
 
 def finish(worker: Any, period: int = 30) -> None:
-    if worker.steps % period:
+    """Average the models if the run ends within a period."""
+    if worker.steps % period != 0:
         worker.parameters = worker.mean(worker.parameters)
