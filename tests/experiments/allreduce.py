@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the options with which experiments/allreduce.py compares beside busy processes and with an earlier program."""
+"""Checks how experiments/allreduce.py compares beside busy processes, and with an earlier build."""
 
 import os
 import pathlib
@@ -58,7 +58,7 @@ class Comparisons(unittest.TestCase):
         )
 
     def test_a_run_beside_a_busy_process(self):
-        """The loop inherits the output's pipe, so run() would not return if it outlived the script."""
+        """The loop inherits the output's pipe, so run() would hang if it outlived the script."""
         done, rows = run(
             "--busy=1",
             f"--earlier={PROGRAM}",

@@ -3,8 +3,8 @@
 
     tests/experiments/gpu_notebook.py BUILD
 
-The source that the notebook installs is a small tree that holds this build. IPython, setup.sh, cmake and nvidia-smi
-are stand-ins.
+The source that the notebook installs is a small tree that holds this build. IPython, setup.sh,
+cmake and nvidia-smi are stand-ins.
 """
 
 import contextlib
@@ -53,9 +53,8 @@ class Notebook(unittest.TestCase):
         write_script(self.folder / "bin/nvidia-smi", NVIDIA_SMI)
         write_script(self.folder / "bin/cmake", 'echo "cmake $*"')
         (source / "tests/system").mkdir(parents=True)
-        shutil.copyfile(
-            ROOT / "tests/system/card.sh", source / "tests/system/card.sh"
-        )  # without its permissions
+        # The copy lacks the script's permissions, as an uploaded file does.
+        shutil.copyfile(ROOT / "tests/system/card.sh", source / "tests/system/card.sh")
         settings, definition, *self.cells = code_cells()
         ipython = mock.Mock()
         exec(definition, {"get_ipython": lambda: ipython})
@@ -92,10 +91,8 @@ class Notebook(unittest.TestCase):
             def flush(self):
                 pathlib.Path("shown").write_text(self.getvalue())
 
-        self.run_cell(
-            "%%live\necho first; timeout 100 sh -c 'until grep -qs first shown; do sleep 0.05; done'",
-            Screen(),
-        )
+        wait_until_shown = "timeout 100 sh -c 'until grep -qs first shown; do sleep 0.05; done'"
+        self.run_cell(f"%%live\necho first; {wait_until_shown}", Screen())
 
     def test_a_wrong_source_can_be_corrected(self):
         (self.folder / "other/images").mkdir(parents=True)
@@ -111,9 +108,8 @@ class Notebook(unittest.TestCase):
     def test_all_cells_run_and_write_one_report(self):
         install, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
         self.assertIn("-DCMAKE_CUDA_ARCHITECTURES=75-real", install)
-        self.assertIn(
-            "10 passed, 0 failed, 2 skipped", card
-        )  # The two test suites need a real GPU.
+        # The two test suites need a real GPU.
+        self.assertIn("10 passed, 0 failed, 2 skipped", card)
         with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
             files = {
                 member.name: report.extractfile(member).read()

@@ -121,9 +121,10 @@ class Results(unittest.TestCase):
 
     def test_the_exponential_graph_has_the_published_gap(self):
         for row in self.rows(part="exponential"):
-            (self.assertGreater if row["workers"] % 2 else self.assertEqual)(
-                row["ours"], row["theirs"], row
-            )
+            if row["workers"] % 2 == 0:
+                self.assertEqual(row["ours"], row["theirs"], row)
+            else:
+                self.assertGreater(row["ours"], row["theirs"], row)
 
     def test_noisy_gossip_has_the_published_rate(self):
         self.assertAlmostEqual(papers.predicted_shrinking("complete", 0.1), 0.19 - 0.49 / 32)

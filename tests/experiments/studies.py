@@ -75,7 +75,7 @@ class Runs(unittest.TestCase):
 class Clusters(unittest.TestCase):
     @staticmethod
     def write_log(path, nodes, slower):
-        """An allreduce whose overhead follows the depth of a tree, on nodes of 2 workers that send 20 GB/s."""
+        """Each node has 2 workers and sends 20 GB/s. The overhead follows the depth of a tree."""
         lines = [
             f"# Rank {rank} Pid 1 on host{rank // 2} device {rank % 2} [0x1] GPU"
             for rank in range(2 * nodes)
