@@ -374,7 +374,7 @@ class Advice(Experiment):
             (
                 "`plan`'s winner, emulated hosts",
                 good_plans_text(rows),
-                f"loses up to **{loss:.0f} %**; the fit was developed on such hosts",
+                f"loses up to {loss:.0f} %; the fit was developed on such hosts",
             ),
             (
                 "simulator against emulated hosts",

@@ -315,7 +315,7 @@ def headline_against_mpi(rows: Rows) -> list[tuple[str, str, str]]:
     title = "allreduce " + " and ".join(phrases[network] for network in networks)
     if busy:
         title += f" beside {busy}"
-    result = f"{ratio_text(min(ratios))} to {ratio_text(max(ratios))} of the best MPI's time"
+    result = f"{min(ratios):.2f} to {max(ratios):.2f} of the best MPI's time"
     host = f"{cores} cores" if busy or max(workers) > cores else "one host"
     counts = joined([str(count) for count in workers])
     limits = f"{counts} workers on {host}, {size_name(min(sizes))} to {size_name(max(sizes))} bytes"

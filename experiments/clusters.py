@@ -346,13 +346,13 @@ class Clusters(Experiment):
         return [
             (
                 "simulator against real clusters, from their own log",
-                f"**{nccl_median}** median error of an allreduce",
-                f"95th percentile: **{nccl_tail}**; the model was chosen on these",
+                f"{nccl_median} median error of an allreduce",
+                f"95th percentile: {nccl_tail}; the model was chosen on these",
             ),
             (
                 "bundled DGX platforms on other clusters, without a log",
-                f"**{unfitted_median}** median error of an allreduce",
-                f"95th percentile: **{unfitted_tail}**",
+                f"{unfitted_median} median error of an allreduce",
+                f"95th percentile: {unfitted_tail}",
             ),
         ]
 

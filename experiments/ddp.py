@@ -109,7 +109,7 @@ class Ddp(Experiment):
             (
                 "DDP step, 2 CPU workers, measured",
                 f"{medians[best]:.2f} of Gloo's time {placement(best)}",
-                f"**{medians[worst]:.2f}** {placement(worst)}",
+                f"{medians[worst]:.2f} {placement(worst)}",
             )
         ]
 

@@ -227,7 +227,7 @@ class Invent(Experiment):
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         gains = [
-            f"**{gain(task_rows):.2f}** times ({task})"
+            f"{gain(task_rows):.2f} times ({task})"
             for task, task_rows in groups(rows, "task").items()
         ]
         return [

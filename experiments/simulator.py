@@ -114,7 +114,7 @@ class Simulator(Experiment):
             (
                 "simulator against one host",
                 f"{median_error} median error of an allreduce",
-                f"95th percentile: **{tail_error}**",
+                f"95th percentile: {tail_error}",
             )
         ]
 
