@@ -103,13 +103,13 @@ class Ddp(Experiment):
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         medians = {link: median(ratios(rounds)) for link, rounds in groups(rows, "link").items()}
-        best = rows[0]["link"]
-        worst = rows[-1]["link"]
+        best = min(medians, key=lambda link: medians[link])
+        worst = max(medians, key=lambda link: medians[link])
         return [
             (
                 "DDP step, 2 CPU workers, measured",
                 f"{medians[best]:.2f} of Gloo's time {placement(best)}",
-                f"{medians[worst]:.2f} {placement(worst)}",
+                f"at worst {medians[worst]:.2f}, {placement(worst)}",
             )
         ]
 
