@@ -37,6 +37,20 @@ PARTS = {
     "own": "Open MPI's algorithms: each run's fit, on its own rows",
     "doubled": "Open MPI's ring: 1,024 nodes, from the fit on 512",
 }
+HEADLINES = {  # These parts appear in the README, with a title and a caveat.
+    "larger": (
+        "simulator against NCCL on real clusters, from a log of fewer nodes",
+        "the model was chosen on these",
+    ),
+    "mpi": (
+        "simulator against MPI on real clusters, from a log of fewer nodes",
+        "the model was chosen on these",
+    ),
+    "unfitted": (
+        "bundled DGX platforms against NCCL on other clusters, without a log",
+        "only A100 and H100",
+    ),
+}
 # The bundled platforms hold the times of these clusters.
 PLATFORM_OF_CLUSTER = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}
 # Another cluster is predicted on a bundled platform if its name contains the GPU's.
@@ -341,20 +355,15 @@ class Clusters(Experiment):
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        nccl_median, nccl_tail = errors(where(rows, part="larger"))
-        unfitted_median, unfitted_tail = errors(where(rows, part="unfitted"))
-        return [
-            (
-                "simulator against real clusters, from their own log",
-                f"{nccl_median} median error of an allreduce",
-                f"95th percentile: {nccl_tail}; the model was chosen on these",
-            ),
-            (
-                "bundled DGX platforms on other clusters, without a log",
-                f"{unfitted_median} median error of an allreduce",
-                f"95th percentile: {unfitted_tail}",
-            ),
-        ]
+        lines = []
+        for part, (title, caveat) in HEADLINES.items():
+            part_rows = where(rows, part=part)
+            if part_rows:
+                median_error, tail_error = errors(part_rows)
+                result = f"{median_error} median error of an allreduce"
+                limits = f"95th percentile: {tail_error}; {len(part_rows)} times; {caveat}"
+                lines.append((title, result, limits))
+        return lines
 
     def finish(self, rows: Rows) -> None:
         if self.args.plot:

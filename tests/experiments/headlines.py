@@ -22,6 +22,15 @@ class Claims(unittest.TestCase):
         self.assertEqual(result, "0.70 of Gloo's time on one host")
         self.assertEqual(limits, "at worst 1.20, on two emulated hosts, 10gbit")
 
+    def test_clusters_keeps_nccl_and_mpi_apart(self):
+        rows = [
+            {"part": "larger", "measured_us": 100, "predicted_us": 110},
+            {"part": "mpi", "measured_us": 100, "predicted_us": 65},
+        ]
+        nccl, mpi = (" | ".join(line) for line in headline("clusters", rows))
+        self.assertRegex(nccl, r"against NCCL .*\| 10\.0 % median")
+        self.assertRegex(mpi, r"against MPI .*\| 35\.0 % median")
+
 
 if __name__ == "__main__":
     result = unittest.main(argv=sys.argv[:1], exit=False).result
