@@ -313,6 +313,8 @@ def headline_against_mpi(rows: Rows) -> list[tuple[str, str, str]]:
 
     phrases = {"shm": "in shared memory", "tcp": "over tcp"}
     title = "allreduce " + " and ".join(phrases[network] for network in networks)
+    if min(workers) > 2:  # Such rows have a section of their own.
+        title += " with more than 2 workers"
     if busy:
         title += f" beside {busy}"
     result = f"{min(ratios):.2f} to {max(ratios):.2f} of the best MPI's time"

@@ -31,6 +31,10 @@ class Claims(unittest.TestCase):
         self.assertRegex(nccl, r"against NCCL .*\| 10\.0 % median")
         self.assertRegex(mpi, r"against MPI .*\| 35\.0 % median")
 
+    def test_no_two_headlines_have_one_label(self):
+        labels = [line.split("|")[1] for line in recorded.bodies()["headlines"].splitlines()]
+        self.assertEqual(len(set(labels)), len(labels), labels)
+
 
 if __name__ == "__main__":
     result = unittest.main(argv=sys.argv[:1], exit=False).result
