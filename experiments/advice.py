@@ -369,12 +369,13 @@ class Advice(Experiment):
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         loss = largest_loss_percent(rows)
+        rates = " and ".join(groups(rows, "rate"))
         median_error, tail_error = errors(rows)
         return [
             (
                 "`plan`'s winner, emulated hosts",
                 good_plans_text(rows),
-                f"loses up to {loss:.0f} %; the fit was developed on such hosts",
+                f"loses up to {loss:.0f} %; only at {rates}; the fit was developed on such hosts",
             ),
             (
                 "simulator against emulated hosts",

@@ -320,7 +320,8 @@ def headline_against_mpi(rows: Rows) -> list[tuple[str, str, str]]:
     result = f"{min(ratios):.2f} to {max(ratios):.2f} of the best MPI's time"
     host = f"{cores} cores" if busy or max(workers) > cores else "one host"
     counts = joined([str(count) for count in workers])
-    limits = f"{counts} workers on {host}, {size_name(min(sizes))} to {size_name(max(sizes))} bytes"
+    size_range = f"{size_name(min(sizes))} to {size_name(max(sizes))}"
+    limits = f"{counts} workers on {host}, {size_range} bytes of ordinary memory"
     return [(f"{title}, measured", result, limits)]
 
 

@@ -23,7 +23,7 @@ from chorale._places import EXPERIMENTS
 from chorale.lab import machine, peers
 from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, choice, whole
-from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, to_csv
+from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, to_csv, where
 
 
 class Case(NamedTuple):
@@ -387,11 +387,13 @@ class Resnet50(peers.Comparison):
         version, _, _build = pytorch_rows[0]["version"].partition("+")
         device = "a GPU" if rows[0].get("gpu") else "the CPU"
         precisions = " and ".join(groups(rows, "precision"))
+        conditions = f"{hardware_text(rows[0])}, {precisions}, {threads_text(rows)}"
+        variants = [name for name in VARIANTS if where(rows, system=VARIANTS[name].system)]
         return [
             (
                 f"ResNet-50 on {device}, measured",
                 f"{min(medians):.1f} to {max(medians):.1f} times the speed of {version}",
-                f"{hardware_text(rows[0])}, {precisions}, {threads_text(rows)}",
+                f"{conditions}; PyTorch only as {' or '.join(variants)}",
             )
         ]
 

@@ -247,7 +247,7 @@ class TimeToAccuracy(Described):
             (
                 "accuracy of lenet in equal simulated time",
                 "; ".join(findings),
-                f"ResNet-50's times; {workers} workers; short trainings; two budgets",
+                f"ResNet-50's times; {workers} workers; no straggler; short trainings; two budgets",
             )
         ]
 

@@ -35,6 +35,19 @@ class Claims(unittest.TestCase):
         labels = [line.split("|")[1] for line in recorded.bodies()["headlines"].splitlines()]
         self.assertEqual(len(set(labels)), len(labels), labels)
 
+    def test_the_limits_name_what_was_measured(self):
+        timed = {"measured_us": 1, "simulated_us": 1, "workers": 3, "transport": "tcp"}
+        self.assertIn("3 workers over tcp", headline("simulator", [timed])[0][2])
+
+        case = {"rate": "7Gbit/s", "layout": "2x1", "model": "even"}
+        winner = {**case, "wins": 1, "measured_ms": 1, "predicted_ms": 1}
+        self.assertIn("only at 7Gbit/s", headline("advice", [winner])[0][2])
+
+        run = {"round": 1, "threads": 1, "precision": "f32", "images_per_s": 1, "reason": ""}
+        run.update(version="V", machine="M")
+        trainings = [{**run, "system": system} for system in ("chorale", "PyTorch, compiled")]
+        self.assertIn("PyTorch only as compiled", headline("resnet50", trainings)[0][2])
+
 
 if __name__ == "__main__":
     result = unittest.main(argv=sys.argv[:1], exit=False).result
