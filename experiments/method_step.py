@@ -29,7 +29,6 @@ class Column(NamedTuple):
 PERIOD = 5
 SPECS = {"diloco": f"diloco:period={PERIOD}", "gossip": "gossip"}
 METHODS_AND_OPTIMIZERS = (("diloco", "sgd"), ("diloco", "adamw"), ("gossip", "adamw"))
-CASE_KEYS = ("method", "optimizer", "checkout")
 COLUMNS = (
     Column("plain_ms", "plain step, ms", ".1f"),
     Column("ms", "step, ms", ".1f"),
@@ -82,10 +81,22 @@ class MethodStep(Experiment):
         for number, turn in alternate(self.args.rounds, *turns):
             yield {"round": number, **turn}
 
+    def version_of(self, checkout: pathlib.Path) -> str:
+        """Name another checkout by its release, and by its commit if git knows that."""
+        release = self.output(checkout / "build/release/chorale", "--version").strip()
+        git = self.attempt("git", f"--git-dir={checkout}/.git", "rev-parse", "--short=7", "HEAD")
+        if git.returncode != 0:
+            return release
+        return f"{release} at {git.stdout.strip()}"
+
     def measure(self, method: str, optimizer: str, checkout: str, **_round: int) -> Row:
         variables = {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo"}
         if checkout == "other":
-            variables.update(variables_for(pathlib.Path(self.args.other).resolve()))
+            other = pathlib.Path(self.args.other).resolve()
+            variables.update(variables_for(other))
+            version = self.version_of(other)
+        else:
+            version = f"chorale {self.commit}"
         two_workers = [self.program, "run", "-n2", "--"]
         launch = [self.python("torch"), "-m", "chorale.launch", f"--method={SPECS[method]}"]
         script = [EXPERIMENTS / "bench/torch_step.py", optimizer, 2 * PERIOD, self.args.width]
@@ -99,18 +110,21 @@ class MethodStep(Experiment):
             "held": round(max(column(steps, "held")), 2),
             "peak": round(result["peak"], 2),
             "torch": result["torch"],
+            "version": version,
         }
 
     @staticmethod
     def table(rows: Rows) -> str:
         rows = [{**row, "ratio": row["ms"] / row["plain_ms"]} for row in rows]
         lines = []
-        for case, runs in groups(rows, *CASE_KEYS).items():
+        for runs in groups(rows, "method", "optimizer", "checkout").values():
+            first = runs[0]
             cells = [spread(column(runs, shown.key), shown.form) for shown in COLUMNS]
-            lines.append([*case, *cells])
+            checkout = f"{first['checkout']}: {first['version']}"
+            lines.append([first["method"], first["optimizer"], checkout, *cells])
         rounds = max(column(rows, "round"))
         legend = f"PyTorch {rows[0]['torch']}. Medians of {rounds} rounds (smallest..largest).\n\n"
-        head = [*CASE_KEYS, *(shown.heading for shown in COLUMNS)]
+        head = ["method", "optimizer", "checkout", *(shown.heading for shown in COLUMNS)]
         return legend + markdown(head, lines)
 
 

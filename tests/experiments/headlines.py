@@ -48,6 +48,13 @@ class Claims(unittest.TestCase):
         trainings = [{**run, "system": system} for system in ("chorale", "PyTorch, compiled")]
         self.assertIn("PyTorch only as compiled", headline("resnet50", trainings)[0][2])
 
+    def test_method_step_names_the_other_checkout(self):
+        run = {"round": 1, "method": "diloco", "optimizer": "sgd", "torch": "2"}
+        run.update(plain_ms=1, ms=2, last_ms=3, held=4, peak=5)
+        rows = [{**run, "checkout": "other", "version": "chorale 0.4.0 at fdafe46"}]
+        table = recorded.experiment("method_step").table(rows)
+        self.assertIn("| diloco | sgd | other: chorale 0.4.0 at fdafe46 | 1.0 (", table)
+
 
 if __name__ == "__main__":
     result = unittest.main(argv=sys.argv[:1], exit=False).result
