@@ -361,7 +361,7 @@ class Clusters(Experiment):
             if part_rows:
                 median_error, tail_error = errors(part_rows)
                 result = f"{median_error} median error of an allreduce"
-                limits = f"95th percentile: {tail_error}; {len(part_rows)} times; {caveat}"
+                limits = f"95th percentile: {tail_error}; {len(part_rows)} rows; {caveat}"
                 lines.append((title, result, limits))
         return lines
 
