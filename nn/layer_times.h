@@ -16,8 +16,8 @@ void layer_times_destroy(struct layer_times *times); /* accepts NULL */
 /* Record one step; the arrays hold seconds per layer. */
 void layer_times_add(struct layer_times *times, const double *forward, const double *backward);
 
-/* Append a profile (base/formats/profile.h) with the median times to `text`. `kind` is "cpu" or "gpu". Warm-up steps are
- * ignored once a later step has run. Returns STATUS_REFUSED if no step has run. */
+/* Append a profile (base/formats/profile.h) with the median times to `text`. `kind` is "cpu" or "gpu". Warm-up steps
+ * are ignored once a later step has run. Returns STATUS_REFUSED if no step has run. */
 enum status layer_times_profile(const struct layer_times *times, int batch, const char *kind, const char *device,
                                 struct text *text) MUST_CHECK;
 

@@ -26,7 +26,7 @@ static bool begins_with_letter(const char *text)
 
 /* ---- Python's calls ---- */
 
-/* True if `text` begins with a name such as np.array. Other functions, such as transpose(), would change the numbers. */
+/* True if `text` begins with a name such as np.array. Other functions, like transpose(), would change the numbers. */
 static bool is_constructor(const char *text)
 {
     const size_t end = strspn(text, DOTTED_NAME);
@@ -219,7 +219,7 @@ static bool names_columns_after_empty_corner(const char *line, struct cell first
     return empty_corner && begins_with_letter(first.at) && !has_space;
 }
 
-/* The cell above the row labels has a name, as in `rank 0 1`. The first row must then have the first column's number. */
+/* The cell above the row labels has a name, as in `rank 0 1`. The first row then has the first column's number. */
 static bool numbers_columns_after_named_corner(struct cell corner, struct cell row_label)
 {
     const struct cell first_label = next_cell(corner);

@@ -3,8 +3,8 @@
  * A ring of two workers sends the vector once in each direction at the same time, and needs one round trip.
  *
  * The pairs of a round are disjoint and run at once, so the number of rounds grows only linearly with the nodes.
- * A node is slow if even its best pair has less than 75 % of the median node's bandwidth. It is also slow if its latency
- * is over three times the median node's, and 1 ms longer. The other nodes' pairs are compared with the median pair.
+ * A node is slow if even its best pair has less than 75 % of the median node's bandwidth. It is also slow if its
+ * latency is over three times the median node's, and 1 ms longer. Other pairs are compared with the median pair.
  * A node or pair must be slow in all of three passes, so that a brief disturbance does not mark it.
  *
  * The method has these limits:
