@@ -281,6 +281,11 @@ for step in range(5):
                                   f"--profile={self.folder}/p.txt"))
         self.assertAlmostEqual(row["step_ms"], 300, 3)
 
+    def test_profile_is_a_cpus_only_if_a_cpu_has_measured_the_pass(self):
+        for given, kind in ("", "cpu"), ("--pass=1", "gpu"):
+            self.launch(f"-n 2 {given} --profile-out=p.txt s.py")
+            self.assertEqual(re.findall("(?m)^kind .*", (self.folder / "p.txt").read_text()), [f"kind {kind}"])
+
     def test_interrupt_during_a_start_stops_that_training(self):
         def work(*_):
             signal.signal(signal.SIGINT, signal.default_int_handler)

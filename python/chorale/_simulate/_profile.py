@@ -73,9 +73,12 @@ def _lines_without_layers(seconds: float) -> List[str]:
 def text(run: Run, seconds: float, measured_on: Optional[str]) -> str:
     """Describe a pass of `seconds`. `measured_on` is torch's type of device, or None for --pass."""
     source = "given" if measured_on is None else f"measured on {measured_on}"
+    # A given pass describes the device that the user plans for, and not this machine's.
+    kind = "cpu" if measured_on == "cpu" else "gpu"
     lines = [
         f"model script parameters={run.parameters} batch=0",
         f"device a pass of {1e3 * seconds:g} ms ({source})",
+        f"kind {kind}",
         "buckets ddp",
     ]
     layers = _layers(run)
