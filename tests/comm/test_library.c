@@ -477,3 +477,18 @@ Test(library, refuses_other_values_with_a_cause)
     }
     cr_expect_eq(chorale_parse("1", CHORALE_BYTES, NULL), CHORALE_USAGE);
 }
+
+Test(library, notes_the_assumptions_of_a_rate_only)
+{
+    static const char *const platforms[] = {"1Gbit/s", "10GbE", NULL};
+    const size_t tensor = 8;
+    for (size_t i = 0; i < sizeof platforms / sizeof platforms[0]; i++) {
+        const chorale_method_options options = {
+            .size = sizeof options, .tensor_sizes = &tensor, .tensors = 1, .workers = 2, .platform = platforms[i]};
+        chorale_method *method;
+        cr_assert_eq(chorale_method_open(NULL, &options, &method), CHORALE_OK, "%s", chorale_error());
+        const bool has_note = chorale_method_describe(method)->platform_note[0] != '\0';
+        cr_expect_eq(has_note, i == 0, "case %zu", i);
+        chorale_method_close(method);
+    }
+}
