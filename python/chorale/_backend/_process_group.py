@@ -243,11 +243,11 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     def _set_group_desc(self, desc: str) -> None:
         self._desc = desc
 
-    group_name = property(getGroupName)
-
-    @property
-    def group_desc(self) -> str:
+    def _get_group_desc(self) -> str:
         return self._desc
+
+    group_name = property(getGroupName)
+    group_desc = property(_get_group_desc)
 
     @property
     def _device_types(self) -> List[torch.device]:
