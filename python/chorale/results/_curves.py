@@ -6,6 +6,7 @@ import itertools
 import math
 from typing import Dict, List, Optional, Sequence
 
+from .smoothing import trailing_means
 from .spreadsheet import protect
 
 FEWEST_BATCHES = 5  # in one point of a smoothed curve
@@ -53,8 +54,8 @@ class Curve:
             return series
         steps, values = list(series), list(series.values())
         ends = range(len(values), 0, -math.ceil(len(values) / MOST_POINTS))[::-1]
-        windows = (values[max(0, end - max(FEWEST_BATCHES, math.ceil(end / 10))):end] for end in ends)
-        return {steps[end - 1]: sum(window) / len(window) for end, window in zip(ends, windows)}
+        widths = {end: max(FEWEST_BATCHES, math.ceil(end / 10)) for end in ends}
+        return {steps[end - 1]: mean for end, mean in trailing_means(values, widths).items()}
 
 
 def logged_names(curves: Sequence[Curve]) -> List[str]:
