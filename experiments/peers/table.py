@@ -18,6 +18,7 @@ import os
 import pathlib
 import sys
 
+from chorale._common.errors import Failure
 from chorale.lab import pages, peers, recorded, tables
 from chorale.lab.peers import COLUMNS
 
@@ -42,7 +43,7 @@ def add(to, source, code, sizes, keys):
 def record(to, source, section, origin, command):
     try:
         pages.record(pathlib.Path(to), section, pages.wrapped(f"{origin} `{pages.without_paths(command)}`.\n\n{read(source)}"))
-    except pages.NoSection as error:
+    except Failure as error:
         sys.exit(f"table.py: {error}")
 
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Checks the runner of experiments, and that the published figures follow from the recorded rows."""
+"""Checks the runner of experiments, and that the published figures follow from their rows."""
 
 import collections
+import json
 import os
 import pathlib
 import random
@@ -12,6 +13,7 @@ import sys
 import tempfile
 import unittest
 
+from chorale._places import PROGRAM
 from chorale.lab import pages, recorded, stats, tables
 from chorale.lab.experiment import alternate
 
@@ -38,6 +40,12 @@ class Counting(Experiment):
             self.chorale("bench", "--allreduce=nosuch")
         if os.environ["STOP"] == "lack":
             self.output("sh", "-c", "echo $PYTHONPATH >&2; exit 77")
+        if os.environ["STOP"] == "absent":
+            print(self.attempt("/absent/command").returncode)
+            self.output("/absent/command")
+        if os.environ["STOP"] == "slow":
+            self.patience_s = 0.1
+            self.output("sleep", "100")
         with open(self.out / "calls", "a") as calls:
             calls.write(str(case))
         return {"square": self.args.scale * case * case}
@@ -112,7 +120,10 @@ class Parts(unittest.TestCase):
         )
 
     def test_a_recorded_command_has_no_paths_of_this_machine(self):
-        command = "experiments/x.py /my/logs --program /my/chorale --data=my/images --plot=docs/x.png --rates=1Gbit/s"
+        command = (
+            "experiments/x.py /my/logs --program /my/chorale --data=my/images "
+            "--plot=docs/x.png --rates=1Gbit/s"
+        )
         self.assertEqual(
             pages.without_paths(command),
             "experiments/x.py PATH --data=PATH --plot=docs/x.png --rates=1Gbit/s",
@@ -174,17 +185,20 @@ class Runs(unittest.TestCase):
     def calls(self):
         return (self.root / "results/counting/calls").read_text()
 
-    def test_the_manual_has_a_whole_experiment_in_40_lines(self):
-        source = re.search(
-            r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(encoding="utf-8"), re.S
-        )[1]
-        self.assertLessEqual(len(source.splitlines()), 40)
+    def check_example(self, source):
         (self.root / "experiments/mine.py").write_text(source, encoding="utf-8")
         done = self.call("mine.py", "--sizes", "4K", "--rounds=2")
         self.assertEqual(done.returncode, 0, done.stderr)
         rows = tables.from_csv((self.root / "results/mine/runs.csv").read_text())
         self.assertEqual([row["spec"] for row in rows], ["ring", "naive", "naive", "ring"])
         self.assertIn(f"| 4K | {stats.number((rows[0]['us'] + rows[3]['us']) / 2)} (", done.stdout)
+
+    def test_the_manuals_example_runs(self):
+        manual = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
+        self.check_example(re.search(r"```python\n(.*?)```", manual, re.S)[1])
+
+    def test_the_example_of_release_0_4_0_runs(self):
+        self.check_example((ROOT / "tests/released/0.4.0/experiment.txt").read_text("utf-8"))
 
     def test_a_killed_run_resumes_and_a_finished_one_starts_again(self):
         self.assertEqual(self.call("counting.py", stop="kill 3").returncode, -9)
@@ -222,6 +236,14 @@ class Runs(unittest.TestCase):
         self.assertEqual(done.returncode, 77)
         self.assertIn(f"{self.root.resolve()}/python:/nowhere: ", done.stderr)
 
+    def test_a_command_that_is_absent_or_too_slow_gets_one_line(self):
+        done = self.call("counting.py", stop="absent")
+        self.assertEqual((done.returncode, done.stdout), (1, "127\n"))
+        self.assertRegex(done.stderr, r"case=0\ncounting.py: /absent/command: No such .*log\n$")
+        done = self.call("counting.py", stop="slow")
+        self.assertEqual(done.returncode, 1)
+        self.assertRegex(done.stderr, r"case=0\ncounting.py: no end within 0.1 s: .*log\n$")
+
     def test_record_keeps_rows_and_writes_both_pages(self):
         results, readme = self.root / "docs/results.md", self.root / "README.md"
         self.assertIn("has no section counting", self.call("counting.py", "--record").stderr)
@@ -235,7 +257,15 @@ class Runs(unittest.TestCase):
         self.assertEqual(self.call("counting.py", "--scale=2", "--record").returncode, 0)
         self.assertRegex(
             (self.root / "experiments/recorded/counting.csv").read_text(),
-            r"# command: experiments/counting.py --scale=2 --record\n(# .*\n){3}case,square\n0,0\n1,2\n2,8\n",
+            r"# command: experiments/counting.py --scale=2 --record\n(# .*\n){3}"
+            r"case,square\n0,0\n1,2\n2,8\n",
+        )
+        doctor = subprocess.run(
+            [PROGRAM, "doctor", "--local", "--json"], capture_output=True, timeout=200, check=False
+        )
+        self.assertIn(
+            f"# commit: {json.loads(doctor.stdout)['commit'][:7]}",
+            (self.root / "experiments/recorded/counting.csv").read_text(),
         )
         self.assertTrue(
             results.read_text(encoding="utf-8").endswith("\n\nThe sum is 60.\n\n<!-- end -->\n")

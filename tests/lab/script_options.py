@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests chorale.lab.options, and that the scripts find the package in a checkout and in each installed layout."""
+"""Tests chorale.lab.options, and that scripts find the package in a checkout and when installed."""
 
 import contextlib
 import io
@@ -13,6 +13,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
+from chorale._common.errors import Failure
 from chorale._places import PROGRAM, ROOT
 from chorale.lab import options
 from chorale.lab.options import COUNTS, FLAG, REAL, SIZES, Command, Option, choice, whole
@@ -138,6 +139,22 @@ class Parser(unittest.TestCase):
             self.assertIsNone(COMMAND.parse(["--sizes=1K"], lenient=True).sizes)
             self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
 
+    def test_an_old_program_is_known_by_its_exit_code(self):
+        with tempfile.TemporaryDirectory() as folder:
+            old = Path(folder, "chorale")
+            old.write_text("#!/bin/sh\necho 'chorale: any words' >&2\nexit 2\n")
+            old.chmod(0o755)
+            with mock.patch.object(options, "PROGRAM", str(old)):
+                self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
+        self.assertRaisesRegex(ValueError, "not a size", options.plain, "size", "unknown command")
+
+    def test_a_converters_own_failure_is_not_taken_for_a_missing_program(self):
+        def fail(_text):
+            raise Failure("its own reason")
+
+        command = Command("try", "", [Option("key", "1", "a value", fail)])
+        self.assertRaisesRegex(Failure, "its own reason", command.parse, [], lenient=True)
+
     def test_groups_of_the_help(self):
         short, more, every = (
             ended(COMMAND, words)[1] for words in ("-h", "--help=more", "--help=all")
@@ -208,7 +225,10 @@ class Scripts(unittest.TestCase):
         modules = ", ".join(
             path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink()
         )
-        probe = f"import sys; from chorale.plots import {modules}; print(*map(sys.modules.get, ['matplotlib', 'torch']))"
+        probe = (
+            f"import sys; from chorale.plots import {modules}; "
+            "print(*map(sys.modules.get, ['matplotlib', 'torch']))"
+        )
         self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "None None\n")
 
 

@@ -89,6 +89,11 @@ def run(
     )
 
 
+def run_on_terminal(words: Sequence[object]) -> int:
+    """Run a command that shows its progress or asks for a password. Return its exit code."""
+    return subprocess.run([str(word) for word in words], check=False).returncode
+
+
 def own_message(done: subprocess.CompletedProcess[str]) -> str | None:
     """Return chorale's last error in stderr, or None if only other programs have printed there."""
     for line in reversed(done.stderr.strip().splitlines()):

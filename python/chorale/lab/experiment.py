@@ -1,12 +1,14 @@
-"""The runner of experiments. An experiment is one file with one subclass of Experiment; docs/testing.md has an example.
+"""The runner of experiments. An experiment is one file with one subclass of Experiment.
 
-The runner parses the options, builds the program, measures each case, resumes after an interruption, and writes the rows and
-their table. An experiment raises Failure for anything that the user must mend.
+The runner parses the options, builds the program, measures each case, resumes after an
+interruption, and writes the rows and their table. An experiment raises Failure for anything that
+the user must mend. docs/testing.md has an example.
+
+Users' own experiments import this module, so its public names and keywords must keep working.
 """
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import hashlib
 import inspect
@@ -16,54 +18,96 @@ import pathlib
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import threading
 import time
 from typing import Any, Callable, Iterable, Iterator, Sequence, TypeVar
 
-from chorale._common.errors import SKIPPED, Failure
+from chorale._common import program as commands
+from chorale._common.errors import FAILED, SKIPPED, Failure
 from chorale._places import EXPERIMENTS, INSTALLED, PACKAGE, PROGRAM, ROOT
 
 from . import machine, options, pages, recorded, tables
-from .options import FLAG, Option
+from .options import FLAG, Command, Option
 from .tables import Row, Rows
 
 Turn = TypeVar("Turn")
+
+# Experiments that start a process themselves may use these two names of release 0.4.0.
 PR_SET_PDEATHSIG = 1
-END_WITH_PARENT = functools.partial(ctypes.CDLL(None).prctl, PR_SET_PDEATHSIG, int(signal.SIGTERM))
+END_WITH_PARENT = commands.end_with_parent
+
+# These exit codes have the same meaning in a shell.
+_NOT_EXECUTABLE = 126
+_NOT_FOUND = 127
+_INTERRUPTED = 130
+
+_COMMIT_DIGITS = 7
+_IDLE_LOAD = 0.5  # A higher load average causes a warning before times are measured.
+_NO_EFFECT_ON_ROWS = ("record", "out", "program")  # These options do not prevent a resumption.
 
 
 def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]]:
-    """Yield (round, turn) for each turn of each group. Each round starts every group one turn later, which cancels drift."""
-    for done in range(rounds):
+    """Yield (round, turn) for each turn of each group. The rounds count from 1.
+
+    Each round starts every group one turn later, which cancels a drift of the machine's speed.
+    """
+    for finished in range(rounds):
         for turns in groups:
-            yield from (
-                (done + 1, turns[(index + done) % len(turns)]) for index in range(len(turns))
-            )
+            for index in range(len(turns)):
+                yield finished + 1, turns[(index + finished) % len(turns)]
 
 
 def digest(*parts: Any) -> str:
+    """Return a short hash of the parts' repr(). It names stored runs, so it must not change."""
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
 
 
+def _without_empty_options(arguments: Sequence[str]) -> list[str]:
+    """Drop each `--key=` before `--`, so that an empty value means the default."""
+    words = list(arguments)
+    end = words.index("--") if "--" in words else len(words)
+    kept = [word for word in words[:end] if not re.fullmatch(r"--[\w-]+=", word)]
+    return kept + words[end:]
+
+
+def _with_plain_newlines(text: str) -> str:
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _build_program() -> None:
+    """Build this checkout, or exit. The script prints its progress and its errors."""
+    if commands.run_on_terminal([EXPERIMENTS / "setup.sh"]) != 0:
+        sys.exit(FAILED)
+
+
 class Experiment:
-    """The file's docstring is the help. A subclass defines measure() and table(), and usually options and cases()."""
+    """A subclass defines measure() and table(), and usually `options` and cases().
+
+    The docstring of the subclass's file is the help.
+    """
+
+    # ---- what a subclass sets ----
 
     name = ""  # in messages; the default is the file's name
     options: Sequence[Option] = ()
-    recordable = True
+    recordable = True  # Without it, there is no option --record.
     arguments = ""  # the usage of arguments other than options, which are in args.words
     kind = "Measured"  # or Emulated, or Simulated
     timed = True  # The results depend on the load of the machine.
     folder = ""  # below results/; the default is the file's name
     page = recorded.RESULTS  # It has the experiment's section.
-    rows_file, table_file = "runs.csv", "table.md"
-    pictures: dict[
-        str, str
-    ] = {}  # --record copies each picture of the output folder to this path in the checkout
+    rows_file = "runs.csv"
+    table_file = "table.md"
+    # --record copies each of these pictures from the output folder to a path in the checkout.
+    pictures: dict[str, str] = {}
     patience_s = 86400  # the time limit of one command
+
+    # This method takes a case as keyword arguments, and returns one row or several.
+    measure: Callable[..., Row | Iterable[Row]]
+    # This static method returns Markdown that depends on nothing but the rows.
+    table: Callable[[Rows], str]
 
     def prepare(self) -> None:
         """Check what single options cannot, and set up."""
@@ -72,11 +116,6 @@ class Experiment:
         """Yield the keyword arguments of each measurement. They also become columns of its rows."""
         return [{}]
 
-    measure: Callable[..., Row | Iterable[Row]]  # It takes a case, and returns one row or several.
-    table: Callable[
-        [Rows], str
-    ]  # This static method returns Markdown that depends on nothing but the rows.
-
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
         """Return lines of the README's table: comparison, result and limits."""
@@ -84,87 +123,83 @@ class Experiment:
 
     @staticmethod
     def details(rows: Rows) -> dict[str, str]:
-        """Return further tables. The one for the key PART becomes the section NAME-PART of the same page."""
+        """Return further tables. The key PART fills the section NAME-PART of the same page."""
         return {}
 
     def place(self) -> pathlib.Path:
         """Return the output folder."""
-        return pathlib.Path(
-            self.args.out
-            or pathlib.Path("" if INSTALLED else ROOT, "results", self.folder or self.path.stem)
-        )
+        if self.args.out:
+            return pathlib.Path(self.args.out)
+        if INSTALLED:
+            return self._default_folder()
+        return ROOT / self._default_folder()
 
     def show(self, rows: Rows, table: str) -> None:
+        """Print the result."""
         print(table, end="", flush=True)
 
     def finish(self, rows: Rows) -> None:
         """Draw pictures. Raise Failure if the rows must not be recorded."""
 
-    # ---- for subclasses ----
+    # ---- what a subclass calls ----
 
     def note(self, text: str) -> None:
+        """Print one line on stderr."""
         print(f"{self.command.name}: {text}", file=sys.stderr, flush=True)
 
     def attempt(self, *words: Any, **variables: Any) -> subprocess.CompletedProcess[str]:
-        """Run a command with these environment variables, and log it. Python commands find this package and this library."""
-        command = list(map(str, words))
-        environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
-        if not INSTALLED:
-            path = os.pathsep.join(
-                filter(None, [str(PACKAGE.parent), os.environ.get("PYTHONPATH")])
-            )
-            environment.update(
-                PYTHONPATH=path, CHORALE_LIBRARY=str(self.program.with_name("libchorale.so.0"))
-            )
-        environment.update((key, str(value)) for key, value in variables.items())
-        done = subprocess.run(
-            ["timeout", "--foreground", "--kill-after=10", str(self.patience_s), *command],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            check=False,
-            preexec_fn=END_WITH_PARENT,
-        )
+        """Run a command with these environment variables, and log it.
+
+        A command that cannot start gets the exit code 126 or 127, and one that takes longer than
+        `patience_s` gets 124.
+        """
+        command = [str(word) for word in words]
+        environment = self._environment(variables)
+        try:
+            done = commands.run(command, environment=environment, timeout_s=self.patience_s)
+        except OSError as error:
+            code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
+            message = f"{command[0]}: {error.strerror}\n"
+            done = subprocess.CompletedProcess(command, code, stdout="", stderr=message)
+        done.stdout = _with_plain_newlines(done.stdout)
+        done.stderr = _with_plain_newlines(done.stderr)
         with open(self.log, "a", encoding="utf-8") as log:
             log.write(f"+ {shlex.join(command)}\n{done.stderr}")
         return done
 
     def output(self, *words: Any, **variables: Any) -> str:
-        """Return the output of a command that must succeed."""
+        """Return the output of a command that must succeed. If it skips, so does the experiment."""
         done = self.attempt(*words, **variables)
-        if done.returncode != 0:
-            why = (
-                f"no end within {self.patience_s} s"
-                if done.returncode == 124
-                else done.stderr.strip().rpartition("\n")[2]
-            )
-            raise Failure(
-                f"{why or f'exit code {done.returncode}'}: the command is at the end of {self.log}",
-                *[SKIPPED] * (done.returncode == SKIPPED),
-            )
-        return done.stdout
+        if done.returncode == 0:
+            return done.stdout
+        if done.returncode == commands.TIMED_OUT:
+            cause = f"no end within {self.patience_s} s"
+        else:
+            cause = commands.cause(done)
+        code = SKIPPED if done.returncode == SKIPPED else FAILED
+        raise Failure(f"{cause}: the command is at the end of {self.log}", code)
 
     def chorale(self, *words: Any) -> Any:
         """Return the JSON of one of the program's commands."""
         return json.loads(self.output(self.program, *words, "--json"))
 
     def python(self, *modules: str) -> str:
-        """Return the interpreter of --python or PYTHON, or else the first one that has these modules."""
+        """Return the interpreter of --python or PYTHON, or else the first with these modules."""
         named = self.args.get("python") or os.environ.get("PYTHON", "")
         done = self.attempt(EXPERIMENTS / "python.sh", *modules, PYTHON=named)
+        found = done.stdout.strip()
         if done.returncode != 0:
-            raise Failure(
-                f"{done.stdout.strip()} lacks {' or '.join(modules)}: install that, or set PYTHON"
-            )
-        return named or done.stdout.strip()
+            raise Failure(f"{found} lacks {' or '.join(modules)}: install that, or set PYTHON")
+        return named or found
 
     def cached(
         self, key: Any, compute: Callable[[pathlib.Path], Any], shelf: str = "runs"
     ) -> tuple[Any, pathlib.Path]:
-        """Return compute(folder) and its new folder, or the JSON value that it gave earlier for this key and program.
-        Several threads may call this."""
+        """Return compute(folder) and that folder. It is computed once for each key and program.
+
+        The value must be JSON. The folder lies in the subfolder `shelf` of the output folder, and
+        is empty when `compute` starts. Several threads may call this.
+        """
         folder = self.out / shelf / digest(self.build, key)
         result = folder / "result.json"
         with self.locks.setdefault(folder, threading.Lock()):
@@ -177,138 +212,170 @@ class Experiment:
     @functools.cached_property
     def commit(self) -> str:
         """The program's commit. It is marked if the checkout's code has uncommitted changes."""
-        found = re.search(
-            r'"value": "[\d.]+, (\w{7})',
-            self.attempt(self.program, "doctor", "--local", "--json").stdout,
-        )
-        code = ".", ":!*.md", ":!*.png", ":!experiments/recorded"
-        dirty = (
-            not INSTALLED
-            and self.attempt("git", "-C", ROOT, "diff", "--quiet", "HEAD", "--", *code).returncode
-            == 1
-        )
-        return (found[1] if found else "unknown") + "-dirty" * dirty
+        commit = self._commit_of_program()
+        if not INSTALLED and self._has_uncommitted_code():
+            return f"{commit}-dirty"
+        return commit
 
     @property
     def section(self) -> str:
-        """The name of the recorded rows, and of their section in docs/results.md."""
+        """The name of the recorded rows, and of their section in the manual."""
         return self.path.stem.replace("_", "-")
+
+    def _environment(self, variables: dict[str, Any]) -> dict[str, str]:
+        """Return a command's environment, in which Python finds this package and this library."""
+        environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
+        if not INSTALLED:
+            folders = [str(PACKAGE.parent)]
+            if os.environ.get("PYTHONPATH"):
+                folders.append(os.environ["PYTHONPATH"])
+            environment["PYTHONPATH"] = os.pathsep.join(folders)
+            environment["CHORALE_LIBRARY"] = str(self.program.with_name("libchorale.so.0"))
+        for name, value in variables.items():
+            environment[name] = str(value)
+        return environment
+
+    def _commit_of_program(self) -> str:
+        # The exit code does not matter, because doctor also reports on a host with a fault.
+        done = self.attempt(self.program, "doctor", "--local", "--json")
+        try:
+            commit = json.loads(done.stdout).get("commit")
+        except ValueError:
+            commit = None
+        return commit[:_COMMIT_DIGITS] if commit else "unknown"
+
+    def _has_uncommitted_code(self) -> bool:
+        code = [".", ":!*.md", ":!*.png", ":!experiments/recorded"]
+        done = self.attempt("git", "-C", ROOT, "diff", "--quiet", "HEAD", "--", *code)
+        return done.returncode == 1  # Other codes mean that git itself has failed.
 
     # ---- the runner ----
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        self.path, self.name = self.source(), self.name or self.source().name
-        self.typed = [
-            word
-            for at, word in enumerate(arguments)
-            if "--" in arguments[:at] or not re.fullmatch(r"--[\w-]+=", word)
-        ]
-        self.locks: dict[pathlib.Path, threading.Lock] = {}
-        folder = pathlib.Path("results", self.folder or self.path.stem)
-        shared = [
-            Option("out", None, f"folder for the rows and the table (default {folder})"),
-            Option("program", None, "chorale to run (default: builds build/release/chorale)"),
-            Option(
-                "record",
-                None,
-                "keep the rows in experiments/recorded, and write docs/results.md",
-                FLAG,
-            ),
-        ]
-        own = {option.key for option in self.options} | (set() if self.recordable else {"record"})
-        usage = (
-            f"usage: {self.name} [options] {self.arguments}".strip()
-            + f"\n{sys.modules[self.__module__].__doc__}"
-        )
-        self.command = options.Command(
-            self.name,
-            usage,
-            [*self.options, *(o for o in shared if o.key not in own)],
-            words=bool(self.arguments),
-            prefixes=True,
-        )
+        self.path = self.source()
+        self.name = self.name or self.path.name
+        self.typed = _without_empty_options(arguments)
+        self.locks: dict[pathlib.Path, threading.Lock] = {}  # one for each folder of cached()
+        self.command: Command = self._command_line()
+
+        # Only the program reads values with units or ranges. So a first pass finds the program,
+        # and a second one reads all values.
         self.args = self.command.parse(self.typed, lenient=True)
-        if INSTALLED and self.args.get("record") is True:
+        if INSTALLED and self._is_recording():
             self.command.refuse("--record writes into a checkout: leave it out")
         self.program = self.find_program()
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
-        options.PROGRAM = str(self.program)  # It reads values with units and ranges.
+        options.PROGRAM = str(self.program)
         self.args = self.command.parse(self.typed)
+
         self.out = self.place().resolve()
         self.out.mkdir(parents=True, exist_ok=True)
         self.log = self.out / f"{self.path.stem}.log"
         self.log.write_text("")
 
-    def find_program(self) -> pathlib.Path:
-        named = self.args.program or os.environ.get("CHORALE_PROGRAM")
-        if (
-            not named
-            and not INSTALLED
-            and subprocess.run([EXPERIMENTS / "setup.sh"], check=False).returncode != 0
-        ):
-            sys.exit(1)
-        program = pathlib.Path(named or PROGRAM)
-        found = (
-            program
-            if program.is_file() and os.access(program, os.X_OK)
-            else shutil.which(named or PROGRAM)
+    def _default_folder(self) -> pathlib.Path:
+        return pathlib.Path("results", self.folder or self.path.stem)
+
+    def _command_line(self) -> Command:
+        """Return the parser. An option of the subclass replaces a shared one with the same key."""
+        out_help = f"folder for the rows and the table (default {self._default_folder()})"
+        shared = [
+            Option("out", None, out_help),
+            Option("program", None, "chorale to run (default: builds build/release/chorale)"),
+        ]
+        if self.recordable:
+            record_help = "keep the rows in experiments/recorded, and write docs/results.md"
+            shared.append(Option("record", None, record_help, FLAG))
+        own_keys = {option.key for option in self.options}
+        added = [option for option in shared if option.key not in own_keys]
+        synopsis = f"usage: {self.name} [options] {self.arguments}".strip()
+        description = sys.modules[self.__module__].__doc__
+        return Command(
+            self.name,
+            f"{synopsis}\n{description}",
+            [*self.options, *added],
+            words=bool(self.arguments),
+            prefixes=True,
         )
-        if not found:
-            self.command.refuse(
-                f"{program}: no such program: build it with experiments/setup.sh, or leave --program out"
-            )
-        return pathlib.Path(found).resolve()
+
+    def _is_recording(self) -> bool:
+        """True for the shared flag --record. A subclass may have its own --record=TEXT instead."""
+        return self.args.get("record") is True
+
+    def find_program(self) -> pathlib.Path:
+        """Return the program that the user names. Otherwise a checkout builds its own."""
+        named = self.args.program or os.environ.get("CHORALE_PROGRAM")
+        if not named and not INSTALLED:
+            _build_program()
+        wanted = named or PROGRAM
+        path = pathlib.Path(wanted)
+        if path.is_file() and os.access(path, os.X_OK):
+            return path.resolve()
+        on_path = shutil.which(wanted)
+        if on_path:
+            return pathlib.Path(on_path).resolve()
+        self.command.refuse(
+            f"{path}: no such program: build it with experiments/setup.sh, or leave --program out"
+        )
 
     def measure_one(self, case: Row, _folder: pathlib.Path) -> Rows:
-        found = self.measure(**case)
-        rows = [found] if isinstance(found, dict) else found
-        return [
-            {**{key: value for key, value in case.items() if key not in row}, **row} for row in rows
-        ]
+        """Measure one case. Each row begins with the case's columns, unless it has them itself."""
+        measured = self.measure(**case)
+        rows = [measured] if isinstance(measured, dict) else measured
+        completed = []
+        for row in rows:
+            missing = {key: value for key, value in case.items() if key not in row}
+            completed.append({**missing, **row})
+        return completed
 
     def measure_all(self) -> Rows:
-        """Finished cases stay in unfinished/ until the last one ends, so that the same command resumes."""
-        cases, shelf, rows = list(self.cases()), f"unfinished-{self.path.stem}", []
-        settings = {
-            key: value
-            for key, value in self.args.items()
-            if key not in ("record", "out", "program")
-        }
+        """Measure all cases. They are cached until the last one ends, so that a command resumes."""
+        cases = list(self.cases())
+        cache = f"unfinished-{self.path.stem}"
+        settings = {key: value for key, value in self.args.items() if key not in _NO_EFFECT_ON_ROWS}
+        rows: Rows = []
         for number, case in enumerate(cases, 1):
             if case:
-                self.note(
-                    f"{number} of {len(cases)}: "
-                    + ", ".join(f"{key}={value}" for key, value in case.items())
-                )
-            key = self.path.read_bytes(), settings, self.args.words, number, case
-            rows += self.cached(key, functools.partial(self.measure_one, case), shelf)[0]
-        shutil.rmtree(self.out / shelf, ignore_errors=True)
+                described = ", ".join(f"{key}={value}" for key, value in case.items())
+                self.note(f"{number} of {len(cases)}: {described}")
+            cache_key = (self.path.read_bytes(), settings, self.args.words, number, case)
+            measured, _ = self.cached(cache_key, functools.partial(self.measure_one, case), cache)
+            rows += measured
+        shutil.rmtree(self.out / cache, ignore_errors=True)
         return rows
 
     def run(self) -> None:
+        """Measure, then write and show the results."""
         self.prepare()
-        if self.args.get("record") is True:
+        if self._is_recording():
             pages.need(self.page, self.section)
-        if self.timed and os.getloadavg()[0] > 0.5:
-            self.note(
-                f"the load is {os.getloadavg()[0]:.2f} before the first run: other programs may distort times"
-            )
+        if self.timed:
+            self._warn_of_load()
+
+        # The table must see exactly the values that it will later read from a recorded file.
         text = tables.to_csv(self.measure_all())
-        rows = tables.from_csv(
-            text
-        )  # A table must see what it will later read from the recorded file.
+        rows = tables.from_csv(text)
         if not rows:
             raise Failure("nothing was measured: see --help")
         tables.write(self.out / self.rows_file, text)
         table = self.table(rows)
         tables.write(self.out / self.table_file, table)
+
         self.show(rows, table)
         self.finish(rows)
         if self.args.get("record"):
             self.record(rows)
         self.note(f"the rows are in {self.out / self.rows_file}")
 
+    def _warn_of_load(self) -> None:
+        load = os.getloadavg()[0]
+        if load > _IDLE_LOAD:
+            self.note(
+                f"the load is {load:.2f} before the first run: other programs may distort times"
+            )
+
     def record(self, rows: Rows) -> None:
+        """Keep the rows and the pictures in the checkout, and write the manual's pages again."""
         command = shlex.join([os.path.relpath(self.path, ROOT), *self.typed])
         origin = {
             "date": time.strftime("%Y-%m-%d"),
@@ -321,19 +388,24 @@ class Experiment:
 
     @classmethod
     def source(cls) -> pathlib.Path:
+        """Return the file that defines the subclass."""
         return pathlib.Path(inspect.getfile(cls)).resolve()
 
     @classmethod
     def main(cls) -> None:
-        """Exits with 1 after a failure, 2 for wrong usage, 77 if this machine lacks a means, and 130 after an interruption."""
-        name = cls.name or cls.source().name
+        """Run the experiment with the process's arguments.
+
+        Exits with 1 after a failure, 2 for wrong usage, 77 if this machine lacks a means, and 130
+        after an interruption.
+        """
         try:
             cls(sys.argv[1:]).run()
-        except (Failure, pages.NoSection, OSError) as error:
-            message, code = error, error.code if isinstance(error, Failure) else 1
-        except KeyboardInterrupt:
-            message, code = "interrupted: the same command resumes", 130
-        else:
             return
-        print(f"{name}: {message}", file=sys.stderr)
-        sys.exit(code)
+        except Failure as error:
+            failure = error
+        except OSError as error:
+            failure = Failure(str(error))
+        except KeyboardInterrupt:
+            failure = Failure("interrupted: the same command resumes", _INTERRUPTED)
+        print(f"{cls.name or cls.source().name}: {failure}", file=sys.stderr)
+        sys.exit(failure.code)

@@ -10,33 +10,41 @@ CORES = len(os.sched_getaffinity(0))  # that this process may use
 
 
 def processor() -> dict[str, str]:
-    """Return the fields of /proc/cpuinfo. The first core counts, and a missing model name is the architecture."""
+    """Return the first core's fields in /proc/cpuinfo. The default model name is the machine's."""
     try:
-        fields = re.findall(
-            r"^(.*?)\s*: (.*?) *$", pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.M
-        )
+        text = pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8")
     except OSError:
-        fields = []
-    return {"model name": os.uname().machine, **dict(reversed(fields))}
+        text = ""
+    fields: dict[str, str] = {}
+    for name, value in re.findall(r"^(.*?)\s*: (.*?) *$", text, re.MULTILINE):
+        fields.setdefault(name, value)
+    fields.setdefault("model name", os.uname().machine)
+    return fields
+
+
+def _vector_extension(flags: str) -> str:
+    if "avx512f" in flags:
+        return "AVX-512"
+    if "avx2" in flags:
+        return "AVX2"
+    return "no AVX2"
 
 
 def describe() -> str:
+    """Name the processor, the cores, the memory and the kernel in one line."""
     fields = processor()
     name = fields["model name"]
-    if "flags" in fields:
-        vectors = (
-            "AVX-512"
-            if "avx512f" in fields["flags"]
-            else "AVX2"
-            if "avx2" in fields["flags"]
-            else "no AVX2"
-        )
+    is_x86 = "flags" in fields
+    if is_x86:
+        vectors = _vector_extension(fields["flags"])
         name += f" (family {fields['cpu family']}, model {fields['model']}, {vectors})"
-    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    return f"{name}, {CORES} cores, {memory:.0f} GiB, Linux {os.uname().release.partition('-')[0]}"
+    memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    kernel = os.uname().release.partition("-")[0]
+    return f"{name}, {CORES} cores, {memory_gib:.0f} GiB, Linux {kernel}"
 
 
 def has_bf16() -> bool:
     """True if the processor multiplies bf16 values itself."""
     fields = processor()
-    return "bf16" in fields.get("flags", fields.get("Features", ""))
+    features = fields.get("flags", fields.get("Features", ""))  # x86 and Arm differ in the name.
+    return "bf16" in features

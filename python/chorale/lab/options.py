@@ -1,4 +1,10 @@
-"""The command line of a script. One table of options gives the parser, the defaults and the help of the C commands."""
+"""The command line of a script. One table of options gives the parser, the defaults and the help.
+
+The syntax and the help are those of chorale's own commands. Values with units or ranges go to
+`chorale parse`, so that they are spelt here as in every command.
+
+Users' own experiments import this module, so its public names and keywords must keep working.
+"""
 
 from __future__ import annotations
 
@@ -6,49 +12,72 @@ import difflib
 import json
 import os
 import re
-import subprocess
 import sys
 import textwrap
 from dataclasses import dataclass
 from typing import Any, Callable, Dict, Iterator, NamedTuple, NoReturn, Sequence
 
-from chorale._places import PROGRAM
+from chorale._common import program
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale._places import PROGRAM  # The runner of experiments replaces it by --program.
 
-HELP_COLUMN, COLUMNS = 28, 100
-PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}
+HELP_COLUMN = 28  # An option's help begins here.
+COLUMNS = 100
+PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}  # for a value in the help
 
+NotBuilt = Failure  # Release 0.4.0 has this name for the exception of plain().
 
-class NotBuilt(Exception):
-    """The program, which reads values with units or ranges, is missing or older than this script."""
+# ---- values ----
 
 
 def names_table(platform: str) -> bool:
-    """True if a platform file takes figures from another file, which `plain("network", platform)` writes out."""
+    """True if a platform file takes figures from another file.
+
+    `plain("network", platform)` writes these figures out.
+    """
     with open(platform, "rb") as file:
-        return any(line.lower().split()[:1] == [b"table"] for line in file)
+        for line in file:
+            words = line.lower().split()
+            if words and words[0] == b"table":
+                return True
+    return False
+
+
+def _program_can_parse() -> bool:
+    """False if the program is missing, or too old to have the command `parse`."""
+    try:
+        return program.run([PROGRAM, "parse", "--help=json"]).returncode == 0
+    except OSError:
+        return False
+
+
+def _not_built() -> Failure:
+    path = os.path.relpath(PROGRAM)
+    return Failure(f"{path} is missing or out of date: run experiments/setup.sh")
 
 
 def plain(kind: str, *text: str) -> list[str]:
-    """Return the lines of `chorale parse KIND TEXT`, so that values are spelt here as in every command."""
+    """Return the lines of `chorale parse KIND TEXT`.
+
+    Raises ValueError for bad text, and Failure if the program is missing or too old.
+    """
     try:
-        done = subprocess.run(
-            [PROGRAM, "parse", kind, *text],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-        )
+        done = program.run([PROGRAM, "parse", kind, *text])
     except OSError:
-        raise NotBuilt from None
-    if "unknown command" in done.stderr:
-        raise NotBuilt
-    if done.returncode != 0:
-        raise ValueError(done.stderr.strip().replace("chorale: ", "", 1))
-    return done.stdout.splitlines()
+        raise _not_built() from None
+    if done.returncode == 0:
+        return done.stdout.splitlines()
+    if not _program_can_parse():  # Bad text and an unknown command have the same exit code.
+        raise _not_built()
+    raise ValueError(program.cause(done))
 
 
 @dataclass(frozen=True)
 class Type:
-    """A converter with its name in --help=json. Any function that raises ValueError for bad text can serve as a type too."""
+    """A converter with its name in --help=json.
+
+    Any function that raises ValueError for bad text can serve as a type too.
+    """
 
     name: str
     convert: Callable[[str], Any]
@@ -58,49 +87,64 @@ class Type:
         return self.convert(text)
 
 
+# The converters read plain numbers themselves, so that these work before the program is built.
+
+
 def numbers(kind: str, text: str) -> list[int]:
-    return list(
-        map(
-            int,
-            text.split(",")
-            if re.fullmatch(r"[1-9]\d{0,8}(,[1-9]\d{0,8})*", text)
-            else plain(kind, text),
-        )
-    )
+    """Read a list of whole numbers. `kind` is "counts" or "sizes"."""
+    is_plain_list = re.fullmatch(r"[1-9]\d{0,8}(,[1-9]\d{0,8})*", text)
+    items = text.split(",") if is_plain_list else plain(kind, text)
+    return [int(item) for item in items]
+
+
+def _real(text: str) -> float:
+    if re.fullmatch(r"\d+\.?\d*", text):
+        return float(text)
+    return float(plain("number", text)[0])
 
 
 FLAG = Type("flag", bool)
 FILE = Type("file", os.path.expanduser)
-REAL = Type(
-    "real",
-    lambda text: float(text if re.fullmatch(r"\d+\.?\d*", text) else plain("number", text)[0]),
-)
+REAL = Type("real", _real)
 COUNTS = Type("string", lambda text: numbers("counts", text))  # such as "4, 8" or 1..128:x2
 SIZES = Type("string", lambda text: numbers("sizes", text))  # in bytes, such as 1K..1M
 
 
 def whole(least: int = 0, most: int = 2**53, kind: str = "whole") -> Type:
-    """A whole number in [least, most]. With the `kind` "size" or "time", it counts bytes or seconds and may have a unit."""
+    """Return the type of a whole number in [least, most].
+
+    With the `kind` "size" or "time", the number counts bytes or seconds and may have a unit.
+    """
 
     def convert(text: str) -> int:
-        value = int(text) if re.fullmatch(r"[0-9]+", text) else float(plain(kind, text)[0])
+        is_plain = re.fullmatch(r"[0-9]+", text)
+        value = int(text) if is_plain else float(plain(kind, text)[0])
         if not least <= value <= most or value != int(value):
             raise ValueError(f"use a whole number from {least} to {most}")
         return int(value)
 
-    return Type({"whole": "int", "size": "size", "time": "seconds"}[kind], convert)
+    type_names = {"whole": "int", "size": "size", "time": "seconds"}
+    return Type(type_names[kind], convert)
 
 
 def choice(*names: str) -> Type:
+    """Return the type of one of these lower-case names. The user may type it in any case."""
+
     def convert(text: str) -> str:
-        if text.strip().lower() not in names:
+        name = text.strip().lower()
+        if name not in names:
             raise ValueError(f"{text} is not one of {', '.join(names)}")
-        return text.strip().lower()
+        return name
 
     return Type("choice", convert, "|".join(names))
 
 
+# ---- the command line ----
+
+
 class Option(NamedTuple):
+    """One row of a script's table of options."""
+
     key: str
     default: str | None  # as it would be typed
     help: str
@@ -112,6 +156,7 @@ class Option(NamedTuple):
     joiner: str = " "
 
     def described(self) -> dict[str, Any]:
+        """Return the entry in --help=json. It has the same fields as in chorale's commands."""
         kind = self.type if isinstance(self.type, Type) else Type("string", self.type)
         return {
             "key": self.key,
@@ -125,41 +170,52 @@ class Option(NamedTuple):
         }
 
     def lines(self) -> list[str]:
+        """Return the lines in --help. The text begins beside the synopsis if there is room."""
+        synopsis = f"  {self._synopsis()}"
+        text = self.help
+        if self.default:
+            text += f" (default {self.default})"
+        wrapped = textwrap.wrap(text, COLUMNS - HELP_COLUMN, break_on_hyphens=False)
+        indented = [" " * HELP_COLUMN + line for line in wrapped]
+        leaves_gap = len(synopsis) + 2 <= HELP_COLUMN
+        if wrapped and leaves_gap:
+            return [synopsis.ljust(HELP_COLUMN) + wrapped[0], *indented[1:]]
+        return [synopsis, *indented]
+
+    def _synopsis(self) -> str:
+        """Return a text such as `-n, --workers=N`."""
+        text = f"--{self.key}"
+        if self.letter:
+            text = f"-{self.letter}, {text}"
+        if self.type is FLAG:
+            return text
         entry = self.described()
-        value = entry["choices"] or PLACEHOLDERS.get(entry["type"], entry["type"].upper())
-        head = (
-            "  "
-            + (f"-{self.letter}, " if self.letter else "")
-            + f"--{self.key}"
-            + ("" if self.type is FLAG else f"={value}")
-        )
-        text = self.help + (f" (default {self.default})" if self.default else "")
-        lines = [
-            " " * HELP_COLUMN + line
-            for line in textwrap.wrap(text, COLUMNS - HELP_COLUMN, break_on_hyphens=False)
-        ]
-        return (
-            [head + lines[0][len(head) :], *lines[1:]]
-            if lines and len(head) + 2 <= HELP_COLUMN
-            else [head, *lines]
-        )
+        placeholder = PLACEHOLDERS.get(entry["type"], entry["type"].upper())
+        return f"{text}={entry['choices'] or placeholder}"
 
 
 class Values(Dict[str, Any]):
-    """The value of each option, as values["image-size"] or values.image_size. It is None without a text or a default."""
+    """The value of each option, as values["image-size"] or values.image_size.
+
+    A value is None if the option was not typed and has no default.
+    """
 
     given: dict[str, str]  # the text of each option that was typed
     words: list[str]  # the arguments that are no options
 
     def __getattr__(self, name: str) -> Any:
-        if name.replace("_", "-") not in self:
+        key = name.replace("_", "-")
+        if key not in self:
             raise AttributeError(name)
-        return self[name.replace("_", "-")]
+        return self[key]
 
 
 class Command:
-    """`name` starts each message, and `usage` each help. With `words`, arguments other than options are allowed.
-    With `prefixes`, the start of a key is enough if it is unique, as in argparse."""
+    """The parser of one script. `name` starts each message, and `usage` each help.
+
+    With `words`, arguments other than options are allowed. With `prefixes`, the start of a key is
+    enough if it is unique, as in argparse.
+    """
 
     def __init__(
         self,
@@ -169,115 +225,152 @@ class Command:
         words: bool = False,
         prefixes: bool = False,
     ) -> None:
-        self.name, self.usage, self.takes_words, self.prefixes = (
-            name,
-            usage.strip("\n") + "\n",
-            words,
-            prefixes,
-        )
+        self.name = name
+        self.usage = usage.strip("\n") + "\n"
+        self.takes_words = words
+        self.prefixes = prefixes
         self.options = {option.key: option for option in options}
 
     def refuse(self, text: str) -> NoReturn:
         """Print one line and exit with code 2."""
         print(f"{self.name}: {text}", file=sys.stderr)
-        sys.exit(2)
+        sys.exit(WRONG_USAGE)
 
     def help(self, topic: str = "") -> str:
         """Return the text of --help=TOPIC, which is a group, all or json."""
         options = self.options.values()
         if topic == "json":
-            return json.dumps(
-                {"usage": self.usage, "options": [option.described() for option in options]},
-                indent=2,
-            )
+            described = [option.described() for option in options]
+            return json.dumps({"usage": self.usage, "options": described}, indent=2)
+
         groups = list(dict.fromkeys(option.group for option in options))
-        if topic not in ("", "all", *groups):
-            self.refuse(f"--help={topic}: unknown group: use {'|'.join([*groups, 'all'])}")
-        shown = groups if topic == "all" else [topic] if topic else groups[:1]
+        shown = self._groups_of_topic(topic, groups)
         lines = self.usage.splitlines()
         for group in shown:
-            lines += [
-                "",
-                f"{group}:",
-                *(line for option in options if option.group == group for line in option.lines()),
-            ]
-        others = [group for group in groups if group not in shown]
-        return "\n".join(
-            lines + (["", f"more options: --help={'|'.join(others)}|all"] if others else [])
-        )
+            lines += ["", f"{group}:"]
+            for option in options:
+                if option.group == group:
+                    lines += option.lines()
+        hidden = [group for group in groups if group not in shown]
+        if hidden:
+            lines += ["", f"more options: --help={'|'.join(hidden)}|all"]
+        return "\n".join(lines)
+
+    def _groups_of_topic(self, topic: str, groups: list[str]) -> list[str]:
+        if topic == "":
+            return groups[:1]
+        if topic == "all":
+            return groups
+        if topic not in groups:
+            topics = "|".join([*groups, "all"])
+            self.refuse(f"--help={topic}: unknown group: use {topics}")
+        return [topic]
 
     def key_of(self, word: str) -> tuple[str, str | None]:
-        """Return the key in --key, --key=value, -k, -k=value or -kvalue, and the value if there is one."""
-        head, equals, value = word.partition("=")
-        key, keys = head.lstrip("-").lower().replace("_", "-"), [*self.options, "help"]
-        letters = {
-            "-h": "help",
-            **{
-                f"-{option.letter}": option.key for option in self.options.values() if option.letter
-            },
-        }
+        """Return the key and the value in --key, --key=value, -k, -k=value or -kvalue.
+
+        The value is None if the word has none.
+        """
+        head, equals, text = word.partition("=")
+        value = text if equals else None
+        key = head.lstrip("-").lower().replace("_", "-")
+        keys = [*self.options, "help"]
+
+        letters = self._keys_by_letter()
         if head in letters:
-            return letters[head], value if equals else None
+            return letters[head], value
+        # A long key with a single dash, such as -name, is not the letter -n with the value "ame".
         if word[:2] in letters and key not in keys:
             return letters[word[:2]], word[2:]
-        found = (
-            [key]
-            if key in keys
-            else [other for other in keys if self.prefixes and other.startswith(key)]
-        )
-        if head.startswith("--") and len(found) == 1:
-            return found[0], value if equals else None
-        near = difflib.get_close_matches(key, keys, n=1, cutoff=0.5)
-        self.refuse(
-            f"{head}: unknown option: " + (f"did you mean --{near[0]}?" if near else "see --help")
-        )
+
+        if head.startswith("--"):
+            if key in keys:
+                return key, value
+            completions = [other for other in keys if other.startswith(key)]
+            if self.prefixes and len(completions) == 1:
+                return completions[0], value
+
+        similar = difflib.get_close_matches(key, keys, n=1, cutoff=0.5)
+        cure = f"did you mean --{similar[0]}?" if similar else "see --help"
+        self.refuse(f"{head}: unknown option: {cure}")
+
+    def _keys_by_letter(self) -> dict[str, str]:
+        keys = {"-h": "help"}
+        for option in self.options.values():
+            if option.letter:
+                keys[f"-{option.letter}"] = option.key
+        return keys
 
     def pairs(self, arguments: Sequence[str]) -> Iterator[tuple[str | None, str]]:
-        """Yield (key, text) for each option, and (None, word) for the other arguments. Exits after printing a help."""
+        """Yield (key, text) for each option, and (None, word) for the other arguments.
+
+        Exits after printing a help.
+        """
         rest = list(arguments)
         while rest:
             word = rest.pop(0)
+            is_option = word.startswith("-") and word != "-"
             if self.takes_words and word == "--":
-                yield from ((None, other) for other in rest)
+                for other in rest:
+                    yield None, other
                 return
-            if self.takes_words and (word == "-" or not word.startswith("-")):
+            if self.takes_words and not is_option:
                 yield None, word
-                continue
-            key, text = self.key_of(word)
-            if key == "help":
-                sys.stdout.write(
-                    self.help(text or "") + "\n"
-                )  # One write, because `head` may close the pipe.
-                sys.exit(0)
-            if self.options[key].type is FLAG:
-                yield key, "yes" if text is None else self.refuse(f"--{key} takes no value")
-            elif text is None and (not rest or rest[0].startswith("--")):
-                self.refuse(f"--{key}: its value is missing: --{key}=...")
             else:
-                yield key, rest.pop(0) if text is None else text
+                yield self._read_option(word, rest)
+
+    def _read_option(self, word: str, rest: list[str]) -> tuple[str, str]:
+        """Return an option's key and text. A text that is a word of its own leaves `rest`."""
+        key, text = self.key_of(word)
+        if key == "help":
+            # This is a single write, because a reader such as `head` may close the pipe.
+            sys.stdout.write(self.help(text or "") + "\n")
+            sys.exit(0)
+        if self.options[key].type is FLAG:
+            if text is not None:
+                self.refuse(f"--{key} takes no value")
+            return key, "yes"
+        if text is not None:
+            return key, text
+        if not rest or rest[0].startswith("--"):
+            self.refuse(f"--{key}: its value is missing: --{key}=...")
+        return key, rest.pop(0)
 
     def parse(self, arguments: Sequence[str], lenient: bool = False) -> Values:
-        """Return the values, or exit. If `lenient`, a value is None when it needs the program and that is not built."""
+        """Return the values, or exit.
+
+        If `lenient`, a value is None when it needs the program and that is not built.
+        """
         values = Values()
-        texts: dict[str, str] = {}
-        values.given, values.words = {}, []
-        for typed, text in self.pairs(arguments):
-            if typed is None:
+        values.given = {}
+        values.words = []
+        texts: dict[str, str] = {}  # Unlike `given`, this resolves an option's other names.
+        for typed_key, text in self.pairs(arguments):
+            if typed_key is None:
                 values.words.append(text)
                 continue
-            key = self.options[typed].same_as or typed
-            earlier = [texts[key]] if key in texts and self.options[key].repeats else []
-            texts[key] = values.given[typed] = self.options[key].joiner.join([*earlier, text])
+            option = self.options[self.options[typed_key].same_as or typed_key]
+            if option.repeats and option.key in texts:
+                text = texts[option.key] + option.joiner + text
+            texts[option.key] = text
+            values.given[typed_key] = text
+
         for key, option in self.options.items():
-            wanted = texts.get(key, "" if option.type is FLAG else option.default)
-            try:
-                values[key] = None if wanted is None else option.type(wanted)
-            except ValueError as error:
-                self.refuse(f"--{key}={','.join(str(wanted).splitlines())}: {error}")
-            except NotBuilt:
-                if not lenient:
-                    sys.exit(
-                        f"{self.name}: {os.path.relpath(PROGRAM)} is missing or out of date: run experiments/setup.sh"
-                    )
-                values[key] = None
+            default = "" if option.type is FLAG else option.default
+            values[key] = self._convert(option, texts.get(key, default), lenient)
         return values
+
+    def _convert(self, option: Option, text: str | None, lenient: bool) -> Any:
+        if text is None:
+            return None
+        try:
+            return option.type(text)
+        except ValueError as error:
+            in_one_line = ",".join(str(text).splitlines())
+            self.refuse(f"--{option.key}={in_one_line}: {error}")
+        except Failure as failure:
+            if _program_can_parse():
+                raise  # The converter has a reason of its own.
+            if lenient:
+                return None
+            sys.exit(f"{self.name}: {failure}")

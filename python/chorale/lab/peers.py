@@ -1,17 +1,23 @@
-"""Shared parts of the comparisons with other systems. A run that fails becomes a row with a reason, and the others go on."""
+"""Shared parts of the comparisons with other systems.
+
+A run that fails becomes a row with a reason, and the other runs go on. The column `reason` is
+empty in a usable row. It begins with the keyword `refused` if a system does not support a case.
+"""
 
 from __future__ import annotations
 
 import csv
 import os
-import subprocess
 import time
 from typing import Any, Iterable, Sequence
 
+from chorale._common import program
+from chorale._common.errors import FAILED, Failure
+from chorale._common.text import plural
 from chorale._places import EXPERIMENTS
 
 from . import machine, stats
-from .experiment import Experiment, Failure
+from .experiment import Experiment
 from .options import Option
 from .tables import Row, Rows
 
@@ -52,7 +58,17 @@ COLUMNS = {
         "bytes_moved_per_step",
     ],
 }
-# Peers allocate large temporary buffers in every call. With these settings malloc does not fault them in each time.
+REFUSED = "refused"
+# The columns that identify an unusable row in a report, and the unit after each value.
+CASE_UNITS = {
+    "network": "",
+    "workers": " workers",
+    "bytes": " bytes",
+    "image_size": " px",
+    "batch": " images",
+}
+# Peers allocate large temporary buffers in every call. With these settings, malloc does not fault
+# them in each time.
 KEEP_FREED_MEMORY = {
     "MALLOC_MMAP_MAX_": 0,
     "MALLOC_TRIM_THRESHOLD_": 60_000_000_000,
@@ -61,113 +77,117 @@ KEEP_FREED_MEMORY = {
 PYTHON = Option("python", None, "Python with torch (default: the first on PATH that has it)")
 
 
-def reason(row: Row, value: str) -> str:
-    """Return why a printed row is unusable, or an empty text."""
-    if row.get("refused"):
-        return f"refused: {row['refused']}"
+def _is_positive(text: str | None) -> bool:
     try:
-        if not float(row.get(value) or "nan") > 0:
-            return "no time"
+        return float(text or "") > 0
     except ValueError:
+        return False
+
+
+def _reason(printed: Row, kind: str) -> str:
+    """Return why a printed row of this kind of comparison is unusable, or an empty text."""
+    if printed.get("refused"):
+        return f"{REFUSED}: {printed['refused']}"
+    if kind == "training":
+        return "" if _is_positive(printed.get("images_per_s")) else "no time"
+    if not _is_positive(printed.get("time_us")):
         return "no time"
-    return (
-        ""
-        if value != "time_us" or row.get("wrong") == "0"
-        else "wrong elements"
-        if row.get("wrong")
-        else "not checked"
-    )
+    if not printed.get("wrong"):
+        return "not checked"
+    if printed["wrong"] != "0":
+        return "wrong elements"
+    return ""
 
 
 def failed(rows: Rows) -> int:
     """Count the unusable rows. A refusal is no failure."""
-    return sum(bool(row["reason"]) and not row["reason"].startswith("refused") for row in rows)
+    reasons = [row["reason"] for row in rows if row["reason"]]
+    return len([reason for reason in reasons if reason.partition(":")[0] != REFUSED])
 
 
 def checked(printed: Iterable[str], code: int, keys: Row, sizes: Sequence[Any] = ()) -> Rows:
-    """Return the rows of a run from its CSV lines and its exit code. A size that it did not print becomes a failed row."""
-    kind, value = ("training", "images_per_s") if "image_size" in keys else ("allreduce", "time_us")
-    rows = [
-        {
-            **keys,
-            **{key: text for key, text in row.items() if text},
-            "system": keys["system"],
-            "reason": reason(row, value),
-        }
-        for row in csv.DictReader(printed, restval="")
-    ]
-    why = f"failed with exit code {code}" if code else "it printed no row"
-    rows += [
-        {**keys, "bytes": size, "reason": why}
-        for size in sizes
-        if str(size) not in {row.get("bytes") for row in rows}
-    ]
-    if not rows or (code != 0 and not failed(rows)):
-        rows.append({**keys, "reason": why})
+    """Return the rows of a run from its CSV lines and its exit code.
+
+    `keys` are the columns that the caller knows. A size that was not printed becomes a failed row.
+    """
+    kind = "training" if "image_size" in keys else "allreduce"
+    rows = []
+    for line in csv.DictReader(printed, restval=""):
+        fields = {key: text for key, text in line.items() if text}
+        rows.append({**keys, **fields, "system": keys["system"], "reason": _reason(line, kind)})
+
+    reason = f"failed with exit code {code}" if code != 0 else "it printed no row"
+    printed_sizes = {row.get("bytes") for row in rows}
+    for size in sizes:
+        if str(size) not in printed_sizes:
+            rows.append({**keys, "bytes": size, "reason": reason})
+    hides_failure = code != 0 and not failed(rows)
+    if not rows or hides_failure:
+        rows.append({**keys, "reason": reason})
     return [{key: row.get(key, "") for key in COLUMNS[kind]} for row in rows]
 
 
 def spread(values: Sequence[float]) -> str:
-    return (
-        "-" if not values else stats.number(values[0]) if len(values) == 1 else stats.spread(values)
-    )
+    """Format values like stats.spread(). Failed runs may have left only one value, or none."""
+    if not values:
+        return "-"
+    if len(values) == 1:
+        return stats.number(values[0])
+    return stats.spread(values)
+
+
+def _describe_unusable(row: Row) -> str:
+    case = ", ".join(f"{row[key]}{unit}" for key, unit in CASE_UNITS.items() if row.get(key))
+    return f"- {row['system']}, {case}, round {row['round']}: {row['reason']}\n"
 
 
 def framed(rows: Rows, tables: str) -> str:
     """Put the versions before a comparison's tables, and its unusable rows after them."""
-    versions, rounds = (
-        {row[key]: None for row in rows if row[key]} for key in ("version", "round")
-    )
-    units = {
-        "network": "",
-        "workers": " workers",
-        "bytes": " bytes",
-        "image_size": " px",
-        "batch": " images",
-    }
-    missing = {
-        f"- {row['system']}, {', '.join(f'{row[key]}{unit}' for key, unit in units.items() if row.get(key))}, "
-        f"round {row['round']}: {row['reason']}\n": None
-        for row in rows
-        if row["reason"]
-    }
-    return (
-        f"{'; '.join(versions)}. Medians of {len(rounds)} round{'s' * (len(rounds) != 1)} (smallest..largest); "
+    versions = dict.fromkeys(row["version"] for row in rows if row["version"])
+    rounds = {row["round"] for row in rows if row["round"]}
+    text = (
+        f"{'; '.join(versions)}. Medians of {plural(len(rounds), 'round')} (smallest..largest); "
         f"systems alternate.\n\n{tables}"
-        + ("\nMissing from the medians:\n\n" + "".join(missing) if missing else "")
     )
+    unusable = dict.fromkeys(_describe_unusable(row) for row in rows if row["reason"])
+    if unusable:
+        text += "\nMissing from the medians:\n\n" + "".join(unusable)
+    return text
 
 
 class Comparison(Experiment):
+    """An experiment whose runs print CSV. It fails at its end if any of them has failed."""
+
     folder = "peers"
 
     def __init__(self, arguments: Sequence[str]) -> None:
         super().__init__(arguments)
-        self.started, self.machine = time.strftime("%Y-%m-%dT%H%M%S"), machine.describe()
+        self.started = time.strftime("%Y-%m-%dT%H%M%S")
+        self.machine = machine.describe()
 
     def default(self, **values: Any) -> None:
         """Set the options that have no value yet."""
-        self.args.update((key, value) for key, value in values.items() if self.args[key] is None)
+        for key, value in values.items():
+            if self.args[key] is None:
+                self.args[key] = value
 
     def install(self, *packages: str, needed: bool = True) -> None:
-        """Install the Debian packages that are missing. common.sh prints the cause of a failure, and its cure."""
+        """Install the Debian packages that are missing. Exits if `needed` ones cannot be had."""
+        if not packages:
+            return
         script = 'me=$1; source "$0"; log=$2; install_packages "${@:3}"'
-        words = [
-            "bash",
-            "-c",
-            script,
-            str(EXPERIMENTS / "common.sh"),
-            self.command.name,
-            str(self.log),
-            *packages,
-        ]
-        if packages and subprocess.run(words, check=False).returncode != 0 and needed:
-            raise SystemExit(1)
+        arguments = [EXPERIMENTS / "common.sh", self.command.name, self.log, *packages]
+        # sudo may ask for a password. common.sh prints the cause of a failure, and its cure.
+        code = program.run_on_terminal(["bash", "-c", script, *arguments])
+        if code != 0 and needed:
+            raise SystemExit(FAILED)
 
     def rows_of(self, printed: str, code: int, sizes: Sequence[int] = (), **keys: Any) -> Rows:
+        """Return the rows of a run from its output and its exit code. See checked()."""
         if code != 0:
             self.note(f"exit code {code}: see the end of {self.log}")
-        keys.update(started=self.started, machine=self.machine, load=f"{os.getloadavg()[0]:.2f}")
+        load = os.getloadavg()[0]
+        keys.update(started=self.started, machine=self.machine, load=f"{load:.2f}")
         return checked(printed.splitlines(), code, keys, sizes)
 
     def finish(self, rows: Rows) -> None:

@@ -1,4 +1,8 @@
-"""The rows behind the published figures, in experiments/recorded/NAME.csv, and the sections that are generated from them."""
+"""The rows behind the published figures, and the manual's sections that are generated from them.
+
+The section NAME comes from experiments/recorded/NAME.csv. The file's column `experiment` names
+the script whose class formats the rows.
+"""
 
 from __future__ import annotations
 
@@ -8,27 +12,33 @@ import pathlib
 import sys
 from typing import Any
 
+from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
 
 from . import pages, tables
-from .tables import Rows
+from .tables import Row, Rows
 
-FOLDER, RESULTS, README = EXPERIMENTS / "recorded", ROOT / "docs/results.md", ROOT / "README.md"
+FOLDER = EXPERIMENTS / "recorded"
+RESULTS = ROOT / "docs/results.md"
 PUBLISHED = ROOT / "docs/published.md"
+README = ROOT / "README.md"
 
 
 @functools.lru_cache(maxsize=None)
 def experiment(name: str) -> Any:
-    """Return the class of experiments/NAME.py."""
-    spec = importlib.util.spec_from_file_location(f"experiments.{name}", EXPERIMENTS / f"{name}.py")
+    """Import experiments/NAME.py, and return the subclass of Experiment that it defines."""
+    path = EXPERIMENTS / f"{name}.py"
+    spec = importlib.util.spec_from_file_location(f"experiments.{name}", path)
     assert spec and spec.loader
-    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[spec.name] = module
     spec.loader.exec_module(module)
-    return next(
-        value
-        for value in vars(module).values()
-        if hasattr(value, "headline") and value.__module__ == spec.name
-    )
+    for value in vars(module).values():
+        # The module of Experiment imports this one, so a method stands in for issubclass().
+        is_experiment = hasattr(value, "headline")
+        if is_experiment and value.__module__ == spec.name:
+            return value
+    raise Failure(f"{path} has no experiment: define a subclass of Experiment in it")
 
 
 def section_names() -> list[str]:
@@ -37,41 +47,44 @@ def section_names() -> list[str]:
     return [name for name in names if not name.startswith(f"{PUBLISHED.stem}-")]
 
 
+def _origin(kind: str, row: Row, path: pathlib.Path) -> str:
+    """Say when, where and by which command the rows in this file were made."""
+    machine = "" if kind == "Simulated" else f" on {row['machine']}"
+    return (
+        f"**{kind}** {row['date']} at commit {row['commit']}{machine}, by `{row['command']}`. "
+        f"[Rows](../experiments/recorded/{path.name})."
+    )
+
+
 def bodies() -> dict[str, str]:
-    """Return each section of docs/results.md and docs/published.md, and the README's section `headlines`."""
-    sections, headlines = {}, []
+    """Return each section of the two pages of results, and the README's section `headlines`."""
+    sections = {}
+    headlines = []
     for name in section_names():
         path = FOLDER / f"{name}.csv"
         if not path.exists():
             sections[name] = pages.wrapped("No rows have been recorded.")
             continue
         rows = tables.from_csv(path.read_text(encoding="utf-8"))
-        first, made_by = rows[0], experiment(rows[0]["experiment"])
-        place = "" if made_by.kind == "Simulated" else f" on {first['machine']}"
-        origin = f"**{made_by.kind}** {first['date']} at commit {first['commit']}{place}, by `{first['command']}`."
-        sections[name] = pages.wrapped(
-            f"{origin} [Rows](../experiments/recorded/{path.name}).\n\n{made_by.table(rows)}"
-        )
-        sections.update(
-            (f"{name}-{part}", pages.wrapped(text)) for part, text in made_by.details(rows).items()
-        )
+        made_by = experiment(rows[0]["experiment"])
+        origin = _origin(made_by.kind, rows[0], path)
+        sections[name] = pages.wrapped(f"{origin}\n\n{made_by.table(rows)}")
+        for part, text in made_by.details(rows).items():
+            sections[f"{name}-{part}"] = pages.wrapped(text)
         headlines += made_by.headline(rows)
-    return {
-        **sections,
-        "headlines": tables.markdown(["comparison", "result", "limits"], headlines, texts=3),
-    }
+    sections["headlines"] = tables.markdown(["comparison", "result", "limits"], headlines, texts=3)
+    return sections
 
 
 def stale(**others: str) -> dict[pathlib.Path, str]:
-    """Return the right text of each page that differs from the recorded rows, or from these other sections."""
+    """Return the right text of each page that differs from the rows, or from these sections."""
     return pages.stale([RESULTS, PUBLISHED, README], {**bodies(), **others})
 
 
 def store(section: str, rows: Rows, name: str, command: str) -> None:
     """Keep the rows of the experiment `name`, and write the pages again."""
     origin = {"experiment": name, "command": pages.without_paths(command)}
-    tables.write(
-        FOLDER / f"{section}.csv", tables.to_csv([{**origin, **row} for row in rows], compact=True)
-    )
-    for page, text in stale().items():
-        tables.write(page, text)
+    text = tables.to_csv([{**origin, **row} for row in rows], compact=True)
+    tables.write(FOLDER / f"{section}.csv", text)
+    for page, page_text in stale().items():
+        tables.write(page, page_text)

@@ -1,45 +1,66 @@
 """The fastest exact allreduce schedule and bucket size for a method, according to the simulator.
 
-A comparison is fair only if no method is held back by its schedule. The sweep and the studies both choose here.
+A comparison is fair only if no method is held back by its schedule. The sweep and the studies
+both choose here, in three stages:
+
+1. The method is simulated as it is. If computation hides its communication, it stays as it is.
+2. A single allreduce is simulated with every exact schedule. The fastest few, and the usual ones,
+   then get a simulated training step.
+3. The bucket size climbs from the default for as long as the step gets faster.
 """
 
 from __future__ import annotations
 
-import functools
-import re
-from typing import Any, Callable, Dict, List, NamedTuple, Sequence
+from typing import Any, Callable, List, NamedTuple, Sequence
 
-from .search import climb
+from chorale._common import spec as specs
+
+from .search import Point, climb
+from .tables import Row
 
 Query = Callable[[List[str]], Any]  # returns the JSON of `chorale WORDS --json`
-Row = Dict[str, Any]
 
-# The sizes of --bucket, by their point on the grid. ResNet-50 has 102 MB.
+# The sizes of --bucket, by their position on the grid. ResNet-50 has 102 MB.
 BUCKETS = {-3: "64K", -2: "256K", -1: "1M", 0: "4M", 1: "16M", 2: "64M", 3: "all"}
+DEFAULT_BUCKET = BUCKETS[0]
 GAIN = 0.01  # A default is replaced only by something that is faster by this share.
-# These always get a simulated training step. They are the best for large buckets, or overlap better than their time suggests.
+
+# These schedules always get a simulated training step. They are the best for large buckets, or
+# overlap better than their time suggests.
 USUAL = ("hierarchical", "ring", "recursive-halving-doubling")
-BETWEEN_NODES = (
-    "recursive-halving-doubling",
-    "recursive-doubling",
-    "double-binary-tree",
-    "all-pairs",
-    "bucket",
-)
-FINALISTS = 3  # further schedules that get one, chosen by the time of a single allreduce
-MOST_SCREENED_BYTES = (
-    4 << 20
-)  # A larger allreduce takes long to simulate, and ranks the schedules alike.
-MOST_WORKERS_ALL_TO_ALL = (
-    16  # Beyond this, sending the whole vector to every worker never wins, and is slow to simulate.
-)
-MOST_WORKERS_SCREENED = 256  # Beyond this, simulating the whole catalogue takes minutes, so only trees and hierarchies are tried.
+FINALISTS = 3  # So many further schedules get one, chosen by the time of a single allreduce.
+# `hierarchical` is tried with these schedules between the nodes.
+TREES_BETWEEN_NODES = ("recursive-halving-doubling", "recursive-doubling", "double-binary-tree")
+BETWEEN_NODES = (*TREES_BETWEEN_NODES, "all-pairs", "bucket")
+
+# A larger allreduce takes long to simulate, and ranks the schedules alike.
+MOST_SCREENED_BYTES = 4 << 20
+# Beyond this, sending the whole vector to every worker never wins, and is slow to simulate.
+MOST_WORKERS_ALL_TO_ALL = 16
+# Beyond this, simulating the whole catalogue takes minutes. Only trees and hierarchies are tried.
+MOST_WORKERS_SCREENED = 256
 
 
 class Choice(NamedTuple):
+    """The result of fastest(). A study stores it as a list, so the order of the fields is fixed."""
+
     spec: str  # canonical
     bucket: str | None  # the value of --bucket, or None if it was not to be chosen
-    step_s: float  # simulated; for an asynchronous method, the time in which the workers make one step on average
+    # The simulated step. In an asynchronous method, the workers make one on average in this time.
+    step_s: float
+
+
+def _name_and_keys(spec: str) -> tuple[str, set[str]]:
+    """Return a typed spec's name and the keys of its options, in lower case."""
+    name, options = specs.parse(spec.lower())
+    return name.strip(), {key.strip() for key in options}
+
+
+def _entry_named(entries: Sequence[Row], name: str) -> Row | None:
+    for entry in entries:
+        if name == entry["name"] or name in entry["aliases"].split():
+            return entry
+    return None
 
 
 def open_allreduce(catalogue: Row, method: str) -> bool:
@@ -47,123 +68,155 @@ def open_allreduce(catalogue: Row, method: str) -> bool:
 
     `method` must be the typed text, because the canonical form omits inner=ring.
     """
-    for preset in catalogue["presets"]:
-        if method.partition(":")[0].strip().lower() in (preset["name"], *preset["aliases"].split()):
-            method = f"{preset['spec']},{method.partition(':')[2]}"
-    name = method.partition(":")[0].strip().lower()
-    entry = next(
-        (
-            each
-            for each in catalogue["algorithms"]
-            if name in (each["name"], *each["aliases"].split())
-        ),
-        None,
-    )
-    if entry is None or re.search(r"[:,]\s*inner\s*=", method, re.IGNORECASE):
+    name, keys = _name_and_keys(method)
+    preset = _entry_named(catalogue["presets"], name)
+    if preset:
+        name, preset_keys = _name_and_keys(preset["spec"])
+        keys |= preset_keys
+    entry = _entry_named(catalogue["algorithms"], name)
+    if entry is None or "inner" in keys:
         return False
-    periodic = re.search(
-        r"[:,]\s*period\s*=", method, re.IGNORECASE
-    )  # Gossip runs an allreduce only with a period.
-    return any(option["key"] == "inner" for option in entry["options"]) and (
-        "allreduce" in entry["traits"] or bool(periodic)
-    )
+    takes_schedule = any(option["key"] == "inner" for option in entry["options"])
+    # Gossip runs an allreduce only with a period.
+    runs_allreduce = "allreduce" in entry["traits"] or "period" in keys
+    return takes_schedule and runs_allreduce
 
 
-def with_inner(spec: str, schedule: str) -> str:
-    return f"{spec}{',' if ':' in spec else ':'}inner=[{schedule}]"
-
-
-def named(options: Sequence[str], *keys: str) -> list[str]:
+def _words_of(options: Sequence[str], *keys: str) -> list[str]:
     """Return the words of the options --KEY=VALUE and --KEY VALUE."""
     flags = [f"--{key}" for key in keys]
-    return [
-        word
-        for before, word in zip(["", *options], options)
-        if word.partition("=")[0] in flags or before in flags
-    ]
+    found = []
+    previous = ""
+    for word in options:
+        is_flag = word.partition("=")[0] in flags
+        is_value = previous in flags
+        if is_flag or is_value:
+            found.append(word)
+        previous = word
+    return found
 
 
-def simulate(query: Query, what: str, specs: Sequence[str], options: Sequence[str]) -> list[Row]:
-    """Return a row for each spec, and one for `none` last. That one keeps the command from failing if all are refused."""
-    return list(
-        query(["sim", what, *(f"--allreduce={spec}" for spec in (*specs, "none")), *options])[
-            "rows"
-        ]
-    )
+class _Simulation(NamedTuple):
+    rows: list[Row]  # one for each spec
+    without_communication: Row
 
 
-def finalists(query: Query, options: Sequence[str], step: Row) -> list[str]:
+def _simulate(query: Query, what: str, tried: Sequence[str], options: Sequence[str]) -> _Simulation:
+    """Run `chorale sim WHAT`. The spec `none` keeps it from failing if all others are refused."""
+    words = [f"--allreduce={spec}" for spec in [*tried, "none"]]
+    rows = query(["sim", what, *words, *options])["rows"]
+    return _Simulation(rows[:-1], rows[-1])
+
+
+def _hierarchies(between_nodes: Sequence[str]) -> list[str]:
+    return [specs.join("hierarchical", {"inter": name}) for name in between_nodes]
+
+
+def _is_candidate(entry: Row, workers: int) -> bool:
+    """True if this algorithm of the catalogue can replace a ring without changing the training."""
+    traits = entry["traits"]
+    if "equal-bits" not in traits or "size-dependent" in traits or "needs-file" in traits:
+        return False
+    is_all_to_all = "whole-inputs" in traits and "halves" not in traits
+    return workers <= MOST_WORKERS_ALL_TO_ALL or not is_all_to_all
+
+
+def _finalists(query: Query, options: Sequence[str], step: Row) -> list[str]:
     """Return the schedules that may be the fastest for the buckets of this simulated step."""
-    few = step["workers"] <= MOST_WORKERS_ALL_TO_ALL
-    names = [
-        entry["name"]
-        for entry in query(["list"])["algorithms"]
-        if "equal-bits" in entry["traits"]
-        and not {"size-dependent", "needs-file"} & set(entry["traits"])
-        and (few or "halves" in entry["traits"] or "whole-inputs" not in entry["traits"])
-    ]
-    if step["workers"] > MOST_WORKERS_SCREENED:
-        return [
-            *USUAL,
-            "double-binary-tree",
-            *(f"hierarchical:inter={name}" for name in BETWEEN_NODES[:3]),
-        ]
-    size = min(step["bucket_bytes"] or step["bytes"], step["bytes"], MOST_SCREENED_BYTES)
-    words = [
-        "-n",
-        str(step["workers"]),
-        f"--bytes={size}",
-        *named(options, "platform", "nodes", "wire", "segment", "window"),
-    ]
-    rows = simulate(
-        query,
-        "allreduce",
-        [*names, *(f"hierarchical:inter={name}" for name in BETWEEN_NODES)],
-        words,
-    )[:-1]
-    by_time = {
-        row["time_us"]: row["allreduce"] for row in reversed(rows) if not row["refused"]
-    }  # The first of equals stays.
-    return list(dict.fromkeys([*USUAL, *(by_time[time] for time in sorted(by_time)[:FINALISTS])]))
+    workers = step["workers"]
+    if workers > MOST_WORKERS_SCREENED:
+        return [*USUAL, "double-binary-tree", *_hierarchies(TREES_BETWEEN_NODES)]
+
+    algorithms = query(["list"])["algorithms"]
+    candidates = [entry["name"] for entry in algorithms if _is_candidate(entry, workers)]
+    candidates += _hierarchies(BETWEEN_NODES)
+    bucket_bytes = step["bucket_bytes"] or step["bytes"]  # --bucket=all is reported as 0.
+    size = min(bucket_bytes, step["bytes"], MOST_SCREENED_BYTES)
+    network = _words_of(options, "platform", "nodes", "wire", "segment", "window")
+    words = ["-n", str(workers), f"--bytes={size}", *network]
+
+    # Schedules with equal times are usually the same schedule here, so only the first one stays.
+    by_time: dict[float, str] = {}
+    for row in _simulate(query, "allreduce", candidates, words).rows:
+        if not row["refused"]:
+            by_time.setdefault(row["time_us"], row["allreduce"])
+    quickest = [by_time[time] for time in sorted(by_time)[:FINALISTS]]
+    return list(dict.fromkeys([*USUAL, *quickest]))
 
 
-def first_of_the_fastest(rows: Sequence[Row]) -> Row:
+def _first_of_the_fastest(rows: Sequence[Row]) -> Row:
     top = max(row["images_per_s"] for row in rows)
     return next(row for row in rows if row["images_per_s"] * (1 + GAIN) >= top)
 
 
-def fastest(query: Query, method: str, options: Sequence[str], buckets: bool = True) -> Choice:
-    """Return the method with its best exact schedule and bucket. A schedule that the user has named is never changed.
+def _hides_communication(row: Row) -> bool:
+    return bool(row["exposed_ms"] <= GAIN * row["step_ms"])
 
-    `options` are options of `chorale sim train` for one worker count and one platform. If the simulator refuses the
-    method with every schedule, `query` gets that command and raises its own error.
-    """
-    choose_schedule = open_allreduce(query(["list"]), method)
 
-    @functools.lru_cache(maxsize=None)
-    def best_at(bucket: str | None) -> Row | None:
-        words = [*options, *([f"--bucket={bucket}"] if bucket else [])]
-        own, ideal = simulate(query, "train", [method], words)
-        rows = [own]
-        if choose_schedule and (own["refused"] or not hidden(own)):
-            specs = [
-                with_inner(own["allreduce"], name) for name in finalists(query, options, ideal)
-            ]
-            rows += simulate(query, "train", specs, words)[:-1]
-        rows = [{**row, "bucket": bucket} for row in rows if not row["refused"]]
-        return first_of_the_fastest(rows) if rows else None
+class _Candidates:
+    """Simulates one method with several buckets. Each row that it returns has the key `bucket`."""
 
-    def hidden(row: Row) -> bool:
-        return bool(row["exposed_ms"] <= GAIN * row["step_ms"])
+    def __init__(self, query: Query, method: str, options: Sequence[str]) -> None:
+        self.query = query
+        self.method = method
+        self.options = options
+        self.schedule_is_open = open_allreduce(query(["list"]), method)
+        self.best_by_bucket: dict[str | None, Row | None] = {}
 
-    def score(point: tuple[int, ...]) -> float | None:
-        row = best_at(BUCKETS[point[0]]) if point[0] in BUCKETS else None
+    def best_at(self, bucket: str | None) -> Row | None:
+        """Return the step with the best schedule, or None if the simulator refuses them all."""
+        if bucket not in self.best_by_bucket:
+            rows = [row for row in self._steps_at(bucket) if not row["refused"]]
+            best = {**_first_of_the_fastest(rows), "bucket": bucket} if rows else None
+            self.best_by_bucket[bucket] = best
+        return self.best_by_bucket[bucket]
+
+    def _steps_at(self, bucket: str | None) -> list[Row]:
+        """Simulate the method as it is. Add other schedules if they could be faster."""
+        words = list(self.options)
+        if bucket:
+            words.append(f"--bucket={bucket}")
+        first = _simulate(self.query, "train", [self.method], words)
+        (unchanged,) = first.rows
+        if not self.schedule_is_open:
+            return [unchanged]
+        if not unchanged["refused"] and _hides_communication(unchanged):
+            return [unchanged]
+        finalists = _finalists(self.query, self.options, first.without_communication)
+        tried = [
+            specs.with_option(unchanged["allreduce"], "inner", f"[{name}]") for name in finalists
+        ]
+        return [unchanged, *_simulate(self.query, "train", tried, words).rows]
+
+    def best_of_all_buckets(self, default: Row) -> Row:
+        """Return the step with the best bucket, or `default` if that is nearly as fast."""
+        (position,), _ = climb(self._speed_at, axes=1)
+        found = self.best_at(BUCKETS[position])
+        return _first_of_the_fastest([default, found]) if found else default
+
+    def _speed_at(self, point: Point) -> float | None:
+        (position,) = point
+        if position not in BUCKETS:
+            return None
+        row = self.best_at(BUCKETS[position])
+        if row is None:
+            return None
         # Three digits end the search where another size gains nothing.
-        return float(f"{row['images_per_s']:.3g}") if row else None
+        return float(f"{row['images_per_s']:.3g}")
 
-    best = best_at(BUCKETS[0] if buckets and not named(options, "bucket") else None)
+
+def fastest(query: Query, method: str, options: Sequence[str], buckets: bool = True) -> Choice:
+    """Return the method with its best exact schedule and bucket. What the user has named stays.
+
+    `options` are options of `chorale sim train` for one worker count and one platform. If the
+    simulator refuses the method with every schedule, `query` gets that command and raises its own
+    error.
+    """
+    candidates = _Candidates(query, method, options)
+    bucket_is_open = buckets and not _words_of(options, "bucket")
+    best = candidates.best_at(DEFAULT_BUCKET if bucket_is_open else None)
     if best is None:
         best = {**query(["sim", "train", f"--allreduce={method}", *options]), "bucket": None}
-    elif best["bucket"] and not hidden(best):
-        best = first_of_the_fastest([best, best_at(BUCKETS[climb(score, 1)[0][0]]) or best])
+    elif bucket_is_open and not _hides_communication(best):
+        best = candidates.best_of_all_buckets(best)
     return Choice(best["allreduce"], best["bucket"], best["step_ms"] / 1e3)

@@ -1,4 +1,7 @@
-"""The statistics of all tables."""
+"""The statistics of all tables.
+
+Users' own experiments import this module, so its public names and keywords must keep working.
+"""
 
 from __future__ import annotations
 
@@ -8,24 +11,36 @@ from typing import Iterable, Sequence
 
 
 def percentile(values: Iterable[float], share: float) -> float:
-    """Return the smallest value that `share` of the values do not exceed. This nearest rank is also summary.json's."""
+    """Return the smallest value that `share` of the values do not exceed.
+
+    This is the nearest-rank method, which a training's summary.json uses too.
+    """
     ordered = sorted(values)
-    return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
+    rank = max(1, math.ceil(share * len(ordered)))
+    return ordered[rank - 1]
 
 
 def number(value: float, form: str = "") -> str:
-    """Format a value. The default has three significant digits, and no exponent for large values."""
-    return format(value, form or (".0f" if value >= 100 else "#.3g"))
+    """Format a value. The default has three significant digits, and no exponent for large ones."""
+    if not form:
+        form = ".0f" if value >= 100 else "#.3g"
+    return format(value, form)
+
+
+def with_range(middle: float, least: float, most: float, form: str = "") -> str:
+    """Format a value and its range, as in 2.50 (1.00..3.00)."""
+    return f"{number(middle, form)} ({number(least, form)}..{number(most, form)})"
 
 
 def spread(values: Sequence[float], form: str = "") -> str:
-    """Format the median and the range, as in 2.50 (1.00..3.00)."""
-    return (
-        f"{number(median(values), form)} ({number(min(values), form)}..{number(max(values), form)})"
-    )
+    """Format the median and the range of these values."""
+    return with_range(median(values), min(values), max(values), form)
 
 
 def errors(pairs: Iterable[tuple[float, float]]) -> tuple[str, str]:
-    """Format the median and the 95th percentile of the size of predicted / measured - 1, for (predicted, measured) pairs."""
-    sizes = [100 * abs(predicted / measured - 1) for predicted, measured in pairs]
-    return f"{median(sizes):.1f} %", f"{percentile(sizes, 0.95):.0f} %"
+    """Format the median and the 95th percentile of |predicted / measured - 1|.
+
+    Each pair is (predicted, measured).
+    """
+    percents = [100 * abs(predicted / measured - 1) for predicted, measured in pairs]
+    return f"{median(percents):.1f} %", f"{percentile(percents, 0.95):.0f} %"

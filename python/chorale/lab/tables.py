@@ -1,4 +1,8 @@
-"""Rows of measurements: their CSV files, their selection, and Markdown tables. A row is a dictionary."""
+"""Selects rows of measurements, and formats Markdown tables. A row is a dictionary.
+
+Users' own experiments import this module, so its public names and keywords must keep working.
+That includes the functions for CSV, which it takes from chorale.results.
+"""
 
 from __future__ import annotations
 
@@ -19,51 +23,68 @@ def write(path: str | os.PathLike[str], text: str) -> None:
 
 
 def where(rows: Rows, **wanted: Any) -> Rows:
-    return [row for row in rows if all(row.get(key) == value for key, value in wanted.items())]
+    """Return the rows that have these values."""
+
+    def matches(row: Row) -> bool:
+        return all(row.get(key) == value for key, value in wanted.items())
+
+    return [row for row in rows if matches(row)]
 
 
 def column(rows: Rows, key: str, **wanted: Any) -> list[Any]:
+    """Return one column of the rows that have these values."""
     return [row[key] for row in where(rows, **wanted)]
 
 
 def groups(rows: Rows, *keys: str) -> dict[Any, Rows]:
-    """Split rows by a column's value, or by the tuple of several, in the order of their first appearance."""
+    """Split rows by a column's value, or by the tuple of several columns' values.
+
+    The groups have the order of their first rows.
+    """
     found: dict[Any, Rows] = {}
     for row in rows:
-        found.setdefault(tuple(row[key] for key in keys) if keys[1:] else row[keys[0]], []).append(
-            row
-        )
+        values = tuple(row[key] for key in keys)
+        label = values if len(keys) > 1 else values[0]
+        found.setdefault(label, []).append(row)
     return found
 
 
 def size_name(size: int) -> str:
     """Spell bytes as options do, as in 8, 64K or 16M."""
-    return next(
-        (
-            f"{size >> shift}{unit}"
-            for shift, unit in ((20, "M"), (10, "K"))
-            if size % (1 << shift) == 0
-        ),
-        str(size),
-    )
+    for unit, unit_bytes in (("M", 1 << 20), ("K", 1 << 10)):
+        if size % unit_bytes == 0:
+            return f"{size // unit_bytes}{unit}"
+    return str(size)
 
 
 def markdown(
     head: Sequence[Any], rows: Iterable[Sequence[Any]], texts: int = 1, padded: bool = False
 ) -> str:
-    """Format a table. Its first `texts` columns are aligned left, and the others right. A padded one suits a terminal."""
-    sides = ["---" if index < texts else "---:" for index in range(len(head))]
-    lines = [
-        [" ".join(str(cell).replace("|", r"\|").splitlines()) for cell in row]
-        for row in [head, sides, *rows]
-    ]
+    """Format a table. Its first `texts` columns are aligned left, and the others right.
+
+    A padded table has columns of equal width in every line, which suits a terminal.
+    """
+    titles = [_escaped(cell) for cell in head]
+    rule = ["---" if index < texts else "---:" for index in range(len(head))]
+    body = [[_escaped(cell) for cell in row] for row in rows]
     if padded:
-        widths = [max(map(len, cells)) for cells in zip(*lines)]
-        lines = [
-            [
-                f"{cell:{'-' * (line is lines[1])}{'<>'[index >= texts]}{widths[index]}}"
-                for index, cell in enumerate(line)
-            ]
-            for line in lines
-        ]
-    return "".join("| " + " | ".join(line) + " |\n" for line in lines)
+        widths = [max(map(len, cells)) for cells in zip(titles, rule, *body)]
+        titles = _padded(titles, widths, texts)
+        rule = _padded(rule, widths, texts, fill="-")
+        body = [_padded(cells, widths, texts) for cells in body]
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in [titles, rule, *body])
+
+
+def _escaped(cell: Any) -> str:
+    """Return a cell's text without the bars and line breaks that would end the cell."""
+    return " ".join(str(cell).replace("|", r"\|").splitlines())
+
+
+def _padded(cells: Sequence[str], widths: Sequence[int], texts: int, fill: str = " ") -> list[str]:
+    padded = []
+    for index, cell in enumerate(cells):
+        if index < texts:
+            padded.append(cell.ljust(widths[index], fill))
+        else:
+            padded.append(cell.rjust(widths[index], fill))
+    return padded
