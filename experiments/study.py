@@ -16,17 +16,33 @@ import shutil
 import tempfile
 from typing import Iterable
 
-from chorale.lab import budget, grid
-from chorale.lab.experiment import Failure, digest
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale.lab import grid
+from chorale.lab.experiment import digest
 from chorale.lab.options import Option, Values
 from chorale.lab.study import Study
-from chorale.lab.tables import Rows, markdown
+from chorale.lab.study.keys import run_of
+from chorale.lab.tables import Row, Rows, markdown
 
 PRESENTATION = ("dry-run", "json", "jobs", "program")  # These options change no result.
+FOLDER_DIGITS = 8  # of the hash in the default folder's name
+
+
+def plan_table(rows: Rows) -> str:
+    """Format the rows of a dry run."""
+    lines = []
+    for row in rows:
+        runs_as = "refused" if row["refused"] else f"{row['spec']} {row['bucket']}"
+        tuned = ", ".join(row["tuned"])
+        lines.append([row["panel"], row["allreduce"], runs_as, tuned, row["steps"] or "-"])
+    head = ["conditions", "method", "runs as", "tuned", "steps"]
+    return markdown(head, lines, texts=4, padded=True)
 
 
 class Command(Study):
-    name, arguments, recordable = "chorale study", "[-- OPTIONS OF TRAIN | -- SCRIPT ...]", False
+    name = "chorale study"
+    arguments = "[-- OPTIONS OF TRAIN | -- SCRIPT ...]"
+    recordable = False
     options = [
         *grid.OPTIONS,
         Option(
@@ -38,66 +54,54 @@ class Command(Study):
         return [("", self.args)]
 
     def place(self) -> pathlib.Path:
-        given = sorted(
-            (key, text) for key, text in self.args.given.items() if key not in PRESENTATION
-        )
-        folder = pathlib.Path(
-            self.args.out or f"results/study-{digest(given, self.args.words)[:8]}"
-        ).expanduser()
-        if not (folder / "commands.txt").exists():
-            if any(
-                (folder / name).exists()
-                for name in (self.rows_file, self.table_file, "curves.csv", "study.json", "runs")
-            ):
-                raise Failure(f"{folder} holds other results than a study's: use another --out", 2)
-            if self.args.dry_run:
-                folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-study-"))
-                atexit.register(shutil.rmtree, folder, ignore_errors=True)
+        """Return the output folder. A dry run reuses an existing study's, but leaves no new one."""
+        folder = pathlib.Path(self.args.out or self.folder_of_command()).expanduser()
+        holds_study = (folder / "commands.txt").exists()
+        if holds_study:
+            return folder
+        outputs = (self.rows_file, self.table_file, "curves.csv", "study.json", "runs")
+        if any((folder / name).exists() for name in outputs):
+            raise Failure(
+                f"{folder} holds other results than a study's: use another --out", WRONG_USAGE
+            )
+        if self.args.dry_run:
+            folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-study-"))
+            atexit.register(shutil.rmtree, folder, ignore_errors=True)
         return folder
 
+    def folder_of_command(self) -> str:
+        """Return the default folder. The same command always gets the same one, and so resumes."""
+        given = [(key, text) for key, text in self.args.given.items() if key not in PRESENTATION]
+        return f"results/study-{digest(sorted(given), self.args.words)[:FOLDER_DIGITS]}"
+
+    def planned_row(self, cell: grid.Cell) -> Row:
+        """Describe how a cell would run with its first setting."""
+        return {
+            "allreduce": cell.name,
+            "platform": cell.platform,
+            "budget_s": cell.budget_s,
+            "vary": cell.varied,
+            "panel": cell.panel,
+            "steps": self.plan.steps.get(cell),
+            "spec": run_of(cell, cell.search.best).spec,
+            "bucket": cell.bucket,
+            "tuned": [axis.key for axis in cell.search.axes],
+            "refused": cell.refused or None,
+        }
+
     def dry_run(self) -> None:
+        """Print the plan and its cost."""
         self.prepare()
-        rows: Rows = [
-            {
-                "allreduce": cell.name,
-                "platform": cell.platform,
-                "budget_s": cell.budget_s,
-                "vary": cell.varied,
-                "panel": cell.panel,
-                "steps": self.steps.get(cell),
-                "spec": budget.run_of(cell, cell.search.best).spec,
-                "bucket": cell.bucket,
-                "tuned": [axis.key for axis in cell.search.axes],
-                "refused": cell.refused or None,
-            }
-            for cell in self.cells
-        ]
-        lines = [
-            [
-                row["panel"],
-                row["allreduce"],
-                "refused" if row["refused"] else f"{row['spec']} {row['bucket']}",
-                ", ".join(row["tuned"]),
-                row["steps"] or "-",
-            ]
-            for row in rows
-        ]
+        rows = [self.planned_row(cell) for cell in self.cells]
         if self.args.json:
-            print(
-                json.dumps(
-                    {"trainings": self.planned_runs, "processor_s": self.planned_s, "rows": rows},
-                    indent=2,
-                )
-            )
+            cost = self.plan.cost()
+            plan = {"trainings": cost.trainings, "processor_s": cost.processor_s, "rows": rows}
+            print(json.dumps(plan, indent=2))
             return
-        print(
-            markdown(
-                ["conditions", "method", "runs as", "tuned", "steps"], lines, texts=4, padded=True
-            )
-        )
+        print(plan_table(rows))
         for reason in dict.fromkeys(cell.refused for cell in self.cells if cell.refused):
             print(f"Refused: {reason}.")
-        print(f"The study needs {self.cost()}.")
+        print(f"The study needs {self.plan.describe_cost()}.")
 
     def run(self) -> None:
         if self.args.dry_run:

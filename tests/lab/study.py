@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests `chorale study`: its search, budgets and verdicts against known answers, and whole studies of our trainer.
+"""Tests `chorale study`: its parts against known answers, and whole studies of our trainer.
 
 usage: study.py PROGRAM
 """
@@ -21,7 +21,12 @@ import unittest
 
 PROGRAM = os.environ["CHORALE_PROGRAM"] = os.path.abspath(sys.argv.pop(1))
 
-from chorale.lab import budget, grid, verdicts  # noqa: E402
+from chorale._common.errors import Refused  # noqa: E402
+from chorale.lab import verdicts  # noqa: E402
+from chorale.lab.grid.options import tuned  # noqa: E402
+from chorale.lab.grid.placeholders import filled  # noqa: E402
+from chorale.lab.grid.specs import methods  # noqa: E402
+from chorale.lab.study import budget  # noqa: E402
 from chorale.lab.tuning import DIVERGED, MOST_TRIALS, Axis, Search  # noqa: E402
 
 RATE, MOMENTUM = Axis("lr", [0.1]), Axis("momentum", [0.9])
@@ -125,7 +130,9 @@ class Budgets(unittest.TestCase):
 
             near = [steps for steps in range(1, 6400) if abs(seconds(steps) / budget_s - 1) <= 0.05]
             if not near:
-                self.assertRaises(budget.TooShort, budget.steps_for, budget_s, seconds)
+                with self.assertRaises(Refused) as raised:
+                    budget.steps_for(budget_s, seconds)
+                self.assertEqual(raised.exception.code, budget.TOO_SHORT)
                 continue
             found = budget.steps_for(budget_s, seconds)
             within = [steps for steps in near if seconds(steps) <= budget_s]
@@ -136,9 +143,7 @@ class Budgets(unittest.TestCase):
 class Options(unittest.TestCase):
     def test_commas_separate_methods_but_not_their_options(self):
         self.assertEqual(
-            grid.methods(
-                "db,DiLoCo:period=5,inner=ring,gossip:graph=[torus:rows={r}]\nmy.py:a=1,b=2"
-            ),
+            methods("db,DiLoCo:period=5,inner=ring,gossip:graph=[torus:rows={r}]\nmy.py:a=1,b=2"),
             {
                 "db": "double-buffered",
                 "DiLoCo:period=5,inner=ring": "diloco:period=5,inner=ring",
@@ -147,29 +152,29 @@ class Options(unittest.TestCase):
             },
         )
         self.assertEqual(
-            list(grid.methods("streaming-diloco:period={p}").values()),
+            list(methods("streaming-diloco:period={p}").values()),
             ["diloco:fragments=4,keep=0.5,late=1,period={p}"],
         )
 
     def test_tuned_keys_take_lists(self):
         self.assertEqual(
-            grid.tuned("lr=0.01, .1,period\nmomentum=0"),
+            tuned("lr=0.01, .1,period\nmomentum=0"),
             {"lr": ["0.01", ".1"], "period": [], "momentum": ["0"]},
         )
         for text in "0.1", "lr=0", "momentum=1", "lr=x", "l r":
-            self.assertRaises(ValueError, grid.tuned, text)
+            self.assertRaises(ValueError, tuned, text)
 
     def test_other_braces_stay(self):
         self.assertEqual(
-            grid.filled('{"a": {lr}} {steps/20} {other}', {"lr": 0.5, "steps": 41}),
+            filled('{"a": {lr}} {steps/20} {other}', {"lr": 0.5, "steps": 41}),
             '{"a": 0.5} 3 {other}',
         )
-        self.assertEqual(grid.filled("{lr/10} ${lr} {x/2}", {"lr": 0.003}), "0.0003 ${lr} {x/2}")
+        self.assertEqual(filled("{lr/10} ${lr} {x/2}", {"lr": 0.003}), "0.0003 ${lr} {x/2}")
 
 
 class Verdicts(unittest.TestCase):
     @staticmethod
-    def judged(better, **methods):
+    def judged(better, **seeds_by_method):
         shared = dict(
             platform="p",
             budget_s=1,
@@ -197,7 +202,7 @@ class Verdicts(unittest.TestCase):
                     "value": value or "",
                     "status": "ok" if value else "diverged",
                 }
-                for name, values in methods.items()
+                for name, values in seeds_by_method.items()
                 for value in values
             ]
         )["p"]

@@ -1,7 +1,14 @@
-"""The search for a method's best settings. The caller asks for settings, trains with them, and stores their scores.
+"""The search for a method's best settings: hill climbing on a logarithmic grid, in two phases.
 
-The search first tries the neighbours of its best setting on each axis, until it has tried them all. So the grid widens
-while the optimum is at its edge. If the caller allows more trials, it then tries points between and beyond them.
+1. Widening tries the neighbours of the best setting on each axis, until it has tried them all.
+   So the grid widens while the optimum is at its edge.
+2. Refining spends any spare trials on points between and beyond those, the nearest ones first.
+
+The caller asks wanted() for settings, trains with them, and stores the results in `scores`.
+
+A point has a whole position on each axis, and the origin is the start. Neighbours lie STEP
+positions apart, which leaves room for refining. A setting has the values at a point. They are
+rounded, so several points can have the same setting.
 """
 
 from __future__ import annotations
@@ -10,13 +17,23 @@ import itertools
 import math
 from typing import Iterable, NamedTuple, Sequence, Tuple
 
-Point = Tuple[int, ...]
+from .search import Point, moved
+
 Setting = Tuple[Tuple[str, float], ...]  # a value for each tuned key
 
 STEP = 4  # The distance of two neighbours. Without a list of values, it is a factor of 2.
 FAR = 3 * STEP  # the first distance on an axis whose start is only a guess
-# The order in which spare trials try other distances. A move on two axes counts with the sum of both ranks.
-FINER = {
+MOST_TRIALS = 40  # The grid stops widening here, unless the caller asks for more trials.
+DIVERGED = -math.inf  # the score of a training that has diverged
+# Scores that differ by this share count as equal. It is about one standard error of an accuracy
+# of 87 % on 5,000 images.
+TIE = 0.005
+# The values of these keys lie below 1. Their axis doubles the horizon, 1 / (1 - value).
+DECAYS = ("momentum", "beta1", "beta2")
+
+# Refining tries the distances with the lowest rank first. Only these distances are also combined
+# on two axes, and such a move has the sum of both ranks.
+NEAR_RANKS = {
     STEP: 1,
     STEP // 2: 1.5,
     2 * STEP: 2.5,
@@ -29,160 +46,222 @@ FINER = {
     10: 5,
     4 * STEP: 6,
 }
-DISTANCES = {**FINER, **{far: 12 + far for far in range(1, 12 * STEP) if far not in FINER}}
-MOST_TRIALS = 40  # The grid stops widening here, unless the caller asks for more trials.
-DIVERGED = -math.inf
-TIE = 0.005  # Scores that differ by this share count as equal. One standard error of 87 % on 5,000 images is about that.
-DECAYS = (
-    "momentum",
-    "beta1",
-    "beta2",
-)  # These lie below 1, and their axis doubles 1 / (1 - value).
+FARTHEST = 12 * STEP - 1
+
+
+def _rank_all_distances() -> dict[int, float]:
+    """Rank the remaining distances by their length, behind every pair of near ones."""
+    worst_pair = 2 * max(NEAR_RANKS.values())
+    ranks = dict(NEAR_RANKS)
+    for distance in range(1, FARTHEST + 1):
+        ranks.setdefault(distance, worst_pair + distance)
+    return ranks
+
+
+RANKS = _rank_all_distances()
 
 
 class Axis(NamedTuple):
+    """One tuned key."""
+
     key: str
     values: Sequence[float]  # The first grid, in rising order. The search starts in its middle.
-    whole: bool = False
-    guessed: bool = False
+    whole: bool = False  # The values are whole numbers, and at least 1.
+    guessed: bool = False  # The start may be far from the optimum.
 
     def at(self, position: int) -> float:
-        """Interpolate the values on a logarithmic scale, and continue them with the ratio at their ends."""
-        logs = [
-            -math.log(1 - value) if self.key in DECAYS else math.log(value) for value in self.values
-        ]
-        place = (len(logs) - 1) // 2 + position / STEP
-        logs += [logs[0] + math.log(2)] * (len(logs) == 1)
-        index = min(max(math.floor(place), 0), len(logs) - 2)
-        value = math.exp(logs[index] + (place - index) * (logs[index + 1] - logs[index]))
+        """Return the value at a position. A decay has two significant digits of 1 - value."""
+        magnitude = math.exp(self._logarithm_at(position))
         if self.key in DECAYS:
-            return max(0.0, round(1 - float(f"{1 / value:.2g}"), 12))
-        return max(1, round(value)) if self.whole else value
+            gap = float(f"{1 / magnitude:.2g}")
+            return max(0.0, round(1 - gap, 12))  # The rounding removes the subtraction's error.
+        if self.whole:
+            return max(1, round(magnitude))
+        return magnitude
 
     def listed(self) -> range:
-        middle = (len(self.values) - 1) // 2
-        return range(-STEP * middle, STEP * (len(self.values) - middle), STEP)
+        """Return the positions of the first grid."""
+        return range(-STEP * self._middle(), STEP * (len(self.values) - self._middle()), STEP)
+
+    def _middle(self) -> int:
+        return (len(self.values) - 1) // 2
+
+    def _logarithm_at(self, position: int) -> float:
+        """Interpolate the first grid's logarithms, and continue them with the slope at each end."""
+        if self.key in DECAYS:
+            logarithms = [-math.log(1 - value) for value in self.values]
+        else:
+            logarithms = [math.log(value) for value in self.values]
+        if len(logarithms) == 1:
+            logarithms.append(logarithms[0] + math.log(2))
+        index = self._middle() + position / STEP  # It may be fractional, or outside the list.
+        left = min(max(math.floor(index), 0), len(logarithms) - 2)
+        slope = logarithms[left + 1] - logarithms[left]
+        return logarithms[left] + (index - left) * slope
+
+
+class Move(NamedTuple):
+    axis: int  # an index
+    distance: int  # signed
+
+
+def _refining_routes(axes: int) -> list[Sequence[Move]]:
+    """Return all moves on one axis and the near ones on two, in the order in which to try them."""
+    moves = []
+    for distance, axis, sign in itertools.product(RANKS, range(axes), (-1, 1)):
+        moves.append(Move(axis, sign * distance))
+    routes: list[Sequence[Move]] = [[move] for move in moves]
+
+    near_moves = [move for move in moves if abs(move.distance) in NEAR_RANKS]
+    for first, second in itertools.combinations(near_moves, 2):
+        if first.axis != second.axis:
+            routes.append([first, second])
+    return sorted(routes, key=lambda route: sum(RANKS[abs(move.distance)] for move in route))
+
+
+def _learning_rate(setting: Setting) -> float:
+    """Return a setting's learning rate. If that is not tuned, all settings have the same, 0."""
+    return dict(setting).get("lr", 0)
 
 
 class Search:
-    """`scores` has each setting's score, of which the highest is best. It is None for a setting that cannot run."""
+    """The state of one method's tuning."""
 
     def __init__(self, axes: Sequence[Axis]) -> None:
-        self.axes, self.origin = axes, (0,) * len(axes)
+        self.axes = axes
+        self.origin: Point = (0,) * len(axes)
+        # The highest score is the best. It is None for a setting that cannot run.
         self.scores: dict[Setting, float | None] = {}
-        self.points: dict[Setting, Point] = {}
-        self.strides = [FAR] * any(axis.guessed for axis in axes) + [STEP]
+        self._points: dict[Setting, Point] = {}  # of all settings that wanted() has returned
+        # Widening moves this far on the guessed axes, until the first stride finds nothing new.
+        self._strides = [FAR, STEP] if any(axis.guessed for axis in axes) else [STEP]
 
     def setting(self, point: Point) -> Setting:
-        """Another momentum keeps the effective rate lr / (1 - momentum), so that the two axes are nearly independent."""
+        """Return the values at a point.
+
+        Another momentum keeps the effective rate lr / (1 - momentum), so that these two axes are
+        nearly independent.
+        """
         values = {axis.key: axis.at(position) for axis, position in zip(self.axes, point)}
         for axis in self.axes:
             if axis.key == "momentum" and "lr" in values:
                 values["lr"] *= (1 - values["momentum"]) / (1 - axis.at(0))
-        return tuple(
-            (
-                axis.key,
-                values[axis.key]
-                if axis.whole or axis.key in DECAYS
-                else float(f"{values[axis.key]:.3g}"),
-            )
-            for axis in self.axes
-        )
+        for axis in self.axes:
+            is_rounded = axis.whole or axis.key in DECAYS
+            if not is_rounded:
+                values[axis.key] = float(f"{values[axis.key]:.3g}")
+        return tuple(values.items())
+
+    def _scored(self) -> dict[Setting, float]:
+        """Return the scores of the settings that could run."""
+        return {setting: score for setting, score in self.scores.items() if score is not None}
 
     @property
     def trials(self) -> int:
-        return sum(score is not None for score in self.scores.values())
+        """The number of trainings so far."""
+        return len(self._scored())
 
     @property
     def best(self) -> Setting:
-        """The earliest trial wins a tie. If all have diverged, the lowest rate wins."""
-        ranks = {
-            setting: (score, -dict(setting).get("lr", 0) * (score == DIVERGED))
-            for setting, score in self.scores.items()
-            if score is not None
-        }
-        return max(ranks, key=ranks.__getitem__, default=self.setting(self.origin))
+        """The setting with the highest score, or the start before the first trial.
+
+        The earliest trial wins a tie. If all have diverged, the lowest rate wins.
+        """
+        scores = self._scored()
+        if not scores:
+            return self.setting(self.origin)
+        if max(scores.values()) == DIVERGED:
+            return min(scores, key=_learning_rate)
+        return max(scores, key=lambda setting: scores[setting])
 
     @property
     def chosen(self) -> Setting:
-        """The lowest rate that ties with the best. The very best is often so near a divergence that another seed fails."""
-        top = max((score for score in self.scores.values() if score is not None), default=0)
-        tied = [
-            setting
-            for setting, score in self.scores.items()
-            if score is not None and score >= top - TIE * abs(top)
-        ]
-        return min(
-            tied,
-            key=lambda setting: (dict(setting).get("lr", 0), -(self.scores[setting] or 0)),
-            default=self.best,
-        )
+        """The setting with the lowest rate among those that tie with the best.
 
-    def untried(self, points: Iterable[Point]) -> dict[Setting, Point]:
-        found: dict[Setting, Point] = {}
-        for point in points:
-            if self.setting(point) not in self.points:
-                found.setdefault(self.setting(point), point)
-        return found
+        The very best is often so near a divergence that another seed fails.
+        """
+        scores = self._scored()
+        if not scores:
+            return self.best
+        top = max(scores.values())
+        tied = [setting for setting, score in scores.items() if score >= top - TIE * abs(top)]
+        return min(tied, key=lambda setting: (_learning_rate(setting), -scores[setting]))
 
-    @staticmethod
-    def moved(point: Point, index: int, distance: int) -> Point:
-        return (*point[:index], point[index] + distance, *point[index + 1 :])
+    def wanted(self, trials: int) -> list[Setting]:
+        """Return the next settings to try.
+
+        There are none once the optimum is inside the grid and at least `trials` are made.
+        """
+        nothing_can_run = bool(self.scores) and self.trials == 0
+        if not self.axes or nothing_can_run:
+            return []
+        found = {}
+        if len(self.scores) < max(MOST_TRIALS, trials):
+            found = self._widening()
+        spare = trials - self.trials
+        if not found and spare > 0:
+            # A batch is as large as one of widening, because the best point may move after it.
+            found = self._refining(min(spare, 2 * len(self.axes)))
+        self._points.update(found)
+        return list(found)
 
     def beyond_edge(self) -> dict[Setting, Point]:
         """Return the best point's neighbours on those sides on which nothing has been tried."""
-        best = self.points.get(self.best, self.origin)
-        return self.untried(
-            self.moved(best, index, sign * STEP)
-            for index in range(len(best))
-            for sign in (-1, 1)
-            if not any(sign * (point[index] - best[index]) > 0 for point in self.points.values())
-        )
+        best = self._best_point()
+        neighbours = []
+        for index, position in enumerate(best):
+            tried = [point[index] for point in self._points.values()]
+            if not any(other < position for other in tried):
+                neighbours.append(moved(best, index, -STEP))
+            if not any(other > position for other in tried):
+                neighbours.append(moved(best, index, STEP))
+        return self._untried(neighbours)
 
-    def widening(self) -> dict[Setting, Point]:
-        best = self.points.get(self.best, self.origin)
-        first = [
-            self.moved(self.origin, index, position)
-            for index, axis in enumerate(self.axes)
-            for position in axis.listed()
-        ]
-        while self.strides:
-            around = (
-                self.moved(best, index, sign * (self.strides[0] if axis.guessed else STEP))
-                for index, axis in enumerate(self.axes)
-                for sign in (-1, 1)
-            )
-            if found := self.untried([best, *first, *around]):
+    def _best_point(self) -> Point:
+        return self._points.get(self.best, self.origin)
+
+    def _untried(self, points: Iterable[Point]) -> dict[Setting, Point]:
+        """Return the new settings among these points, each with its first point."""
+        found: dict[Setting, Point] = {}
+        for point in points:
+            setting = self.setting(point)
+            if setting not in self._points:
+                found.setdefault(setting, point)
+        return found
+
+    def _first_grid(self) -> list[Point]:
+        """Return the listed values of each axis, with all other axes at their start."""
+        points = []
+        for index, axis in enumerate(self.axes):
+            points += [moved(self.origin, index, position) for position in axis.listed()]
+        return points
+
+    def _neighbours(self, point: Point, stride: int) -> list[Point]:
+        points = []
+        for index, axis in enumerate(self.axes):
+            distance = stride if axis.guessed else STEP
+            points += [moved(point, index, -distance), moved(point, index, distance)]
+        return points
+
+    def _widening(self) -> dict[Setting, Point]:
+        """Return the untried points of the first grid and around the best point."""
+        best = self._best_point()
+        while self._strides:
+            neighbours = self._neighbours(best, self._strides[0])
+            found = self._untried([best, *self._first_grid(), *neighbours])
+            if found:
                 return found
-            self.strides.pop(0)
+            self._strides.pop(0)
         return self.beyond_edge()
 
-    def refining(self, count: int) -> dict[Setting, Point]:
+    def _refining(self, count: int) -> dict[Setting, Point]:
         """Return the nearest untried points that differ from the best one on one or two axes."""
-        best = self.points[self.best]
-        moves = [
-            (index, sign * far)
-            for far in DISTANCES
-            for index in range(len(best))
-            for sign in (-1, 1)
-        ]
-        pairs = itertools.combinations((move for move in moves if abs(move[1]) in FINER), 2)
-        routes = [[move] for move in moves] + [
-            [one, other] for one, other in pairs if one[0] != other[0]
-        ]
-        routes.sort(key=lambda route: sum(DISTANCES[abs(far)] for _, far in route))
-        points = (
-            tuple(position + dict(route).get(index, 0) for index, position in enumerate(best))
-            for route in routes
-        )
-        return dict(itertools.islice(self.untried(points).items(), count))
-
-    def wanted(self, trials: int) -> list[Setting]:
-        """Return the next settings to try. There are none once the optimum is inside the grid and `trials` are made."""
-        if not self.axes or (self.scores and not self.trials):
-            return []
-        found = self.widening() if len(self.scores) < max(MOST_TRIALS, trials) else {}
-        if not found and self.trials < trials:
-            found = self.refining(min(trials - self.trials, 2 * len(self.axes)))
-        self.points.update(found)
-        return list(found)
+        best = self._best_point()
+        points = []
+        for route in _refining_routes(len(self.axes)):
+            point = best
+            for move in route:
+                point = moved(point, move.axis, move.distance)
+            points.append(point)
+        nearest = list(self._untried(points).items())[:count]
+        return dict(nearest)

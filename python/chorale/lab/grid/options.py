@@ -1,0 +1,167 @@
+"""The options of `chorale study`. Each converter raises ValueError for bad text."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Any, Callable
+
+from chorale._common.spec import split_list
+
+from ..options import COUNTS, FLAG, REAL, Option, Type, plain, whole
+from ..tuning import DECAYS
+from .placeholders import SUPPLIED
+from .specs import methods
+
+MOST_STEPS = 2**31 - 1
+
+
+def _items(text: str) -> list[str]:
+    """Split a list. A line break separates the uses of a repeated option."""
+    return split_list(text.replace("\n", ","))
+
+
+def _key_of(text: str) -> str:
+    """Return a key of --vary or --tune. The user may type it with an option's dashes."""
+    if not re.fullmatch(r"-{0,2}[A-Za-z][\w-]*", text.strip()):
+        raise ValueError(f"{text!r} is not the name of an option or of a placeholder")
+    return text.strip().lstrip("-")
+
+
+def varied(text: str) -> dict[str, list[str]]:
+    """Read --vary. Return each key's values. An empty value leaves the option out."""
+    usage = "name each key once, with its values, as in shard=global,dirichlet:0.1"
+    found: dict[str, list[str]] = {}
+    for line in text.splitlines():
+        typed_key, equals, typed_values = line.partition("=")
+        if not equals:
+            raise ValueError(usage)
+        key = _key_of(typed_key)
+        if key in found or key in SUPPLIED:
+            raise ValueError(usage)
+        values = split_list(typed_values)
+        if key == "inject":
+            values = ["" if value == "none" else value for value in values]
+        found[key] = list(dict.fromkeys(values))
+    return found
+
+
+def _check_first_value(key: str, text: str) -> None:
+    """The axes of the tuning are logarithmic, which limits the values."""
+    value = REAL(text)
+    if key in DECAYS:
+        if not 0 <= value < 1:
+            raise ValueError(f"{key}={text}: use a number from 0 to below 1")
+    elif not value > 0:
+        raise ValueError(f"{key}={text}: use a number above 0")
+
+
+def tuned(text: str) -> dict[str, list[str]]:
+    """Read --tune. Return each key's first values, as they were typed.
+
+    An item is KEY, KEY=VALUE, or a further value of the latest key.
+    """
+    found: dict[str, list[str]] = {}
+    if text.lower() == "none":
+        return found
+    for item in _items(text):
+        key, equals, value = item.rpartition("=")
+        is_bare_key = not equals and not re.match(r"[\d.]", item)
+        if is_bare_key:
+            key = item
+            value = ""
+        if key:
+            found[_key_of(key)] = []
+        if not value:
+            continue
+        if not found:
+            raise ValueError("begin with a name, as in lr=0.01,0.1")
+        latest_key = list(found)[-1]
+        _check_first_value(latest_key, value)
+        found[latest_key].append(value)
+    return found
+
+
+def _times(text: str) -> list[float]:
+    found = [float(plain("time", item)[0]) for item in split_list(text)]
+    if not all(0 < seconds < math.inf for seconds in found):
+        raise ValueError("use a time above 0, such as 60s")
+    return list(dict.fromkeys(found))
+
+
+def _platforms(text: str) -> list[str]:
+    names = list(dict.fromkeys(_items(text)))
+    for name in names:
+        plain("platform", name)  # This only checks the name. The table shows it as it was typed.
+    return names
+
+
+def _repeated(key: str, default: str | None, text: str, convert: Callable[[str], Any]) -> Option:
+    return Option(key, default, f"{text}; may be repeated", convert, repeats=True, joiner="\n")
+
+
+OPTIONS = [
+    _repeated(
+        "allreduce",
+        "synchronous,gossip,diloco",
+        "methods to compare (see chorale list)",
+        Type("spec", methods),
+    ),
+    Option("workers", "8", "simulated workers, or a list of counts", COUNTS, letter="n"),
+    _repeated("platform", "ethernet-10g", "networks to simulate, as files or names", _platforms),
+    Option("budget", None, "simulated time of each training, such as 60s or 30s,5min", _times),
+    Option(
+        "steps", None, "give all methods these steps instead of equal time", whole(1, MOST_STEPS)
+    ),
+    Option("seeds", "3", "reported trainings of each method", whole(1, 999)),
+    _repeated(
+        "vary",
+        None,
+        "compare again for each value, as in shard=global,dirichlet:0.1; "
+        "the key is an option of chorale train or of the methods, or a placeholder",
+        varied,
+    ),
+    _repeated(
+        "tune",
+        None,
+        "what is tuned, as in lr,period or lr=0.01,0.1; none turns tuning off (default lr)",
+        tuned,
+    ),
+    Option("trials", "0", "least number of tuning runs per method", whole(0, 10000)),
+    Option(
+        "recheck",
+        None,
+        "then tune twice as long, add as many new seeds, and rank by all of them",
+        FLAG,
+    ),
+    Option(
+        "score",
+        None,
+        "value to compare (default top1; for a script its evaluation, or else training_loss); "
+        "the prefix max: or min: says what is better",
+    ),
+    Option(
+        "tune-by",
+        None,
+        "value that tuning optimises (default: --score on held-out training images; "
+        "for a script training_loss)",
+    ),
+    Option(
+        "profile",
+        None,
+        "compute times and size of the timed model, such as p100-fp32 "
+        "(default: measure --model once)",
+    ),
+    Option(
+        "pass",
+        None,
+        "a script's time per step without communication, such as 15ms (default: measure it once)",
+    ),
+    Option(
+        "wire", None, "wire format of all methods, such as f16 (default f32, or the method's own)"
+    ),
+    Option("inject", None, "stragglers and failures for all methods, as in chorale train"),
+    Option("jobs", None, "most trainings at once (default: fill the cores)", whole(1, 4096)),
+    Option("dry-run", None, "print each method's steps and the study's cost, and stop", FLAG),
+    Option("json", None, "print the table as JSON", FLAG),
+]

@@ -1,0 +1,174 @@
+"""A study as an experiment. It has four stages.
+
+1. prepare() claims the folder, probes the subjects, and plans each cell.
+2. measure_all() tunes all cells, and then trains their chosen settings with the reported seeds.
+3. With --recheck, it repeats that with twice the tuning and with new seeds.
+4. show() and finish() write the tables and the figure.
+
+Every finished command is stored. A resumed study goes through all stages again, and finds them.
+"""
+
+from __future__ import annotations
+
+import shlex
+from statistics import median
+from typing import Iterable
+
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale._common.lock import Lock
+from chorale.plots import canvas, curves
+
+from .. import tables, verdicts
+from ..experiment import Experiment
+from ..grid import Cell, cells_of
+from ..options import Values
+from ..subjects import Outcome, is_script
+from ..tables import Row, Rows
+from ..tuning import Setting
+from .metrics import metric_of, option_of
+from .plan import Plan
+from .preparation import set_up
+from .progress import Progress
+from .rows import as_json, curve_rows, run_row, scored_series
+from .training import Training, Trainings, effort
+
+
+class Study(Experiment):
+    """A subclass defines commands()."""
+
+    kind = "Simulated"
+    timed = False
+    table = staticmethod(verdicts.table)
+
+    # prepare() sets these.
+    cells: list[Cell]
+    plan: Plan
+    _lock: Lock
+    # measure_all() sets these.
+    points: Rows  # of curves.csv
+    _tuning_gains: list[float]  # by how much each tuning run's score has improved while it ran
+    _reported_gains: list[float]  # the same for the reported runs
+
+    def commands(self) -> Iterable[tuple[str, Values]]:
+        """Yield a name and the parsed options of each part. An empty name keeps the methods'."""
+        raise NotImplementedError
+
+    def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
+        """Return further columns of a run."""
+        return {}
+
+    def check_refusals(self) -> None:
+        """Raise Failure if the study cannot do without the cells that are refused."""
+        if all(cell.refused for cell in self.cells):
+            raise Failure(self.cells[0].refused, WRONG_USAGE)
+
+    @property
+    def seeds(self) -> int:
+        """The number of reported runs of each cell, without those of --recheck."""
+        return self.plan.seeds
+
+    # ---- planning ----
+
+    def prepare(self) -> None:
+        self._lock = Lock(self.out, "study", "--out")
+        self._remember_command()
+        self.cells = []
+        try:
+            for name, args in self.commands():
+                self.cells += cells_of(args, name)
+        except ValueError as error:
+            raise Failure(str(error), WRONG_USAGE) from None
+        set_up(self, self.cells)
+        self.plan = Plan(self, self.cells)
+        self.check_refusals()
+
+    def _remember_command(self) -> None:
+        """The list of a folder's commands lets a user repeat an earlier table."""
+        line = f"{self.command.name} {shlex.join(self.typed)}\n"
+        with open(self.out / "commands.txt", "a+", encoding="utf-8") as history:
+            history.seek(0)
+            if line not in history.read():
+                history.write(line)
+
+    # ---- training ----
+
+    def measure_all(self) -> Rows:
+        self.note(f"{self.plan.describe_cost()}; finished runs are reused")
+        self.points = []
+        self._tuning_gains = []
+        self._reported_gains = []
+        progress = Progress(self, self.plan.cost().processor_s)
+        trainings = Trainings(self.plan, progress)
+
+        least_trials = {title: self.plan.args.trials for title in self.plan.panels()}
+        rows = self._tune(trainings, least_trials)
+        rows += self._report(trainings, range(1, self.seeds + 1))
+        if self.plan.recheck:
+            doubled = {title: 2 * effort(cells) for title, cells in self.plan.panels().items()}
+            rows += self._tune(trainings, doubled)
+            rows += self._report(trainings, range(self.seeds + 1, 2 * self.seeds + 1))
+        progress.erase()
+        self._check_direction(self._reported_gains, tuning=False)
+        return rows
+
+    def _tune(self, trainings: Trainings, least_trials: dict[str, int]) -> Rows:
+        rows = [self._add(training, outcome) for training, outcome in trainings.tune(least_trials)]
+        self._check_direction(self._tuning_gains, tuning=True)
+        return rows
+
+    def _report(self, trainings: Trainings, seeds: range) -> Rows:
+        """Return a row for each cell and seed, also for the refused cells."""
+        outcomes = trainings.train_chosen(seeds)
+        self.check_refusals()
+        not_run = Outcome(self.out, {})
+        rows = []
+        for cell in self.cells:
+            for seed in seeds:
+                training = Training(cell, cell.search.chosen, seed)
+                rows.append(self._add(training, outcomes.get(training, not_run)))
+        return rows
+
+    def _add(self, training: Training, outcome: Outcome) -> Row:
+        """Keep a training's curve and its gain, and return its row."""
+        row = run_row(training, outcome, self.out)
+        series = scored_series(training, outcome)
+        if not training.tuning:
+            self.points += curve_rows(row, series)
+        if len(series) > 1:
+            metric = metric_of(training.cell, training.tuning)
+            gains = self._tuning_gains if training.tuning else self._reported_gains
+            gains.append(metric.as_score(series[-1].value - series[0].value))
+        return {**row, **self.columns(training.cell, training.setting, outcome)}
+
+    def _check_direction(self, gains: list[float], tuning: bool) -> None:
+        """Stop if most trainings got worse by a metric whose direction the study has guessed.
+
+        The guess comes from the script's name for the value. A wrong one would invert the ranking.
+        """
+        metric = metric_of(self.cells[0], tuning)
+        option = option_of(tuning)
+        has_prefix = ":" in (self.plan.args[option] or "")
+        is_defined_by_script = is_script(self.plan.args.words) and metric.name != "training_loss"
+        if has_prefix or not is_defined_by_script or not gains:
+            return
+        if median(gains) < 0:
+            name = metric.name
+            trend = "falls" if metric.higher_is_better else "rises"
+            raise Failure(
+                f"{name} {trend} in most trainings, so it is unclear what is better: "
+                f"pass --{option}=max:{name} or --{option}=min:{name}; finished runs are reused",
+                WRONG_USAGE,
+            )
+
+    # ---- reporting ----
+
+    def show(self, rows: Rows, table: str) -> None:
+        json_text = as_json(rows)
+        tables.write(self.out / "study.json", json_text)
+        tables.write(self.out / "curves.csv", tables.to_csv(self.points))
+        super().show(rows, json_text if self.plan.args.json else table)
+
+    def finish(self, rows: Rows) -> None:
+        traces = curves.load(str(self.out / "curves.csv"))
+        x_axis = "time" if self.plan.args.budget else "steps"
+        canvas.save(curves.figure(traces, x_axis), str(self.out / "study.png"))

@@ -1,0 +1,65 @@
+"""The description of one training, and of its result."""
+
+from __future__ import annotations
+
+import math
+import pathlib
+import statistics
+from typing import Any, Dict, List, Mapping, NamedTuple
+
+from chorale.results.smoothing import trailing_means
+
+from ..grid import Cell
+
+Values = Dict[str, Any]  # by the key of an option or a placeholder
+
+SMOOTHED_PARTS = 20  # A smoothed series has a sample at the end of each such part of the run.
+PARTS_PER_WINDOW = 2
+
+
+class Run(NamedTuple):
+    """One training."""
+
+    cell: Cell
+    spec: str  # with the varied and tuned options of the method
+    values: Values  # the other varied and tuned keys
+    steps: int = 0  # The planner sets them.
+    seed: int = 1
+    tuning: bool = False
+    threads: int = 1
+
+
+class Sample(NamedTuple):
+    """One point of a curve."""
+
+    step: int  # the number of completed steps
+    seconds: float  # simulated
+    bytes_sent: float  # per worker
+    value: float
+
+
+Series = List[Sample]
+
+
+class Outcome(NamedTuple):
+    """The result of one training."""
+
+    folder: pathlib.Path
+    series: dict[str, Series]  # by name; empty after a divergence
+    steps: int = 0
+    seconds: float = math.nan  # simulated
+    wire: str = ""
+    summary: Mapping[str, Any] = {}  # of chorale train
+
+
+def smoothed(series: Series) -> Series:
+    """Return means over a tenth of the run each, in place of the values of single batches."""
+    if not series:
+        return []
+    width = math.ceil(len(series) * PARTS_PER_WINDOW / SMOOTHED_PARTS)
+    parts = range(PARTS_PER_WINDOW, SMOOTHED_PARTS + 1)
+    ends = [math.ceil(len(series) * part / SMOOTHED_PARTS) for part in parts]
+    values = [sample.value for sample in series]
+    # statistics.mean() rounds only once. Another mean would change the last digits in runs.csv.
+    means = trailing_means(values, dict.fromkeys(ends, width), statistics.mean)
+    return [series[end - 1]._replace(value=mean) for end, mean in means.items()]

@@ -1,0 +1,228 @@
+"""The subject `python -m chorale.simulate SCRIPT`, for a user's PyTorch script.
+
+The order of the options in a training's command is part of its cache key. See store.py.
+"""
+
+from __future__ import annotations
+
+import csv
+import math
+import os
+import pathlib
+import re
+from typing import Callable, Dict, List, Sequence
+
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale._common.spec import without_brackets
+
+from ..experiment import Experiment
+from ..grid import Cell
+from ..grid.placeholders import filled, placeholders
+from .runs import Outcome, Run, Sample, Series, Values, smoothed
+from .store import PROBES, RUNS, Invocation, Stored, identity, stored
+from .subject import Subject, flags
+
+StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the state after N steps
+
+PROBED_STEPS = 12  # of the shorter probe
+FIRST_STEADY_STEP = 2
+OPTION_KEYS = ("pass", "wire", "inject")  # The study passes these options to chorale.simulate.
+ROWS_FILE = "simulated.csv"
+PROFILE_FILE = "profile.txt"
+LOG_PREFIX = "log_"  # of the columns that chorale.log() fills
+
+
+def is_script(words: Sequence[str]) -> bool:
+    """True if the words after `--` name a script or a module, and not options of the trainer."""
+    if not words:
+        return False
+    return words[0] in ("-m", "--module") or not words[0].startswith("-")
+
+
+def _rows_in(folder: pathlib.Path) -> StepRows:
+    with open(folder / ROWS_FILE, newline="", encoding="utf-8") as file:
+        return list(csv.DictReader(file))
+
+
+def _steps_made(rows: StepRows) -> int:
+    return int(rows[-1]["step"])
+
+
+def _has_diverged(folder: pathlib.Path) -> bool:
+    """Some scripts raise an exception if their loss is not finite, so the status is not enough."""
+    if not (folder / ROWS_FILE).exists():
+        return False
+    rows = _rows_in(folder)
+    if any(row["status"] == "diverged" for row in rows):
+        return True
+    losses = [float(row["training_loss"]) for row in rows if row["training_loss"]]
+    return not all(math.isfinite(loss) for loss in losses)
+
+
+def _series(rows: StepRows, column: str) -> Series:
+    """Return a column's values. If most steps have one, they are single batches' and smoothed."""
+    series = []
+    for row in rows[1:]:
+        if row[column]:
+            sample = Sample(
+                step=int(row["step"]),
+                seconds=float(row["simulated_s"]),
+                bytes_sent=float(row["bytes_per_worker"]),
+                value=float(row[column]),
+            )
+            series.append(sample)
+    return smoothed(series) if 2 * len(series) > len(rows) else series
+
+
+def _outcome_in(folder: pathlib.Path) -> Outcome:
+    """Read the file of a training that has not diverged."""
+    rows = _rows_in(folder)
+    series = {name: _series(rows, name) for name in ("training_loss", "evaluation")}
+    for column in rows[0]:
+        if column.startswith(LOG_PREFIX):
+            series[column[len(LOG_PREFIX) :]] = _series(rows, column)
+    last = rows[-1]
+    return Outcome(folder, series, _steps_made(rows), float(last["simulated_s"]), last["wire"])
+
+
+class Script(Subject):
+    """The script and its options after `--`."""
+
+    tune_by = "training_loss"
+    tuned_on = "runs with another seed"
+
+    def __init__(self, study: Experiment, cell: Cell, values: Values) -> None:
+        """Check the command, and run the probes. `values` has each placeholder's first value.
+
+        Scripts share no measured times, because a varied value may change the time of a pass.
+        """
+        super().__init__(study, cell)
+        if "steps" not in placeholders(*self.words):
+            raise Failure(
+                "the study sets the script's length: pass {steps} to it, as in --max_iters={steps}",
+                WRONG_USAGE,
+            )
+        if cell.args.profile:
+            study.note(
+                "warning: --profile has no effect on a script, whose own model is timed: "
+                "set its speed with --pass"
+            )
+        self.python = study.python("torch")
+        self.options: Values = {key: cell.args[key] for key in OPTION_KEYS}
+        self.surplus_steps = 0  # Some loops make one more step than they are asked to.
+
+        def probe(steps: int) -> Stored:
+            run = Run(cell, "synchronous", values, steps, tuning=True)
+            return self._simulate(run, PROBES, profiling=True)
+
+        self._check_that_no_file_changes(probe)
+        more_steps = self.fit_cost(probe, PROBED_STEPS)
+        rows = _rows_in(probe(more_steps).folder)
+
+        # The next lines change the command of later probes, so their order decides cache keys.
+        # The profile comes from a probe that makes exactly `more_steps` without the measured pass.
+        self.surplus_steps = self._measure_surplus(probe, more_steps)
+        self.profile = probe(more_steps).folder / PROFILE_FILE
+        self.options["pass"] = rows[0]["pass_s"]
+        self.options["ready"] = ",".join(rows[0]["ready"].split())
+
+        self.score = "evaluation" if any(row["evaluation"] for row in rows) else "training_loss"
+        self.title = self._title(rows[0])
+
+    def _check_that_no_file_changes(self, probe: Callable[[int], Stored]) -> None:
+        before = identity(self.words)
+        probe(PROBED_STEPS)
+        if identity(self.words) != before:
+            raise Failure(
+                "the script writes a file that its command names, so the runs would share it: "
+                "put it under {out}",
+                WRONG_USAGE,
+            )
+
+    @staticmethod
+    def _measure_surplus(probe: Callable[[int], Stored], more_steps: int) -> int:
+        """Return how many more steps the script makes than {steps}. Both probes must agree."""
+        made_of_few = _steps_made(_rows_in(probe(PROBED_STEPS).folder))
+        made_of_more = _steps_made(_rows_in(probe(more_steps).folder))
+        surplus = made_of_few - PROBED_STEPS
+        if made_of_more - more_steps != surplus:
+            raise Failure(
+                f"the script makes {made_of_few} and {made_of_more} optimizer steps "
+                f"if {{steps}} is {PROBED_STEPS} and {more_steps}: "
+                "pass {steps} to an option that counts steps, "
+                "and start with a rate that does not diverge",
+                WRONG_USAGE,
+            )
+        return surplus
+
+    def _title(self, row: dict[str, str]) -> str:
+        command = " ".join([os.path.basename(self.words[0]), *self.words[1:]])
+        profile = self.profile.read_text(encoding="utf-8")
+        parameters = int(re.findall(r"parameters=(\d+)", profile)[0])
+        pass_ms = 1e3 * float(row["pass_s"])
+        return (
+            f"Learnt and timed: {command}, {parameters:,} parameters, "
+            f"{pass_ms:g} ms per pass ({row['pass_source']})"
+        )
+
+    @staticmethod
+    def takes(study: Experiment, key: str) -> bool:
+        return key in OPTION_KEYS
+
+    def _options_with(self, values: Values) -> Values:
+        """Return the options of chorale.simulate. A placeholder's value goes to the script."""
+        options = dict(self.options)
+        for key, value in values.items():
+            if self.accepts(key) and key not in placeholders(*self.words):
+                options[key] = without_brackets(str(value))
+        return options
+
+    def simulator_options(self, values: Values) -> list[str]:
+        options = self._options_with(values)
+        return [
+            f"--workers={self.workers}",
+            f"--profile={self.profile}",
+            "--overlap=none",
+            "--bucket=all",
+            *flags({"wire": options["wire"], "inject": options["inject"]}),
+        ]
+
+    def _simulate(self, run: Run, subfolder: str, profiling: bool = False) -> Stored:
+        """Run the script. With `profiling`, it also writes a profile, and ends only by itself."""
+        outputs = [f"--csv={{out}}/{ROWS_FILE}"]
+        options = self._options_with(run.values)
+        options.update(
+            workers=self.workers, method=run.spec, platform=run.cell.platform, seed=run.seed
+        )
+        if profiling:
+            outputs.append(f"--profile-out={{out}}/{PROFILE_FILE}")
+        else:
+            options["steps"] = run.steps
+        asked_steps = max(1, run.steps - self.surplus_steps)
+        values = {**run.values, "steps": asked_steps, "seed": run.seed}
+        script = [filled(word, values) for word in self.words]
+        invocation = Invocation(
+            executable=self.python,
+            subcommand=["-m", "chorale.simulate"],
+            neutral_options=outputs,
+            arguments=[*flags(options), *script],
+        )
+        return stored(self.study, invocation, _has_diverged, subfolder)
+
+    def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
+        """DDP's overlap and the script's own collectives change each step by the same time."""
+        probe = self._simulate(run._replace(steps=PROBED_STEPS), PROBES)
+        rows = _rows_in(probe.folder)
+        first = FIRST_STEADY_STEP
+        last = len(rows) - 2  # The very last row includes the final exchanges.
+        if last <= first:
+            return 0
+        taken_s = float(rows[last]["simulated_s"]) - float(rows[first]["simulated_s"])
+        expected_s = predicted_s(last) - predicted_s(first)
+        return (taken_s - expected_s) / (last - first)
+
+    def run(self, run: Run) -> Outcome:
+        result = self._simulate(run, RUNS)
+        if result.diverged:
+            return Outcome(result.folder, {}, run.steps)
+        return _outcome_in(result.folder)

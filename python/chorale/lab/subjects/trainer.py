@@ -1,0 +1,305 @@
+"""The subject `chorale train`.
+
+The order of the options in a training's command is part of its cache key. See store.py.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import math
+import pathlib
+import re
+from typing import Any, Sequence
+
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale._common.spec import without_brackets
+
+from ..experiment import Experiment
+from ..grid import Cell
+from ..grid.placeholders import filled, placeholders
+from ..options import plain
+from .runs import Outcome, Run, Sample, Series, Values, smoothed
+from .store import PROBES, RUNS, Invocation, Stored, stored
+from .subject import Subject, flags
+
+EVALUATIONS = 12  # points of a reported curve
+PROBED_STEPS = 2  # of the shorter probe
+HELD_OUT_ONE_IN = 10  # Tuning holds out one of so many training images.
+MOST_HELD_OUT = 5000  # images
+EVALUATIONS_PER_STEP = 3  # A step costs as much as about three forward passes.
+MEGABYTES_PER_PARAMETER = 4e-6
+
+# The study sets these options of each training. A user must give the study's own option instead.
+SET_BY_STUDY = {
+    "steps": "--steps or --budget",
+    "epochs": "--steps or --budget",
+    "seed": "--seeds",
+    "workers": "-n",
+    "allreduce": "--allreduce",
+    "platform": "--platform",
+    "out": "--out",
+    "json": "--json",
+}
+# The simulator must know these options. A training's summary has the values of the first group.
+TIMING_KEYS_IN_SUMMARY = ("batch", "accumulate", "overlap", "segment", "window")
+OTHER_TIMING_KEYS = ("profile", "wire", "inject", "nodes", "bucket")
+# A recipe's line for one of the second group, such as `wire = f16  # a comment`.
+RECIPE_LINE = re.compile(
+    rf"^[ \t-]*({'|'.join(OTHER_TIMING_KEYS)})[ \t=:]+([^#\n]*)", re.IGNORECASE | re.MULTILINE
+)
+
+
+@functools.lru_cache(maxsize=None)
+def _keys_of_train(study: Experiment) -> set[str]:
+    """Return the keys of all options of `chorale train`."""
+    described = json.loads(study.output(study.program, "train", "--help=json"))
+    return {option["key"] for option in described["options"]}
+
+
+def _options_in(words: Sequence[str]) -> Values:
+    """Read the options --key=value, --key value and --flag. A flag has the value True."""
+    options: Values = {}
+    for index, word in enumerate(words):
+        if not word.startswith("-"):
+            continue
+        typed_key, equals, value = word.lstrip("-").partition("=")
+        if re.fullmatch(r"n\d*", typed_key):
+            key = "workers"
+        else:
+            key = typed_key.lower().replace("_", "-")
+        value_follows = index + 1 < len(words) and not words[index + 1].startswith("-")
+        if equals:
+            options[key] = value
+        elif value_follows:
+            options[key] = words[index + 1]
+        else:
+            options[key] = True
+    return options
+
+
+def _recipe_text(recipe: str) -> str:
+    """Return a recipe's text. A bad recipe has none here, because the first probe reports it."""
+    try:
+        return pathlib.Path(plain("recipe", recipe)[0]).read_text(encoding="utf-8-sig")
+    except (ValueError, OSError):
+        return ""
+
+
+def _summary_in(folder: pathlib.Path) -> Any:
+    return json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+
+
+def _has_diverged(folder: pathlib.Path) -> bool:
+    failure = folder / "failure.json"
+    if not failure.exists():
+        return False
+    return bool(json.loads(failure.read_text(encoding="utf-8")).get("diverged"))
+
+
+def _sample(line: dict[str, Any], value: float) -> Sample:
+    """Return a value at the step and the time of this line of metrics.jsonl."""
+    return Sample(
+        line["step"] + 1, max(line["simulated_s"].values()), line["simulated_bytes"], value
+    )
+
+
+def _series(lines: Sequence[dict[str, Any]], field: str) -> Series:
+    """Return a field's values. Those of the workers' averaged model count if a line has them."""
+    series = []
+    for line in lines:
+        value = line.get(f"{field}_average", line.get(field))
+        if value is not None:
+            series.append(_sample(line, value))
+    return series
+
+
+def _outcome_in(folder: pathlib.Path) -> Outcome:
+    """Read the files of a training that has not diverged."""
+    summary = _summary_in(folder)
+    text = (folder / "metrics.jsonl").read_text(encoding="utf-8")
+    lines = [json.loads(line) for line in text.splitlines()]
+    losses = [_sample(line, line["loss"]) for line in lines if line["loss"] is not None]
+    test_loss = summary["test_loss_average"] or summary["test_loss"]
+    end = _sample(lines[-1], math.inf if test_loss is None else test_loss)
+    series = {
+        "top1": _series(lines, "top1"),
+        "top5": _series(lines, "top5"),
+        "training_loss": smoothed(losses),
+        "test_loss": [end],
+    }
+    return Outcome(folder, series, end.step, end.seconds, summary["wire"], summary)
+
+
+class Trainer(Subject):
+    """chorale's own trainer, with the options after `--`."""
+
+    score = "top1"
+    tune_by = ""
+    tuned_on = "training images that the tuning runs leave out"
+
+    def __init__(
+        self, study: Experiment, cell: Cell, values: Values, profiles: dict[Any, str]
+    ) -> None:
+        """Check the options, and run the probes. `values` has the cell's varied options.
+
+        `profiles` has the measured profile of each model so far, and gets this model's if it is
+        new. So all subjects with one model share its times.
+        """
+        super().__init__(study, cell)
+        if cell.args["pass"]:
+            raise Failure(
+                "--pass is the time of a script's step: use --profile for chorale's own trainer",
+                WRONG_USAGE,
+            )
+        self.options: Values = {key: cell.args[key] for key in ("profile", "wire", "inject")}
+        self.options.update(_options_in(self.words))
+        self._check_options(values)
+        self._add_recipe()
+
+        probe = functools.partial(self._probe, values)
+        steps = self.fit_cost(probe, PROBED_STEPS)
+        shorter = probe(PROBED_STEPS)
+        longest = probe(steps)
+        if longest.diverged:  # The rate is not tuned yet.
+            steps = PROBED_STEPS
+            longest = shorter
+        if longest.diverged:
+            raise Failure(
+                f"synchronous training diverges within {steps} steps: start with a lower --lr",
+                WRONG_USAGE,
+            )
+        self.summary = _summary_in(longest.folder)
+        self._check_rate_schedule(steps)
+
+        warmup = self.summary["warmup_steps"]
+        if shorter.diverged or _summary_in(shorter.folder)["warmup_steps"] == warmup:
+            self.fixed_warmup = warmup
+        if not self.summary["timed"]["profile"]:
+            model = (self.summary["parameters"], self.summary["image_size"], self.summary["batch"])
+            profiles.setdefault(model, str(longest.folder / "profile.txt"))
+            self.options["profile"] = profiles[model]
+        self.title = self._title()
+
+    def _check_options(self, values: Values) -> None:
+        # The workers may be varied, but not be set after `--`.
+        given = set(self.options) | (set(values) - {"workers"})
+        for key, own_option in SET_BY_STUDY.items():
+            if key in given:
+                raise Failure(
+                    f"the study sets --{key} for each training: "
+                    f"use its own {own_option}, before --",
+                    WRONG_USAGE,
+                )
+        if self.options.get("holdout") == "0":
+            raise Failure(
+                "--holdout=0 would let tuning read the test set: remove the option", WRONG_USAGE
+            )
+
+    def _add_recipe(self) -> None:
+        """Take those options from the recipe that the simulator must know. Typed ones win."""
+        if "recipe" not in self.options:
+            return
+        for typed_key, value in RECIPE_LINE.findall(_recipe_text(str(self.options["recipe"]))):
+            key = typed_key.lower()
+            if not self.options.get(key):
+                self.options[key] = value.strip().strip("'\"")
+
+    def _probe(self, values: Values, steps: int) -> Stored:
+        """Train synchronously for a few steps, without faults and without an evaluation."""
+        options = self._options_with({**values, "steps": steps, "seed": 1})
+        options.update(inject=None, wire=None, eval="never")
+        words = [*flags(options), f"--steps={steps}", "--platform=ideal"]
+        return self._train(words, threads=1, subfolder=PROBES)
+
+    def _check_rate_schedule(self, probed_steps: int) -> None:
+        """A decay after the probe's end shows that the schedule ignores the length of the run."""
+        rate = self.summary["learning_rate"]
+        if rate["schedule"] != "step":
+            return
+        if any(step > probed_steps for step in rate["decay_steps"]):
+            raise Failure(
+                "--decay-epochs fixes the rate's schedule, but it must span each method's own "
+                "steps: remove it, or use --lr-schedule=cosine",
+                WRONG_USAGE,
+            )
+
+    def _title(self) -> str:
+        timed = self.summary["timed"]
+        megabytes = timed["parameters"] * MEGABYTES_PER_PARAMETER
+        return (
+            f"Learnt: {self.summary['model']}, {self.summary['parameters']:,} parameters. "
+            f"Timed: {timed['model']}, {megabytes:.3g} MB, on {timed['device']}"
+        )
+
+    @staticmethod
+    def takes(study: Experiment, key: str) -> bool:
+        return key in _keys_of_train(study)
+
+    def untuned_value(self, key: str) -> float | None:
+        value = self.summary.get(key.replace("-", "_"))
+        return value if isinstance(value, (int, float)) else None
+
+    def _options_with(self, values: Values) -> Values:
+        """Return the options of a run. Each value fills its placeholders, or else sets its option.
+
+        An option whose placeholder has no value is left out, and so keeps its default.
+        """
+        options = {}
+        for key, typed in self.options.items():
+            options[key] = filled(typed, values) if isinstance(typed, str) else typed
+        not_options = placeholders(*self.words) | {"steps", "seed", "workers"}
+        for key, value in values.items():
+            if key not in not_options:
+                options[key] = without_brackets(str(value))
+        return {key: value for key, value in options.items() if not placeholders(str(value))}
+
+    def simulator_options(self, values: Values) -> list[str]:
+        options = {key: self.summary[key] for key in TIMING_KEYS_IN_SUMMARY}
+        for key, value in self._options_with(values).items():
+            if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
+                options[key] = value
+        return [f"--workers={self.workers}", *flags(options)]
+
+    def _held_out_images(self) -> int:
+        share = int(self.summary["data"]["train_images"]) // HELD_OUT_ONE_IN
+        return max(1, min(MOST_HELD_OUT, share))
+
+    def cost_s(self, steps: int, tuning: bool) -> float:
+        """Estimate the processor time of a run. Its evaluations count as further steps."""
+        images = self._held_out_images() if tuning else self.summary["data"]["test_images"]
+        if self.summary["eval_images"]:
+            images = min(images, self.summary["eval_images"])
+        evaluations = 1 if tuning else EVALUATIONS
+        images_per_step = EVALUATIONS_PER_STEP * self.summary["global_batch"]
+        return super().cost_s(steps + evaluations * images // images_per_step, tuning)
+
+    def _train(self, words: Sequence[str], threads: int, subfolder: str) -> Stored:
+        invocation = Invocation(
+            executable=str(self.study.program),
+            subcommand=["train"],
+            neutral_options=["--out={out}", "--json", f"--threads={threads}"],
+            arguments=[f"--workers={self.workers}", *words],
+        )
+        return stored(self.study, invocation, _has_diverged, subfolder)
+
+    def run(self, run: Run) -> Outcome:
+        # The user's options replace these defaults.
+        options: Values = {
+            "eval": math.ceil(run.steps / EVALUATIONS),
+            "eval-workers": 0,
+            "bucket": run.cell.bucket,
+        }
+        options.update(self._options_with({**run.values, "steps": run.steps, "seed": run.seed}))
+        typed_holdout = options.pop("holdout", None)  # A reported run trains on all images.
+        if run.tuning:
+            options["eval"] = "end"
+            options["eval-workers"] = 0
+            options["holdout"] = typed_holdout or self._held_out_images()
+        options.update(
+            allreduce=run.spec, platform=run.cell.platform, steps=run.steps, seed=run.seed
+        )
+        result = self._train(flags(options), run.threads, RUNS)
+        if result.diverged:
+            return Outcome(result.folder, {}, run.steps)
+        return _outcome_in(result.folder)
