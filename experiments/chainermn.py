@@ -12,7 +12,7 @@ from typing import Iterator
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, markdown, write
-from chorale.plots import published
+from chorale.results import published
 
 
 def simulated_cell(efficiency: float, published_efficiency: float) -> str:

@@ -23,6 +23,7 @@ from chorale.lab.subjects import Outcome
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.lab.tuning import Setting
 from chorale.plots import canvas, curves
+from chorale.results.traces import load as load_traces
 
 
 class Scenario(NamedTuple):
@@ -255,7 +256,7 @@ class TimeToAccuracy(Described):
         """Draw the curves of these rows' methods, in their panels and in their order."""
         titles = {row["panel"]: f"{network_text(row)}, {budget_text(row)}" for row in rows}
         methods = set(column(rows, "method"))
-        traces = curves.load(str(self.out / "curves.csv"))
+        traces = load_traces(str(self.out / "curves.csv"))
         shown = []
         for panel, title in titles.items():
             for trace in traces:

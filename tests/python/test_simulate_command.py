@@ -19,7 +19,7 @@ from support import DEADLINE, Job, execute
 from chorale.results import _curves
 from chorale._simulate import _memory, _processes, _queue, _units
 from chorale import simulate
-from chorale.plots import simulate_figure
+from chorale.plots.curves import simulation_figure
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
 needs_matplotlib = unittest.skipUnless(importlib.util.find_spec("matplotlib"), "install python3-matplotlib")
@@ -355,7 +355,7 @@ class Presentation(unittest.TestCase):
 
     @needs_matplotlib
     def test_figure_is_readable_in_grey_and_after_divergence(self):
-        seconds, sent = simulate_figure.figure([curve("a", [9, 4, 1]), curve("b", [9, 1e30], "diverged")], "title").axes
+        seconds, sent = simulation_figure([curve("a", [9, 4, 1]), curve("b", [9, 1e30], "diverged")], "title").axes
         self.assertEqual(seconds.lines[0].get_xydata().tolist(), [[10, 4], [20, 1]])
         self.assertEqual(sent.lines[0].get_xydata().tolist(), [[3, 4], [6, 1]])
         self.assertNotEqual(*(line.get_marker() for line in seconds.lines))

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import List, NamedTuple, Optional, Set
 
 from .. import Error
-from ..plots import canvas, simulate_figure
+from ..plots import canvas
+from ..plots.curves import simulation_figure
 from ..results import _curves
 from . import _profile
 from ._options import Options
@@ -201,5 +202,5 @@ class Report:
                 "cannot draw the figure: the script never calls loss.backward(): "
                 "call chorale.log(loss=...)"
             )
-        figure = simulate_figure.figure(self._curves, title)
+        figure = simulation_figure(self._curves, title)
         self._files.write(path, canvas.rendered(figure, path.suffix))

@@ -1,4 +1,4 @@
-"""Presents the results of chorale.simulate as a table and a CSV file. plots/simulate_figure.py draws them."""
+"""Presents the results of chorale.simulate as a table and a CSV file. plots/curves.py draws them."""
 import csv
 import dataclasses
 import io
