@@ -143,7 +143,7 @@ def table_lines(
     for point, times in cells.items():
         line = [point.workers, size_name(point.size)]
         for system in systems:
-            line.append(peers.spread(times.get(system, [])))
+            line.append(peers.median_cell(times.get(system, [])))
         for column in ratios:
             value = ratio(times, [column.system], column.references)
             line.append(ratio_text(value, column.marks_losses))

@@ -73,7 +73,7 @@ def result_cells(summary: Row, seeds: Rows) -> list[str]:
     mean_worker = mean(column(seeds, "mean"))
     worst_worker = mean(column(seeds, "worst"))
     tuned = f"{seeds[0]['lr']:g}, {seeds[0]['momentum']:g}"
-    return [verdicts.spread(summary), f"{mean_worker:.1f} / {worst_worker:.1f}", tuned]
+    return [verdicts.mean_and_range(summary), f"{mean_worker:.1f} / {worst_worker:.1f}", tuned]
 
 
 def results_table(results: Rows) -> str:

@@ -129,7 +129,7 @@ def ratios(speeds: Speeds) -> list[float]:
 
 def ratio_cell(speeds: Speeds) -> str:
     values = ratios(speeds)
-    text = peers.spread(values)
+    text = peers.median_cell(values)
     if values and median(values) < 1:
         return f"**{text}**"
     return text
@@ -146,7 +146,7 @@ def speed_table(rows: Rows) -> str:
     head = ["pixels", "batch", "workers", "threads", *systems_of(rows), "ours ÷ best PyTorch"]
     lines = []
     for case, speeds in speeds_of(rows).items():
-        cells = [peers.spread(list(rounds.values())) for rounds in speeds.values()]
+        cells = [peers.median_cell(list(rounds.values())) for rounds in speeds.values()]
         lines.append([*case, *cells, ratio_cell(speeds)])
     return legend + markdown(head, lines, texts=0)
 

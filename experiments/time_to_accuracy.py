@@ -112,7 +112,7 @@ def budget_text(row: Row) -> str:
 
 
 def score_cell(summary: Row) -> str:
-    text = verdicts.spread(summary)
+    text = verdicts.mean_and_range(summary)
     if summary["verdict"] in ("best", "no difference"):
         return f"**{text}**"
     if not verdicts.is_ranked(summary):

@@ -127,8 +127,8 @@ def checked(printed: Iterable[str], code: int, keys: Row, sizes: Sequence[Any] =
     return [{key: row.get(key, "") for key in COLUMNS[kind]} for row in rows]
 
 
-def spread(values: Sequence[float]) -> str:
-    """Format values like stats.spread(). Failed runs may have left only one value, or none."""
+def median_cell(values: Sequence[float]) -> str:
+    """Format a table's cell like stats.spread(). Failed runs may have left one value, or none."""
     if not values:
         return "-"
     if len(values) == 1:

@@ -175,7 +175,7 @@ def conclusion(panel: Rows) -> str:
 # ---- the table ----
 
 
-def spread(summary: Row) -> str:
+def mean_and_range(summary: Row) -> str:
     """Format a summary's mean and range, as in 85.1 (84.9..85.4)."""
     if summary["mean"] is None:
         return "-"
@@ -253,7 +253,7 @@ def _cells(summary: Row) -> dict[str, Any]:
         "runs as": _runs_as(summary),
         "tuned (trials)": _tuned(summary),
         "place": summary["place"] or "-",
-        "score": spread(summary),
+        "score": mean_and_range(summary),
         "steps": summary["steps"] or "-",
         "simulated s": f"{seconds:.4g}" if seconds else "-",
     }
