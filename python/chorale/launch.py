@@ -1,8 +1,10 @@
-"""Trains an unchanged DDP or FSDP2 script by any training method, on the workers that torchrun starts.
+"""Trains an unchanged DDP or FSDP2 script by any training method, on the workers of torchrun.
 
-    torchrun --nnodes=4 --nproc_per_node=8 -m chorale.launch --method=diloco:period=50 train.py --your-option
+    torchrun --nnodes=4 --nproc_per_node=8 -m chorale.launch --method=diloco:period=50 \\
+        train.py --your-option
 
-The script keeps its own backend for its own collectives. `python3 -m chorale.simulate` runs it on simulated workers.
+The script keeps its own backend for its own collectives. `python3 -m chorale.simulate` runs it on
+simulated workers.
 """
 
 import argparse
@@ -11,30 +13,31 @@ import sys
 from typing import Optional, Sequence
 
 from . import Error
+from ._common.errors import FAILED, WRONG_USAGE
 from ._training import _command
 
 
 def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     parser = _command.Parser("torchrun [ITS OPTIONS] -m chorale.launch", __doc__, ["method"])
-    add = parser.add_argument
-    add(
+    parser.add_argument(
         "--method",
         default=os.environ.get("CHORALE_METHOD") or "synchronous",
         metavar="SPEC",
-        help="training method from `chorale list`, or FILE.py[:OPTIONS] (default: CHORALE_METHOD, or synchronous)",
+        help="training method from `chorale list`, or FILE.py[:OPTIONS] "
+        "(default: CHORALE_METHOD, or synchronous)",
     )
-    add(
+    parser.add_argument(
         "--wire",
         metavar="FORMAT",
         help="message compression, such as bf16 (default: CHORALE_WIRE, or the method's own)",
     )
-    add(
+    parser.add_argument(
         "--seed",
         type=_command.positive,
         default=1,
         help="seed of random partners, not of the script (default 1)",
     )
-    add(
+    parser.add_argument(
         "--meetings",
         metavar="FILE",
         help="repeat an asynchronous run that chorale.simulate has stored",
@@ -45,35 +48,52 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     return options
 
 
+def _prepare(options: argparse.Namespace) -> None:
+    """Check the options and the files that they name, and patch torch."""
+    _command.check_script(options, "method wire meetings replica shared-model carrier")
+    _command.require("torch")
+    # These modules import torch, which --help must not need.
+    from ._training import _job, _plugin, _takeover
+
+    method = _job.absolute(options.method)
+    _job.settings = _job.Settings(
+        method=method,
+        wire=options.wire,
+        seed=options.seed,
+        steps=options.steps,
+        meetings=os.path.abspath(options.meetings) if options.meetings else None,
+        replica=options.replica,
+        shared_model=options.shared_model,
+        carrier=options.carrier,
+    )
+    # A faulty file must fail before the script starts, so both files are read here.
+    if _job.python_file(options.method):
+        _plugin.read(method)
+    _job.stored_meetings()
+    _takeover.install()
+
+
+def _run(options: argparse.Namespace) -> None:
+    from ._training import _takeover
+
+    _takeover.run(options.command, options.module)
+
+
 def main(argv: Optional[Sequence[str]] = None) -> int:
-    """Return 2 for wrong options, and 1 if the method refuses the script. The script's own exceptions pass through."""
-    code = 2
+    """Return 2 for wrong options, and 1 if the method refuses the script.
+
+    The script's own exceptions pass through.
+    """
+    code_of_error = WRONG_USAGE
     try:
         options = _parse(argv)
-        _command.check_script(options, "method wire meetings replica shared-model carrier")
-        _command.require("torch")
-        from ._training import _job, _plugin, _takeover
-
-        _job.settings = _job.Settings(
-            _job.absolute(options.method),
-            options.wire,
-            options.seed,
-            options.steps,
-            options.meetings and os.path.abspath(options.meetings),
-            replica=options.replica,
-            shared_model=options.shared_model,
-            carrier=options.carrier,
-        )
-        if _job.python_file(options.method):
-            _plugin.read(_job.absolute(options.method))
-        _job.stored_meetings()
-        _takeover.install()
-        code = 1
-        _takeover.run(options.command, options.module)
+        _prepare(options)
+        code_of_error = FAILED
+        _run(options)
     except Error as error:
         sys.last_value = error  # The groups then tell the other workers the cause.
         print(f"chorale.launch: {error}", file=sys.stderr, flush=True)
-        return code
+        return code_of_error
     except SystemExit as request:
         sys.last_value = request
         raise

@@ -1,4 +1,4 @@
-"""Runs function(rank, size) as a script under chorale.simulate or chorale.launch, on workers that are forked."""
+"""Runs function(rank, size) as a script under either launcher, on forked workers."""
 
 import csv
 import os

@@ -1,4 +1,4 @@
-"""Small optimizers that behave as well-known ones outside torch.optim do, written from their papers."""
+"""Small versions of well-known optimizers outside torch.optim, written from their papers."""
 
 import torch
 import torch.distributed as dist
@@ -20,7 +20,10 @@ class Base(Optimizer):
 
 
 class Sam(Base):
-    """Sharpness-aware minimisation. The script calls step(closure) after its pass, or else climb() and descend()."""
+    """Sharpness-aware minimisation.
+
+    The script calls step(closure) after its pass, or else climb() and descend().
+    """
 
     def __init__(self, parameters):
         super().__init__(parameters)
@@ -115,7 +118,7 @@ class Lookahead(Optimizer):
 
 
 class LookaheadInState:
-    """This wrapper is no Optimizer. As in timm, the slow weights are in the inner optimizer's state."""
+    """This wrapper is no Optimizer. As in timm, the inner optimizer's state has slow weights."""
 
     param_groups = property(lambda self: self.inner.param_groups)
 

@@ -1,4 +1,4 @@
-"""Where a method runs: on the model's own tensors, with libchorale or torch's backend as the carrier."""
+"""Methods run on the model's own tensors, with libchorale or torch's backend as the carrier."""
 
 import copy
 import ctypes
@@ -26,7 +26,7 @@ from torch.utils._pytree import tree_flatten
 
 import chorale
 from chorale._bindings import _turns
-from chorale._training import _ddp, _job
+from chorale._training import _carrier, _claims, _host, _job, _training
 from chorale.torch import Method
 
 SIZES, STEPS, RATE = [6, 1, 11, 5], 7, 0.125
@@ -59,7 +59,7 @@ def start():
 
 
 def by_turns(spec, wire):
-    """The library keeps the vectors. With powers of two as factors, this SGD has the bits of torch's."""
+    """The library keeps the vectors. With powers of two as factors, this SGD has torch's bits."""
 
     def view(address):
         return torch.frombuffer(
@@ -149,7 +149,7 @@ class Bits(unittest.TestCase):
 
 class Scripts(unittest.TestCase):
     def test_ddp_scripts_agree_with_an_independent_implementation(self):
-        """The script destroys its process group in the middle of DiLoCo's round, or during gossip's early exchange."""
+        """The script destroys its process group within DiLoCo's round, or an early exchange."""
         run = launched(3, script, oracle.SPECS["diloco"], "--carrier=torch")
         assert_close(run.results, expected("diloco"), 1e-5)
         self.assertIn("carrier=torch", run.output)
@@ -178,11 +178,12 @@ class Scripts(unittest.TestCase):
         source = """if True:
             def step(worker):
                 mixed = worker.mix(worker.parameters, worker.steps, "one-way-ring")
-                worker.parameters = (worker.gather(mixed).median(0).values + worker.mean(mixed) + mixed) / 3"""
+                median = worker.gather(mixed).median(0).values
+                worker.parameters = (median + worker.mean(mixed) + mixed) / 3"""
 
         def without_library(rank, size):
             with mock.patch.object(chorale.Group, "mix", None), mock.patch.object(
-                _job, "allreduce", None
+                _host, "allreduce", None
             ):
                 return script(rank, size)
 
@@ -196,7 +197,7 @@ class Scripts(unittest.TestCase):
 
     def test_plain_synchronous_training_is_left_to_ddp(self):
         def work(rank, size):
-            with mock.patch.object(_job, "allreduce", side_effect=_job.allreduce) as by_library:
+            with mock.patch.object(_host, "allreduce", side_effect=_host.allreduce) as by_library:
                 return loop(rank, size), by_library.called
 
         for spec, named in ("synchronous", False), ("ring", True):
@@ -266,7 +267,7 @@ class Checks(unittest.TestCase):
     def test_the_carriers_group_has_the_scripts_timeout(rank, size):
         init("gloo", 7200)
         with mock.patch.object(dist, "new_group", side_effect=dist.new_group) as new_group:
-            chorale._training._carrier.Backend((0, 1), torch.device("cpu"))
+            _carrier.Backend((0, 1), torch.device("cpu"))
         expect.assertEqual(new_group.call_args.kwargs, {"timeout": datetime.timedelta(hours=2)})
         dist.barrier()
 
@@ -274,10 +275,8 @@ class Checks(unittest.TestCase):
         def add(model):
             model.module.weight.data.add_(10)
 
-        for carrier in (
-            "--carrier=torch",
-            "--carrier=chorale",
-        ):  # The updates are -1 and -2, and then 10 is added.
+        # The updates are -1 and -2, and then 10 is added.
+        for carrier in "--carrier=torch", "--carrier=chorale":
             run = launched(
                 2, functools.partial(loop, after=add, steps=3), "gossip:order=overlapped", carrier
             )
@@ -287,7 +286,10 @@ class Checks(unittest.TestCase):
 
     @on_workers(3)
     def test_the_engine_knows_its_steps_and_its_shared_model(rank, size):
-        """Each step has a letter: U if it begins with the plain update, and a capital if the workers then agree."""
+        """Each step has a letter: u if it begins with the plain update, and else x.
+
+        The letter is a capital if the workers agree after the step.
+        """
         for spec, letters, shares in [
             ("diloco:period=2", "uUuU", True),
             ("local:period=2,warmup=1", "XuUu", False),
@@ -311,7 +313,10 @@ class Checks(unittest.TestCase):
 
 
 class Watch(TorchDispatchMode):
-    """Notes the calls of one step. Fake tensors have no values, so a read gets the answer of a healthy training."""
+    """Notes the calls of one step.
+
+    Fake tensors have no values, so a read gets the answer of a healthy training.
+    """
 
     def __init__(self):
         super().__init__()
@@ -339,7 +344,9 @@ class Placement(unittest.TestCase):
     )
     def test_a_billion_parameters_stay_on_their_device(self):
         from torch._subclasses.fake_tensor import FakeTensorMode
-        from torch.testing._internal.distributed import fake_pg  # noqa: F401 (It registers the backend.)
+
+        # This import registers the backend.
+        from torch.testing._internal.distributed import fake_pg  # noqa: F401
 
         def work(rank, size):
             dist.init_process_group(
@@ -353,7 +360,7 @@ class Placement(unittest.TestCase):
             ):
                 model = nn.ParameterList(torch.empty(10**8, device="cuda") for _ in range(10))
                 # DDP itself needs a driver, so this stands in for its take-over.
-                _ddp.models[model] = _ddp.Claim(
+                _claims.models[model] = _claims.Claim(
                     _job.settings.method, model, {id(p): p for p in model}, (0, 1), False
                 )
                 model._join_config = mock.Mock(enable=False)
@@ -364,7 +371,7 @@ class Placement(unittest.TestCase):
                     with Watch() as watch:
                         optimizer.step()
                     steps.append((watch.devices, watch.exchanges > 0, watch.reads > 0))
-            for training in list(chorale._training._training.unfinished):
+            for training in list(_training.unfinished):
                 training.leave()
             return steps
 

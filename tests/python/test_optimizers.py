@@ -1,4 +1,7 @@
-"""Optimizers that make passes, keep weights or communicate. One start of the workers runs many trainings."""
+"""Optimizers that make passes, keep weights or communicate.
+
+One start of the workers runs many trainings.
+"""
 
 import contextlib
 import functools
@@ -114,7 +117,10 @@ class Optimizers(unittest.TestCase):
 
     def test_closures_and_master_weights_agree_with_an_independent_implementation(self):
         def expected(name, method):
-            """The oracle's single step is the optimizer's whole step, and masters are plain momentum in float32."""
+            """The oracle's single step is the optimizer's whole step.
+
+            Master weights are plain momentum in float32.
+            """
 
             class Driver(optimizers.Base):
                 def step(self):

@@ -1,4 +1,4 @@
-"""What a script saves, evaluates and resumes while its workers differ, and replicas of several ranks."""
+"""Saves, evaluations and resumes while the workers differ, and replicas of several ranks."""
 
 import copy
 import functools
@@ -71,7 +71,10 @@ def tokens():
 
 
 def through_dcp(folder, way, resumes, replicas=None):
-    """Save after 4 steps, or resume there. Return the next 10 losses, and the tensors that were saved or loaded."""
+    """Save after 4 steps, or resume there.
+
+    Return the next 10 losses, and the tensors that were saved or loaded.
+    """
     from torch.distributed import checkpoint as dcp
     from torch.distributed.checkpoint import default_planner, state_dict
 
@@ -110,9 +113,10 @@ def through_dcp(folder, way, resumes, replicas=None):
         saved = state()
         dcp.load(saved, checkpoint_id=path)
         stored = tensors()
-        model.load_state_dict(saved["m"]) if way == "plain" else state_dict.set_model_state_dict(
-            model, saved["m"]
-        )
+        if way == "plain":
+            model.load_state_dict(saved["m"])
+        else:
+            state_dict.set_model_state_dict(model, saved["m"])
         state_dict.set_optimizer_state_dict(model, optimizer, saved["o"], options=options)
     for step in range(4 * resumes, 14):
         losses.append(
@@ -137,7 +141,7 @@ def through_dcp(folder, way, resumes, replicas=None):
 @needs_dcp
 class Distributed(unittest.TestCase):
     def run_twice(self, size, cases, first, then=None, *options):
-        """A process's first use of FSDP2 is slow, so there the same workers resume, with a new model and optimizer."""
+        """A process's first use of FSDP2 is slow, so there the same workers resume a new model."""
 
         def work(rank, size, runs):
             dist.init_process_group("gloo")
@@ -190,7 +194,7 @@ class Distributed(unittest.TestCase):
         self.check(4, [("flat", None), ("default", 2)], DILOCO, "--shared-model")
 
     def test_a_checkpoint_without_the_methods_state_loads(self):
-        """Release 0.3.0 left the state out of flattened checkpoints, as synchronous training does."""
+        """Flattened checkpoints of release 0.3.0 lack it, as those of synchronous training do."""
         _, resumed = self.run_twice(2, [("flat", None), ("default", None)], "synchronous", DILOCO)
         self.assertEqual(
             [["has no state of diloco" in text for text in warnings] for _, warnings in resumed[0]],
@@ -250,7 +254,10 @@ class Resumes(unittest.TestCase):
 
 
 def use(action, after):
-    """Call action(model, average, teacher) after some of the 8 steps. Return its result, and the last weights."""
+    """Call action(model, average, teacher) after some of the 8 steps.
+
+    Return its result, and the last weights.
+    """
     inner = network()
     average, teacher, model = AveragedModel(inner), copy.deepcopy(inner), DDP(inner)
     optimizer, result = RULE(model.parameters()), None
@@ -447,10 +454,11 @@ class Replicas(unittest.TestCase):
         assert_close(found[2::3], by_oracle([(0, 1, 2), (3, 4, 5)])[0], 1e-6)
 
     def test_simulated_time_has_both_exchanges(self):
-        """A ring of two sends the model's 200 bytes once. Between nodes, two such rings share a link."""
+        """A ring of two sends the model's 200 bytes once. Two rings share the nodes' link."""
         with tempfile.NamedTemporaryFile("w") as file:
             print(
-                "platform pairs\nnode workers=2\nreduce cost=0ns/B\nlink intra latency=0us bandwidth=100kB/s\n"
+                "platform pairs\nnode workers=2\nreduce cost=0ns/B\n"
+                "link intra latency=0us bandwidth=100kB/s\n"
                 "link inter latency=0us bandwidth=10kB/s",
                 file=file,
                 flush=True,
@@ -476,9 +484,8 @@ class Replicas(unittest.TestCase):
         assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.04], 1e-3)
 
     def test_replicas_resume_from_each_rank_or_from_rank_0(self):
-        rule = functools.partial(
-            SGD, momentum=0
-        )  # After an outer step, these workers have equal states.
+        # After an outer step, these workers have equal states.
+        rule = functools.partial(SGD, momentum=0)
         right = launched(4, functools.partial(script, rule=rule), DILOCO, "--replica=2").results
         for first, saver in (4, None), (3, 0):
             with tempfile.TemporaryDirectory() as folder:

@@ -1,4 +1,4 @@
-"""Unchanged DDP and FSDP2 scripts under chorale.launch and chorale.simulate, and methods in Python."""
+"""Unchanged DDP and FSDP2 scripts under both launchers, and methods in Python."""
 
 import array
 import contextlib
@@ -52,7 +52,10 @@ def script(
     norm=False,
     **ddp,
 ):
-    """A DDP loop with accumulation and clipping, which loads its checkpoint before DDP, or after it if `first` is odd."""
+    """A DDP loop with accumulation and clipping.
+
+    It loads its checkpoint before DDP, or after it if `first` is odd.
+    """
 
     def load():
         weights, state = torch.load(f"{folder}/{rank if saver is None else saver}")
@@ -397,7 +400,8 @@ class InPython(unittest.TestCase):
                 if median:
                     worker.parameters = worker.gather(worker.parameters).median(0).values
                 else:
-                    worker.parameters[:] = worker.mix(worker.parameters, worker.steps, "one-way-ring")"""
+                    mixed = worker.mix(worker.parameters, worker.steps, "one-way-ring")
+                    worker.parameters[:] = mixed"""
         with tempfile.NamedTemporaryFile("w", suffix=".py") as file:
             print(source, file=file, flush=True)
             run = simulated(3, script, file.name)

@@ -1,4 +1,7 @@
-"""Unchanged scripts for Hugging Face's Trainer, Accelerate and Lightning. tests/system/torch.sh installs these."""
+"""Unchanged scripts for Hugging Face's Trainer, Accelerate and Lightning.
+
+tests/system/torch.sh installs these.
+"""
 
 import functools
 import importlib

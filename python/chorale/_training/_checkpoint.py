@@ -1,54 +1,87 @@
-"""Keeps a method's state inside the optimizer's state_dict(), and says what a resume has lost.
+"""Keeps a method's state inside the optimizer's state_dict(). _resume.py restores it.
 
-The entry is in the first parameter group, under the key "chorale RANK", because checkpoint libraries keep the groups'
-keys. It is a tuple of one dictionary, which torch.distributed.checkpoint stores whole. entry_of() lists the fields.
-Layout 1 has no number, stands under the state's key "chorale", and has only "steps", "rates" and "vectors".
-Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole state.
+The entry is in the first parameter group, under the key "chorale RANK", because checkpoint
+libraries keep the groups' keys. It is a tuple of one dictionary, which torch.distributed.checkpoint
+stores whole. Releases have stored these fields, so they may only be added to:
+
+    layout      the number of the layout
+    steps       the steps so far
+    rates       each parameter group's learning rate in the last pass
+    vectors     the engine's state; empty if there is none, and then no further field follows
+    method      the method's name with all options
+    ranks       the workers that hold replicas
+    rank        the worker that wrote the entry
+    optimizer   the checksum of the optimizer's tensors
+    moments     those tensors, unless they are equal on all workers
+    weights     the checksum of each trained parameter
+    statistics  the model's floating-point buffers
+    shared      like "weights", for the shared model if the script saves that
+
+A method of the catalogue adds "live", "live_sum" and "equal" (_catalogue_state.py). A method in
+Python adds "python" (_plugin_engine.py).
+
+Layout 1 has no number, is under the state's key "chorale", and has only "steps", "rates" and
+"vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole
+state.
 """
 
-import sys
+from __future__ import annotations
+
 import weakref
-from typing import Any, Callable, Dict, List, Optional
+from typing import Any, Dict, List
 
 import torch
 from torch import Tensor
+from torch.optim import Optimizer
 
 from .. import Error
-from . import _ddp, _job
-from ._replica import assign, checksum, clones
+from . import _job
+from ._replica import checksum, clones
 from ._sharded import local
 from ._training import Training
 
 LAYOUT = 3
+_KEY_PREFIX = "chorale "
+
 Entry = Dict[str, Any]
-# What optimizers have loaded before their training exists. None stands for a checkpoint without an entry.
-loaded: "weakref.WeakKeyDictionary[torch.optim.Optimizer, Optional[Entry]]" = (
-    weakref.WeakKeyDictionary()
-)
-_PREFIX = "chorale "
-_RANK_AT = 24  # the offset of the rank in the library's state
+Moments = List[Dict[Any, Tensor]]  # the optimizer's tensors for each trained parameter
+
+# Optimizers have loaded these entries before their training exists. None stands for a checkpoint
+# without an entry.
+loaded: weakref.WeakKeyDictionary[Optimizer, Entry | None] = weakref.WeakKeyDictionary()
 
 
-def _moments(training: Training, optimizer: torch.optim.Optimizer) -> List[Dict[Any, Tensor]]:
-    """torch.save() stores these tensors only once. torch.distributed.checkpoint stores them for every rank."""
-    return [
-        {
-            key: local(value).detach()
-            for key, value in optimizer.state.get(p, {}).items()
-            if isinstance(value, Tensor)
-        }
-        for p in training.replica.trained
-    ]
+def moments_of(training: Training, optimizer: Optimizer) -> Moments:
+    """Return views of the optimizer's tensors.
+
+    In an entry they cost nothing under torch.save(), which stores shared memory once.
+    torch.distributed.checkpoint stores them for every rank, which is their purpose.
+    """
+    moments = []
+    for parameter in training.replica.trained:
+        tensors = {}
+        for key, value in optimizer.state.get(parameter, {}).items():
+            if isinstance(value, Tensor):
+                tensors[key] = local(value).detach()
+        moments.append(tensors)
+    return moments
 
 
-def _sum(moments: List[Dict[Any, Tensor]]) -> int:
-    return checksum(
-        *(value for state in moments for _, value in sorted(state.items()) if value.numel() > 1)
-    )
+def moments_checksum(moments: Moments) -> int:
+    """Scalars such as Adam's step count are left out."""
+    tensors = []
+    for state in moments:
+        tensors += [state[key] for key in sorted(state) if state[key].numel() > 1]
+    return checksum(*tensors)
 
 
-def entry_of(training: Optional[Training], optimizer: torch.optim.Optimizer) -> Entry:
-    """This is not collective."""
+def has_vectors(entry: Entry) -> bool:
+    """Plain and asynchronous trainings save none."""
+    return len(entry["vectors"]) > 0
+
+
+def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
+    """Return this worker's entry. This is not collective."""
     entry: Entry = {
         "layout": LAYOUT,
         "steps": 0,
@@ -57,180 +90,68 @@ def entry_of(training: Optional[Training], optimizer: torch.optim.Optimizer) -> 
     }
     if training is None:
         return entry
-    replica, engine = training.replica, training.engine
-    shared, moments = training.outputs.shared(), _moments(training, optimizer)
+    replica = training.replica
+    engine = training.engine
+    shared_model = training.outputs.shared() or []
+    moments = moments_of(training, optimizer)
+    entry.update(steps=training.steps, rates=replica.rates)
     with training.outputs.own_model():
-        entry.update(
-            steps=training.steps,
-            rates=replica.rates,
-            **(training.last_state or (engine.save() if engine else {})),
-        )
-        weights = [checksum(value) for value in replica.values] if len(entry["vectors"]) else []
-    if engine and weights:
-        entry.update(
-            method=engine.name,
-            ranks=list(training.ranks),
-            rank=_job.place()[0],
-            optimizer=_sum(moments),
-            moments=[] if engine.replicated else moments,
-            weights=weights,
-            statistics=clones(replica.statistics()),
-            shared=[
-                checksum(part.to(value.dtype)) for part, value in zip(shared or (), replica.values)
-            ],
-        )
+        if training.last_state:
+            entry.update(training.last_state)
+        elif engine is not None:
+            entry.update(engine.save())
+        weights = [checksum(value) for value in replica.values] if has_vectors(entry) else []
+    if engine is None or not weights:
+        return entry
+    entry.update(
+        method=engine.name,
+        ranks=list(training.ranks),
+        rank=_job.rank(),
+        optimizer=moments_checksum(moments),
+        moments=[] if engine.replicated else moments,
+        weights=weights,
+        statistics=clones(replica.statistics()),
+        shared=[
+            checksum(part.to(value.dtype)) for part, value in zip(shared_model, replica.values)
+        ],
+    )
     return entry
+
+
+def _own_key() -> str:
+    return f"{_KEY_PREFIX}{_job.rank()}"
+
+
+def _is_entry_key(key: Any) -> bool:
+    return str(key).startswith(_KEY_PREFIX)
 
 
 def insert(state: dict, entry: Entry) -> dict:
+    """Return a copy of an optimizer's state_dict() that has this entry and no other."""
     if not state.get("param_groups"):
         return state
     first, *others = state["param_groups"]
-    first = {key: value for key, value in first.items() if not str(key).startswith(_PREFIX)}
-    return {**state, "param_groups": [{**first, f"{_PREFIX}{_job.place()[0]}": (entry,)}, *others]}
+    first = {key: value for key, value in first.items() if not _is_entry_key(key)}
+    first[_own_key()] = (entry,)
+    return {**state, "param_groups": [first, *others]}
 
 
-def extract(groups: List[dict]) -> Optional[Entry]:
-    """Remove the entries from an optimizer's groups. Return this rank's, or else any."""
-    entries = {
-        key: group.pop(key)[0]
-        for group in groups
-        for key in list(group)
-        if str(key).startswith(_PREFIX)
-    }
-    entry = entries.get(f"{_PREFIX}{_job.place()[0]}") or next(iter(entries.values()), None)
+def extract(groups: list[dict]) -> Entry | None:
+    """Remove the entries from an optimizer's groups. Return this rank's, or else any.
+
+    The result is empty if _dcp.py has found no entry in the checkpoint.
+    """
+    entries = {}
+    for group in groups:
+        for key in list(group):
+            if _is_entry_key(key):
+                entries[key] = group.pop(key)[0]
+    entry = entries.get(_own_key())
+    if not entry:
+        entry = next(iter(entries.values()), None)
     if entry and entry.get("layout", 1) > LAYOUT:
         raise Error(
-            f"load: the method's state has layout {entry['layout']}, from a newer chorale: update it"
+            f"load: the method's state has layout {entry['layout']}, from a newer chorale: "
+            "update it"
         )
     return entry
-
-
-def expect_loss(training: Training) -> None:
-    """The optimizer has a history, but the method has none."""
-
-    def check() -> None:
-        engine = training.open()
-        if engine.keeps_state and training.steps == 0:
-            _job.warn(
-                f"the checkpoint has no state of {engine.name}: its own vectors start anew from the loaded weights"
-            )
-
-    training.at_next_step.append(check)
-
-
-def _start_anew(training: Training, cause: str) -> None:
-    name = training.open().name
-    training.close()
-    _job.warn(
-        f"the saved state of {name} is lost, and the method starts anew from the loaded weights: {cause}"
-    )
-
-
-def _recogniser(training: Training, entry: Entry) -> Callable[[], bool]:
-    """Each tensor must be a saved one of any worker, because DDP and checkpoint libraries spread one worker's model."""
-    saved = list(
-        zip(_job.gather(training.group, *entry["weights"]), entry.get("shared") or entry["weights"])
-    )
-    return lambda: all(
-        checksum(value) in (*own, shared)
-        for value, (own, shared) in zip(training.replica.values, saved)
-    )
-
-
-def _restore_moments(training: Training, entry: Entry) -> None:
-    """This is collective. torch.distributed.checkpoint has given every worker the first replica's optimizer."""
-    moments = _moments(training, training.replica.optimizer)
-    found, saved = _job.gather(training.group, _sum(moments), entry["optimizer"])
-    merged = len(set(found)) == 1 < len(set(saved))
-    for state, own in zip(
-        moments, entry.get("moments", []) if merged and found[0] == saved[0] else []
-    ):
-        assign(
-            [state[key] for key in own if key in state], [own[key] for key in own if key in state]
-        )
-    if any(_job.gather(_job.group(), merged and _sum(moments) != entry["optimizer"])[0]):
-        for state in (
-            moments if entry["layout"] < 3 else ()
-        ):  # One worker's mean over another's squares has no bound.
-            state.get("exp_avg", torch.empty(0)).zero_()
-        _job.warn(
-            f"the checkpoint has merged the workers' optimizer states, which differ under {training.open().name}: "
-            "the method's own state is whole"
-            + ", and Adam's first moments start at 0"
-            * (entry["layout"] < 3)
-        )
-
-
-def show(training: Training, entry: Entry) -> None:
-    training.open().show()
-    assign(training.replica.statistics(), entry.get("statistics", []))
-
-
-def resume(training: Training, entry: Entry, strict: bool) -> None:
-    """This is collective. If `strict`, an unfit state of this rank raises Error, and a fit one sets the weights."""
-    if not len(entry["vectors"]) or training.is_averaged():
-        if training.spec is None or _job.allreduce_of(training.spec):
-            training.steps = entry["steps"]
-        elif entry["steps"]:
-            expect_loss(training)
-        return
-    engine, rank, problem = training.open(), _job.place()[0], None
-    writer = (
-        entry["rank"]
-        if "rank" in entry
-        else int.from_bytes(
-            bytes(entry["vectors"][_RANK_AT : _RANK_AT + 4].tolist()), sys.byteorder
-        )
-    )
-    steps, foreign = _job.gather(_job.group(), entry["steps"], writer != rank)
-    if len(set(steps)) > 1:
-        raise Error(
-            f"load: the workers' states are of steps {min(steps)} to {max(steps)}: load the same step on all"
-        )
-    try:
-        if entry.get("ranks", training.ranks)[0] != training.ranks[0] and (
-            _job.replica_size() == 1 or not _ddp.claims(training.replica.trained)
-        ):
-            raise Error("load: the state is of another shard: save one state per rank")
-        engine.load(entry, any(foreign))
-    except Error as error:
-        if error.status not in ("usage", "refused"):
-            raise
-        problem = error
-    failed = _job.gather(_job.group(), problem is not None)[0]
-    cause = (
-        str(problem or f"rank {list(failed).index(1)} has no state of its own: save one per rank")
-        if any(failed)
-        else ""
-    )
-    if cause and strict and not any(foreign):
-        training.close()
-        raise problem or Error(f"load: {cause}")
-    training.steps = entry["steps"]
-    if cause:
-        _start_anew(training, cause)
-        return
-    training.replica.rates = entry["rates"]
-    if any(foreign) and not (
-        engine.replicated and (engine.wire == "f32" or not engine.keeps_state)
-    ):
-        _job.warn(
-            f"the checkpoint has only rank {writer}'s state of {engine.name}: the other workers lose their own "
-            "models, optimizer states and residuals, and continue as its copies: save one state per rank to keep them"
-        )
-    elif "optimizer" in entry:
-        _restore_moments(training, entry)
-    fits = _recogniser(training, entry) if "weights" in entry else lambda: True
-    training.outputs.after_load = lambda: (
-        show(training, entry) if fits() else None
-    )  # The model may follow the optimizer.
-    if strict or all(_job.gather(_job.group(), fits())[0]):
-        show(training, entry)
-        return
-
-    def check() -> None:
-        if not all(_job.gather(_job.group(), fits())[0]):
-            _start_anew(training, "it belongs to other weights")
-
-    training.at_next_step.append(check)

@@ -1,4 +1,6 @@
-"""The options and checks that chorale.launch and chorale.simulate share."""
+"""The options and checks that chorale.launch and chorale.simulate share. It needs no torch."""
+
+from __future__ import annotations
 
 import argparse
 import importlib
@@ -7,21 +9,32 @@ import sys
 import textwrap
 from pathlib import Path
 from types import ModuleType
-from typing import NoReturn, Optional, Sequence
+from typing import NoReturn, Sequence
 
 from .. import Error
 from .._bindings import _turns
 
+CARRIERS = ("auto", "chorale", "torch")
+_LARGEST_INT = 2**31 - 1  # of the library's type int
+_HELP_COLUMNS = 100
+
 
 def positive(text: str) -> int:
-    if not text.isdecimal() or not 0 < int(text) < 2**31:
-        raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {2**31 - 1}")
+    """Read an option's value as a positive integer."""
+    if not text.isdecimal() or not 1 <= int(text) <= _LARGEST_INT:
+        raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_LARGEST_INT}")
     return int(text)
 
 
+def _replica_option(text: str) -> str:
+    return text if text == "node" else str(positive(text))
+
+
 def replica_size(replica: str, node_workers: int, workers: int) -> int:
+    """Return the ranks of one replica under --replica. Raises Error if the workers do not fit."""
     size = node_workers if replica == "node" else int(replica)
-    if size != 1 and (not 0 < size < workers or workers % size):
+    forms_several_replicas = 0 < size < workers and workers % size == 0
+    if size != 1 and not forms_several_replicas:
         raise Error(
             f"--replica={replica}: {workers} workers do not form several replicas of {size}: "
             f"use a multiple of {size} workers, at least {2 * size}"
@@ -29,22 +42,32 @@ def replica_size(replica: str, node_workers: int, workers: int) -> int:
     return size
 
 
+def _catalogue_help(kinds: Sequence[str]) -> str:
+    paragraphs = []
+    for kind in kinds:
+        names = ", ".join(_turns.names(kind))
+        paragraph = textwrap.fill(f"{kind}s: {names}", _HELP_COLUMNS, break_on_hyphens=False)
+        if kind == "method":
+            paragraph += (
+                "\nSchedules, graphs and asynchronous methods of `chorale list` work too, "
+                "such as rhd and ad-psgd."
+            )
+        paragraphs.append(paragraph)
+    return "\n\n".join(paragraphs)
+
+
 class Parser(argparse.ArgumentParser):
-    """Its help lists the catalogue's entries of the given kinds."""
+    """A launcher's parser. Its help lists the catalogue's entries of the given `kinds`.
+
+    `program` is the whole command that starts the launcher, and ends with the module's name.
+    """
 
     def __init__(self, program: str, description: str, kinds: Sequence[str]) -> None:
-        lists = [
-            textwrap.fill(f"{kind}s: {', '.join(_turns.names(kind))}", 100, break_on_hyphens=False)
-            for kind in kinds
-        ]
-        lists[0] += (
-            "\nSchedules, graphs and asynchronous methods of `chorale list` work too, such as rhd and ad-psgd."
-        )
         super().__init__(
-            program.split()[-1],
-            f"{program} [OPTIONS] SCRIPT [ARGUMENTS]",
-            description,
-            "\n\n".join(lists),
+            prog=program.split()[-1],
+            usage=f"{program} [OPTIONS] SCRIPT [ARGUMENTS]",
+            description=description,
+            epilog=_catalogue_help(kinds),
             formatter_class=argparse.RawDescriptionHelpFormatter,
             allow_abbrev=False,
         )
@@ -52,34 +75,42 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise Error(f"{message}: see --help")
 
-    def parse(self, argv: Optional[Sequence[str]]) -> argparse.Namespace:
-        add = self.add_argument
-        add(
+    def _add_shared_options(self) -> None:
+        self.add_argument(
             "--steps",
             type=positive,
             metavar="N",
-            help="length of the script's loop; after its last step, every worker gets the average model",
+            help="length of the script's loop; "
+            "after its last step, every worker gets the average model",
         )
-        add(
+        self.add_argument(
             "--replica",
-            type=lambda text: text if text == "node" else str(positive(text)),
+            type=_replica_option,
             default="1",
             metavar="N|node",
-            help="consecutive ranks that DDP keeps equal; the method runs between such replicas (default 1)",
+            help="consecutive ranks that DDP keeps equal; "
+            "the method runs between such replicas (default 1)",
         )
-        add(
+        self.add_argument(
             "--shared-model",
             action="store_true",
-            help="save and evaluate the method's shared model, such as DiLoCo's, instead of the worker's own",
+            help="save and evaluate the method's shared model, such as DiLoCo's, "
+            "instead of the worker's own",
         )
-        add(
+        self.add_argument(
             "--carrier",
-            choices=("auto", "chorale", "torch"),
-            help="what sends a method's exchanges: libchorale, or the script's backend on the model's device "
-            "(default: CHORALE_CARRIER, or auto, which is torch off the CPU)",
+            choices=CARRIERS,
+            help="what sends a method's exchanges: libchorale, or the script's backend on the "
+            "model's device (default: CHORALE_CARRIER, or auto, which is torch off the CPU)",
         )
-        add("-m", "--module", action="store_true", help="SCRIPT is the name of a module")
-        add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
+        self.add_argument(
+            "-m", "--module", action="store_true", help="SCRIPT is the name of a module"
+        )
+        self.add_argument("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
+
+    def parse(self, argv: Sequence[str] | None) -> argparse.Namespace:
+        """Add the shared options after the launcher's own, and parse. Call this once."""
+        self._add_shared_options()
         options = self.parse_args(argv)
         if options.command[:1] == ["--"]:
             del options.command[0]
@@ -90,28 +121,34 @@ class Parser(argparse.ArgumentParser):
 
 
 def check_script(options: argparse.Namespace, flags: str) -> None:
-    """Warn if one of the launcher's `flags` stands behind the script, and the script does not know it."""
-    script, *arguments = options.command
+    """Check that the script is readable, and warn of launcher's options that follow it.
+
+    `flags` has the names of those options, separated by spaces. A script whose source mentions
+    such an option may have one of that name itself, and gets no warning.
+    """
     if options.module:
         return
+    script, *arguments = options.command
     try:
         source = Path(script).read_bytes()
     except OSError as error:
         raise Error(
             f"cannot read {script}: {error.strerror}: pass the path of a Python script"
         ) from None
-    for name in re.findall(
-        rf"(?<!\S)--(?:{'|'.join(flags.split())})(?![\w-])", " ".join(arguments)
-    ):
-        if name.encode() not in source:
+    any_name = "|".join(flags.split())
+    whole_flag = rf"(?<!\S)--(?:{any_name})(?![\w-])"
+    for flag in re.findall(whole_flag, " ".join(arguments)):
+        if flag.encode() not in source:
             print(
-                f"{options.program}: warning: {name} is passed to the script: put the launcher's options before {script}",
+                f"{options.program}: warning: {flag} is passed to the script: "
+                f"put the launcher's options before {script}",
                 file=sys.stderr,
                 flush=True,
             )
 
 
 def require(module: str) -> ModuleType:
+    """Import a module, or raise an Error that says how to install it."""
     try:
         return importlib.import_module(module)
     except ImportError as error:

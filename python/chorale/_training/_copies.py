@@ -1,15 +1,25 @@
-"""Finds an optimizer's own copies of the weights, through which its updates could undo the method's exchanges.
+"""Finds an optimizer's own copies of the weights, by which it could undo the method's exchanges.
 
-A copy that equals the weights after every update, such as float32 master weights, follows each exchange. A copy that
-lags, as in Lookahead or dual averaging, gets a warning: moving it is right for some optimizers and wrong for others.
+During the first updates, every set of tensors that is shaped like the weights is compared with
+samples of the weights from before and after the update:
+
+- A master copy equals the weights after every update, as float32 master weights do. Whatever an
+  exchange adds to the weights is added to this copy too.
+- A copy that equals the old weights may still turn out either way, and is examined again.
+- A copy that lags, as in Lookahead or dual averaging, gets a warning. Moving it would be right
+  for some optimizers and wrong for others.
+
+A set's name is its key in the optimizer's state, or the name of its attribute.
 """
+
+from __future__ import annotations
 
 import collections
 import contextlib
 import sys
 import traceback
 import zlib
-from typing import Any, Dict, Iterator, List, Optional, Sequence, Set, Tuple
+from typing import Any, Iterator, NamedTuple
 
 import torch
 from torch import Tensor
@@ -17,166 +27,221 @@ from torch.optim import Optimizer
 
 import chorale
 
-from . import _job
+from . import _host, _job
 from ._replica import Replica, flatten, optimized
 from ._sharded import local
+from ._tensors import SAMPLE_SIZE, leaves, sample
 
-_WATCHED_UPDATES = 16  # Some forms of Lookahead create their copy after 5 to 10 updates.
-_VOTES = 4
-_SAMPLE = 64
+_EXAMINED_UPDATES = 16  # Some forms of Lookahead create their copy after 5 to 10 updates.
+_SHARING_STEPS = 4  # In these first steps, the workers tell each other their master's name.
 
-
-def sample(tensors: Sequence[Tensor]) -> List[Tensor]:
-    """Copy some elements of each tensor, on its device."""
-    return [
-        tensor.detach().reshape(-1)[:: tensor.numel() // _SAMPLE | 1].clone() for tensor in tensors
-    ]
+# Moments and step sizes are not this close to so many weights by chance.
+_RESEMBLING_DISTANCE = 0.25  # relative to the norm of the weights
+_RESEMBLING_ELEMENTS = SAMPLE_SIZE // 2
 
 
-def _near(copy: Tensor, value: Tensor) -> Tensor:
+class _Copy(NamedTuple):
+    """A tensor of the optimizer that is shaped like one parameter."""
+
+    position: int  # the parameter's index in replica.trained
+    tensor: Tensor
+
+
+class _Master(NamedTuple):
+    """One parameter's master copy."""
+
+    position: int
+    tensor: Tensor
+    last_weights: Tensor  # the parameter's value when the master was last in step with it
+
+
+def _is_close(copy: Tensor, value: Tensor) -> Tensor:
+    """Return for each element whether the copy equals the value, in the value's precision."""
     limits = torch.finfo(value.dtype)
     return torch.isclose(copy.to(value), value, rtol=limits.eps, atol=limits.tiny)
 
 
-def leaves(value: Any, depth: int = 3) -> list:
-    """Return what nested containers hold. An optimizer holds its parameters."""
-    if depth and isinstance(value, (list, tuple, dict)):
-        return [
-            leaf
-            for part in (value.values() if isinstance(value, dict) else value)
-            for leaf in leaves(part, depth - 1)
-        ]
-    return optimized(value) if isinstance(value, Optimizer) else [value]
+def _all_close(copies: list[Tensor], values: list[Tensor]) -> bool:
+    return all(_is_close(copy, value).all() for copy, value in zip(copies, values))
 
 
-def _is_foreign(optimizer: Any) -> bool:
-    """The updates of torch.optim start from the model's weights. A wrapper need not be an Optimizer."""
+def _all_zero(tensors: list[Tensor]) -> bool:
+    return not any(tensor.any() for tensor in tensors)
+
+
+def _resembles(copies: list[Tensor], values: list[Tensor]) -> bool:
+    copy = flatten(copies, torch.float32)
+    value = flatten(values, torch.float32)
+    if len(value) < _RESEMBLING_ELEMENTS:
+        return False
+    return bool((copy - value).norm() < _RESEMBLING_DISTANCE * value.norm())
+
+
+def _is_third_party(optimizer: Any) -> bool:
+    """Only these can have copies. The updates of torch.optim start from the model's weights."""
     kind = type(optimizer)
+    # A wrapper need not be an Optimizer.
+    acts_as_optimizer = issubclass(kind, Optimizer) or hasattr(kind, "param_groups")
+    return acts_as_optimizer and not kind.__module__.startswith(("torch.optim", "chorale."))
+
+
+def _stepping_objects() -> list:
+    """Return the `self` of each method on the stack that has "step" in its name.
+
+    An optimizer has no link to its wrappers, so they show only as its callers.
+    """
+    objects = []
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if "step" in frame.f_code.co_name:
+            objects.append(frame.f_locals.get("self"))
+    return objects
+
+
+def _possible_owners(optimizer: Optimizer) -> set[Optimizer]:
+    """Return the optimizers that may hold a copy. Call this within an update."""
+    third_party = [each for each in (optimizer, *_stepping_objects()) if _is_third_party(each)]
+    if not third_party:
+        return set()
+    # A wrapper may keep its copy in the state of the wrapped optimizer.
+    return {each for each in (optimizer, *third_party) if isinstance(each, Optimizer)}
+
+
+def _per_parameter(owner: Optimizer, parameters: list[Tensor]) -> Iterator[tuple[str, Tensor, Any]]:
+    """Yield the name, the parameter and the value of all that the owner keeps per parameter."""
+    state = getattr(owner, "state", {})
+    for parameter in parameters:
+        for key, value in state.get(parameter, {}).items():
+            yield str(key), parameter, value
+    for name, attribute in vars(owner).items():
+        if name == "state":
+            continue
+        values = leaves(attribute)
+        if len(values) == len(parameters):
+            for parameter, value in zip(parameters, values):
+                yield name, parameter, value
+
+
+def _could_be_copy(value: Any, parameter: Tensor) -> bool:
     return (
-        issubclass(kind, Optimizer) or hasattr(kind, "param_groups")
-    ) and not kind.__module__.startswith(("torch.optim", "chorale."))
+        isinstance(value, Tensor)
+        and local(value).shape == local(parameter).shape
+        and local(value).data_ptr() != local(parameter).data_ptr()
+    )
 
 
-def _resembles(copies: List[Tensor], values: List[Tensor]) -> bool:
-    """Moments and step sizes are not this close to many weights by chance."""
-    copy, value = flatten(copies, torch.float32), flatten(values, torch.float32)
-    return len(value) >= _SAMPLE // 2 and bool((copy - value).norm() < value.norm() / 4)
+def _number_of(name: str) -> int:
+    """Workers compare names by this number, which is cheap to gather."""
+    return zlib.crc32(name.encode())
 
 
 class Copies:
-    """A copy's name is its key in the optimizer's state, or its attribute."""
+    """The copies of the weights in one replica's optimizer."""
 
     def __init__(self, replica: Replica) -> None:
-        self.replica, self._steps = replica, 0
-        self._owners: Set[Optimizer] = set()
-        self._masters: Set[str] = set()
-        self._suspects: Set[str] = set()  # These have equalled the weights.
-        self._judged: Set[str] = set()
-        self._left: List[
-            Tuple[int, Tensor, Tensor]
-        ] = []  # a parameter's index, its master, and its last known value
-
-    def _find(self) -> Dict[str, List[Tuple[int, Tensor]]]:
-        """Return the tensors that are shaped like the weights, each with its parameter's index."""
-        indices, parameters = (
-            {id(p): k for k, p in enumerate(self.replica.trained)},
-            optimized(self.replica.optimizer),
-        )
-        found: Dict[str, dict] = collections.defaultdict(
-            dict
-        )  # A wrapper may share its state with its optimizer.
-        for owner in self._owners:
-            named = [
-                (key, p, own)
-                for p in parameters
-                for key, own in getattr(owner, "state", {}).get(p, {}).items()
-            ]
-            lists = {name: leaves(value) for name, value in vars(owner).items() if name != "state"}
-            named += [
-                (name, *pair)
-                for name, own in lists.items()
-                if len(own) == len(parameters)
-                for pair in zip(parameters, own)
-            ]
-            for name, p, own in named:
-                if (
-                    id(p) in indices
-                    and isinstance(own, Tensor)
-                    and local(own).shape == local(p).shape
-                    and local(own).data_ptr() != local(p).data_ptr()
-                ):
-                    found[str(name)][id(own)] = indices[id(p)], local(own)
-        return {name: list(copies.values()) for name, copies in found.items()}
-
-    def _judge(self, name: str, copies: List[Tuple[int, Tensor]], before: List[Tensor]) -> None:
-        values = self.replica.values
-        old, new = [before[k] for k, _ in copies], sample([values[k] for k, _ in copies])
-        own = sample([copy for _, copy in copies])
-        if not any(map(torch.any, old + new)):  # Zeros prove nothing.
-            return
-        is_new, is_old = (
-            all(_near(*pair).all() for pair in zip(own, weights)) for weights in (new, old)
-        )
-        self._masters.discard(name)
-        if is_new and any(map(torch.any, new)):
-            self._masters.add(name)
-        elif not is_old:
-            self._judged.add(name)
-            if is_new or name in self._suspects or _resembles(own, new):
-                _job.warn(
-                    f"the optimizer keeps weights of its own in {name!r}, which no method exchanges: its updates can "
-                    "undo the exchanges: compare a short run with synchronous, or use another optimizer"
-                )
-        self._suspects.add(name)
-
-    def _remember(self) -> None:
-        found, values = self._find() if self._masters else {}, self.replica.values
-        self._left = [
-            (k, copy, values[k].detach().clone())
-            for name in self._masters
-            for k, copy in found.get(name, ())
-        ]
-
-    @torch.no_grad()
-    def _follow(self) -> None:
-        """A master keeps the low bits that its parameter lacks."""
-        values = self.replica.values if self._left else []
-        for k, copy, left in self._left:
-            moved = values[k].to(copy) + (copy - left.to(copy))
-            copy.copy_(torch.where(_near(copy, left).to(copy.device), moved, copy))
-            left.copy_(values[k])
+        self._replica = replica
+        self._steps = 0
+        self._owners: set[Optimizer] = set()
+        self._examined_names: set[str] = set()  # These have been compared at least once.
+        self._dismissed_names: set[str] = set()  # These are no masters, and need no further look.
+        self._master_names: set[str] = set()
+        self._masters: list[_Master] = []
 
     @contextlib.contextmanager
-    def followed(self, update: int) -> Iterator[List[Tensor]]:
-        """Surround an update, counted from 1. Yield a sample of the weights as long as the optimizer is examined."""
-        if (
-            update == 1
-        ):  # A wrapper may show only as a caller, and keep its copy in the wrapped optimizer's state.
-            callers = [
-                frame.f_locals.get("self")
-                for frame, _ in traceback.walk_stack(sys._getframe())
-                if "step" in frame.f_code.co_name
-            ]
-            foreign = list(filter(_is_foreign, [self.replica.optimizer, *callers]))
-            self._owners = {
-                each
-                for each in (self.replica.optimizer, *foreign)
-                if foreign and isinstance(each, Optimizer)
-            }
-        self._follow()
-        before = sample(self.replica.values) if self._owners and update <= _WATCHED_UPDATES else []
-        yield before
-        for name, copies in self._find().items() if before else ():
-            if name not in self._judged:
-                self._judge(name, copies, before)
-        self._remember()
+    def followed(self, update: int) -> Iterator[list[Tensor]]:
+        """Surround an update, counted from 1.
 
-    def end_step(self, group: Optional[chorale.Group]) -> None:
-        """A worker that has seen only zeros learns the master's name from the `group`. This is collective at first."""
+        Yield a sample of the weights as long as the optimizer is examined, and then an empty list.
+        """
+        if update == 1:
+            self._owners = _possible_owners(self._replica.optimizer)
+        self._move_masters()
+        examines = bool(self._owners) and update <= _EXAMINED_UPDATES
+        before = sample(self._replica.values) if examines else []
+        yield before
+        if before:
+            for name, copies in self._find().items():
+                if name not in self._dismissed_names:
+                    self._classify(name, copies, before)
+        self._remember_masters()
+
+    def end_step(self, group: chorale.Group | None) -> None:
+        """Let the masters follow the exchanges. With a `group`, the first calls are collective."""
         self._steps += 1
-        if group and self._steps <= _VOTES and _is_foreign(self.replica.optimizer):
-            (known,) = _job.gather(group, zlib.crc32(min(self._masters, default="").encode()))
-            self._masters.update(
-                name for name in self._find() if zlib.crc32(name.encode()) in known
+        shares_names = self._steps <= _SHARING_STEPS and _is_third_party(self._replica.optimizer)
+        if group is not None and shares_names:
+            self._share_master_name(group)
+        self._move_masters()
+
+    def _share_master_name(self, group: chorale.Group) -> None:
+        """A worker whose shard has only zeros cannot recognise the master by itself."""
+        own_name = min(self._master_names, default="")
+        numbers = _host.gather_one(group, _number_of(own_name))
+        for name in self._find():
+            if _number_of(name) in numbers:
+                self._master_names.add(name)
+
+    def _find(self) -> dict[str, list[_Copy]]:
+        """Return the tensors that are shaped like the weights, by name."""
+        positions = {id(p): position for position, p in enumerate(self._replica.trained)}
+        parameters = optimized(self._replica.optimizer)
+        # A wrapper may share its state with its optimizer, so the inner keys are the tensors' id().
+        found: dict[str, dict[int, _Copy]] = collections.defaultdict(dict)
+        for owner in self._owners:
+            for name, parameter, value in _per_parameter(owner, parameters):
+                if id(parameter) in positions and _could_be_copy(value, parameter):
+                    found[name][id(value)] = _Copy(positions[id(parameter)], local(value))
+        return {name: list(copies.values()) for name, copies in found.items()}
+
+    def _classify(self, name: str, copies: list[_Copy], before: list[Tensor]) -> None:
+        """Compare one set of tensors with the weights before and after an update."""
+        values = self._replica.values
+        old_weights = [before[copy.position] for copy in copies]
+        new_weights = sample([values[copy.position] for copy in copies])
+        if _all_zero(old_weights + new_weights):  # Zeros prove nothing.
+            return
+        held = sample([copy.tensor for copy in copies])
+        equals_new = _all_close(held, new_weights)
+        equals_old = _all_close(held, old_weights)
+        # The first comparison would have dismissed a set that equalled no weights.
+        has_equalled_weights = equals_new or name in self._examined_names
+        self._examined_names.add(name)
+
+        if equals_new and not _all_zero(new_weights):
+            self._master_names.add(name)
+            return
+        self._master_names.discard(name)
+        if equals_old:
+            return
+        self._dismissed_names.add(name)
+        if has_equalled_weights or _resembles(held, new_weights):
+            _job.warn(
+                f"the optimizer keeps weights of its own in {name!r}, which no method exchanges: "
+                "its updates can undo the exchanges: "
+                "compare a short run with synchronous, or use another optimizer"
             )
-        self._follow()
+
+    def _remember_masters(self) -> None:
+        """Note the weights that an update has left. An update may also replace the masters."""
+        self._masters = []
+        if not self._master_names:
+            return
+        found = self._find()
+        values = self._replica.values
+        for name in self._master_names:
+            for copy in found.get(name, []):
+                weights = values[copy.position].detach().clone()
+                self._masters.append(_Master(copy.position, copy.tensor, weights))
+
+    @torch.no_grad()
+    def _move_masters(self) -> None:
+        """Give each master the new weights, plus the low bits that its parameter cannot hold."""
+        if not self._masters:
+            return
+        values = self._replica.values
+        for position, master, last_weights in self._masters:
+            low_bits = master - last_weights.to(master)
+            moved = values[position].to(master) + low_bits
+            # An element that differs was set by somebody else, such as a load, and stays.
+            is_in_step = _is_close(master, last_weights).to(master.device)
+            master.copy_(torch.where(is_in_step, moved, master))
+            last_weights.copy_(values[position])

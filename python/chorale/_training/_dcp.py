@@ -1,18 +1,26 @@
-"""Makes torch.distributed.checkpoint store one replica, and keep the method's entries in flattened states.
+"""Makes torch.distributed.checkpoint store one replica, and keep the method's entries.
 
-torch takes each tensor that several ranks offer from any of them. Under a method the ranks differ, so Adam's two moments
-would come from different workers. The lowest rank of every shard belongs to the first replica.
+torch takes each tensor that several ranks offer from any of them. Under a method the ranks differ,
+so Adam's two moments would come from different workers. These patches take each tensor from the
+lowest rank that has it, which belongs to the first replica.
 """
+
+from __future__ import annotations
 
 import dataclasses
 import functools
 import importlib
 import re
-from typing import Any, Callable, List, Optional
+import sys
+import traceback
+from typing import Any, Callable
+
+from torch.optim import Optimizer
 
 from ._patch import around
 
-_ENTRY = re.compile(r"(.*)\.(chorale \d+)")
+# In a flattened state, the key of an entry from _checkpoint.py follows its group's path.
+_FLAT_ENTRY_KEY = re.compile(r"(?P<path>.*)\.(?P<key>chorale \d+)")
 
 
 def module(name: str) -> Any:
@@ -23,89 +31,123 @@ def module(name: str) -> Any:
         return None
 
 
-def _if_present(owner: Any, name: str) -> Callable[[Callable], Callable]:
-    return around(owner, name) if hasattr(owner, name) else lambda function: function
+def only_initialises(optimizer: Optimizer) -> bool:
+    """Return whether the current call of step() is no step of the training.
+
+    torch.distributed.checkpoint calls step() at the rate 0 to create the optimizer's state. A
+    warm-up can have that rate too, so only the caller's name tells the two apart.
+    """
+    if any(group.get("lr") for group in optimizer.param_groups):
+        return False
+    stack = traceback.walk_stack(sys._getframe())
+    return any(frame.f_code.co_name == "_init_optim_state" for frame, _ in stack)
 
 
-def _from_lowest_ranks(plans: List[Any]) -> List[Any]:
+# ---- one replica ----
+
+
+def _from_lowest_ranks(plans: list[Any]) -> list[Any]:
+    """Leave each item only in the first plan that has it. Plans of a load stay as they are."""
     if not isinstance(plans[0], module("planner").SavePlan):
         return plans
-    lowest = {
-        item.index: rank for rank, plan in reversed(list(enumerate(plans))) for item in plan.items
-    }
-    return [
-        dataclasses.replace(plan, items=[item for item in plan.items if lowest[item.index] == rank])
-        for rank, plan in enumerate(plans)
-    ]
+    lowest_rank: dict[Any, int] = {}
+    for rank, plan in enumerate(plans):
+        for item in plan.items:
+            lowest_rank.setdefault(item.index, rank)
+    reduced = []
+    for rank, plan in enumerate(plans):
+        items = [item for item in plan.items if lowest_rank[item.index] == rank]
+        reduced.append(dataclasses.replace(plan, items=items))
+    return reduced
 
 
-def _entries(state: dict) -> List[Any]:
-    return list(filter(None, map(_ENTRY.fullmatch, map(str, state))))
+def _reduce_scatter(
+    original: Callable, wrapper: Any, step: str, map_fun: Callable, reduce_fun: Callable
+) -> Any:
+    """Give any planner, even the script's own, plans without duplicates."""
+
+    def reduce_without_duplicates(plans: list[Any]) -> Any:
+        return reduce_fun(_from_lowest_ranks(plans))
+
+    return original(wrapper, step, map_fun, reduce_without_duplicates)
+
+
+def _dedup_save_plans(original: Callable, plans: list[Any], *arguments: Any) -> Any:
+    """The default planner may add plans from its cache, which can have duplicates."""
+    return original(_from_lowest_ranks(plans), *arguments)
+
+
+def _execute_save(original: Callable, *arguments: Any, planner: Any = None, **named: Any) -> Any:
+    """A saving process has none of these patches, but it gets a copy of the planner."""
+    if planner is None:
+        planner = module("default_planner").DefaultSavePlanner()
+    planner.dedup_save_to_lowest_rank = True
+    return original(*arguments, planner=planner, **named)
+
+
+# ---- the method's entries ----
+
+
+def _entry_keys(flat_state: dict) -> list[re.Match[str]]:
+    matches = (_FLAT_ENTRY_KEY.fullmatch(str(key)) for key in flat_state)
+    return [match for match in matches if match]
+
+
+def _create_load_plan(
+    original: Callable, state: dict, metadata: Any, *arguments: Any, **named: Any
+) -> Any:
+    """Let a checkpoint without entries load too. An emptied entry tells the optimizer of that."""
+    wanted = dict(state)
+    if not _entry_keys(metadata.state_dict_metadata):
+        for match in _entry_keys(state):
+            entry = wanted.pop(match.string)[0]
+            entry.clear()
+    return original(wanted, metadata, *arguments, **named)
+
+
+def _flatten(original: Callable, state: dict) -> dict:
+    """Keep each entry once. torch repeats a group's keys for each of its parameters."""
+    flat = original(state)
+    seen = set()
+    for match in _entry_keys(flat):
+        identity = id(flat[match.string])
+        if identity in seen:
+            del flat[match.string]
+        seen.add(identity)
+    return flat
+
+
+def _unflatten(original: Callable, optimizer: Any, flat: dict, *arguments: Any) -> dict:
+    """Add the entries. torch looks only for the keys that the optimizer's groups have."""
+    state = original(optimizer, flat, *arguments)
+    first_group = state["param_groups"][0]
+    for match in _entry_keys(flat):
+        # The path is "param_groups.PARAMETER". The parameter may be another optimizer's.
+        _, _, parameter_name = match["path"].partition(".")
+        if parameter_name in first_group["params"]:
+            first_group[match["key"]] = flat[match.string]
+    return state
+
+
+def _patch_if_present(owner: Any, name: str, function: Callable) -> None:
+    """Older versions of torch lack the name, or even its owner, which then is None."""
+    if hasattr(owner, name):
+        around(owner, name)(function)
 
 
 @functools.lru_cache(maxsize=None)
 def install() -> None:
-    planners, states = module("default_planner"), module("state_dict")
-    if not planners:
+    """Install the patches. Further calls do nothing."""
+    default_planner = module("default_planner")
+    state_dict = module("state_dict")
+    if default_planner is None:
         return
+    around(module("utils")._DistWrapper, "reduce_scatter")(_reduce_scatter)
+    _patch_if_present(default_planner, "dedup_save_plans", _dedup_save_plans)
+    executors = module("_async_process_executor")
+    executor = getattr(executors, "_ProcessBasedAsyncCheckpointExecutor", None)
+    _patch_if_present(executor, "execute_save", _execute_save)
 
-    @around(module("utils")._DistWrapper, "reduce_scatter")
-    def plan(
-        original: Callable, wrapper: Any, step: str, map_fun: Callable, reduce_fun: Callable
-    ) -> Any:
-        """Any planner gets plans without duplicates."""
-        return original(wrapper, step, map_fun, lambda plans: reduce_fun(_from_lowest_ranks(plans)))
-
-    @_if_present(planners, "dedup_save_plans")
-    def merge(original: Callable, plans: List[Any], *arguments: Any) -> Any:
-        """The default planner may add plans from its cache."""
-        return original(_from_lowest_ranks(plans), *arguments)
-
-    @_if_present(
-        getattr(module("_async_process_executor"), "_ProcessBasedAsyncCheckpointExecutor", None),
-        "execute_save",
-    )
-    def in_process(
-        original: Callable, *arguments: Any, planner: Optional[Any] = None, **named: Any
-    ) -> Any:
-        """The saving process has none of these changes, but it gets a copy of the planner."""
-        chosen = planner or planners.DefaultSavePlanner()
-        chosen.dedup_save_to_lowest_rank = True
-        return original(*arguments, planner=chosen, **named)
-
-    @around(planners, "create_default_local_load_plan")
-    def load(original: Callable, state: dict, metadata: Any, *arguments: Any, **named: Any) -> Any:
-        """A checkpoint without entries must load too. An empty entry tells the optimizer that it had none."""
-        missing = (
-            []
-            if _entries(metadata.state_dict_metadata)
-            else [found[0] for found in _entries(state)]
-        )
-        for key in missing:
-            state[key][0].clear()
-        return original(
-            {key: state[key] for key in state if key not in missing}, metadata, *arguments, **named
-        )
-
-    @_if_present(states, "_flatten_optim_state_dict")
-    def flatten(original: Callable, state: dict) -> dict:
-        """torch repeats a group's keys for each of its parameters."""
-        flat, seen = original(state), set()
-        for found in _entries(flat):
-            if id(flat[found[0]]) in seen:
-                del flat[found[0]]
-            else:
-                seen.add(id(flat[found[0]]))
-        return flat
-
-    @_if_present(states, "_unflatten_optim_state_dict")
-    def unflatten(original: Callable, optimizer: Any, flat: dict, *arguments: Any) -> dict:
-        """torch looks only for the keys that the optimizer's groups have."""
-        state = original(optimizer, flat, *arguments)
-        group = state["param_groups"][0]
-        group.update(
-            (found[2], flat[found[0]])
-            for found in _entries(flat)
-            if found[1].partition(".")[2] in group["params"]
-        )
-        return state
+    around(default_planner, "create_default_local_load_plan")(_create_load_plan)
+    _patch_if_present(state_dict, "_flatten_optim_state_dict", _flatten)
+    _patch_if_present(state_dict, "_unflatten_optim_state_dict", _unflatten)

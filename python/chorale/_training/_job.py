@@ -1,227 +1,268 @@
-"""This process's place in a training: the launcher's settings, the chosen method, and the groups of replicas."""
+"""This process's place in a training: its settings, its rank, and the groups that it belongs to."""
 
-import array
-import ctypes
+from __future__ import annotations
+
 import dataclasses
 import functools
 import os
 import re
 import sys
 from pathlib import Path
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+from typing import Any, NamedTuple, Sequence, Tuple
 
 import torch.distributed as dist
-from torch import Tensor
 
 import chorale
 
 from .. import Error
 from .._backend._calls import Options, Store
-from .._bindings import _library, _turns
+from .._bindings import _turns
 from . import _command
 
 Ranks = Tuple[int, ...]
-_DEADLINE = 1800  # This is torch's default. The workers wait while rank 0 evaluates or saves.
-_PYTHON = re.compile(r"([^:]+\.py)(?::(.*))?", re.S)
+
+SYNCHRONOUS_NAMES = ("synchronous", "sync")  # These specs leave the choice of a schedule open.
+_DEADLINE_S = 1800  # This is torch's default. The workers wait while rank 0 evaluates or saves.
+_PYTHON_SPEC = re.compile(r"(?P<path>[^:]+\.py)(?::(?P<options>.*))?", re.S)
+_TRIAL_SIZES = [1] * 64  # the tensors of a model that serves only to check a spec
 
 
 @dataclasses.dataclass
 class Settings:
     """chorale.launch and chorale.simulate set these. They override the environment."""
 
-    method: Optional[str] = None
-    wire: Optional[str] = None
+    method: str | None = None
+    wire: str | None = None
     seed: int = 1
-    steps: Optional[int] = None  # A training that was taken over finishes after these.
-    meetings: Optional[str] = None  # the path of a list
+    steps: int | None = None  # A training that was taken over finishes after these.
+    meetings: str | None = None  # the path of a list
     replica: str = "1"  # the consecutive ranks that DDP keeps equal, or "node"
     shared_model: bool = False  # The script saves and evaluates the method's shared model.
-    carrier: Optional[str] = None
+    carrier: str | None = None
+
     # The rest is for simulated workers.
-    folder: Optional[str] = None  # The workers meet here.
+    folder: str | None = None  # The workers meet here.
     node_workers: int = 0
-    platform: Optional[str] = None  # It gives the workers their sites.
-    length: Optional[int] = None  # the steps that an earlier training made
-    clock: Dict[str, Any] = dataclasses.field(
-        default_factory=dict
-    )  # the options that time an asynchronous run
+    platform: str | None = None  # It gives the workers their sites.
+    length: int | None = None  # the steps that an earlier training made
+    # These options of the library time an asynchronous run.
+    clock: dict[str, Any] = dataclasses.field(default_factory=dict)
 
 
 settings = Settings()
 
 
-def chosen_method(default: Optional[str] = None) -> Optional[str]:
+# ---- the user's choices ----
+
+
+def launcher_method() -> str:
+    """Return the method of chorale.launch or chorale.simulate, which both always set one."""
+    assert settings.method
+    return settings.method
+
+
+def chosen_method(default: str | None = None) -> str | None:
     return settings.method or os.environ.get("CHORALE_METHOD") or default
 
 
-def chosen_wire() -> Optional[str]:
+def chosen_wire() -> str | None:
     return settings.wire or os.environ.get("CHORALE_WIRE") or None
 
 
-def chosen_carrier(default: Optional[str] = None) -> str:
+def chosen_carrier(default: str | None = None) -> str:
     name = settings.carrier or os.environ.get("CHORALE_CARRIER") or default or "auto"
-    if name not in ("auto", "chorale", "torch"):
+    if name not in _command.CARRIERS:
         raise Error(f"carrier={name}: it is unknown: use auto, chorale or torch")
     return name
 
 
-def stored_meetings() -> Optional[str]:
+def stored_meetings() -> str | None:
+    """Return the list of meetings that a real run repeats, or None. A simulation makes its own."""
     path = settings.meetings or os.environ.get("CHORALE_MEETINGS")
+    is_simulated = bool(settings.folder)
+    if not path or is_simulated:
+        return None
     try:
-        return Path(path).read_text(errors="replace") if path and not settings.folder else None
+        return Path(path).read_text(errors="replace")
     except OSError as error:
         raise Error(
             f"cannot read {path}: {error.strerror}: pass a list that chorale.simulate wrote"
         ) from None
 
 
-def python_file(spec: str) -> Optional[Tuple[str, str]]:
-    """Split the spec of a method in Python into its path and its options."""
-    found = _PYTHON.fullmatch(spec)
-    return (found[1], found[2] or "") if found else None
+class PythonFile(NamedTuple):
+    """The two parts of the spec FILE.py[:OPTIONS]."""
+
+    path: str
+    options: str
+
+
+def python_file(spec: str) -> PythonFile | None:
+    """Split the spec of a method in Python. Return None for any other spec."""
+    found = _PYTHON_SPEC.fullmatch(spec)
+    if found is None:
+        return None
+    return PythonFile(found["path"], found["options"] or "")
 
 
 def absolute(spec: str) -> str:
-    """Scripts may change their folder."""
+    """Make the path in a spec absolute, because scripts may change their folder."""
     file = python_file(spec)
-    return os.path.abspath(file[0]) + spec[len(file[0]) :] if file else spec
+    if file is None:
+        return spec
+    return os.path.abspath(file.path) + spec[len(file.path) :]
 
 
-def place() -> Tuple[int, int]:
-    """Return the rank and the number of all workers, as far as they are known without communication."""
-    if dist.is_initialized():
-        return dist.get_rank(), dist.get_world_size()
-    group = _groups(os.getpid()).get(None)
-    return (
-        (group.rank, group.size)
-        if group
-        else (int(os.environ.get("RANK", 0)), int(os.environ.get("WORLD_SIZE", 1)))
-    )
+def _facts_of(spec: str, workers: int) -> Any:
+    with _turns.Loop(None, _TRIAL_SIZES, method=spec, workers=workers) as loop:
+        return loop.facts
 
 
 @functools.lru_cache(maxsize=None)
-def allreduce_of(spec: str) -> Optional[str]:
-    """Return the schedule if the method is plain synchronous training. An invalid spec raises Error."""
-    errors = []
-    for workers in (
-        () if python_file(spec) else (place()[1], 2)
-    ):  # The replicas may be fewer than the workers.
+def allreduce_of(spec: str) -> str | None:
+    """Return the schedule if the method is plain synchronous training, and else None.
+
+    An invalid spec raises Error.
+    """
+    if python_file(spec):
+        return None
+    try:
+        facts = _facts_of(spec, world_size())
+    except Error as error:
+        # The replicas may be fewer than the workers, so a spec that suits two is valid too.
         try:
-            with _turns.Loop(None, [1] * 64, method=spec, workers=workers) as loop:
-                return (
-                    loop.facts.allreduce
-                    if loop.facts.allreduce
-                    and loop.facts.exact
-                    and (loop.facts.allreduce != "none")
-                    else None
-                )
-        except Error as error:
-            errors.append(error)
-    if errors:
-        raise errors[0]
+            facts = _facts_of(spec, 2)
+        except Error:
+            raise error from None
+    if facts.exact and facts.allreduce not in ("", "none"):
+        return facts.allreduce
     return None
+
+
+def allows_own_exchange(spec: str) -> bool:
+    """Return whether DDP, the script's hook or FSDP may average in chorale's place.
+
+    They may if the user has named neither a schedule nor a wire format.
+    """
+    return spec in SYNCHRONOUS_NAMES and not chosen_wire()
 
 
 def replica_size() -> int:
     """Return the number of ranks in a replica. Synchronous training has no replicas."""
     if settings.replica == "1" or allreduce_of(chosen_method() or "synchronous"):
         return 1
-    node = str(settings.node_workers or os.environ.get("LOCAL_WORLD_SIZE", ""))
-    if settings.replica == "node" and not node.isdecimal():
+    node_workers = str(settings.node_workers or os.environ.get("LOCAL_WORLD_SIZE", ""))
+    if settings.replica == "node" and not node_workers.isdecimal():
         raise Error(
-            "--replica=node: LOCAL_WORLD_SIZE is not set: start the workers by torchrun, or pass a number of ranks"
+            "--replica=node: LOCAL_WORLD_SIZE is not set: "
+            "start the workers by torchrun, or pass a number of ranks"
         )
-    return _command.replica_size(settings.replica, int(node or 1), place()[1])
+    return _command.replica_size(settings.replica, int(node_workers or 1), world_size())
 
 
-def warn(text: str) -> None:
-    if place()[0] == 0:
-        sys.stderr.write(f"chorale: warning: {text}\n")
+# ---- ranks and groups ----
 
 
 @functools.lru_cache(maxsize=None)
-def _groups(pid: int) -> Dict[Optional[Ranks], chorale.Group]:
-    """A process can join its launcher only once, so all its trainings share the groups."""
+def _groups_of_process(pid: int) -> dict[Ranks | None, chorale.Group]:
     return {}
 
 
-def group(ranks: Optional[Sequence[int]] = None) -> chorale.Group:
+def _open_groups() -> dict[Ranks | None, chorale.Group]:
+    """Return this process's groups by their ranks. The key None stands for all workers.
+
+    A process can join its launcher only once, so all its trainings share the groups. A forked
+    process starts without any.
+    """
+    return _groups_of_process(os.getpid())
+
+
+def rank() -> int:
+    """Return this worker's rank among all workers, without communication."""
+    if dist.is_initialized():
+        return dist.get_rank()
+    world = _open_groups().get(None)
+    if world is not None:
+        return world.rank
+    return int(os.environ.get("RANK", 0))
+
+
+def world_size() -> int:
+    """Return the number of all workers, as far as it is known without communication."""
+    if dist.is_initialized():
+        return dist.get_world_size()
+    world = _open_groups().get(None)
+    if world is not None:
+        return world.size
+    return int(os.environ.get("WORLD_SIZE", 1))
+
+
+def warn(text: str) -> None:
+    """Print a warning on rank 0."""
+    if rank() == 0:
+        sys.stderr.write(f"chorale: warning: {text}\n")
+
+
+def _rendezvous(ranks: Ranks | None) -> tuple:
+    """Return the store, rank and size for chorale.open(). Without them, it asks the launcher."""
+    if ranks is None:
+        name = "method"
+        own_rank = rank()
+        size = world_size()
+    else:
+        name = f"method-{ranks[0]}-{ranks[-1]}-{len(ranks)}"
+        own_rank = ranks.index(rank())
+        size = len(ranks)
+    if settings.folder:
+        return chorale._Folder(f"{settings.folder}/{name}."), own_rank, size
+    if dist.is_initialized():
+        torch_store = dist.PrefixStore(name, dist.distributed_c10d._get_default_store())
+        return Store(torch_store, own_rank, size), own_rank, size
+    return ()
+
+
+def _open(ranks: Ranks | None) -> chorale.Group:
+    rendezvous = _rendezvous(ranks)
+    if settings.platform:
+        os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
+    options = Options()
+    # With a deadline of 0, the library reads the variable.
+    deadline_s = 0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE_S
+    opened = chorale.open(
+        *rendezvous,
+        transport=options.transport,
+        interface=options.interface,
+        wire=chosen_wire(),
+        deadline=deadline_s,
+    )
+    if settings.node_workers:
+        stride = 1 if ranks is None else spacing(ranks)
+        _turns.place(opened, max(1, settings.node_workers // stride))
+    return opened
+
+
+def group(ranks: Sequence[int] | None = None) -> chorale.Group:
     """Return the group of these ranks, or of all workers. The first call is collective."""
-    (rank, size), groups = place(), _groups(os.getpid())
-    key = None if ranks is None or list(ranks) == list(range(size)) else tuple(ranks)
+    key = None
+    if ranks is not None and list(ranks) != list(range(world_size())):
+        key = tuple(ranks)
+    groups = _open_groups()
     if key not in groups:
-        name = "method" if key is None else f"method-{key[0]}-{key[-1]}-{len(key)}"
-        rank, size = (rank, size) if key is None else (key.index(rank), len(key))
-        store: Any = None
-        if settings.folder:
-            store = chorale._Folder(f"{settings.folder}/{name}.")
-        elif dist.is_initialized():
-            store = Store(
-                dist.PrefixStore(name, dist.distributed_c10d._get_default_store()), rank, size
-            )
-        if settings.platform:
-            os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
-        options = Options()
-        groups[key] = chorale.open(
-            *((store, rank, size) if store else ()),
-            transport=options.transport,
-            interface=options.interface,
-            wire=chosen_wire(),
-            deadline=0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE,
-        )
-        if settings.node_workers:
-            _turns.place(groups[key], max(1, settings.node_workers // spacing(key or (0,))))
+        groups[key] = _open(key)
     return groups[key]
 
 
 def is_ours(other: chorale.Group) -> bool:
-    return other in _groups(os.getpid()).values()
+    """Return whether group() has opened this group. The script may open others."""
+    return other in _open_groups().values()
 
 
 def spacing(ranks: Sequence[int]) -> int:
+    """Return the distance between neighbours among evenly spaced ranks."""
     return abs(ranks[1] - ranks[0]) if len(ranks) > 1 else 1
 
 
 def ranks_of(process_group: Any) -> Ranks:
-    return tuple(dist.get_global_rank(process_group, rank) for rank in range(process_group.size()))
-
-
-# ---- calls that keep the workers in step; they take no simulated time ----
-
-
-def memory(tensor: Tensor) -> memoryview:
-    return memoryview(
-        (ctypes.c_char * (tensor.numel() * tensor.element_size())).from_address(tensor.data_ptr())
-    )
-
-
-def gather(team: chorale.Group, *numbers: int) -> List[Sequence[int]]:
-    """Return, for each of the numbers, its values on all workers."""
-    values = team.allgather(
-        array.array("q", numbers), array.array("q", [0] * len(numbers) * team.size)
-    )
-    return [values[k :: len(numbers)] for k in range(len(numbers))]
-
-
-def broadcast(team: chorale.Group, tensor: Tensor) -> None:
-    host = tensor.detach().cpu().contiguous()
-    if host.data_ptr() == tensor.data_ptr():
-        team.broadcast(memory(host))
-        return
-    before = bytes(memory(host))
-    if bytes(team.broadcast(memory(host))) != before:  # An expanded constant cannot be written.
-        tensor.data.copy_(host)
-
-
-def allreduce(
-    team: chorale.Group, spec: str, host: Tensor, dtype: int, op: str, wait: bool = True
-) -> Any:
-    arguments = (
-        spec.encode(),
-        host.data_ptr(),
-        host.data_ptr(),
-        host.numel(),
-        dtype,
-        _library.OPS[op],
-    )
-    return team._call("allreduce", arguments, lambda: host, wait)
+    """Return the global ranks of one of torch's process groups."""
+    members = range(process_group.size())
+    return tuple(dist.get_global_rank(process_group, member) for member in members)

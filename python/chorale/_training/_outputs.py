@@ -1,284 +1,367 @@
 """Watches the script save and evaluate while the workers' models differ.
 
-With --shared-model, the script gets the method's shared model. Otherwise it gets one warning.
-A save is a module's state_dict() or a torch.save(). An evaluation lasts from the model's eval() to its train().
+A save is a module's state_dict() or a torch.save(). An evaluation lasts from the model's eval() to
+its train(). A script that was written for DDP expects that any worker's model serves for both.
+
+With --shared-model, the script gets the method's shared model:
+
+- state_dict() returns copies of the shared model in place of the worker's own weights.
+- eval() puts the shared model into the module, and train() puts the worker's own weights back.
+
+Otherwise, and where no replacement is possible, the script gets one warning.
 """
+
+from __future__ import annotations
 
 import contextlib
 import functools
-import gc
 import weakref
-from collections import Counter
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import Any, Callable, Iterator, Protocol
 
 import torch
 from torch import Tensor
 from torch.nn import Module, Parameter
-from torch.nn.parameter import is_lazy
 from torch.optim.swa_utils import AveragedModel
 
 from .. import Error
-from . import _ddp, _job
-from ._copies import leaves, sample
+from . import _claims, _job
+from ._averages import AverageFinder, is_torch_average
+from ._engines import Engine
 from ._patch import around
-from ._replica import assign, checksum, clones
+from ._replica import Replica, assign, clones
 from ._sharded import local
+from ._tensors import leaves, sample_one
 
-if TYPE_CHECKING:
-    from ._training import Training
+# A script that reads the shared model's state_dict() this often is taken to average that model.
+_STEPS_PER_AVERAGED_READ = 2
 
-_all: "weakref.WeakSet[Outputs]" = weakref.WeakSet()
-_inside: List[None] = []  # Modules call their children, and Method evaluates the average model.
+_all_outputs: weakref.WeakSet[Outputs] = weakref.WeakSet()
+_open_pauses: list[object] = []  # It has an element for each unwatched() that has not ended.
+
+
+class _Training(Protocol):
+    """The part of a Training that its Outputs use."""
+
+    replica: Replica
+    spec: str | None
+    engine: Engine | None
+    steps: int
+    began: bool
+    finished: bool
+
+    def open(self) -> Engine: ...
 
 
 @contextlib.contextmanager
 def unwatched() -> Iterator[None]:
-    _inside.append(None)
+    """Hide saves and evaluations that are not the script's, such as a module's of its children."""
+    _open_pauses.append(object())
     try:
         yield
     finally:
-        _inside.pop()
+        _open_pauses.pop()
 
 
 def _reshard(module: Module) -> None:
-    """FSDP2 keeps the gathered weights of a pass without backward."""
+    """Drop the gathered weights that FSDP2 keeps after a pass without backward."""
     for part in module.modules():
-        getattr(type(part), "reshard", id)(part)
+        if hasattr(type(part), "reshard"):
+            part.reshard()
+
+
+def _is_dense_tensor(value: Any) -> bool:
+    """Only these have an address. Subclasses of Tensor may have no memory of their own."""
+    return type(value) in (Tensor, Parameter) and value.layout == torch.strided
+
+
+def _all_trained_ids() -> set[int]:
+    ids: set[int] = set()
+    for outputs in _all_outputs:
+        ids.update(id(parameter) for parameter in outputs.replica.trained)
+    return ids
 
 
 class Outputs:
     """The saves and evaluations of one training."""
 
-    def __init__(self, training: "Training") -> None:
-        self.training, self.replica = training, training.replica
-        self.after_load: Optional[Callable[[], None]] = (
-            None  # for a model that is loaded before the next step
-        )
-        self.evaluated: Optional[Module] = (
-            None  # It holds the shared model, and `_own` has the worker's.
-        )
-        self._own: List[Tensor] = []
-        self._mark: Optional[Tensor] = None  # some of the weights that the last step left
-        self._constants: Optional[List[Tuple[Tensor, int]]] = (
-            None  # other models' last tensors, with first checksums
-        )
-        self._differed = self._warned = False
-        self._unread = 0  # the steps, less two for each state_dict() of the shared model
-        _all.add(self)
+    def __init__(self, training: _Training) -> None:
+        self._training = training
+        self.replica = training.replica
+        # A resume sets this, for a model that the script loads before the next step.
+        self.after_load: Callable[[], None] | None = None
 
-    def _differs(self) -> bool:
-        engine = self.training.engine
-        return bool(
-            engine and self.training.steps and not engine.agrees and not self.training.finished
-        )
+        # During an evaluation this module holds the shared model, and the list has the worker's.
+        self._evaluated: Module | None = None
+        self._own_weights: list[Tensor] = []
 
-    def shared(self) -> Optional[List[Tensor]]:
-        """Return the model that replaces the worker's own. Weights that the script has put there itself stay."""
-        if (
-            not _job.settings.shared_model
-            or not self._differs()
-            or not (
-                self.evaluated
-                or self._mark is None
-                or torch.equal(self._mark, *sample(self.replica.values[-1:]))
-            )
-        ):
-            return None
-        return self.training.open().shared()
+        self._averages = AverageFinder(training.replica)
+        self._last_sample: Tensor | None = None  # some of the weights that the last step left
+        self._steps = 0  # in this process
+        self._shared_reads = 0  # the calls of state_dict() that returned the shared model
+        self._models_have_differed = False
+        self._has_warned = False
+        _all_outputs.add(self)
 
-    def _warn(self, what: str) -> None:
-        if not self._warned:
-            self._warned, engine = True, self.training.engine
-            cure = (
-                "use --shared-model, with state_dict() and eval()"
-                if engine and engine.shared()
-                else "use the model after the last step, with --steps=N or finish()"
-            )
-            _job.warn(
-                f"after step {self.training.steps}, the script {what} of one worker, and the workers' models "
-                f"differ under {self.training.spec}: for a common model, {cure}"
-            )
+    # ---- steps ----
 
     def begin_step(self) -> None:
-        if self.evaluated:
+        if self.is_evaluating():
             raise Error(
-                "--shared-model: the script trains in eval mode, so its pass has used the shared model: "
-                "call model.train() after each evaluation"
+                "--shared-model: the script trains in eval mode, so its pass has used the shared "
+                "model: call model.train() after each evaluation"
             )
-        if (
-            self._constants is None
-        ):  # A frozen teacher keeps these values, and a moving average does not.
-            shape, own = self.replica.trained[-1].shape, set(map(id, self.replica.trained))
-            others = [
-                p
-                for p in gc.get_objects()
-                if issubclass(type(p), Tensor) and isinstance(p, Parameter)
-            ]
-            self._constants = [
-                (p, checksum(p))
-                for p in others
-                if id(p) not in own and not is_lazy(p) and p.shape == shape and not p.is_meta
-            ]
+        self._averages.scan_once()
 
     def end_step(self) -> None:
-        self._differed, self._unread, self.after_load = (
-            self._differed or self._differs(),
-            self._unread + 1,
-            None,
-        )
-        self._mark = sample(self.replica.values[-1:])[0] if _job.settings.shared_model else None
+        self._steps += 1
+        self.after_load = None
+        if self._models_differ():
+            self._models_have_differed = True
+        if _job.settings.shared_model:
+            self._last_sample = self._sample()
 
-    def _is_average(self, module: Module) -> bool:
-        """Return whether the module is a changing copy of the model that has followed this worker's own weights."""
-        shapes = {id(p): p.shape for p in module.parameters() if not is_lazy(p)}
-        if (
-            self._warned
-            or not self._differed
-            or Counter(p.shape for p in self.replica.trained) - Counter(shapes.values())
-        ):
+    # ---- the models ----
+
+    def models_can_differ(self) -> bool:
+        engine = self._training.engine
+        return engine is not None and not engine.exact
+
+    def _models_differ(self) -> bool:
+        training = self._training
+        if training.engine is None or training.steps == 0 or training.finished:
             return False
-        by_torch = isinstance(module, AveragedModel) and bool(module.n_averaged)
-        if (
-            _job.settings.shared_model
-            and self.training.open().shared()
-            and (by_torch or self._unread <= 0)
-        ):
+        return not training.engine.agrees
+
+    def _sample(self) -> Tensor:
+        return sample_one(local(self.replica.trained[-1]))
+
+    def _script_has_replaced_weights(self) -> bool:
+        if self.is_evaluating() or self._last_sample is None:
             return False
-        others = shapes.keys() - {id(p) for each in _all for p in each.replica.trained}
-        return by_torch or any(
-            id(p) in others and checksum(p) != first for p, first in self._constants or ()
+        return not torch.equal(self._last_sample, self._sample())
+
+    def shared(self) -> list[Tensor] | None:
+        """Return the model that replaces the worker's own at this moment, or None.
+
+        Weights that the script has put into the model itself are not replaced.
+        """
+        if not _job.settings.shared_model or not self._models_differ():
+            return None
+        if self._script_has_replaced_weights():
+            return None
+        return self._training.open().shared()
+
+    def _averages_shared_model(self, module: Module) -> bool:
+        """Return whether a moving average gets its values from the shared model."""
+        if not _job.settings.shared_model or not self._training.open().shared():
+            return False
+        reads_regularly = self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
+        return is_torch_average(module) or reads_regularly
+
+    def _needs_warning_as_average(self, module: Module) -> bool:
+        """Return whether the module is a copy that has followed this worker's own weights."""
+        if self._has_warned or not self._models_have_differed:
+            return False
+        if not self._averages.has_all_shapes(module) or self._averages_shared_model(module):
+            return False
+        return is_torch_average(module) or self._averages.has_changed(module, _all_trained_ids())
+
+    def _warn_once(self, action: str) -> None:
+        if self._has_warned:
+            return
+        self._has_warned = True
+        training = self._training
+        if training.engine is not None and training.engine.shared():
+            cure = "use --shared-model, with state_dict() and eval()"
+        else:
+            cure = "use the model after the last step, with --steps=N or finish()"
+        _job.warn(
+            f"after step {training.steps}, the script {action} of one worker, and the workers' "
+            f"models differ under {training.spec}: for a common model, {cure}"
         )
 
-    def save(self, state: Dict[Any, Any], module: Optional[Module], replaces: bool) -> None:
-        """The script saves the tensors in `state`. If it `replaces`, they can become the shared model's."""
-        indices = {value.data_ptr(): k for k, value in enumerate(self.replica.values)}
-        found = {
-            key: indices[local(tensor).data_ptr()]
-            for key, tensor in state.items()
-            if type(local(tensor)) in (Tensor, Parameter)
-            and local(tensor).layout == torch.strided
-            and local(tensor).data_ptr() in indices
-        }
-        whole = replaces and all(
-            local(state[key]).shape == self.replica.shapes[k] for key, k in found.items()
-        )
-        shared = (
-            self.shared() if found and whole else None
-        )  # A hook of state_dict() may return parts of a parameter.
+    # ---- saves ----
+
+    def on_save(self, state: dict[Any, Any], module: Module | None, may_replace: bool) -> None:
+        """The script saves the values in `state`, which may come from a `module`.
+
+        With `may_replace`, the script gets this very dictionary, so its weights can be replaced.
+        """
+        positions = self._find_weights(state)
+        shared = None
+        if positions and may_replace and self._are_whole(state, positions):
+            shared = self.shared()
         if shared:
-            copies = {
-                k: state[key].detach().clone() for key, k in found.items()
-            }  # Tied weights stay tied.
-            assign([local(copy) for copy in copies.values()], [shared[k] for k in copies])
-            state.update((key, copies[k]) for key, k in found.items())
-            self._unread -= 2
-        elif found and self._differs() and self.training.began and not self.evaluated:
-            self._warn("saves or copies the weights")
-        if module is not None and self._is_average(module):
-            self._warn("saves a copy or moving average")
+            self._replace_weights(state, positions, shared)
+        elif positions and self._holds_differing_weights():
+            self._warn_once("saves or copies the weights")
+        if module is not None and self._needs_warning_as_average(module):
+            self._warn_once("saves a copy or moving average")
 
-    def evaluate(self, module: Module) -> None:
+    def _holds_differing_weights(self) -> bool:
+        return self._models_differ() and self._training.began and not self.is_evaluating()
+
+    def _find_weights(self, state: dict[Any, Any]) -> dict[Any, int]:
+        """Return the keys that have trained weights, each with its position in replica.values."""
+        by_address = {value.data_ptr(): index for index, value in enumerate(self.replica.values)}
+        positions = {}
+        for key, value in state.items():
+            tensor = local(value)
+            if _is_dense_tensor(tensor) and tensor.data_ptr() in by_address:
+                positions[key] = by_address[tensor.data_ptr()]
+        return positions
+
+    def _are_whole(self, state: dict[Any, Any], positions: dict[Any, int]) -> bool:
+        """A hook of state_dict() may return only a part of a parameter."""
+        shapes = self.replica.shapes
+        return all(local(state[key]).shape == shapes[index] for key, index in positions.items())
+
+    def _replace_weights(
+        self, state: dict[Any, Any], positions: dict[Any, int], shared: list[Tensor]
+    ) -> None:
+        # Each parameter gets one copy, so tied weights stay tied.
+        copies: dict[int, Tensor] = {}
+        for key, position in positions.items():
+            if position not in copies:
+                copies[position] = state[key].detach().clone()
+                assign([local(copies[position])], [shared[position]])
+            state[key] = copies[position]
+        self._shared_reads += 1
+
+    # ---- evaluations ----
+
+    def is_evaluating(self) -> bool:
+        """Return whether the model holds the shared model's weights for an evaluation."""
+        return self._evaluated is not None
+
+    def on_eval(self, module: Module) -> None:
+        """The script is about to put a module into eval mode. It may be any module."""
         if _job.settings.shared_model:
             _reshard(module)
-        keys, trained = set(map(id, module.parameters())), self.replica.trained
-        wholes = [set(map(id, trained)), *(set(claim.parameters) for claim in _ddp.claims(trained))]
-        if (
-            module.training
-            and self._differs()
-            and not self.evaluated
-            and any(whole <= keys for whole in wholes)
-        ):
-            shared = self.shared()
-            if shared:
-                self.evaluated, self._own = module, clones(self.replica.values)
-                assign(self.replica.values, shared)
-            else:
-                self._warn("evaluates the weights")
-        elif self._is_average(module):
-            self._warn("evaluates a copy or moving average")
+        begins_evaluation = module.training and not self.is_evaluating()
+        if begins_evaluation and self._models_differ() and self._is_whole_model(module):
+            self._begin_evaluation(module)
+        elif self._needs_warning_as_average(module):
+            self._warn_once("evaluates a copy or moving average")
 
-    def restore(self) -> None:
-        """End an evaluation. Weights that the script has replaced meanwhile stay."""
-        if self.evaluated:
-            _reshard(self.evaluated)
-            for value, own, shared in zip(
-                self.replica.values, self._own, self.training.open().shared() or ()
-            ):
-                if torch.equal(value, shared.to(value)):
-                    assign([value], [own])
-        self.evaluated, self._own = None, []
+    def on_train(self, module: Module) -> None:
+        """The script has put a module into training mode. It may be any module."""
+        if module is self._evaluated or module is self.replica.model:
+            self.end_evaluation()
+
+    def _is_whole_model(self, module: Module) -> bool:
+        """Return whether the module has all parameters of the optimizer, or of one DDP model.
+
+        A script that puts only some layers into eval mode freezes them, and evaluates nothing.
+        """
+        present = {id(parameter) for parameter in module.parameters()}
+        trained = self.replica.trained
+        if present.issuperset(id(parameter) for parameter in trained):
+            return True
+        return any(present.issuperset(claim.parameters) for claim in _claims.covering(trained))
+
+    def _begin_evaluation(self, module: Module) -> None:
+        shared = self.shared()
+        if not shared:
+            self._warn_once("evaluates the weights")
+            return
+        self._own_weights = clones(self.replica.values)
+        self._evaluated = module
+        assign(self.replica.values, shared)
+
+    def end_evaluation(self) -> None:
+        """Put the worker's own weights back. Those that the script has replaced meanwhile stay."""
+        if self._evaluated is None:
+            return
+        _reshard(self._evaluated)
+        shared_model = self._training.open().shared() or []
+        for value, own, shared in zip(self.replica.values, self._own_weights, shared_model):
+            if torch.equal(value, shared.to(value)):
+                assign([value], [own])
+        self._evaluated = None
+        self._own_weights = []
 
     @contextlib.contextmanager
     def own_model(self) -> Iterator[None]:
-        """Interrupt an evaluation."""
-        held = clones(self.replica.values) if self.evaluated else []
-        assign(self.replica.values, self._own)
+        """Interrupt any evaluation, so that the model has the worker's own weights."""
+        if not self.is_evaluating():
+            yield
+            return
+        evaluated_weights = clones(self.replica.values)
+        assign(self.replica.values, self._own_weights)
         yield
-        assign(self.replica.values, held)
+        assign(self.replica.values, evaluated_weights)
 
 
-def _watching() -> List[Outputs]:
-    return (
-        []
-        if _inside
-        else [each for each in _all if each.training.engine and not each.training.engine.exact]
-    )
+# ---- the patches ----
 
 
-def _offer_shared_model() -> None:
-    @around(Module, "__setattr__")
-    def set_mode(original: Callable, module: Module, name: str, value: Any) -> None:
-        """Lightning ends an evaluation without train()."""
-        original(module, name, value)
-        for outputs in _all if name == "training" and value else ():
-            if outputs.evaluated and (
-                module is outputs.evaluated or module is outputs.replica.model
-            ):
-                outputs.restore()
+def _watching() -> list[Outputs]:
+    if _open_pauses:
+        return []
+    return [outputs for outputs in _all_outputs if outputs.models_can_differ()]
 
-    @around(AveragedModel, "update_parameters")
-    def average(original: Callable, averaged: AveragedModel, model: Module) -> None:
-        begun = [outputs for outputs in _watching() if not outputs.evaluated and outputs.shared()]
-        for outputs in begun:
-            outputs.evaluate(model)
-        original(averaged, model)
-        for outputs in begun:
-            outputs.restore()
+
+def _state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
+    with unwatched():
+        state = original(module, *arguments, **named)
+    for outputs in _watching():
+        outputs.on_save(state, module, may_replace=True)
+    return state
+
+
+def _save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
+    for outputs in _watching():
+        parts = leaves(obj)
+        outputs.on_save(dict(enumerate(parts)), None, may_replace=False)
+        for part in parts:
+            if isinstance(part, Module):
+                outputs.on_save(dict(part.named_parameters()), part, may_replace=False)
+    return original(obj, *arguments, **named)
+
+
+def _load_state_dict(original: Callable, *arguments: Any, **named: Any) -> Any:
+    result = original(*arguments, **named)
+    for outputs in _watching():
+        if outputs.after_load is not None:
+            outputs.after_load()
+    return result
+
+
+def _train(original: Callable, module: Module, mode: bool = True) -> Module:
+    """Module.eval() calls this with the mode False."""
+    if not mode:
+        for outputs in _watching():
+            outputs.on_eval(module)
+    with unwatched():
+        return original(module, mode)
+
+
+def _set_attribute(original: Callable, module: Module, name: str, value: Any) -> None:
+    """A patch of train() would not do, because Lightning sets the attribute directly."""
+    original(module, name, value)
+    if name == "training" and value:
+        for outputs in _all_outputs:
+            outputs.on_train(module)
+
+
+def _update_average(original: Callable, averaged: AveragedModel, model: Module) -> None:
+    """Let torch's moving average read the shared model, as an evaluation would."""
+    replacing = [each for each in _watching() if not each.is_evaluating() and each.shared()]
+    for outputs in replacing:
+        outputs.on_eval(model)
+    original(averaged, model)
+    for outputs in replacing:
+        outputs.end_evaluation()
 
 
 @functools.lru_cache(maxsize=None)
 def install() -> None:
-    @around(Module, "state_dict")
-    def state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
-        with unwatched():
-            state = original(module, *arguments, **named)
-        for outputs in _watching():
-            outputs.save(state, module, replaces=True)
-        return state
-
-    @around(torch, "save")
-    def save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
-        for outputs in _watching():
-            parts = leaves(obj)
-            outputs.save(dict(enumerate(parts)), None, replaces=False)
-            for module in (part for part in parts if isinstance(part, Module)):
-                outputs.save(dict(module.named_parameters()), module, replaces=False)
-        return original(obj, *arguments, **named)
-
-    @around(Module, "load_state_dict")
-    def load(original: Callable, *arguments: Any, **named: Any) -> Any:
-        result = original(*arguments, **named)
-        for outputs in _watching():
-            if outputs.after_load:
-                outputs.after_load()
-        return result
-
-    @around(Module, "train")
-    def train(original: Callable, module: Module, mode: bool = True) -> Module:
-        for outputs in () if mode else _watching():
-            outputs.evaluate(module)
-        with unwatched():
-            return original(module, mode)
-
+    """Install the patches. Further calls do nothing."""
+    around(Module, "state_dict")(_state_dict)
+    around(torch, "save")(_save)
+    around(Module, "load_state_dict")(_load_state_dict)
+    around(Module, "train")(_train)
     if _job.settings.shared_model:
-        _offer_shared_model()
+        around(Module, "__setattr__")(_set_attribute)
+        around(AveragedModel, "update_parameters")(_update_average)

@@ -1,13 +1,19 @@
-"""Runs a method between the replicas of an FSDP2 model. Workers that hold the same shard form a group."""
+"""Runs a method between the replicas of an FSDP2 model.
+
+The workers that hold the same shard form a group, and each group runs the method on its shard.
+FSDP2 goes on averaging within a replica, but not between replicas.
+"""
+
+from __future__ import annotations
 
 import importlib
-from typing import Any, Optional, Sequence
+from typing import Any, Sequence
 
 from torch import Tensor
 
 from .. import Error
 from .._backend._work import TORCH
-from . import _ddp, _job
+from . import _host, _job
 
 
 def is_sharded(tensor: Tensor) -> bool:
@@ -15,74 +21,106 @@ def is_sharded(tensor: Tensor) -> bool:
 
 
 def local(tensor: Any) -> Tensor:
+    """Return this worker's shard of a DTensor. Any other value is returned as it is."""
     return getattr(tensor, "_local_tensor", tensor)
 
 
 def parameter_groups() -> Any:
     """Import FSDP2, and return its class of parameter groups, or None."""
-    name = "torch.distributed.fsdp._fully_shard._fsdp_param_group"
-    return importlib.import_module(name).FSDPParamGroup if TORCH >= (2, 6) else None
+    if TORCH < (2, 6):
+        return None
+    module = importlib.import_module("torch.distributed.fsdp._fully_shard._fsdp_param_group")
+    return module.FSDPParamGroup
 
 
-def _divisor(group: Any) -> Optional[float]:
-    """A script's own divisor is meant for the sum over all replicas."""
+def _get_divisor(group: Any) -> float | None:
+    """A script's own divisor is meant for the sum over all replicas, and FSDP sums only one."""
     divisor = vars(group).get("gradient_divide_factor")
-    return divisor and divisor / getattr(group.mesh_info, "replicate_mesh_size", 1)
+    if divisor is None:
+        return None
+    replicas = getattr(group.mesh_info, "replicate_mesh_size", 1)
+    return divisor / replicas
+
+
+def _set_divisor(group: Any, divisor: float | None) -> None:
+    vars(group)["gradient_divide_factor"] = divisor
 
 
 def separate_replicas() -> bool:
     """Stop FSDP2 from averaging between replicas, and return whether this torch allows that."""
-    groups = parameter_groups()
-    if hasattr(groups, "_all_reduce_process_group"):
-        groups._all_reduce_process_group = None  # FSDP then divides by the number of shards alone.
-        groups.gradient_divide_factor = property(
-            _divisor, lambda group, value: vars(group).update(gradient_divide_factor=value)
-        )
-    return hasattr(groups, "_all_reduce_process_group")
+    group_class = parameter_groups()
+    if not hasattr(group_class, "_all_reduce_process_group"):
+        return False
+    # Without this group, FSDP divides by the number of shards alone.
+    group_class._all_reduce_process_group = None
+    group_class.gradient_divide_factor = property(_get_divisor, _set_divisor)
+    return True
 
 
-def _replicas(parameter: Any) -> _job.Ranks:
-    replicated = (
-        is_sharded(parameter)
-        and parameter.device_mesh.ndim > 1
-        and parameter.placements[0].is_replicate()
-    )
-    return _job.ranks_of(parameter.device_mesh.get_group(0)) if replicated else ()
+def _ranks_in_mesh(parameter: Any) -> _job.Ranks:
+    """Return the ranks with the same shard in a mesh of replicas x shards. Others have none."""
+    if not is_sharded(parameter):
+        return ()
+    mesh = parameter.device_mesh
+    if mesh.ndim > 1 and parameter.placements[0].is_replicate():
+        return _job.ranks_of(mesh.get_group(0))
+    return ()
 
 
-def join(spec: str, parameters: Sequence[Any], any_mesh: bool) -> _job.Ranks:
-    """Return the ranks that hold this worker's shard. With `any_mesh`, separate meshes of shards count as replicas."""
-    ranks, rank = _replicas(parameters[0]), _job.place()[0]
-    if not all(is_sharded(p) and _replicas(p) == ranks for p in parameters):
+def _ranks_across_meshes(parameter: Any) -> _job.Ranks:
+    """Return the ranks that have this worker's place in their own meshes. This is collective."""
+    own_shard = parameter.device_mesh.mesh.flatten().tolist().index(_job.rank())
+    shards = _host.gather_one(_job.group(), own_shard)
+    return tuple(rank for rank, shard in enumerate(shards) if shard == own_shard)
+
+
+def _check_synchronous(spec: str, parameter: Any, any_mesh: bool) -> None:
+    if not _job.allows_own_exchange(spec):
         raise Error(
-            f"{spec}: the optimizer's parameters are not all sharded alike: give all to fully_shard(), on one mesh"
+            f"{spec}: FSDP averages its shards by its own backend: use plain synchronous, "
+            'and choose the schedule with the backend "chorale"'
         )
-    if _job.allreduce_of(spec):
-        if not _ddp.allows_own_exchange(spec):
-            raise Error(
-                f"{spec}: FSDP averages its shards by its own backend: use plain synchronous, and choose the "
-                'schedule with the backend "chorale"'
-            )
-        if any_mesh and parameters[0].device_mesh.size() < _job.place()[1]:
-            raise Error(
-                f"{spec}: FSDP averages only within its mesh: give fully_shard() a mesh of replicas x shards"
-            )
-        return ranks or (rank,)
-    if any_mesh and not ranks:
-        shard = parameters[0].device_mesh.mesh.flatten().tolist().index(rank)
-        ranks = tuple(
-            other for other, its in enumerate(_job.gather(_job.group(), shard)[0]) if its == shard
+    if any_mesh and parameter.device_mesh.size() < _job.world_size():
+        raise Error(
+            f"{spec}: FSDP averages only within its mesh: "
+            "give fully_shard() a mesh of replicas x shards"
         )
+
+
+def _check_replicas(spec: str, ranks: _job.Ranks) -> None:
     if len(ranks) < 2:
         raise Error(
             f"{spec}: the sharded model has one replica, so the method would never take effect: "
             "give fully_shard() a mesh of replicas x shards"
         )
-    size, workers = _job.replica_size(), _job.place()[1]
-    if size > 1 and ranks != tuple(range(rank % size, workers, size)):
+    size = _job.replica_size()
+    workers = _job.world_size()
+    ranks_by_option = tuple(range(_job.rank() % size, workers, size))
+    if size > 1 and ranks != ranks_by_option:
         raise Error(
-            f"--replica: FSDP2's mesh defines the replicas: give fully_shard() a mesh of {workers // size} x {size}"
+            "--replica: FSDP2's mesh defines the replicas: "
+            f"give fully_shard() a mesh of {workers // size} x {size}"
         )
+
+
+def join(spec: str, parameters: Sequence[Any], any_mesh: bool) -> _job.Ranks:
+    """Prepare FSDP2 for the method, and return the ranks that hold this worker's shard.
+
+    With `any_mesh`, separate meshes of shards count as replicas, and the call is collective.
+    """
+    first = parameters[0]
+    ranks = _ranks_in_mesh(first)
+    if not all(is_sharded(p) and _ranks_in_mesh(p) == ranks for p in parameters):
+        raise Error(
+            f"{spec}: the optimizer's parameters are not all sharded alike: "
+            "give all to fully_shard(), on one mesh"
+        )
+    if _job.allreduce_of(spec):
+        _check_synchronous(spec, first, any_mesh)
+        return ranks or (_job.rank(),)
+    if any_mesh and not ranks:
+        ranks = _ranks_across_meshes(first)
+    _check_replicas(spec, ranks)
     if not separate_replicas():
         raise Error(
             f"{spec}: this torch's FSDP always averages between replicas: use torch 2.6 or later"

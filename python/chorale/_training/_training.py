@@ -1,15 +1,25 @@
-"""One optimizer's training by a method, on one worker. chorale.torch.Method and the take-over of DDP both use it."""
+"""One optimizer's training by a method, on one worker.
+
+chorale.torch.Method and the take-over of a script both use it. A training goes through these
+phases:
+
+1. It is created before the script has loaded its weights, so it has no engine yet.
+2. The first step, or a checkpoint, opens the engine.
+3. Each step() lets the engine update and exchange. Audits and evaluations follow.
+4. finish() performs the method's final acts, and puts the average into every worker's model. If
+   the script does not call it, it runs when the process ends.
+"""
+
+from __future__ import annotations
 
 import array
 import contextlib
-import functools
 import itertools
 import math
 import multiprocessing.util
 import sys
 import weakref
-import zlib
-from typing import Any, Callable, Dict, Iterator, List, Optional
+from typing import Any, Callable, Iterator
 
 import torch
 from torch import Tensor
@@ -19,50 +29,94 @@ import chorale
 from .. import Error, Mismatch, Timeout
 from .._bindings import _exit, _library, _turns
 from ..results import _record
-from . import _carrier, _collectives, _dcp, _ddp, _job, _outputs, _plugin, _sharded
-from ._engines import Catalogue, Engine
-from ._patch import around
+from . import _audit, _carrier, _claims, _collectives, _dcp, _exchanges, _host, _job, _outputs
+from ._announce import announce
+from ._catalogue import Catalogue
+from ._engines import Engine
+from ._plugin_engine import Plugin
 from ._replica import Replica, checksum, clones, flatten, unflatten
+from ._sharded import is_sharded
 from ._update import Closure, Update
 
-by_optimizer: "weakref.WeakValueDictionary[int, Training]" = (
-    weakref.WeakValueDictionary()
-)  # by id()
-unfinished: List["Training"] = []
-begun = 0  # the trainings that have made a step
+_EXIT_PRIORITY = _exchanges.EXIT_PRIORITY + 1  # A training finishes before its loop closes.
+
+by_optimizer: weakref.WeakValueDictionary[int, Training] = weakref.WeakValueDictionary()  # by id()
+unfinished: list[Training] = []  # These have made a step, and need finish().
+any_began = False  # Some training of this process has made a step.
 _numbers = itertools.count()
-_AUDIT_STEPS = 64  # Audits come after steps 1, 2, 4 and so on, and then at this interval.
+
+
+def forget_parents_trainings() -> None:
+    """Call this in a forked worker, which has inherited the lists of its parent."""
+    global any_began
+    any_began = False
+    unfinished.clear()
+
+
+def watch_script() -> None:
+    """Patch torch for workers with different models."""
+    _collectives.watch()
+    _dcp.install()
+    _outputs.install()
+
+
+def _run_and_clear(callbacks: list[Callable[[], None]]) -> None:
+    while callbacks:
+        callback = callbacks.pop(0)
+        callback()
 
 
 class Training:
-    """`ranks` are the workers that hold replicas. Without a `spec`, the optimizer trains alone."""
+    """The training of one replica.
+
+    spec      the method; without one, the optimizer trains alone
+    ranks     the workers that hold replicas
+    length    the steps of the script's loop, if they are known
+    evaluate  returns one number for the average model; only the first of the ranks needs it
+    every     the steps between evaluations
+    """
 
     def __init__(
         self,
         replica: Replica,
-        spec: Optional[str],
+        spec: str | None,
         ranks: _job.Ranks,
-        length: Optional[int] = None,
-        evaluate: Optional[Callable[[], Any]] = None,
+        length: int | None = None,
+        evaluate: Callable[[], Any] | None = None,
         every: int = 0,
     ) -> None:
-        self.replica, self.spec, self.ranks, self.length = replica, spec, ranks, length
-        self.function, self.every = evaluate, every if evaluate else 0
-        self.steps, self.finished, self.failed, self.began = 0, False, False, False
-        self.evaluations: Dict[int, float] = {}
-        self.engine: Optional[Engine] = None
-        self.carrier: Optional[str] = None  # the script's own choice
-        self.at_next_step: List[Callable[[], None]] = []
-        self.last_state: Optional[Dict[str, Any]] = None
-        self.after_next_pass: List[Callable[[], None]] = []
-        self.update, self.outputs = Update(self), _outputs.Outputs(self)
+        self.replica = replica
+        self.spec = spec
+        self.ranks = ranks
+        self.length = length
+        self.carrier: str | None = None  # the script's own choice
+        self.engine: Engine | None = None
+
+        self.steps = 0  # A resume sets it too.
+        self.began = False  # It has begun a step in this process.
+        self.finished = False
+        self.failed = False
+        self.at_next_step: list[Callable[[], None]] = []  # Each runs once, before the step.
+        self.after_next_pass: list[Callable[[], None]] = []  # Each runs once, with the gradients.
+        self.last_state: dict[str, Any] | None = None  # the engine's state before the final acts
+
+        self.every = every if evaluate else 0  # With 0, nothing is evaluated.
+        self.evaluations: dict[int, float] = {}
+        self._evaluation_function = evaluate
+        self._first_statistics: list[Tensor] | None = None
+        self._final_average: list[Tensor] | None = None
+
+        # A training that replaces another keeps its lane, so the simulator counts them as one.
+        self.number = next(_numbers)
+        self.lane = self.number
+        self.inherited_steps = 0
+
+        self.update = Update(self)
+        self.outputs = _outputs.Outputs(self)
+        self._audit = _audit.Audit(replica, spec)
+        self._at_exit: multiprocessing.util.Finalize | None = None
         replica.optimize = self.update
-        self.number, self._rates = next(_numbers), 0
-        self.lane, self.inherited = self.number, 0  # Trainings that share a lane follow each other.
-        self._followed: List[int] = []
-        self._final: Optional[List[Tensor]] = None
         self.remember_start()
-        self._at_exit: Optional[multiprocessing.util.Finalize] = None
         by_optimizer[id(replica.optimizer)] = self
 
     @property
@@ -70,83 +124,84 @@ class Training:
         return _job.group(self.ranks)
 
     def remember_start(self) -> None:
-        """The first pass changes the statistics before the initial model can be evaluated."""
+        """Copy the statistics, which the first pass changes before the first evaluation runs."""
         self._first_statistics = clones(self.replica.statistics()) if self.every else None
 
     def is_averaged(self) -> bool:
-        """Return whether the gradients arrive as means, from DDP or FSDP."""
-        if self.spec is None or not _job.allreduce_of(self.spec):
-            return self.spec is None
-        covered = {key for claim in _ddp.claims(self.replica.trained) for key in claim.parameters}
-        return all(id(p) in covered or _sharded.is_sharded(p) for p in self.replica.trained)
+        """Return whether the gradients need no exchange, as when DDP or FSDP averages them."""
+        if self.spec is None:
+            return True
+        if not _job.allreduce_of(self.spec):
+            return False
+        claimed = _claims.claimed_ids(self.replica.trained)
+        return all(id(p) in claimed or is_sharded(p) for p in self.replica.trained)
 
     # ---- the beginning ----
 
     def open(self) -> Engine:
-        """This is collective. It waits for the first step or a checkpoint, so the script can load its weights first."""
+        """Return the engine. The call that creates it is collective."""
         if self.engine is None:
-            if self.spec is None or self.is_averaged():
-                self.engine = Engine(self.replica)
-            elif _job.python_file(self.spec):
-                self.replica.check(self.spec)
-                self.engine = _plugin.Plugin(
-                    self.replica, self.group, self.spec, _job.spacing(self.ranks), self._backend()
-                )
-            else:
-                self.replica.check(self.spec)
-                self.engine = Catalogue(
-                    self.replica,
-                    self.group,
-                    self.spec,
-                    self.length or _job.settings.length,
-                    self._step_ended,
-                    self._backend(),
-                )
+            self.engine = self._create_engine()
         return self.engine
 
-    def _backend(self) -> Optional[_carrier.Backend]:
-        device = self.replica.device
-        return (
-            _carrier.Backend(self.ranks, device)
-            if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier)
-            else None
-        )
-
     def close(self) -> None:
-        if self.engine:
+        """Drop the engine and its state. open() would start the method anew."""
+        if self.engine is not None:
             self.engine.close()
         self.engine = None
 
+    def _create_engine(self) -> Engine:
+        if self.spec is None or self.is_averaged():
+            return Engine(self.replica)
+        self.replica.check(self.spec)
+        group = self.group
+        backend = self._create_backend()
+        if _job.python_file(self.spec):
+            return Plugin(self.replica, group, self.spec, _job.spacing(self.ranks), backend)
+        length = self.length or _job.settings.length
+        return Catalogue(self.replica, group, self.spec, length, self._step_ended, backend)
+
+    def _create_backend(self) -> _carrier.Backend | None:
+        device = self.replica.device
+        if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier):
+            return _carrier.Backend(self.ranks, device)
+        return None
+
     def _begin(self) -> None:
-        global begun
-        self.began, begun = True, begun + 1
+        global any_began
+        any_began = True
+        self.began = True
         if self.is_averaged():
             self.close()  # A checkpoint may have opened the method before DDP came.
         engine = self.open()
-        others = [other.engine for other in unfinished if other.engine]
+        others = [other.engine for other in unfinished if other.engine is not None]
         if others and any(each.asynchronous for each in (engine, *others)):
             raise Error(
-                f"{engine.name}: the meetings of two optimizers would wait for each other: use one, or fixed partners"
+                f"{engine.name}: the meetings of two optimizers would wait for each other: "
+                "use one, or fixed partners"
             )
         if self.spec or self.every:
             unfinished.append(self)
             self._at_exit = multiprocessing.util.Finalize(
-                None, self._finish_at_exit, exitpriority=102
-            )  # Loops: 101.
+                None, self._finish_at_exit, exitpriority=_EXIT_PRIORITY
+            )
         if self.spec:
-            self._announce(engine, self.spec)
-        statistics, self._first_statistics = self._first_statistics, None
-        if (
-            statistics is not None and self.steps == 0
-        ):  # The function may use names that the script defines late.
-            self._evaluate(0, self.replica.values + statistics)
+            self._report_beginning(engine, self.spec)
+        # The initial model is evaluated only here, because the function may use names that the
+        # script defines late.
+        first_statistics = self._first_statistics
+        self._first_statistics = None
+        if first_statistics is not None and self.steps == 0:
+            self._evaluate(0, self.replica.values + first_statistics)
 
-    def _announce(self, engine: Engine, spec: str) -> None:
+    def _report_beginning(self, engine: Engine, spec: str) -> None:
+        replicas = len(self.ranks)
         if engine.is_plain:
-            with _turns.Loop(
-                None, [1], method=spec, wire=_job.chosen_wire(), workers=len(self.ranks)
-            ) as loop:
-                engine.name, engine.wire = loop.facts.method, loop.facts.wire
+            # A plain engine does not know by which schedule and wire format DDP's hook averages.
+            wire = _job.chosen_wire()
+            with _turns.Loop(None, [1], method=spec, wire=wire, workers=replicas) as loop:
+                engine.name = loop.facts.method
+                engine.wire = loop.facts.wire
         start = checksum(*self.replica.values) if _record.current.simulates else 0
         _record.current.opened(
             self.number,
@@ -155,42 +210,23 @@ class Training:
             clock=engine.clock,
             start=start,
             sizes=self.replica.sizes,
-            replicas=len(self.ranks),
+            replicas=replicas,
             spacing=_job.spacing(self.ranks),
             meetings=engine.meetings,
             declared=self.length,
-            first_step=self.steps - self.inherited,
+            first_step=self.steps - self.inherited_steps,
             trained=self.replica.trained,
             model=self.replica.model,
         )
-        if len(unfinished) > 1 or self.inherited:
-            return
-        size = _job.replica_size()
-        if size > 1 and _ddp.claims(self.replica.trained):
-            _job.warn(
-                f"--replica: all {size} ranks of a replica exchange the whole model, so {engine.name} sends {size} "
-                "times the bytes that it needs: to send each part once, use FSDP2 with a mesh of replicas x shards"
-            )
-        if any(p.is_cuda for p in self.replica.trained):
-            _job.warn(
-                "methods have never been tested with CUDA parameters: "
-                + "each exchange copies them through host memory: "
-                * bool(engine.group and not engine.backend)
-                + "compare a short run with the CPU"
-                + ", and give --pass" * _record.current.simulates
-            )
-        if _job.place()[0] == 0 and not _record.current.simulates:
-            transport = f", {self.group.description}" if engine.group else ""
-            transport = ", carrier=torch" * bool(engine.backend) + transport
-            each = f" replicas of {size}" * (size > 1)
-            sys.stderr.write(
-                f"chorale: method={engine.name}, wire={engine.wire}, workers={len(self.ranks)}{each}{transport}\n"
-            )
+        is_first_training = len(unfinished) == 1 and self.inherited_steps == 0
+        if is_first_training:
+            announce(engine, replicas)
 
     # ---- steps ----
 
     @contextlib.contextmanager
     def _guarded(self) -> Iterator[None]:
+        """Surround exchanges. After an exception in one, the workers are out of step for good."""
         if self.failed:
             raise Error(
                 "cannot continue the training: an earlier step failed: restart from a checkpoint"
@@ -200,262 +236,187 @@ class Training:
         except BaseException as error:
             self.failed = self.engine is None or not self.engine.is_plain
             if isinstance(error, (Mismatch, Timeout)):
-                raise type(error)(
-                    f"{error}: give all workers the same number of batches and steps", error.status
-                ) from None
+                message = f"{error}: give all workers the same number of batches and steps"
+                raise type(error)(message, error.status) from None
             raise
 
     def plain_update(self) -> Any:
+        """Call the optimizer where there is no call of the script's, as in the final acts."""
         return self.replica.optimizer.step()
-
-    def _pass_ended(self, engine: Engine) -> None:
-        while self.after_next_pass:
-            self.after_next_pass.pop(0)()
-        _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
 
     def step(
         self,
         skips: bool = False,
-        call: Optional[Callable[..., Any]] = None,
-        closure: Optional[Closure] = None,
+        call: Callable[..., Any] | None = None,
+        closure: Closure | None = None,
     ) -> Any:
-        """If it `skips`, the worker takes part in the exchanges, but makes no update of its own.
+        """Make one step of the method, and return the result of the script's step().
 
-        `call` is the script's call of the optimizer. It takes a closure if the script has passed one.
+        If it `skips`, the worker takes part in the exchanges, but makes no update of its own.
+        `call` is the script's call of the optimizer. It takes a closure if the script passed one.
         """
-        if self.finished and self.steps == _job.settings.steps:
-            raise Error(
-                f"step: the script goes on after --steps={self.steps}: pass the exact length of its loop"
-            )
-        if self.finished:
-            raise Error("step: finish() has ended the training: call finish() after the last step")
+        self._check_not_finished()
         with self._guarded():
-            while self.at_next_step:
-                self.at_next_step.pop(0)()
+            _run_and_clear(self.at_next_step)
             if not self.began:
                 self._begin()
             engine = self.open()
             with _record.current.stepping():
                 if not engine.exact:
                     self.outputs.begin_step()
-                result = self._act(engine, skips, call, closure)
+                result = self._step_engine(engine, skips, call, closure)
                 if not engine.asynchronous:
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
-                    self._conclude()
+                    self._become_final_average()
                 self.outputs.end_step()
         if self.steps == _job.settings.steps and not engine.asynchronous:
             self.finish(extensible=True)
         return result
 
-    def _act(
-        self,
-        engine: Engine,
-        skips: bool,
-        call: Optional[Callable[..., Any]],
-        closure: Optional[Closure],
+    def _check_not_finished(self) -> None:
+        if not self.finished:
+            return
+        if self.steps == _job.settings.steps:
+            raise Error(
+                f"step: the script goes on after --steps={self.steps}: "
+                "pass the exact length of its loop"
+            )
+        raise Error("step: finish() has ended the training: call finish() after the last step")
+
+    def _step_engine(
+        self, engine: Engine, skips: bool, call: Callable[..., Any] | None, closure: Closure | None
     ) -> Any:
-        untouched = not skips and not engine.asynchronous and engine.updates_first(self.steps)
-        self.update.prepare(call, closure, passes_inside=untouched)
-        if not (closure and untouched):
+        updates_first = not skips and not engine.asynchronous and engine.updates_first(self.steps)
+        # Only then does the optimizer itself make the pass. Otherwise the pass precedes the step.
+        passes_inside = updates_first and closure is not None
+        self.update.prepare(call, closure, passes_inside)
+        if not passes_inside:
             self._pass_ended(engine)
         if skips:
             self.replica.drop_gradients()
         result = engine.step(self.steps, skips)
-        if closure and untouched:
+        if passes_inside:
             self._pass_ended(engine)
         return self.update.end_step(result)
 
+    def _pass_ended(self, engine: Engine) -> None:
+        _run_and_clear(self.after_next_pass)
+        _record.current.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
+
     def _step_ended(self, steps: int) -> None:
-        self.steps, engine = steps, self.open()
-        if engine.group and engine.replicated:
-            self._keep_equal(audits=steps & (steps - 1) == 0 or steps % _AUDIT_STEPS == 0)
+        self.steps = steps
+        engine = self.open()
+        if engine.replicated and not engine.is_plain:
+            self._audit.keep_equal(engine, compares=_audit.is_due(steps))
         if self.every and steps % self.every == 0:
             with _record.current.waiting():
                 self._evaluate(steps, self._average())
         _record.current.end_step(steps if engine.asynchronous else None)
 
-    def _keep_equal(self, audits: bool) -> None:
-        """Compare the learning rates. As under DDP, buffers follow rank 0, but only those that differ are sent."""
-        self._rates = zlib.crc32(repr(self.replica.rates).encode(), self._rates)
-        if not audits and not self._followed:
-            return
-        assert self.spec
-        norms = (
-            torch.nn.modules.batchnorm._NormBase
-        )  # No pass of the training reads their statistics.
-        buffers = [
-            buffer
-            for module, buffer in self.replica.saved_buffers()
-            if not isinstance(module, norms) and _job.allreduce_of(self.spec)
-        ]
-        with _record.current.waiting():
-            if audits:
-                rates, *sums = _job.gather(self.group, self._rates, *map(checksum, buffers))
-                if len(set(rates)) > 1:
-                    raise Error(
-                        f"{self.open().name}: the workers' learning rates differ: use the same schedule on all"
-                    )
-                self._followed = [
-                    k for k, each in enumerate(sums) if k in self._followed or len(set(each)) > 1
-                ]
-            for k in self._followed:
-                _job.broadcast(self.group, buffers[k])
-        size = sum(buffers[k].numel() * buffers[k].element_size() for k in self._followed)
-        if size:
-            _record.current.call(
-                _record.Call(_record.BROADCAST, None, _library.F32, size, len(self.ranks))
-            )
-
     # ---- the average model ----
 
-    def _average(self) -> List[Tensor]:
-        engine, statistics = self.open(), self.replica.statistics()
+    def _average(self) -> list[Tensor]:
+        """Return the mean parameters, followed by the mean statistics. This is collective.
+
+        A single worker gets an empty list, which leaves its model as it is.
+        """
+        engine = self.open()
         if len(self.ranks) == 1 and engine.is_plain:
             return []
-        total = torch.cat(
-            [flatten(statistics, torch.float64), torch.ones(1, dtype=torch.float64, device="cpu")]
-        )
-        if statistics:
-            total = _job.allreduce(
-                self.group, "ring", total * engine.is_alive(), _library.F64, "sum"
-            )
-        parameters = unflatten(engine.average(), self.replica.shapes)
-        return parameters + unflatten(
-            total[:-1] / total[-1], [buffer.shape for buffer in statistics]
-        )
+        statistics = self._average_statistics(engine)
+        return unflatten(engine.average(), self.replica.shapes) + statistics
 
-    def _evaluate(self, steps: int, average: List[Tensor]) -> None:
-        assert self.function
+    def _average_statistics(self, engine: Engine) -> list[Tensor]:
+        statistics = self.replica.statistics()
+        if not statistics:
+            return []
+        # The last element of the sum counts the workers that are alive.
+        one = torch.ones(1, dtype=torch.float64, device="cpu")
+        own = torch.cat([flatten(statistics, torch.float64), one])
+        if not engine.is_alive():
+            own.zero_()
+        total = _host.allreduce(self.group, "ring", own, _library.F64, "sum")
+        mean = total[:-1] / total[-1]
+        return unflatten(mean, [buffer.shape for buffer in statistics])
+
+    def _evaluate(self, steps: int, average: list[Tensor]) -> None:
+        """Let the first worker evaluate the average model, and give all workers the result."""
+        trains_alone = not self.spec
         value = math.nan
-        if self.ranks[0] == _job.place()[0] or not self.spec:
+        if trains_alone or _job.rank() == self.ranks[0]:
+            assert self._evaluation_function
             with _outputs.unwatched():
-                value = self.replica.evaluate(self.function, average)
+                value = self.replica.evaluate(self._evaluation_function, average)
             if _record.current.simulates:
                 _record.current.write("evaluation", steps, value)
             elif value != self.evaluations.get(steps):
                 sys.stderr.write(f"chorale: step {steps}: evaluation {value:.9g}\n")
-        (self.evaluations[steps],) = (
-            self.group.broadcast(array.array("d", [value])) if self.spec else (value,)
-        )
+        if not trains_alone:
+            value = self.group.broadcast(array.array("d", [value]))[0]
+        self.evaluations[steps] = value
 
     # ---- the end ----
 
-    def _conclude(self) -> None:
-        if self._final is None:
-            self._final = self._average()
-            if self.every and (self.spec or self.steps not in self.evaluations):
-                self._evaluate(self.steps, self._final)
-        self.replica.become(self._final)
+    def finish(self, extensible: bool = False) -> bool:
+        """Perform the final acts, and put the average into every model. This is collective.
 
-    def _differ(self) -> bool:
-        """Return whether the workers' models differ. This is collective."""
-        own = checksum(*self.replica.values)
-        with self._guarded(), _record.current.waiting(_record.IN_METHOD):
-            steps, models = _job.gather(self.group, self.steps, own)
-            if len(set(steps)) > 1:
-                raise Mismatch(
-                    f"the workers left their loops after {min(steps)} to {max(steps)} steps",
-                    "mismatch",
-                )
-        return len(set(models)) > 1
+        Return whether the models differed. If the run is `extensible`, later checkpoints get the
+        method's state from before these acts, so that a longer run can resume from them.
+        """
+        if self.finished:
+            return False
+        self.outputs.end_evaluation()
+        self.leave()
+        if self.engine is None and not self.began:
+            return False
+        engine = self.open()
+        differed = False
+        if not engine.is_plain and not engine.asynchronous:
+            differed = self._compare_workers()
+        with self._guarded():
+            if engine.replicated and not engine.is_plain:
+                self._audit.keep_equal(engine, compares=True)
+            self.last_state = engine.save_last() if extensible else None
+            engine.finish(self.steps)
+            self._become_final_average()
+        self._final_average = None
+        return differed
 
     def leave(self) -> None:
+        """Mark the training as finished, without the final acts and without communication."""
         self.finished = True
-        if self._at_exit:
+        if self._at_exit is not None:
             self._at_exit.cancel()
             unfinished.remove(self)
         self._at_exit = None
 
-    def finish(self, extensible: bool = False) -> bool:
-        """Perform the final acts, and put the average into every model. Return whether the models differed.
+    def _compare_workers(self) -> bool:
+        """Check that all workers have made the same steps. Return whether their models differ."""
+        own_model = checksum(*self.replica.values)
+        with self._guarded(), _record.current.waiting(_record.IN_METHOD):
+            steps, models = _host.gather(self.group, self.steps, own_model)
+            if _host.differ(steps):
+                raise Mismatch(
+                    f"the workers left their loops after {min(steps)} to {max(steps)} steps",
+                    "mismatch",
+                )
+        return _host.differ(models)
 
-        If the run is `extensible`, later checkpoints get the method's state from before these acts.
-        """
-        if self.finished:
-            return False
-        self.outputs.restore()
-        self.leave()
-        if self.engine is None and not self.began:
-            return False
-        differed = False
-        engine = self.open()
-        if engine.group and not engine.asynchronous:
-            differed = self._differ()
-        with self._guarded():
-            if engine.group and engine.replicated:
-                self._keep_equal(audits=True)
-            self.last_state = engine.save_last() if extensible else None
-            engine.finish(self.steps)
-            self._conclude()
-        self._final = None
-        return differed
+    def _become_final_average(self) -> None:
+        """Only the first call is collective. A slow asynchronous worker makes several."""
+        if self._final_average is None:
+            self._final_average = self._average()
+            # Without a method there are no final acts, so the last step's evaluation stays valid.
+            is_evaluated = not self.spec and self.steps in self.evaluations
+            if self.every and not is_evaluated:
+                self._evaluate(self.steps, self._final_average)
+        self.replica.become(self._final_average)
 
     def _finish_at_exit(self) -> None:
-        if not self.failed and not _exit.closer()._cause():
-            try:
-                self.finish()
-            finally:  # An engine that finish() has opened would otherwise outlive its group.
-                self.close()
-
-
-# ---- calls of torch that are no steps, and steps that torch leaves out ----
-
-
-def only_initialises(optimizer: torch.optim.Optimizer) -> bool:
-    """torch.distributed.checkpoint calls step() at the rate 0, to create the optimizer's state."""
-    if any(group.get("lr") for group in optimizer.param_groups):
-        return False
-    frame: Any = sys._getframe(1)
-    while frame and frame.f_code.co_name != "_init_optim_state":
-        frame = frame.f_back
-    return frame is not None
-
-
-def watch_script() -> None:
-    """Prepare for workers with different models."""
-    _collectives.watch()
-    _dcp.install()
-    _outputs.install()
-
-
-@functools.lru_cache(maxsize=None)
-def watch_scalers() -> None:
-    """After an overflow GradScaler omits step(), but the other workers expect this one's exchanges."""
-    scalers = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
-
-    @around(scalers, "step")
-    def step(original: Callable, scaler: Any, optimizer: Any, *arguments: Any, **named: Any) -> Any:
-        training = (
-            next(filter(None, (find(optimizer) for find in finders)), None)
-            if scaler.is_enabled()
-            else None
-        )
-        state = scaler._per_optimizer_states[id(optimizer)] if training else {}
-        if training is None or training.spec is None or state["stage"].name == "STEPPED":
-            return original(scaler, optimizer, *arguments, **named)
-        if training.is_averaged() and getattr(optimizer, "_step_supports_amp_scaling", False):
-            return original(
-                scaler, optimizer, *arguments, **named
-            )  # A fused optimizer is called in any case.
-        if state["stage"].name == "READY":
-            scaler.unscale_(optimizer)
-        flags = state["found_inf_per_device"].values()
-        overflows = any(flag.item() for flag in flags)
-        if (
-            not training.is_averaged() and training.open().replicated
-        ):  # As under DDP, all skip and lower their scale.
-            with _record.current.waiting():
-                overflows = any(_job.gather(training.group, overflows)[0])
-        if not overflows:
-            return original(scaler, optimizer, *arguments, **named)
-        for flag in flags:
-            flag.fill_(1)
-        state["stage"] = type(state["stage"]).STEPPED
-        training.step(skips=True)
-        return None
-
-
-finders: List[
-    Callable[[Any], Optional[Training]]
-] = []  # Each maps some kind of optimizer to its training.
+        if self.failed or _exit.closer()._cause():
+            return
+        try:
+            self.finish()
+        finally:  # An engine that finish() has opened would otherwise outlive its group.
+            self.close()

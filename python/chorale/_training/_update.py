@@ -1,125 +1,194 @@
-"""Calls the script's optimizer for a method, and judges it by what it does with its closure and with collectives."""
+"""Calls the script's optimizer for a method, and checks that the optimizer suits the method.
 
-from typing import TYPE_CHECKING, Any, Callable, List, Optional
+Closures. If a step begins with the plain update, the optimizer gets the script's closure, and may
+call it as often as it likes. Any other step needs the gradient first. The closure then runs before
+the step, and the optimizer gets a closure that only returns the stored loss.
+
+Collectives. An optimizer that communicates between the replicas gets a warning. It is refused if it
+gives all replicas the same weights, as one does that shares the work of an update among them.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Callable, Protocol
 
 import torch
 from torch import Tensor
 
+import chorale
+
 from .. import Error
 from ..results import _record
-from . import _collectives, _job
-from ._copies import Copies, sample
-from ._replica import checksum
-
-if TYPE_CHECKING:
-    from ._training import Training
+from . import _collectives, _host, _job
+from ._copies import Copies
+from ._engines import Engine
+from ._replica import Replica, checksum
+from ._tensors import sample
 
 Closure = Callable[[], Any]
-_PROBED_UPDATES = 4  # A warm-up may begin at the rate 0.
-_REFUSED_SHARE = (
-    0.1  # A few small tensors can be equal by chance, because Adam's first update is a sign.
-)
+
+_PROBED_UPDATES = 4  # One update is too few, because a warm-up may begin at the rate 0.
+# An optimizer is refused if more than this share of the elements gets a common update. A few small
+# tensors can be equal by chance, because Adam's first update is a sign.
+_REFUSED_SHARE = 0.1
+
+
+class _Training(Protocol):
+    """The part of a Training that an Update uses."""
+
+    replica: Replica
+    ranks: _job.Ranks
+
+    @property
+    def group(self) -> chorale.Group: ...
+
+    def open(self) -> Engine: ...
+
+    def plain_update(self) -> Any: ...
 
 
 class Update:
-    """Replica.optimize of one training."""
+    """The Replica.optimize of one training. prepare() and end_step() surround each step."""
 
-    def __init__(self, training: "Training") -> None:
-        self.training, self.replica = training, training.replica
-        self.copies = Copies(training.replica)
-        self.call: Optional[Callable[[], Any]] = None  # the script's call in the current step
-        self.loss: Any = None  # the closure's first result in that step
-        self._updates, self._warned, self._replayed = 0, False, False
+    def __init__(self, training: _Training) -> None:
+        self._training = training
+        self._replica = training.replica
+        self._copies = Copies(training.replica)
+        self._call: Callable[[], Any] | None = None  # the script's call in the current step
+        self._loss: Any = None  # the closure's first result in that step
+        self._updates = 0
+        self._has_warned = False
+        self._has_replayed = False
 
     def prepare(
-        self, call: Optional[Callable[..., Any]], closure: Optional[Closure], passes_inside: bool
+        self, call: Callable[..., Any] | None, closure: Closure | None, passes_inside: bool
     ) -> None:
-        """If the method needs the gradient before the update, make the pass now, and give the optimizer only its loss."""
-        self.call, self.loss = call, None
-        if call and closure and passes_inside:
-            self.call = lambda: call(lambda: self._pass(closure, clips=True))
-        elif call and closure:
-            self._pass(closure, clips=False)
-            self.call = lambda: call(self._replay())
+        """Store the script's `call` of the optimizer, which accepts a closure if there is one.
+
+        Unless the optimizer `passes_inside` its update, the closure makes its pass here.
+        """
+        self._call = call
+        self._loss = None
+        if call is None or closure is None:
+            return
+
+        def clipped_pass() -> Any:
+            loss = self._make_pass(closure)
+            self._replica.clip_gradients()
+            return loss
+
+        if passes_inside:
+            self._call = lambda: call(clipped_pass)
+        else:
+            self._make_pass(closure)
+            self._call = lambda: call(self._replaying_closure())
+
+    def __call__(self) -> Any:
+        """Make one update, and return the optimizer's result."""
+        call = self._call or self._training.plain_update
+        if self._training.open().replicated:  # The optimizer gets the mean gradient, as under DDP.
+            return call()
+        self._updates += 1
+        with self._copies.followed(self._updates) as before, _collectives.listed() as calls:
+            result = call()
+        if calls:
+            self._check_collectives(calls, before)
+        return result
 
     def end_step(self, result: Any) -> Any:
-        """Return what the script's step() returns."""
-        engine, loss, self.call, self.loss = self.training.open(), self.loss, None, None
+        """Return the result of the script's step(): the optimizer's, or else the closure's loss."""
+        engine = self._training.open()
+        loss = self._loss
+        self._call = None
+        self._loss = None
+        # Asynchronous workers cannot call together, and replicated ones examine no copies.
+        shares_findings = not engine.asynchronous and not engine.replicated
         with _record.current.waiting():
-            self.copies.end_step(None if engine.asynchronous or engine.replicated else engine.group)
+            self._copies.end_step(engine.group if shares_findings else None)
         return loss if result is None else result
 
-    def _pass(self, closure: Closure, clips: bool) -> Any:
-        booked = len(_record.current.losses)
-        with torch.enable_grad(), _collectives.listed():  # The closure's collectives are the script's.
+    @property
+    def _optimizer_name(self) -> str:
+        return type(self._replica.optimizer).__name__
+
+    # ---- closures ----
+
+    def _make_pass(self, closure: Closure) -> Any:
+        earlier_losses = len(_record.current.losses)
+        # The closure's collectives are the script's, so a list of their own hides them.
+        with torch.enable_grad(), _collectives.listed():
             loss = closure()
-        if self.loss is None:
-            self.loss = loss
+        if self._loss is None:
+            self._loss = loss
         else:  # The trial points of a line search are not the step's loss.
-            del _record.current.losses[booked:]
-        if clips:
-            self.replica.clip_gradients()
+            del _record.current.losses[earlier_losses:]
         return loss
 
-    def _replay(self) -> Closure:
-        """The stored loss is right for one call, at the weights with which the update began."""
-        losses, weights = [self.loss], None if self._replayed else checksum(*self.replica.values)
-        self._replayed = True
+    def _replaying_closure(self) -> Closure:
+        """Return a closure for the stored loss. That is right for one call at these weights."""
+        loss = self._loss
+        was_called = False
+        # A checksum reads the whole model, so only the first update gets one.
+        weights = None if self._has_replayed else checksum(*self._replica.values)
+        self._has_replayed = True
+
+        def weights_have_changed() -> bool:
+            return weights is not None and weights != checksum(*self._replica.values)
 
         def closure() -> Any:
-            if not losses or (weights is not None and weights != checksum(*self.replica.values)):
+            nonlocal was_called
+            if was_called or weights_have_changed():
                 raise Error(
-                    f"{self.training.open().name}: {self._name} calls its closure at other weights, but this method "
-                    "needs the gradient before the update: use local, diloco or gossip, or DDP with synchronous"
+                    f"{self._training.open().name}: {self._optimizer_name} calls its closure at "
+                    "other weights, but this method needs the gradient before the update: "
+                    "use local, diloco or gossip, or DDP with synchronous"
                 )
-            return losses.pop()
+            was_called = True
+            return loss
 
         return closure
 
-    @property
-    def _name(self) -> str:
-        return type(self.replica.optimizer).__name__
+    # ---- collectives ----
 
-    def __call__(self) -> Any:
-        call = self.call or self.training.plain_update
-        if self.training.open().replicated:  # The optimizer gets the mean gradient, as under DDP.
-            return call()
-        self._updates += 1
-        with self.copies.followed(self._updates) as before, _collectives.listed() as calls:
-            result = call()
-        names = [
-            name for name, ranks in calls if len(set(ranks).intersection(self.training.ranks)) > 1
-        ]
-        if (
-            before
-            and self._updates <= _PROBED_UPDATES
-            and any("allreduce" not in name for name in names)
-        ):
+    def _check_collectives(
+        self, calls: list[_collectives.ListedCall], before: list[Tensor]
+    ) -> None:
+        """Judge an update's calls. `before` is a sample of the earlier weights, or empty."""
+        replicas = set(self._training.ranks)
+        between_replicas = [call for call in calls if len(replicas.intersection(call.ranks)) > 1]
+        if not between_replicas:
+            return
+        may_spread_weights = any(not call.is_allreduce for call in between_replicas)
+        if may_spread_weights and before and self._updates <= _PROBED_UPDATES:
             self._refuse_common_update(before)
-        if names and not self._warned:
-            self._warned = True
+        if not self._has_warned:
+            self._has_warned = True
             _job.warn(
-                f"{self._name}.step() calls {names[0]} between the replicas: they wait for each other there, and the "
-                "optimizer may rely on DDP's mean gradient: use its form for a single device"
+                f"{self._optimizer_name}.step() calls {between_replicas[0].name} between the "
+                "replicas: they wait for each other there, and the optimizer may rely on DDP's "
+                "mean gradient: use its form for a single device"
             )
-        return result
 
-    def _refuse_common_update(self, before: List[Tensor]) -> None:
-        """Different gradients must give different weights. Otherwise each tensor learns from one replica's data."""
-        common = 0
-        for p, old, new, size in zip(
-            self.replica.trained, before, sample(self.replica.values), self.replica.sizes
-        ):
-            with _record.current.waiting():
-                moved, weights, gradients = _job.gather(
-                    self.training.group,
-                    not torch.equal(old, new),
-                    checksum(p),
-                    0 if p.grad is None else checksum(p.grad),
-                )
-            common += size * (any(moved) and len(set(weights)) == 1 and len(set(gradients)) > 1)
-        if common > _REFUSED_SHARE * sum(self.replica.sizes):
+    def _got_common_update(self, parameter: Tensor, has_moved: bool) -> bool:
+        """Return whether different gradients gave all replicas equal weights. It is collective."""
+        with _record.current.waiting():
+            own_gradient = 0 if parameter.grad is None else checksum(parameter.grad)
+            moved, weights, gradients = _host.gather(
+                self._training.group, has_moved, checksum(parameter), own_gradient
+            )
+        return any(moved) and _host.differ(gradients) and not _host.differ(weights)
+
+    def _refuse_common_update(self, before: list[Tensor]) -> None:
+        """Under such an update, each tensor would learn from only one replica's data."""
+        replica = self._replica
+        after = sample(replica.values)
+        common_elements = 0
+        for parameter, size, old, new in zip(replica.trained, replica.sizes, before, after):
+            if self._got_common_update(parameter, has_moved=not torch.equal(old, new)):
+                common_elements += size
+        if common_elements > _REFUSED_SHARE * sum(replica.sizes):
             raise Error(
-                f"{self.training.open().name}: {self._name}.step() gives all replicas the same weights, which needs "
-                "DDP's mean gradient: use the optimizer's form for a single device, or synchronous"
+                f"{self._training.open().name}: {self._optimizer_name}.step() gives all replicas "
+                "the same weights, which needs DDP's mean gradient: "
+                "use the optimizer's form for a single device, or synchronous"
             )

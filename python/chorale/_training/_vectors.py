@@ -1,14 +1,23 @@
 """A method's vectors as tensors on the model's device, and the acts that need no other worker.
 
-The model is the vector PARAMETERS, and the optimizer's state is MOMENTUM and SQUARES. The script's gradients are
-GRADIENT until an act other than an update needs it. All other vectors are flat float32 tensors.
+The model is the vector PARAMETERS, and the optimizer's state is MOMENTUM and SQUARES. The script's
+gradients are GRADIENT until an act other than an update needs it. All other vectors are flat
+float32 tensors, which get their memory on first use.
 
-An outer step overwrites the model with the shared model. So from the outer gradient until then, the shared model is parked
-in the model's tensors, and the outer gradient uses its flat tensor. This saves one vector.
+Two shortcuts save memory and time:
+
+Swapping. An outer step, such as DiLoCo's, computes an outer gradient from the model and the shared
+model. It ends by overwriting the model with the shared model, and nothing reads the model in
+between. So the shared model moves into the model's tensors at once, and the outer gradient takes
+the flat tensor that this frees. That saves one vector.
+
+Renaming. If a step ends by copying a scratch vector, the target takes over that vector's memory.
 """
 
+from __future__ import annotations
+
 import itertools
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+from typing import Any, NamedTuple, Sequence
 
 import torch
 from torch import Tensor
@@ -27,200 +36,320 @@ from .._bindings._turns import (
 from ._replica import Replica, assign, clones, unflatten
 from ._sharded import local
 
-# torch's optimizers have these names for the vectors.
-_MOMENTS = {MOMENTUM: ("momentum_buffer", "exp_avg"), SQUARES: ("exp_avg_sq", "square_avg")}
-_NEGATIVE_ZERO = -1 << 31
-_PIECES, _SMALLEST_PIECE = (
-    128,
-    1 << 16,
-)  # A sum works piece by piece, so its products need little memory.
+
+class _Moment(NamedTuple):
+    name: str  # for messages
+    keys: tuple[str, ...]  # torch's optimizers keep the moment under one of these.
 
 
-def members(vectors: int) -> List[int]:
-    """List a set of chorale_method_facts."""
-    return [vector for vector in range(vectors.bit_length()) if vectors >> vector & 1]
+_MOMENTS = {
+    MOMENTUM: _Moment("momentum", ("momentum_buffer", "exp_avg")),
+    SQUARES: _Moment("squares", ("exp_avg_sq", "square_avg")),
+}
+_NEGATIVE_ZERO_BITS = -(1 << 31)  # the float32 -0.0, read as an int32
+
+# A sum works piece by piece, so that its products need little memory.
+_PIECES_PER_VECTOR = 128
+_SMALLEST_PIECE = 1 << 16  # elements
 
 
-def _storage(tensor: Any) -> int:
-    return (
-        tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage()
-    )._cdata
+class Swap(NamedTuple):
+    """The two vectors of a swap."""
+
+    shared_model: int  # It is in the model's tensors.
+    outer_gradient: int  # It has the flat tensor of the shared model.
+
+
+def members(vectors: int) -> list[int]:
+    """List a set of chorale_method_facts, in which bit v stands for vector v."""
+    return [vector for vector in range(vectors.bit_length()) if (vectors >> vector) & 1]
+
+
+def _storage_id(tensor: Any) -> int:
+    if hasattr(tensor, "untyped_storage"):
+        return tensor.untyped_storage()._cdata
+    return tensor.storage()._cdata
+
+
+def _is_copy(act: Act) -> bool:
+    return act.kind == ACT_COMBINE and act.factor[: act.terms] == [1]
+
+
+def _split_alike(tensors: Sequence[Tensor], elements: int) -> list[tuple[Tensor, ...]]:
+    """Cut tensors of one shape into views of whole rows. Return each piece of all of them."""
+    tensors = [torch.atleast_1d(tensor) for tensor in tensors]
+    first = tensors[0]
+    rows = max(1, elements * len(first) // first.numel())
+    return list(zip(*(tensor.split(rows) for tensor in tensors)))
+
+
+def _weighted_sum(terms: Sequence[Tensor], factors: list[float], device: torch.device) -> Tensor:
+    """Separate products and sums give the bits of comm/kernels/combine.c."""
+    first, *others = [term.to(device, torch.float32) for term in terms]
+    total = first * factors[0]
+    for term, factor in zip(others, factors[1:]):
+        if factor == 1:
+            total += term
+        else:
+            total += term * factor
+    return total
 
 
 class Vectors:
-    """`facts` are the method's. The caller first ends any exchange of a vector that it uses here."""
+    """The vectors of one replica under the method that has these `facts`.
+
+    The caller first ends any exchange of a vector that it uses here.
+    """
 
     def __init__(self, replica: Replica, facts: Any) -> None:
-        self.replica, self.facts = replica, facts
-        self.own: Dict[int, Tensor] = {}
-        self.parked: Tuple[
-            int, ...
-        ] = ()  # the vector that is in the model's tensors, and the one that has its memory
-        self._starts = [0, *itertools.accumulate(replica.sizes)]
-        self._tensor_at = {start: k for k, start in enumerate(self._starts)}
-        self._absent: Dict[
-            tuple, Tensor
-        ] = {}  # stands in for state that the optimizer has not created yet
+        self._replica = replica
+        self._facts = facts
+        self._scratch_vectors = members(facts.scratch_vectors)
+        self._model_vectors = members(facts.model_vectors)
+        self._saved_moments = [each for each in _MOMENTS if each in members(facts.saved_vectors)]
+        self.own: dict[int, Tensor] = {}  # the flat tensors that exist
+        self.swapped: Swap | None = None
+        offsets = [0, *itertools.accumulate(replica.sizes)]
+        self._position_at = {offset: position for position, offset in enumerate(offsets)}
+        # These zeros replace state that the optimizer has not created yet. A key is the vector and
+        # the parameter's position.
+        self._placeholders: dict[tuple[int, int], Tensor] = {}
+
+    # ---- access ----
 
     def new(self) -> Tensor:
-        return torch.empty(self.facts.count, dtype=torch.float32, device=self.replica.device)
+        """Return an uninitialised flat tensor."""
+        return torch.empty(self._facts.count, dtype=torch.float32, device=self._replica.device)
 
-    def flat(self, vector: int) -> Optional[Tensor]:
-        """Return None for the vectors of the model and the optimizer. The others get their memory here."""
-        if (
-            vector not in self.own
-            and vector not in self.parked
-            and (vector == GRADIENT or vector >= OWN)
-        ):
-            self.own[vector] = self.new()
-            if vector == GRADIENT:
-                self._take_gradients(self.own[vector])
-            elif self.facts.model_vectors >> vector & 1:
-                assign(self.split(self.own[vector]), self.replica.values)
-            elif not self.facts.scratch_vectors >> vector & 1:
-                self.own[vector].zero_()
-        return self.own.get(vector)
+    def flat(self, vector: int) -> Tensor | None:
+        """Return a vector's flat tensor, or None if the model or the optimizer holds the vector."""
+        if vector in self.own:
+            return self.own[vector]
+        if self._is_in_model(vector) or vector in _MOMENTS:
+            return None
+        flat = self.new()
+        self.own[vector] = flat
+        if vector == GRADIENT:
+            self._take_gradients(flat)
+        elif vector in self._model_vectors:
+            assign(self.split(flat), self._replica.values)
+        elif vector not in self._scratch_vectors:
+            flat.zero_()
+        return flat
 
-    def drop_scratch(self) -> None:
-        for vector in members(self.facts.scratch_vectors):
-            self.own.pop(vector, None)
+    def split(self, flat: Tensor, act: Act | None = None) -> list[Tensor]:
+        """Return views that are shaped like the parameters: all, or those that an act covers."""
+        return self._covered(unflatten(flat, self._replica.shapes), act)
 
-    def split(self, flat: Tensor, act: Optional[Act] = None) -> List[Tensor]:
-        return self._covered(unflatten(flat, self.replica.shapes), act)
-
-    def parts(self, vector: int, act: Optional[Act] = None) -> List[Tensor]:
-        """Return a vector's tensors, or those that an act covers."""
+    def parts(self, vector: int, act: Act | None = None) -> list[Tensor]:
+        """Return a vector's tensors: all, or those that an act covers."""
         flat = self.flat(vector)
         if flat is not None:
             return self.split(flat, act)
-        values = (
-            self.replica.values
-            if vector == PARAMETERS or vector in self.parked
-            else self._moments(vector)
-        )
-        return [value.detach() for value in self._covered(values, act)]
+        tensors = self._replica.values if self._is_in_model(vector) else self._moments(vector)
+        return [tensor.detach() for tensor in self._covered(tensors, act)]
 
-    def _covered(self, parts: List[Tensor], act: Optional[Act]) -> List[Tensor]:
-        return (
-            parts[self._tensor_at[act.offset] : self._tensor_at[act.offset + act.count]]
-            if act
-            else parts
-        )
+    def put(self, flats: dict[int, Tensor]) -> None:
+        """Copy flat tensors into the vectors with these numbers."""
+        for vector, flat in flats.items():
+            assign(self.parts(vector), self.split(flat))
 
-    def _states(self, vector: int) -> List[Optional[Tensor]]:
-        states = [self.replica.optimizer.state.get(p, {}) for p in self.replica.trained]
-        return [
-            next(
-                (local(state[key]) for key in _MOMENTS[vector] if state.get(key) is not None), None
-            )
-            for state in states
-        ]
+    def copy_to_host(self, vector: int) -> Tensor:
+        flat = torch.empty(self._facts.count, dtype=torch.float32, device="cpu")
+        assign(self.split(flat), self.parts(vector))
+        return flat
 
-    def _moments(self, vector: int) -> List[Tensor]:
-        found = []
-        for k, (state, value) in enumerate(zip(self._states(vector), self.replica.values)):
-            if state is not None:
-                self._absent.pop((vector, k), None)
-            elif (vector, k) not in self._absent:
-                self._absent[vector, k] = torch.zeros_like(value, dtype=torch.float32)
-            found.append(self._absent[vector, k] if state is None else state)
-        return found
+    def drop_scratch(self) -> None:
+        """Free the vectors that no later step reads."""
+        for vector in self._scratch_vectors:
+            self.own.pop(vector, None)
 
-    # ---- sums ----
+    def _is_in_model(self, vector: int) -> bool:
+        if self.swapped is not None and vector == self.swapped.shared_model:
+            return True
+        return vector == PARAMETERS
 
-    def can_park(self, act: Act, later: List[Act]) -> bool:
-        """Return whether the act makes an outer gradient, and nothing needs the model until the last act overwrites it."""
-        shared, values = self.facts.shared_vector, self.replica.values
-        if not later or set(act.reads) != {shared, PARAMETERS} or act.vector in self.own:
+    def _is_whole(self, act: Act) -> bool:
+        return act.count == self._facts.count
+
+    def _covered(self, tensors: list[Tensor], act: Act | None) -> list[Tensor]:
+        if act is None:
+            return tensors
+        first = self._position_at[act.offset]
+        end = self._position_at[act.offset + act.count]
+        return tensors[first:end]
+
+    def _optimizer_tensor(self, vector: int, parameter: Tensor) -> Tensor | None:
+        """Return a parameter's MOMENTUM or SQUARES, or None if the optimizer has none yet."""
+        state = self._replica.optimizer.state.get(parameter, {})
+        for key in _MOMENTS[vector].keys:
+            if state.get(key) is not None:
+                return local(state[key])
+        return None
+
+    def _moments(self, vector: int) -> list[Tensor]:
+        tensors = []
+        for position, parameter in enumerate(self._replica.trained):
+            key = (vector, position)
+            tensor = self._optimizer_tensor(vector, parameter)
+            if tensor is not None:
+                self._placeholders.pop(key, None)
+            elif key in self._placeholders:
+                tensor = self._placeholders[key]
+            else:
+                tensor = torch.zeros_like(local(parameter), dtype=torch.float32)
+                self._placeholders[key] = tensor
+            tensors.append(tensor)
+        return tensors
+
+    # ---- combinations ----
+
+    def combine(self, act: Act, swaps: bool) -> None:
+        """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
+        terms = [self.parts(vector, act) for vector in act.reads]
+        if _is_copy(act):
+            assign(self.parts(act.vector, act), terms[0])
+            return
+        if swaps:
+            self.swapped = Swap(self._facts.shared_vector, act.vector)
+            self.rename(self._facts.shared_vector, act.vector)
+        factors = act.factor[: act.terms]
+        piece_size = max(_SMALLEST_PIECE, self._facts.count // _PIECES_PER_VECTOR)
+        for tensors in zip(self.parts(act.vector, act), *terms):
+            for target, *sources in _split_alike(tensors, piece_size):
+                total = _weighted_sum(sources, factors, target.device)
+                if swaps:
+                    # The target still holds this piece of the shared model.
+                    model_piece = sources[act.reads.index(PARAMETERS)]
+                    model_piece.copy_(target)
+                target.copy_(total)
+
+    def can_swap(self, act: Act, later: list[Act]) -> bool:
+        """Return whether the act begins an outer step, which the `later` acts complete."""
+        if not later or not self._makes_outer_gradient(act):
             return False
         *between, last = later
         return (
-            act.vector in members(self.facts.scratch_vectors)
-            and act.count == last.count == self.facts.count
-            and (last.kind, last.vector, last.reads, last.factor[0])
-            == (ACT_COMBINE, PARAMETERS, [shared], 1)
-            and all(
-                each.kind != ACT_UPDATE
-                and PARAMETERS not in (each.vector, each.sent, *each.reads)
-                and (each.kind == ACT_COMBINE or shared not in (each.vector, each.sent))
-                for each in between
-            )
-            and all(value.dtype == torch.float32 for value in values)
-            and len(set(map(_storage, values))) == len(values)
+            self._copies_shared_model_to_model(last)
+            and all(self._works_during_swap(each) for each in between)
+            and self._model_can_hold_a_vector()
         )
 
-    def unpark(self) -> None:
-        """This stands for the last act, because the model has its values already."""
-        (shared, scratch), self.parked = self.parked, ()
-        self.own[shared] = self.own.pop(scratch)
-        assign(self.parts(shared), self.replica.values)
+    def _makes_outer_gradient(self, act: Act) -> bool:
+        return (
+            set(act.reads) == {self._facts.shared_vector, PARAMETERS}
+            and act.vector in self._scratch_vectors
+            and act.vector not in self.own
+            and self._is_whole(act)
+        )
 
-    def combine(self, act: Act, parks: bool) -> None:
-        """Separate products and sums give the bits of comm/kernels/combine.c."""
-        factors = act.factor[: act.terms]
-        terms = [self.parts(vector, act) for vector in act.reads]
-        if factors == [1]:
-            assign(self.parts(act.vector, act), terms[0])
-            return
-        if parks:
-            self.parked = self.facts.shared_vector, act.vector
-            self.own[act.vector] = self.own.pop(self.facts.shared_vector)
-        piece = max(_SMALLEST_PIECE, self.facts.count // _PIECES)
-        for tensors in zip(self.parts(act.vector, act), *terms):
-            tensors = torch.atleast_1d(*tensors)
-            rows = max(1, piece * len(tensors[0]) // tensors[0].numel())
-            for target, *sources in zip(*(tensor.split(rows) for tensor in tensors)):
-                first, *others = (source.to(target.device, torch.float32) for source in sources)
-                total = first * factors[0]
-                for source, factor in zip(others, factors[1:]):
-                    total += source if factor == 1 else source * factor
-                if parks:
-                    sources[act.reads.index(PARAMETERS)].copy_(target)
-                target.copy_(total)
+    def _copies_shared_model_to_model(self, act: Act) -> bool:
+        return (
+            _is_copy(act)
+            and act.vector == PARAMETERS
+            and act.reads == [self._facts.shared_vector]
+            and self._is_whole(act)
+        )
+
+    def _works_during_swap(self, act: Act) -> bool:
+        """During a swap the model is gone, and the shared model has no flat tensor to exchange."""
+        written = (act.vector, act.sent)
+        if act.kind == ACT_UPDATE or PARAMETERS in written or PARAMETERS in act.reads:
+            return False
+        return act.kind == ACT_COMBINE or self._facts.shared_vector not in written
+
+    def _model_can_hold_a_vector(self) -> bool:
+        """Narrower types would round the vector, and tensors of one storage may overlap."""
+        values = self._replica.values
+        if any(value.dtype != torch.float32 for value in values):
+            return False
+        return len({_storage_id(value) for value in values}) == len(values)
+
+    def end_swap(self) -> None:
+        """Replace the outer step's last act. The model has the right values, so copy them back."""
+        assert self.swapped
+        shared_model, outer_gradient = self.swapped
+        self.swapped = None
+        self.rename(outer_gradient, shared_model)
+        assign(self.parts(shared_model), self._replica.values)
+
+    def can_rename(self, act: Act) -> bool:
+        """Return whether rename() can replace the act, provided that it is the step's last."""
+        source = act.term[0]
+        return (
+            _is_copy(act)
+            and self._is_whole(act)
+            and act.vector >= OWN
+            and source in self._scratch_vectors
+            and source in self.own
+        )
+
+    def rename(self, source: int, target: int) -> None:
+        """Give the source's flat tensor to the target."""
+        self.own[target] = self.own.pop(source)
 
     # ---- updates ----
 
-    def _take_gradients(self, flat: Tensor) -> None:
-        """-0.0 marks a missing gradient, because a mean is -0.0 only if all its terms are."""
-        for p, part in zip(self.replica.trained, self.split(flat)):
-            if p.grad is None:
-                part.fill_(-0.0)
-            else:
-                part.copy_(local(p.grad).detach()).view(-1)[:1].add_(0.0)
-
-    def _set_gradients(self, parts: Sequence[Tensor]) -> None:
-        firsts = torch.cat([part.view(-1)[:1] for part in parts]).view(torch.int32).tolist()
-        for p, part, first in zip(self.replica.trained, parts, firsts):
-            # Replicated workers must all decide alike, so they rely on the mark alone.
-            missing = (
-                first == _NEGATIVE_ZERO or (p.grad is None and not self.facts.replicated)
-            ) and not part.any()
-            p.grad = None if missing else torch.empty_like(p)
-            if not missing:
-                local(p.grad).copy_(part)
-
     def update(self, act: Act) -> Any:
         """Call the optimizer, and return its result. The plain update copies nothing."""
-        replica, gradient = self.replica, act.term[0]
-        lends = gradient != GRADIENT or gradient in self.own
-        gradients = [p.grad for p in replica.trained] if lends else []
-        model = clones(replica.values) if act.vector != PARAMETERS else []
-        if lends:
+        gradient = act.term[0]
+        uses_script_gradients = gradient == GRADIENT and GRADIENT not in self.own
+        if uses_script_gradients:
+            result = self._step_on(act.vector)
+        else:
+            script_gradients = [parameter.grad for parameter in self._replica.trained]
             self._set_gradients(self.parts(gradient))
-        if model:
-            assign(replica.values, self.parts(act.vector))
-        result = replica.step()
-        if model:
-            assign(self.parts(act.vector), replica.values)
-            assign(replica.values, model)
-        for p, earlier in zip(replica.trained, gradients):
-            p.grad = earlier
-        for vector, name in (MOMENTUM, "momentum"), (SQUARES, "squares"):
-            if self.facts.saved_vectors >> vector & 1 and all(
-                state is None for state in self._states(vector)
-            ):
-                raise Error(
-                    f"{self.facts.method}: the optimizer keeps no {' or '.join(_MOMENTS[vector])}: "
-                    f"use one with {name}"
-                )
+            result = self._step_on(act.vector)
+            for parameter, script_gradient in zip(self._replica.trained, script_gradients):
+                parameter.grad = script_gradient
+        self._check_optimizer_has_moments()
         return result
+
+    def _step_on(self, vector: int) -> Any:
+        """The optimizer knows only the model, so any other vector takes the model's place."""
+        replica = self._replica
+        if vector == PARAMETERS:
+            return replica.step()
+        model = clones(replica.values)
+        assign(replica.values, self.parts(vector))
+        result = replica.step()
+        assign(self.parts(vector), replica.values)
+        assign(replica.values, model)
+        return result
+
+    def _check_optimizer_has_moments(self) -> None:
+        for vector in self._saved_moments:
+            tensors = (self._optimizer_tensor(vector, p) for p in self._replica.trained)
+            if all(tensor is None for tensor in tensors):
+                moment = _MOMENTS[vector]
+                keys = " or ".join(moment.keys)
+                raise Error(
+                    f"{self._facts.method}: the optimizer keeps no {keys}: "
+                    f"use one with {moment.name}"
+                )
+
+    def _take_gradients(self, flat: Tensor) -> None:
+        """Copy the script's gradients, and mark each missing one with -0.0.
+
+        The mark survives an exchange, because a mean is -0.0 only if all its terms are.
+        """
+        for parameter, part in zip(self._replica.trained, self.split(flat)):
+            if parameter.grad is None:
+                part.fill_(-0.0)
+            else:
+                part.copy_(local(parameter.grad).detach())
+                part.view(-1)[:1].add_(0.0)  # This turns a first element of -0.0 into 0.0.
+
+    def _set_gradients(self, parts: Sequence[Tensor]) -> None:
+        """Give the parameters these gradients. The optimizer must skip those that were missing."""
+        first_elements = torch.cat([part.view(-1)[:1] for part in parts])
+        first_bits = first_elements.view(torch.int32).tolist()
+        for parameter, part, bits in zip(self._replica.trained, parts, first_bits):
+            is_marked = bits == _NEGATIVE_ZERO_BITS
+            # Replicated workers must all decide alike, so they rely on the mark alone.
+            is_missing_here = parameter.grad is None and not self._facts.replicated
+            if (is_marked or is_missing_here) and not part.any():
+                parameter.grad = None
+            else:
+                parameter.grad = torch.empty_like(parameter)
+                local(parameter.grad).copy_(part)

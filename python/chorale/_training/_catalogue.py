@@ -1,0 +1,427 @@
+"""Runs a method of the library's catalogue on the model's own tensors.
+
+The library describes a method as a loop of turns (chorale.h). One step of it is:
+
+    PASS       The script computes a gradient.
+    ACTS       Python performs a list of acts on numbered vectors. An update calls the optimizer, a
+               combination is a weighted sum of vectors, and an exchange involves other workers.
+    STEP_END   The step is complete.
+
+The script owns the training loop, so between two calls of step() the library rests at a PASS. An
+exchange runs in the background until an act needs its vector, and can therefore overlap the pass.
+
+A step without an exchange only calls the optimizer. It must not make the host wait for the device,
+so all checks of values are read at exchanges.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any, Callable
+
+import torch
+from torch import Tensor
+
+import chorale
+
+from .. import Error
+from .._bindings import _turns
+from .._bindings._turns import GRADIENT, MOMENTUM, OWN, PARAMETERS, SQUARES, Act
+from ..results import _record
+from . import _carrier, _catalogue_state, _collectives, _host, _job
+from ._engines import Engine
+from ._exchanges import Exchanges
+from ._replica import Replica, flatten
+from ._stability import StabilityCheck
+from ._vectors import Vectors, members
+from ._weight_watch import WeightWatch
+
+_SCRIPT_VECTORS = {PARAMETERS, MOMENTUM, SQUARES}  # The script's model and optimizer hold these.
+
+
+def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
+    """Check a method of the catalogue without communication, and return its facts."""
+    with _turns.Loop(group, replica.sizes, method=spec, wire=_job.chosen_wire()) as loop:
+        facts = loop.facts
+    if facts.needs_sgd and not isinstance(replica.optimizer, torch.optim.SGD):
+        optimizer_name = type(replica.optimizer).__name__
+        raise Error(f"{facts.method}: {optimizer_name} has no SGD momentum: use torch.optim.SGD")
+    if facts.asynchronous and not _job.settings.clock and not _job.stored_meetings():
+        raise Error(
+            f"{facts.method}: its partners meet by time: simulate it, and repeat the stored "
+            "meetings with chorale.launch --meetings=FILE or CHORALE_MEETINGS"
+        )
+    return facts
+
+
+def _method_options(spec: str) -> dict[str, Any]:
+    return {"method": spec, "wire": _job.chosen_wire(), "seed": _job.settings.seed}
+
+
+def _simulate_meetings(spec: str, sizes: list[int], workers: int, length: int | None) -> str:
+    """Return the meetings of an asynchronous run. They depend on times only, not on values."""
+    options = {**_job.settings.clock, **_method_options(spec)}
+    with _turns.Loop(None, sizes, workers=workers, steps=length, **options) as run:
+        return run.facts.meetings
+
+
+def _reads_gradient(acts: list[Act]) -> bool:
+    """Return whether the acts read GRADIENT before they overwrite it."""
+    for act in acts:
+        if GRADIENT in act.reads:
+            return True
+        if act.vector == GRADIENT:
+            return False
+    return False
+
+
+class Catalogue(Engine):
+    """Performs the acts that the library lists. Creating it is collective.
+
+    An asynchronous run needs the `length` of the script's loop. It counts its own steps, and calls
+    step_ended() with their number after each.
+    """
+
+    group: chorale.Group
+
+    def __init__(
+        self,
+        replica: Replica,
+        group: chorale.Group,
+        spec: str,
+        length: int | None,
+        step_ended: Callable[[int], None],
+        backend: _carrier.Backend | None = None,
+    ) -> None:
+        super().__init__(replica, group)
+        self._rank = group.rank
+        self._length = length
+        self._step_ended = step_ended
+        self._passes = 0
+
+        self.asynchronous = bool(describe(replica, group, spec).asynchronous)
+        if self.asynchronous and _job.settings.clock:
+            self.meetings = _simulate_meetings(spec, replica.sizes, group.size, length)
+        self._loop = _turns.Loop(
+            group,
+            replica.sizes,
+            lists_acts=True,
+            steps=length if self.asynchronous else None,
+            meetings=self.meetings or _job.stored_meetings(),
+            **_method_options(spec),
+        )
+        facts = self._loop.facts
+        self._turn: _turns.Turn | None = None  # the library's current turn
+
+        self.backend = None if self.asynchronous else backend
+        self._vectors = Vectors(replica, facts)
+        self._exchanges = Exchanges(self._loop, group, self.backend, self._vectors)
+        self._weight_watch = WeightWatch(replica, facts)
+        self._stability = StabilityCheck(replica, self._loop)
+
+        # These vectors are the same on all workers.
+        self._equal = set(members(facts.saved_vectors))
+        # A loaded state has these vectors for the model and the optimizer, until the next step.
+        self._loaded: dict[int, Tensor] = {}
+        # The result of save_last() shares the memory of these vectors.
+        self._copy_on_write: set[int] = set()
+
+        self._read_facts()
+        with _record.current.waiting(_record.IN_METHOD):
+            for vector in members(facts.model_vectors):
+                if vector != PARAMETERS:
+                    self._exchanges.broadcast(vector)
+        # An asynchronous run can have acts before its first pass, so its first step starts it.
+        if not self.asynchronous:
+            self._turn = self._loop.next()
+
+    def _read_facts(self) -> None:
+        facts = self._loop.facts
+        self.name = facts.method
+        self.clock = facts.method
+        self.wire = facts.wire
+        self.exact = bool(facts.exact)
+        self.replicated = bool(facts.replicated)
+        self.keeps_state = bool(facts.keeps_vectors)
+        self.agrees = self.exact or PARAMETERS in self._equal
+
+    # ---- steps ----
+
+    def updates_first(self, steps: int) -> bool:
+        acts = self._loop.acts()
+        for index, act in enumerate(acts):
+            if act.kind == _turns.ACT_UPDATE:
+                is_plain_update = act.vector == PARAMETERS and act.term[0] == GRADIENT
+                return is_plain_update and not _reads_gradient(acts[index + 1 :])
+            written = (act.vector, act.sent)
+            if GRADIENT in act.reads or GRADIENT in written or PARAMETERS in written:
+                return False
+        return False
+
+    def step(self, steps: int, skips: bool) -> Any:
+        self._passes += 1
+        if self.asynchronous and self._length and self._passes > self._length:
+            raise self._wrong_length_error()
+        # Replicated workers skip together, so none of them waits for an exchange.
+        if self.over or (skips and self.replicated):
+            return None
+        if self._turn is None:
+            _collectives.watch()
+            self._run_to_next_pass()
+        self.replica.check_step()
+        self._apply_loaded_moments()
+        self._weight_watch.compare()
+        self._stability.before_step()
+        rate = self.replica.read_rates()
+        if self._loop.facts.needs_sgd:
+            self._check_one_rate()
+        result = self._run_to_next_pass(rate)
+        self._weight_watch.remember()
+        return result
+
+    def finish(self, steps: int) -> None:
+        if self.over:
+            return
+        if self.asynchronous:
+            raise self._wrong_length_error()
+        self._settle()
+        self._exchanges.drop_early()
+        self._loop.finish()
+        with self.replica.rates_of_last_pass():
+            self._run_to_next_pass()
+        self._exchanges.wait_for_all()
+        self._weight_watch.forget()
+
+    def close(self) -> None:
+        with contextlib.suppress(RuntimeError):  # The results are not needed.
+            self._exchanges.drop_early()
+            self._exchanges.wait_for_all()
+        self._exchanges.close()
+
+    def _check_one_rate(self) -> None:
+        rates = self.replica.rates
+        if any(rate != rates[0] for rate in rates):
+            raise Error(
+                f"{self.name}: the parameter groups have different learning rates: use one rate"
+            )
+
+    def _wrong_length_error(self) -> Error:
+        length = f"{self._length} steps" if self._length else "the steps of the stored meetings"
+        return Error(
+            f"{self.name}: the loop of worker {self._rank} does not have {length}: "
+            "pass its exact length as --steps or Method(steps=), and do not stop early"
+        )
+
+    # ---- turns ----
+
+    def _run_to_next_pass(self, rate: float = 0) -> Any:
+        """Perform turns until the next pass or the end, and return the optimizer's result."""
+        result = None
+        while True:
+            with _record.current.waiting(_record.IN_METHOD):
+                turn = self._loop.next(rate)
+                self._turn = turn
+                acts = self._loop.acts()
+            if turn.kind == _turns.ACTS:
+                result = self._perform(acts, turn.step)
+            elif turn.kind == _turns.JOIN:
+                self._rejoin(turn)
+            elif turn.kind == _turns.STEP_END:
+                if self.asynchronous:
+                    self._step_ended(turn.step + 1)
+            else:
+                self._return_to_script(turn, acts)
+                return result
+
+    def _return_to_script(self, turn: _turns.Turn, next_acts: list[Act]) -> None:
+        """Prepare for the script's pass, or for the rest of the script if the run is over."""
+        self.over = turn.kind == _turns.OVER
+        refuses_collectives = self.asynchronous and not self.over
+        _collectives.refused_by = self.name if refuses_collectives else None
+        self._vectors.drop_scratch()
+        self._equal.discard(GRADIENT)
+        with _record.current.waiting(_record.IN_METHOD):
+            if next_acts and next_acts[0].early:
+                self._exchanges.start_early(next_acts[0], turn.step)
+
+    def _rejoin(self, turn: _turns.Turn) -> None:
+        """Make the worker that returns from a failure a copy of the donor. This is collective."""
+        state = bytearray()
+        if turn.donor == self._rank:
+            flats = {}
+            for vector in {PARAMETERS, GRADIENT, *self._vectors.own}:
+                flats[vector] = flatten(self._vectors.parts(vector), torch.float32)
+            state = bytearray(self.replica.export(flats))
+        length = _host.gather_one(self.group, len(state))[turn.donor]
+        if turn.donor != self._rank:
+            state = bytearray(length)
+        state = self.group.broadcast(state, turn.donor)
+        if turn.rank == self._rank:
+            self._vectors.own.clear()
+            self._vectors.put(self.replica.adopt(bytes(state)))
+
+    # ---- acts ----
+
+    def _perform(self, acts: list[Act], step: int) -> Any:
+        """Perform the acts of one turn, and return the optimizer's result."""
+        if self._copy_on_write:
+            self._copy_before_writing(acts)
+        result = None
+        for index, act in enumerate(acts):
+            later = acts[index + 1 :]
+            if act.kind == _turns.ACT_UPDATE:
+                result = self._update(act, later)
+            elif act.kind == _turns.ACT_COMBINE:
+                with _record.current.waiting(_record.IN_METHOD):
+                    self._combine(act, later)
+            else:
+                with _record.current.waiting(_record.IN_METHOD):
+                    self._weight_watch.report()
+                    self._exchanges.start(index, act, step)
+            self._track_equal_vectors(act)
+        with _record.current.waiting(_record.IN_METHOD):
+            self._exchanges.wait(_SCRIPT_VECTORS)  # The script's pass comes next.
+        return result
+
+    def _copy_before_writing(self, acts: list[Act]) -> None:
+        """Keep the final acts from changing the state that save_last() has returned."""
+        own = self._vectors.own
+        for vector in self._copy_on_write:
+            if any(vector in (act.vector, act.sent) for act in acts):
+                own[vector] = own[vector].clone()
+
+    def _update(self, act: Act, later: list[Act]) -> Any:
+        with _record.current.waiting(_record.IN_METHOD):
+            self._exchanges.wait({act.vector, *act.reads, *_SCRIPT_VECTORS})
+            if act.term[0] == GRADIENT and _reads_gradient(later):
+                # The optimizer may change the gradient that it gets, so keep a flat copy.
+                self._vectors.flat(GRADIENT)
+        return self._vectors.update(act)
+
+    def _combine(self, act: Act, later: list[Act]) -> None:
+        """Compute a weighted sum. _vectors.py explains the two shortcuts, swapping and renaming."""
+        vectors = self._vectors
+        is_last = not later
+        # Only with fixed partners does one list have all acts of a step, as the shortcuts need.
+        allows_shortcuts = not self.asynchronous
+        if is_last and vectors.swapped:
+            self._exchanges.wait(set(vectors.swapped))
+            vectors.end_swap()
+        elif is_last and allows_shortcuts and vectors.can_rename(act):
+            source = act.term[0]
+            self._exchanges.rename(source, act.vector)
+            vectors.rename(source, act.vector)
+        else:
+            self._exchanges.wait({act.vector, *act.reads}, act)
+            vectors.combine(act, swaps=allows_shortcuts and vectors.can_swap(act, later))
+
+    def _track_equal_vectors(self, act: Act) -> None:
+        """Follow which vectors are the same on all workers, without looking at their values."""
+        if act.kind == _turns.ACT_EXCHANGE:
+            result_is_equal = bool(act.averages)
+        elif act.kind == _turns.ACT_UPDATE:
+            result_is_equal = self._equal.issuperset([act.vector, *act.reads])
+        else:
+            result_is_equal = self._equal.issuperset(act.reads)
+        self._equal.discard(act.sent)
+        if not result_is_equal:
+            self._equal.discard(act.vector)
+        elif act.count == self._loop.facts.count:
+            self._equal.add(act.vector)
+        self.agrees = self.exact or PARAMETERS in self._equal
+
+    # ---- models ----
+
+    def is_alive(self) -> bool:
+        return self._loop.is_alive(self._rank)
+
+    def shared(self) -> list[Tensor] | None:
+        vector = self._loop.facts.shared_vector
+        return self._vectors.parts(vector) if vector >= 0 else None
+
+    def average(self) -> Tensor:
+        backend = _carrier.if_open(self.backend)
+        device = "cpu" if backend is None else self.replica.device
+        flat = flatten(self.replica.values, torch.float32, device)
+        with _record.current.waiting(_record.IN_METHOD):
+            if backend is None:
+                self._loop.average(flat.data_ptr())
+            elif not self.exact:
+                end = backend.start_mean(flat)
+                end()
+        return flat
+
+    # ---- states ----
+
+    def save(self) -> dict[str, Any]:
+        return self._save(shares_memory=False)
+
+    def save_last(self) -> dict[str, Any]:
+        return self._save(shares_memory=True)
+
+    def _save(self, shares_memory: bool) -> dict[str, Any]:
+        if self.asynchronous:  # Such a run cannot resume.
+            return {}
+        self._settle()
+        facts = self._loop.facts
+        own = self._vectors.own
+        needed = set(members(facts.saved_vectors & ~facts.scratch_vectors))
+        self._copy_on_write = needed & set(own) if shares_memory else set()
+        live = {}
+        for vector in sorted(needed - {PARAMETERS}):
+            is_still_zero = vector >= OWN and vector not in own
+            if vector in self._copy_on_write:
+                live[vector] = own[vector]
+            elif not is_still_zero:
+                live[vector] = self._vectors.copy_to_host(vector)
+        if self._holds_shared_model():
+            live[PARAMETERS] = live[facts.shared_vector]  # torch.save() stores the two only once.
+        else:
+            live[PARAMETERS] = self._vectors.copy_to_host(PARAMETERS)
+        return _catalogue_state.save(self._loop, self._rank, live, self._equal)
+
+    def _holds_shared_model(self) -> bool:
+        shared = self.shared()
+        if not shared:
+            return False
+        pairs = zip(self.replica.values, shared)
+        return all(torch.equal(value, part.to(value)) for value, part in pairs)
+
+    def _settle(self) -> None:
+        """End all exchanges but the early one, and make the checks that an exchange would make."""
+        assert self._turn
+        self._apply_loaded_moments()
+        self._exchanges.wait_for_all()
+        self._weight_watch.compare()
+        self._weight_watch.report()
+        self._exchanges.check_finite(self._vectors.parts(PARAMETERS), "parameters", self._turn.step)
+
+    def load(self, entry: dict[str, Any], as_copy: bool) -> None:
+        state = _catalogue_state.library_state(entry, self._loop.facts)
+        self._exchanges.wait_for_all()
+        self._exchanges.drop_early()
+        self._loop.load(self._rank, state.data_ptr(), len(state), as_copy)
+        facts = self._loop.facts  # A state of an earlier release can change them.
+        saved = _catalogue_state.saved_vectors(entry, state, facts)
+        self._loaded = {vector: flat for vector, flat in saved.items() if vector < OWN}
+        own = {vector: flat for vector, flat in saved.items() if vector >= OWN}
+        scratch = members(facts.scratch_vectors)
+        self._vectors.put({vector: flat for vector, flat in own.items() if vector not in scratch})
+        if as_copy:
+            self._equal = set(saved)
+        elif "equal" in entry:
+            self._equal = set(entry["equal"])
+        else:
+            # An older entry does not list them. A method with a shared model shares all its own.
+            self._equal = set(own) if self.shared() else set()
+        self._weight_watch.forget()
+        self._read_facts()
+
+    def restore_model(self) -> None:
+        self._vectors.put(self._loaded)
+
+    def _apply_loaded_moments(self) -> None:
+        """The script owns its weights, so the loaded model counts only through restore_model()."""
+        self._loaded.pop(PARAMETERS, None)
+        self._vectors.put(self._loaded)
+        self._loaded = {}

@@ -1,0 +1,44 @@
+"""Refuses a script that updates some of DDP's parameters without an optimizer.
+
+DDP would keep such orphans equal on all workers, but no method exchanges them. An orphan learns if
+it has had a gradient and its value has changed.
+"""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor
+
+from .. import Error
+from . import _claims
+
+# Both hold the id() of orphans.
+_first_checksums: dict[int, Tensor] = {}
+_with_gradient: set[int] = set()
+
+
+def _checksum_on_device(parameter: Tensor) -> Tensor:
+    return parameter.detach().reshape(-1).view(torch.int16).sum(dtype=torch.int16)
+
+
+def _learns(orphan: Tensor) -> bool:
+    """The first call begins to watch the orphan."""
+    key = id(orphan)
+    checksum = _checksum_on_device(orphan)
+    if key not in _first_checksums:
+        _first_checksums[key] = checksum
+        orphan.register_hook(lambda _gradient: _with_gradient.add(key))
+    return key in _with_gradient and bool(checksum != _first_checksums[key])
+
+
+def check(optimized_ids: set[int]) -> None:
+    """Raise Error if an orphan learns. The set has the id() of all optimizers' parameters."""
+    for claim in _claims.every():
+        for name, parameter in claim.module.named_parameters():
+            is_averaged_by_ddp = id(parameter) in claim.parameters and parameter.requires_grad
+            is_orphan = is_averaged_by_ddp and id(parameter) not in optimized_ids
+            if is_orphan and _learns(parameter):
+                raise Error(
+                    f"{claim.spec}: {name} learns without an optimizer, so the workers would "
+                    "drift apart: update it by a torch.optim.Optimizer"
+                )

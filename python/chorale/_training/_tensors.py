@@ -1,0 +1,36 @@
+"""Samples and finds tensors, for the checks that watch a script."""
+
+from __future__ import annotations
+
+from typing import Any, Sequence
+
+from torch import Tensor
+from torch.optim import Optimizer
+
+from ._replica import optimized
+
+SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
+
+
+def sample_one(tensor: Tensor) -> Tensor:
+    """Copy some elements of a tensor, on its device."""
+    # An odd stride is never 0, and does not stay in one column if the width is a power of two.
+    odd_stride = (tensor.numel() // SAMPLE_SIZE) | 1
+    return tensor.detach().reshape(-1)[::odd_stride].clone()
+
+
+def sample(tensors: Sequence[Tensor]) -> list[Tensor]:
+    return [sample_one(tensor) for tensor in tensors]
+
+
+def leaves(value: Any, depth: int = 3) -> list:
+    """Return the contents of containers, down to `depth` levels. An optimizer holds parameters."""
+    if depth > 0 and isinstance(value, (list, tuple, dict)):
+        parts = value.values() if isinstance(value, dict) else value
+        found = []
+        for part in parts:
+            found += leaves(part, depth - 1)
+        return found
+    if isinstance(value, Optimizer):
+        return optimized(value)
+    return [value]
