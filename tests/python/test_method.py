@@ -90,6 +90,7 @@ class Equalities(unittest.TestCase):
                          for spec, rule in every_method.CASES[-5:]}
             job.result()
             real = [json.loads(Path(folder, f"{rank}.json").read_text()) for rank in range(3)]
+        self.assertEqual([len(results) for results in real], [len(every_method.CASES)] * 3)
         for case, *results in zip(every_method.CASES, *real):
             with self.subTest(case):
                 if case == refused:

@@ -187,6 +187,7 @@ class Optimizers(unittest.TestCase):
                 simulated(3, functools.partial(work, by_closure=flag), method)
                 for flag in (False, True)
             )
+            self.assertEqual(len(found.rows), len(plain.rows))
             self.assertEqual(
                 (found.results, found.rows),
                 (

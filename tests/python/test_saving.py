@@ -168,6 +168,7 @@ class Distributed(unittest.TestCase):
 
     def check(self, size, cases, method, *options):
         unbroken, resumed = self.run_twice(size, cases, method, None, *options)
+        self.assertEqual((len(unbroken), len(resumed)), (size, size))
         for k, case in enumerate(cases):
             with self.subTest(case, method=method):
                 self.assertEqual(
@@ -356,16 +357,16 @@ class Outputs(unittest.TestCase):
             found = launched(
                 3, functools.partial(uses, cases=cases), method, "--steps=8", *options
             ).results[0]
+            self.assertEqual(len(found), len(cases))
             for (case, text), (_, warnings) in zip(cases.items(), found):
                 with self.subTest(case, method=method):
-                    self.assertEqual(
-                        [text in warning for warning in warnings] if text else warnings,
-                        [True] * bool(text),
-                    )
-                    self.assertEqual(
-                        ["--shared-model" in warning for warning in warnings],
-                        [not options] * bool(text),
-                    )
+                    if text is None:
+                        self.assertEqual(warnings, [])
+                        continue
+                    self.assertEqual(len(warnings), 1, warnings)
+                    self.assertIn(text, warnings[0])
+                    # Only DiLoCo has a shared model, so only its warning offers the option.
+                    self.assertEqual("--shared-model" in warnings[0], method == DILOCO)
 
     def test_synchronous_training_gets_no_warning(self):
         found = launched(
@@ -388,6 +389,7 @@ class Outputs(unittest.TestCase):
         work = functools.partial(uses, cases=[(name, (4, 7)) for name in right])
         results = launched(3, work, DILOCO, "--shared-model").results
         self.assertEqual(simulated(3, work, DILOCO, "--shared-model").results, results)
+        self.assertEqual([len(found) for found in results], [len(right)] * len(models))
         for model, found in zip(models, results):
             for name, ((seen, last), warnings) in zip(right, found):
                 with self.subTest(name):

@@ -148,9 +148,9 @@ class Equalities(unittest.TestCase):
             )
 
     def test_methods_agree_with_an_independent_implementation(self):
-        for (name, spec), options in zip(
-            oracle.SPECS.items(), [{}, dict(static_graph=True), dict(find_unused_parameters=True)]
-        ):
+        ddp_options = [{}, dict(static_graph=True), dict(find_unused_parameters=True)]
+        self.assertEqual(len(ddp_options), len(oracle.SPECS))
+        for (name, spec), options in zip(oracle.SPECS.items(), ddp_options):
             with self.subTest(name):
                 work = functools.partial(script, **options)
                 found = launched(3, work, spec).results
