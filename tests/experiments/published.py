@@ -140,7 +140,7 @@ class Results(unittest.TestCase):
 
 class Convex(unittest.TestCase):
     def test_the_docstring(self):
-        self.assertEqual(tuple(doctest.testmod(chorale.convex)), (0, 2))
+        self.assertEqual(tuple(doctest.testmod(chorale.convex)), (0, 3))
 
     def test_momentum_on_the_complete_graph_equals_one_worker(self):
         for method in "synchronous", "gossip:graph=complete", "gradient-tracking:graph=complete":
