@@ -14,10 +14,7 @@ from chorale.plots import canvas
 from chorale.plots.canvas import Style
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page, Tile
 from chorale.results._curves import LIMITS, Curve, logged_names, quantity
-from chorale.results.traces import COLUMNS as COLUMNS
-from chorale.results.traces import VERSION as VERSION
 from chorale.results.traces import Panel, Point, SeedsByLabel, Trace, merged
-from chorale.results.traces import load as load
 
 
 class Axis(NamedTuple):

@@ -6,7 +6,7 @@ import json
 import os
 import pathlib
 
-from chorale.plots import curves
+from chorale.results import traces
 
 from .. import verdicts
 from ..grid import Cell
@@ -92,9 +92,9 @@ def curve_rows(run: Row, series: list[Sample]) -> Rows:
         "step": "",
         "quantity": run["score"],
         "status": run["status"].partition(":")[0],  # without the reason of a refusal
-        "table_version": curves.VERSION,
+        "table_version": traces.VERSION,
     }
-    empty = {column: fields[column] for column in curves.COLUMNS}
+    empty = {column: fields[column] for column in traces.COLUMNS}
     if not series:
         return [empty]
     return [

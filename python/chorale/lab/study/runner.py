@@ -17,6 +17,7 @@ from typing import Iterable
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.lock import Lock
 from chorale.plots import canvas, curves
+from chorale.results.traces import load as load_traces
 
 from .. import tables, verdicts
 from ..experiment import Experiment
@@ -169,6 +170,6 @@ class Study(Experiment):
         super().show(rows, json_text if self.plan.args.json else table)
 
     def finish(self, rows: Rows) -> None:
-        traces = curves.load(str(self.out / "curves.csv"))
+        traces = load_traces(str(self.out / "curves.csv"))
         x_axis = "time" if self.plan.args.budget else "steps"
         canvas.save(curves.figure(traces, x_axis), str(self.out / "study.png"))
