@@ -1,16 +1,12 @@
 #!/usr/bin/env python3
 """Trains pytorch/gpt.py on 16 simulated workers by four methods. PYTHON selects the torch."""
 
-# The rows are the lines of the summary that chorale.simulate prints, and its headings are the
-# names of their columns.
-
 from __future__ import annotations
-
-import re
 
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Rows, markdown
+from chorale.lab.tables import Rows, from_csv, groups, markdown
+from chorale.results._curves import Curve, summary
 
 PLATFORMS = ("ethernet-1g", "ethernet-10g")
 METHODS = ("synchronous", "gossip", "diloco:period=50", "ad-psgd")
@@ -22,15 +18,32 @@ OPTIONS = (
 )
 
 
-def summary_rows(printed: str) -> Rows:
-    """Find the summary among the script's own output. Two or more spaces separate its cells."""
-    lines = []
-    for line in printed.splitlines():
-        cells = re.split("  +", line)
-        if len(cells) > 1 and cells[0] in ("platform", *PLATFORMS):
-            lines.append(cells)
-    head, *body = lines
-    return [dict(zip(head, cells)) for cells in body]
+def by_step(steps: Rows, column: str) -> dict[int, float]:
+    """Return the values of a column that not every step fills."""
+    return {row["step"]: float(row[column]) for row in steps if row[column] != ""}
+
+
+def curve_of(steps: Rows) -> Curve:
+    """Gather the rows of one method on one platform, from the CSV file of chorale.simulate."""
+    first = steps[0]
+    return Curve(
+        method=first["method"],
+        platform=first["platform"],
+        spec=first["spec"],
+        wire=first["wire"],
+        seconds=[float(row["simulated_s"]) for row in steps],
+        bytes=[float(row["bytes_per_worker"]) for row in steps],
+        losses=by_step(steps, "training_loss"),
+        evaluations=by_step(steps, "evaluation"),
+        status=first["status"],
+    )
+
+
+def summary_rows(steps: Rows) -> Rows:
+    """Return the summary that chorale.simulate also prints, with its headings as column names."""
+    curves = [curve_of(own) for own in groups(steps, "platform", "method").values()]
+    head, *lines = summary(curves)
+    return [dict(zip(head, cells)) for cells in lines]
 
 
 class SmallGpt(Experiment):
@@ -39,21 +52,23 @@ class SmallGpt(Experiment):
     pictures = {"gpt.png": "experiments/pytorch/gpt.png"}
 
     def measure(self) -> Rows:
-        printed = self.output(
+        steps_file = self.out / "curves.csv"
+        self.output(
             self.python("torch", "matplotlib"),
             "-m",
             "chorale.simulate",
             *OPTIONS,
             f"--figure={self.out}/gpt.png",
-            f"--csv={self.out}/curves.csv",
+            f"--csv={steps_file}",
             EXPERIMENTS / "pytorch/gpt.py",
         )
-        return summary_rows(printed)
+        return summary_rows(from_csv(steps_file.read_text(encoding="utf-8")))
 
     @staticmethod
     def table(rows: Rows) -> str:
-        # This column's name includes the loss that chorale.simulate chose as the target.
-        time_to_target = next(key for key in rows[0] if key.startswith("s to "))
+        # The column after the time is named for the loss that was chosen as the target.
+        columns = list(rows[0])
+        time_to_target = columns[columns.index("simulated s") + 1]
         head = ["platform", "method", "steps", "final", "simulated s", time_to_target, "MB/worker"]
         lines = [[row[key] for key in head] for row in rows]
         legend = f"The options of `chorale.simulate` are `{' '.join(OPTIONS)}`.\n\n"

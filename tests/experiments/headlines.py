@@ -4,7 +4,8 @@
 import sys
 import unittest
 
-from chorale.lab import recorded
+from chorale._places import ROOT
+from chorale.lab import recorded, tables
 
 
 def headline(name, rows):
@@ -21,6 +22,14 @@ class Claims(unittest.TestCase):
         ((_, result, limits),) = headline("ddp", rows)
         self.assertEqual(result, "0.70 of Gloo's time on one host")
         self.assertEqual(limits, "at worst 1.20, on two emulated hosts, 10gbit")
+
+    def test_small_gpt_summarises_the_csv_file_of_a_simulation(self):
+        small_gpt = sys.modules[recorded.experiment("small_gpt").__module__]
+        text = (ROOT / "tests/released/0.4.0/torch/simulated.csv").read_text()
+        table = small_gpt.SmallGpt.table(small_gpt.summary_rows(tables.from_csv(text)))
+        # The last evaluation is the target, and all evaluations from step 3 on are above it.
+        self.assertIn("| simulated s | s to 0.9363 | MB/worker |", table)
+        self.assertIn("| diloco:period=3 | 12 | 0.9363 | 0.1201 | 0.03004 | 2.100e-05 |", table)
 
     def test_clusters_keeps_nccl_and_mpi_apart(self):
         rows = [

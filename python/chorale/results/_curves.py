@@ -88,7 +88,8 @@ def _number(value: Optional[float]) -> str:
     return "-" if value is None else f"{value:.0f}" if 1e3 <= value < 1e9 else f"{value:#.4g}"
 
 
-def table(curves: Sequence[Curve]) -> str:
+def summary(curves: Sequence[Curve]) -> List[tuple]:
+    """Return the headings of the table, and then the cells of each curve."""
     smoothed = [curve.smoothed() for curve in curves]
     target, sign = _target([list(values.values()) for curve, values in zip(curves, smoothed) if curve.status == "ok" and values],
                            any(curve.evaluations for curve in curves))
@@ -102,6 +103,11 @@ def table(curves: Sequence[Curve]) -> str:
         logged = [series[max(series)] if series else None for series in map(curve.smoothed, names)]
         numbers = map(_number, (final, curve.seconds[-1], reached, curve.bytes[-1] / 1e6, *logged))
         rows.append((curve.platform, curve.method, str(len(curve.seconds) - 1), *numbers, curve.status))
+    return rows
+
+
+def table(curves: Sequence[Curve]) -> str:
+    rows = summary(curves)
     widths = [max(map(len, column)) for column in zip(*rows)]
     sides = "<<" + ">" * (len(widths) - 3) + "<"
     return "\n".join("  ".join(f"{cell:{side}{width}}" for cell, side, width in zip(row, sides, widths)).rstrip()
