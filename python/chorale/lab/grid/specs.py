@@ -23,9 +23,9 @@ def in_python(spec: str) -> bool:
 
 
 @functools.lru_cache(maxsize=None)
-def _catalogue() -> dict[str, dict[str, Any]]:
+def _catalogue(program_path: str) -> dict[str, dict[str, Any]]:
     """Return each option's entry in `chorale list`, by the algorithm's name and by the key."""
-    listed = program.json_of(program.run([options.PROGRAM, "list", "--json"]))
+    listed = program.json_of(program.run([program_path, "list", "--json"]))
     catalogue = {}
     for algorithm in listed["algorithms"]:
         catalogue[algorithm["name"]] = {option["key"]: option for option in algorithm["options"]}
@@ -35,7 +35,7 @@ def _catalogue() -> dict[str, dict[str, Any]]:
 def open_options(spec: str) -> dict[str, Any]:
     """Return the catalogue's entries for those options of a method that its spec leaves open."""
     name, spelt_out = specs.parse(spec)
-    known = _catalogue().get(name, {})
+    known = _catalogue(options.PROGRAM).get(name, {})
     return {key: option for key, option in known.items() if key not in spelt_out}
 
 
