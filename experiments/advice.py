@@ -240,7 +240,7 @@ def introduction(rows: Rows) -> str:
         sentences.append(
             f"The longer runs of one candidate differ by {median(spreads):.1f} % in the median."
         )
-    sentences.append("The calibrations take turns at predicting the candidates.")
+    sentences.append("Each candidate is predicted from one calibration, and all are used evenly.")
     return " ".join(sentences)
 
 
