@@ -284,7 +284,7 @@ class Experiment:
             Option("program", None, "chorale to run (default: builds build/release/chorale)"),
         ]
         if self.recordable:
-            record_help = "keep the rows in experiments/recorded, and write docs/results.md"
+            record_help = "keep the rows in experiments/recorded, and write the manual's table"
             shared.append(Option("record", None, record_help, FLAG))
         own_keys = {option.key for option in self.options}
         added = [option for option in shared if option.key not in own_keys]
