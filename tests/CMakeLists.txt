@@ -4,6 +4,11 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS seconds.txt)
 
 # The tests and targets that match these patterns cannot be built or run here. Such a test is reported as skipped.
 set(lacking "")
+# These tests are exceptions, because they never train.
+set(runs_without_oneDNN "^cli[.](explain|plan)$|^lab[.](runner|script_options)$|^experiments[.](allreduce|headlines)$"
+                        "^cli[.]test_(bench|calibrate|catalogue|device_bench|export|invent|links|plan)")
+list(JOIN runs_without_oneDNN "|" runs_without_oneDNN)
+set(runs_without_Criterion "^$")
 if(NOT CRITERION_FOUND)
     list(APPEND lacking Criterion)
     set(needs_Criterion "[._]test_|_support_helpers$|^chorale_(cuda_(shim|misuse)|.*_fake)$")
@@ -11,7 +16,7 @@ if(NOT CRITERION_FOUND)
 endif()
 if(NOT DNNL_FOUND)
     list(APPEND lacking oneDNN)
-    set(needs_oneDNN "^(nn|cli|lab|sweep|package|experiments)[._]")
+    set(needs_oneDNN "^nn[._]|^(cli|lab|sweep|package|experiments)[.]")
 endif()
 
 # The tests that also run in a sanitized build. They get its name as a label, and the target NAME_tests builds them.
@@ -64,7 +69,7 @@ function(register_test name program)
         list(APPEND environment CRITERION_OUTPUTS=tap:${CMAKE_BINARY_DIR}/tests/${name}.tap)
     endif()
     foreach(part ${lacking})
-        if(name MATCHES "${needs_${part}}")
+        if(name MATCHES "${needs_${part}}" AND NOT name MATCHES "${runs_without_${part}}")
             set(command sh -c "echo skipped: needs ${part} && exit 77")
             set(program "")
         endif()
