@@ -182,8 +182,7 @@ class Batch:
         try:
             answer = ask(self.command(job, after), cure)
         except Failure:
-            # sbatch can time out although Slurm has accepted the job.
-            if job.name not in slurm.queue(job.cluster):
+            if not _may_be_queued(job):
                 shutil.rmtree(job.folder)
             raise
         accepted = SBATCH_ANSWER.findall(answer)
@@ -213,6 +212,18 @@ class Batch:
             f"exec {shlex.join(sweep)}\n"
         )
         rows.store(job.path("job.sh"), os.fsencode(script), "wb")
+
+
+def _may_be_queued(job: Job) -> bool:
+    """True if Slurm may have accepted a job although sbatch has failed, as after a timeout."""
+    try:
+        return job.name in slurm.queue(job.cluster)
+    except Failure:
+        # Either Slurm is down, or the user has named a cluster that does not exist. A job with
+        # such a name must go, because every later collect() would fail on it. If Slurm has the
+        # job after all, it fails at its start, for lack of its folder.
+        user_named_cluster = bool(job.cluster) and not job.after
+        return not user_named_cluster
 
 
 def _supersedes(row: Mapping[str, str], old: Mapping[str, str] | None) -> bool:

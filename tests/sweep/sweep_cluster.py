@@ -29,11 +29,15 @@ TINY = (
 RUN = f"{shlex.quote(PROGRAM)} run -n {{workers}} --"
 
 # Stands in for Slurm's commands, and logs their arguments. No job ever starts.
-# squeue shows only one cluster's jobs.
+# squeue shows only one cluster's jobs. The cluster `typo` does not exist.
 SLURM = """#!/bin/bash
 cd "${0%/*}"
 echo "${0##*/} $*" >>calls
 cluster=$(grep -oP -- '(--clusters=|-M ?)\\K\\w+' <<<"$*" | tail -n 1)
+if [[ $cluster == typo ]]; then
+    echo "${0##*/}: error: no cluster typo" >&2
+    exit 1
+fi
 case ${0##*/} in
 sbatch)
     cluster=${cluster:-$SBATCH_CLUSTERS}
@@ -504,6 +508,24 @@ class Login(Folder):
         said = self.sweep(*self.WORDS, code=1).stderr
         self.assertRegex(said, "^sweep: sbatch failed [^\n]*invalid account[^\n]*\n$")
         self.assertEqual((self.rows(), self.job_folders()), ({}, []))
+
+    def test_a_mistyped_cluster_leaves_no_job_behind(self):
+        said = self.sweep(*self.WORDS, "--sbatch-options=--clusters=typo", code=1).stderr
+        self.assertRegex(said, "^sweep: sbatch failed [^\n]*no cluster typo[^\n]*\n$")
+        self.assertEqual(self.job_folders(), [])
+        said = self.sweep(*self.WORDS, "--sbatch-options=--clusters=far").stderr
+        self.assertEqual(said.count("is submitted"), 3)
+
+    def test_a_job_that_slurm_accepts_during_an_outage_is_found_later(self):
+        outage = "#!/bin/bash\n(\n" + SLURM + ")\necho 'error: timed out' >&2\nexit 1\n"
+        for name in "sbatch", "squeue":
+            self.write(os.path.join(self.slurm, name), outage)
+        said = self.sweep(*self.WORDS, "--gpus=2", code=1).stderr
+        self.assertRegex(said, "^sweep: sbatch failed [^\n]*timed out[^\n]*\n$")
+        for name in "sbatch", "squeue":
+            self.write(os.path.join(self.slurm, name), SLURM)
+        self.assertIn("is pending", self.sweep(*self.WORDS, "--gpus=2").stderr)
+        self.assertEqual(len(self.submitted()), 1)
 
     def test_waiting_jobs_of_another_build_are_kept(self):
         for modules in ("device-cuda",), ("device-cuda", "external-nccl"):
