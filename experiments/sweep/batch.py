@@ -6,6 +6,7 @@ job.py describes a job's folder, and login.py decides which jobs to submit.
 from __future__ import annotations
 
 import contextlib
+import enum
 import glob
 import os
 import re
@@ -23,11 +24,40 @@ from .job import CellName, Job
 from .site_commands import ask, gist, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))  # A job runs this folder with Python.
-# With one of these sbatch options, the user decides how much of a node the job gets.
-SHARING_OPTION = re.compile(r"--exclusive|--oversubscribe|--cpus-per-|--ntasks|-[csn]")
-TASK_COUNT_OPTION = re.compile(r"--ntasks(?!-per-(core|socket))|--tasks-per-node|-n")
 # `sbatch --parsable` prints NUMBER or NUMBER;CLUSTER. A site's wrapper may print more lines.
 SBATCH_ANSWER = re.compile(r"(?m)^([0-9]+)(?:;(\S+))?")
+
+
+class Request(enum.Enum):
+    """What one of the user's sbatch options decides. Batch._resources() adds the rest."""
+
+    TASK_COUNT = enum.auto()  # the number of tasks, and with it the job's share of a node
+    NODE_SHARE = enum.auto()  # how much of a node the job gets
+    GPUS_PER_TASK = enum.auto()
+    OTHER = enum.auto()
+
+
+# The longest prefix that an option has decides its kind.
+REQUEST_BY_PREFIX = {
+    "-n": Request.TASK_COUNT,
+    "--ntasks": Request.TASK_COUNT,  # This covers --ntasks-per-node and --ntasks-per-gpu.
+    "--tasks-per-node": Request.TASK_COUNT,
+    "--ntasks-per-core": Request.NODE_SHARE,
+    "--ntasks-per-socket": Request.NODE_SHARE,
+    "-c": Request.NODE_SHARE,
+    "--cpus-per-": Request.NODE_SHARE,
+    "-s": Request.NODE_SHARE,
+    "--oversubscribe": Request.NODE_SHARE,
+    "--exclusive": Request.NODE_SHARE,
+    "--gpus-per-task": Request.GPUS_PER_TASK,
+}
+
+
+def _request_of(option: str) -> Request:
+    prefixes = [prefix for prefix in REQUEST_BY_PREFIX if option.startswith(prefix)]
+    if not prefixes:
+        return Request.OTHER
+    return REQUEST_BY_PREFIX[max(prefixes, key=len)]
 
 
 class Batch:
@@ -158,15 +188,18 @@ class Batch:
 
     def _resources(self) -> list[str]:
         """Return the requests for each node that the user's own sbatch options leave open."""
-        words = []
-        user_sets_share = any(SHARING_OPTION.match(word) for word in self.extra)
-        if not user_sets_share:
-            words.append("--exclusive")  # A timing needs whole nodes.
+        requests = {_request_of(word) for word in self.extra}
+        whole_nodes = "--exclusive"  # A timing needs them.
         # Slurm assumes one task per node. All its workers would then share one task's resources.
-        asks_gpus_per_task = any(word.startswith("--gpus-per-task") for word in self.extra)
-        user_sets_tasks = any(TASK_COUNT_OPTION.match(word) for word in self.extra)
-        if (user_sets_share or asks_gpus_per_task) and not user_sets_tasks:
-            words.append(f"--ntasks-per-node={self.per_node}")
+        task_per_worker = f"--ntasks-per-node={self.per_node}"
+        if Request.TASK_COUNT in requests:
+            words = []
+        elif Request.NODE_SHARE in requests:
+            words = [task_per_worker]
+        elif Request.GPUS_PER_TASK in requests:
+            words = [whole_nodes, task_per_worker]
+        else:
+            words = [whole_nodes]
         if self.options["device"] != "cpu" and not slurm.requests_gpus(self.extra):
             words.append(f"--gres=gpu:{self.per_node}")
         return words

@@ -314,6 +314,8 @@ class Commands(Folder):
             ("--cpus-per-task=8", ["--ntasks-per-node=4"]),
             ("--gpus-per-task=1", ["--exclusive", "--ntasks-per-node=4"]),
             ("-c 8 --ntasks=3", ["--ntasks=3"]),
+            ("--tasks-per-node=4", []),
+            ("--ntasks-per-core=1", ["--ntasks-per-node=4", "--ntasks-per-core=1"]),
         ):
             words = [
                 "--launcher=slurm",
