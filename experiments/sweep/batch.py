@@ -61,7 +61,10 @@ def _request_of(option: str) -> Request:
 
 
 class Batch:
-    """The jobs of one results folder. `argv` is the command line that each job repeats."""
+    """The jobs of one results folder.
+
+    `argv` is the command line that each job repeats, and `per_node` is the workers of a full node.
+    """
 
     def __init__(
         self, options: Mapping[str, Any], argv: Sequence[str], folder: str, per_node: int
@@ -70,33 +73,40 @@ class Batch:
         self.argv = list(argv)
         self.folder = folder
         self.per_node = per_node
-        self.extra: list[str] = options["sbatch-options"] or []
+        self.extra: list[str] = options["sbatch-options"] or []  # the user's own options
         partition = [f"--partition={options['partition']}"] if options["partition"] else []
         self.placement = [*partition, *self.extra]
-        self.cluster = (
+        # This is one name, a list from which Slurm chooses, or empty for the local cluster.
+        self.requested_clusters = (
             slurm.clusters_in(self.extra)
             or os.environ.get("SBATCH_CLUSTERS")
             or os.environ.get("SLURM_CLUSTERS", "")
         )
         paths = glob.glob(os.path.join(glob.escape(folder), "jobs", "*", "job.json"))
         self.jobs = [Job.load(os.path.dirname(path)) for path in sorted(paths)]
-        self.active: dict[str, str] = {}  # the states of the jobs in the queue, by name
+        # The states of the jobs in the queue, by name. It is empty until collect() has asked Slurm.
+        self.active: dict[str, str] = {}
 
     def active_jobs(self) -> list[Job]:
         return [job for job in self.jobs if job.name in self.active]
 
     def kinds(self) -> set[str] | None:
-        """Return the kinds of node that these sbatch options have led to, or None for any kind."""
+        """Return the kinds of node whose rows count for this sweep, or None if all do.
+
+        A login node cannot see the nodes, so it goes by the jobs that had the same sbatch options.
+        Until one of those has started, the set is empty and no row counts.
+        """
         if not self.placement:
             return None
-        return {job.outcome().kind for job in self.jobs if job.placement == self.placement}
+        outcomes = [job.outcome() for job in self.jobs if job.placement == self.placement]
+        return {outcome.kind for outcome in outcomes if outcome.kind}
 
     def check(self, nodes: int) -> None:
         """Raise Failure if Slurm is missing, or if the partition has fewer nodes."""
         for command in ("sbatch", "squeue", "sinfo"):
             require(command, slurm.CURE_IF_MISSING)
         extra_has_partition = any(word.startswith(("-p", "--partition")) for word in self.extra)
-        if self.cluster or extra_has_partition:
+        if self.requested_clusters or extra_has_partition:
             return  # Only sbatch knows which partition applies.
         partitions = self._eligible_partitions()
         if not partitions:
@@ -132,11 +142,16 @@ class Batch:
         for cluster in {job.cluster for job in open_jobs}:
             states.update(slurm.queue(cluster))
         self.active = {job.name: states[job.name] for job in open_jobs if job.name in states}
+        ended = [job for job in open_jobs if job.name not in states]
         for job in self.jobs:
-            self._collect_job(job, table)
-        return [job for job in open_jobs if job.closed]
+            self._collect_job(job, table, has_ended=job.name not in self.active)
+        return ended
 
-    def _collect_job(self, job: Job, table: rows.Rows) -> None:
+    def _collect_job(self, job: Job, table: rows.Rows, has_ended: bool) -> None:
+        """Copy the job's rows, and close it if it has ended.
+
+        A closed job is read again if its table has changed, because NFS may show the last row late.
+        """
         os.listdir(job.folder)  # This makes NFS refresh the folder's entries.
         try:
             data, job_table = rows.read(job.path("runs.csv"))
@@ -149,9 +164,10 @@ class Batch:
             if job.owns(row) and _supersedes(row, table.by_key.get(row["key"])):
                 table.put(row)
         job.collected = len(data)
-        job.closed = job.name not in self.active
+        job.closed = has_ended
         job.save()
         if job.closed:
+            # _write_folder() makes the first copy, and the job's own sweep makes the second.
             for program_copy in ("submitted", "program"):
                 shutil.rmtree(job.path(program_copy), ignore_errors=True)
 
@@ -164,7 +180,7 @@ class Batch:
             cells=cells,
             keys=keys,
             placement=self.placement,
-            cluster=self.cluster,
+            cluster=self.requested_clusters,
             data=data,
             defaults=self.options["defaults"],
             folder=os.path.join(self.folder, "jobs", name),
@@ -205,7 +221,7 @@ class Batch:
         return words
 
     def submit(self, job: Job, after: Job | None, program: str, table: rows.Rows) -> None:
-        """Write the job's folder and call sbatch. Raises Failure."""
+        """Write the job's folder, call sbatch, and store its answer in `job`. Raises Failure."""
         if after:
             job.after = after.name
             job.cluster = after.cluster
@@ -220,8 +236,9 @@ class Batch:
             raise
         accepted = SBATCH_ANSWER.findall(answer)
         if accepted:
-            job.number, cluster = accepted[-1]
-            job.cluster = cluster or job.cluster
+            job.number, chosen_cluster = accepted[-1]
+            if chosen_cluster:  # The jobs that wait for this one must go to the same cluster.
+                job.cluster = chosen_cluster
         job.save()
         self.jobs.append(job)
         self.active[job.name] = "submitted"

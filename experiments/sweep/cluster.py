@@ -72,21 +72,25 @@ class Cluster:
         # Without --gpus-per-node, only the probe can show how a template places the workers.
         self.places_freely = self.name == "template" and not options["gpus-per-node"]
 
-        # prepare() sets the remaining attributes.
+        # prepare() sets the remaining attributes. A login node and a dry run never call it.
         self.program_path = ""
         self.data_path = ""
         self.most_workers = 0
         self.found: list[probe.Node] = []
         self.kind = UNKNOWN  # the nodes' processors and GPUs
-        self.cores = 0  # of the smallest node
+        self.cores = 0  # of the smallest node; it means nothing while `found` is empty
 
     def nodes(self, workers: int) -> list[int]:
         """Return the number of workers on each node."""
         return self.launcher.nodes(workers)
 
     def command(self, program_path: str, words: list[str], workers: int) -> list[str]:
-        """Return the command that runs the program with `words` as `workers` workers."""
-        prefix = self.launcher.prefix(workers, mpi="--allreduce=mpi" in words)
+        """Return the command that runs the program with `words` as `workers` workers.
+
+        The command works only after prepare(), which writes worker.sh.
+        """
+        uses_mpi = "--allreduce=mpi" in words  # cells.train_words() spells the option like this.
+        prefix = self.launcher.prefix(workers, mpi=uses_mpi)
         script = os.path.join(os.path.dirname(program_path), "worker.sh")
         return [*prefix, "sh", script, program_path, *words]
 
@@ -119,7 +123,8 @@ class Cluster:
     def prepare(self, program_path: str, data_path: str, most_workers: int) -> None:
         """Write the workers' files, and inspect the nodes of the largest run. Raises Failure.
 
-        `data_path` is a path that the nodes must see, or empty.
+        `data_path` is a path that the nodes must see, or empty. For a template without
+        --gpus-per-node this also sets the launcher's `per_node`, which changes nodes().
         """
         self.program_path = program_path
         self.data_path = data_path
@@ -192,7 +197,11 @@ class Cluster:
         return notes
 
     def key_parts(self) -> list[str]:
-        """Return the parts of a row's key that describe the nodes."""
+        """Return the parts of a row's key that describe the nodes.
+
+        Rows from nodes that differ only in a fact that is missing here count as the same result.
+        But stored keys hold these parts, so any change makes all sweeps run their cells again.
+        """
         kind = re.sub("[^A-Za-z0-9.]+", "-", self.kind)
         return [f"launcher={self.name}", f"per-node={self.launcher.per_node}", f"processor={kind}"]
 

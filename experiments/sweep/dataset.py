@@ -35,6 +35,9 @@ from .json_files import store
 from .origin import GENERATED, read, stem
 from .running import log
 
+# These patterns and limits all shape the identities in stored row keys. After a change to one of
+# them, sweeps take a data set for another one, and run their cells again.
+#
 # chorale writes these files beside a data set. See nn/data/formats/tar_cache.h.
 CACHE = re.compile(r"(\.index|\.tar\.list|\.tar\.(index|list)\.tmp(\.[0-9]+)?)$", re.IGNORECASE)
 # An XML file counts as an image, because each image has one with its label.
@@ -63,7 +66,7 @@ def identify(options: Mapping[str, Any]) -> Identity:
     """
     value = options["data"]
     job_folder = options["job"]
-    if job_folder:
+    if job_folder:  # The login node has stored its result as the field `data` of job.Job.
         from_login_node = json_object(os.path.join(job_folder, "job.json")).get("data", UNKNOWN)
         if from_login_node != UNKNOWN:
             return Identity(from_login_node, {})
@@ -167,7 +170,10 @@ def _checksum(path: str, examined: Sequence[str], only_named: Sequence[str] = ()
 
 
 def _stamps(timed: Sequence[str], listed: Sequence[str]) -> list[Any]:
-    """Return the size and mtime of each `timed` path, and a checksum of the `listed` folders."""
+    """Return the size and mtime of each `timed` path, and a checksum of the `listed` folders.
+
+    The result is compared with its copy from data.json, so it must hold lists and no tuples.
+    """
     times = [[status.st_size, status.st_mtime_ns] for status in map(os.stat, timed)]
     listings = []
     for folder in listed:
@@ -194,6 +200,7 @@ def _former_identities(path: str, value: str) -> list[str]:
 
 def _has_other_data(folder: str, identity: str) -> bool:
     """True if a key in this results folder or in one of its batch jobs names another data set."""
+    # The files are searched as bytes. In a key, a space stands before and after data=IDENTITY.
     expected = {os.fsencode(name) for name in (identity, GENERATED, UNKNOWN)}
     any_expected = b"|".join(re.escape(name) for name in expected)
     other_data = re.compile(b" data=(?!(?:" + any_expected + b") )")

@@ -21,13 +21,18 @@ def keep_inner(text: str) -> str:
     """Replace each named schedule in a list of specs by one that is no method's default.
 
     The canonical spelling omits a default such as inner=ring. The canonical spelling of this
-    result still shows which specs name their schedule.
+    result still shows which specs name their schedule. specs_of() in __main__.py looks for this
+    very text, `inner=naive`.
     """
     return NAMED_SCHEDULE.sub("inner=naive", text)
 
 
 class Forms:
-    """Asks the program how methods run. The sweep may choose the schedule of `open_specs`."""
+    """Asks the program how methods run.
+
+    A spec is open if its method has an allreduce whose schedule the sweep may choose. The caller
+    passes the specs in which the user has named no schedule, and those with an allreduce are kept.
+    """
 
     def __init__(self, program: str, open_specs: Sequence[str] = ()) -> None:
         self.program = program

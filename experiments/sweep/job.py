@@ -52,18 +52,25 @@ class Outcome(NamedTuple):
 
 @dataclasses.dataclass
 class Job:
-    """One batch job. job.json stores all fields but `folder`, so their names must stay."""
+    """One batch job.
+
+    job.json stores all fields but `folder`, so their names must stay. A new field needs a default,
+    because the files of earlier releases lack it.
+    """
 
     name: str  # It is unique, and is the job's name in Slurm too.
     nodes: int
     cells: list[CellName]
-    keys: list[str]  # the row keys of these cells, as the submitting sweep spells them
+    keys: list[str]  # one row key for each of these cells, as the submitting sweep spells it
     placement: list[str]  # the sbatch options that choose its nodes
     number: str = ""  # Slurm's job number, once sbatch has answered
     collected: int = 0  # the bytes of its table at the last collection
     closed: bool = False  # Its end has been reported.
-    cluster: str = ""  # empty for the local one
-    data: str = UNKNOWN  # the identity of the data set, if the login node sees it
+    # The value of --clusters with which squeue finds the job, or empty for the local cluster. It
+    # can be a list, which Batch.submit() narrows to one name when sbatch has chosen.
+    cluster: str = ""
+    # The identity of the data set, if the login node sees it. dataset.py reads it from job.json.
+    data: str = UNKNOWN
     after: str = ""  # the name of the job on one node that must pass first
     defaults: str = FORMER  # the sweep's --defaults, which that release did not store
     folder: str = dataclasses.field(default="", compare=False)
@@ -114,7 +121,7 @@ class Job:
         return Outcome(**{name: stored[name] for name in Outcome._fields if name in stored})
 
     def report(self, **fields: str) -> None:
-        """Set fields of the Outcome. Only the job itself calls this."""
+        """Set fields of the Outcome, which ignores other names. Only the job itself calls this."""
         path = self.path("outcome.json")
         store(path, {**json_object(path), **fields})
 

@@ -17,13 +17,21 @@ from chorale._common.text import plural
 from . import allocation, slurm
 from .site_commands import ask, require
 
+# Template.prefix() has a value for each of these.
 TEMPLATE_FIELDS = ("{workers}", "{nodes}", "{gpus_per_node}")
 # A field of a template is a word in braces. After a dollar sign, that is a shell's variable.
 ANY_FIELD = re.compile(r"(?<!\$)\{[\w-]*\}")
 # Open MPI forwards only the variables that it is asked to.
 FORWARDED = re.compile(
-    r"LD_(LIBRARY_PATH|PRELOAD)|CHORALE_(DEADLINE|PORT)|CUDA_(?!VISIBLE_DEVICES)\w+"
-    r"|(CHORALE_CUDA|CUDNN|CUBLAS|NCCL|FI|UCX|PSM[23]|MLX5|RDMAV|OMP|DNNL|ONEDNN)_\w+"
+    r"""
+      LD_(LIBRARY_PATH|PRELOAD)
+    | CHORALE_(DEADLINE|PORT|CUDA_\w+)
+    | CUDA_(?!VISIBLE_DEVICES)\w+           # Each node has its own visible devices.
+    | (CUDNN|CUBLAS|NCCL)_\w+               # the GPU's libraries
+    | (FI|UCX|PSM[23]|MLX5|RDMAV)_\w+       # the network's libraries
+    | (OMP|DNNL|ONEDNN)_\w+                 # the processor's libraries
+    """,
+    re.VERBOSE,
 )
 # These variables describe the allocation or an enclosing step. srun would apply them to steps of
 # another size.
@@ -54,7 +62,10 @@ class Launcher:
         return [min(self.per_node, workers - first) for first in first_ranks]
 
     def find(self) -> None:
-        """Look for the launcher's program and adapt to its version. Raises Failure."""
+        """Look for the launcher's program and adapt to its version. Raises Failure.
+
+        Before this call, prefix() gives only a guess that is good enough for a dry run.
+        """
 
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
         """Return the words before the worker's command. `mpi` says that workers call MPI_Init."""
@@ -83,7 +94,8 @@ class Srun(Launcher):
     def __init__(self, per_node: int | None, extra: Sequence[str], cuda: bool) -> None:
         super().__init__(per_node or 1, extra)
         self.plugins = ["pmi2", "pmix"]  # A dry run assumes these, and find() asks srun.
-        self.gpus_per_node: int | None = None  # None leaves the GPUs of a step to Slurm.
+        # Each step asks for this many GPUs per node. None leaves them to Slurm.
+        self.step_gpus: int | None = None
         if allocation.job_number():
             self._adopt_allocation(per_node, cuda)
 
@@ -95,7 +107,7 @@ class Srun(Launcher):
         inherits_request = any(GPU_REQUESTS.fullmatch(name) for name in os.environ)
         gpus = allocation.gpus_per_node() if cuda or inherits_request else None
         if inherits_request:
-            self.gpus_per_node = gpus
+            self.step_gpus = gpus
         if per_node:
             return
         if cuda and gpus:
@@ -109,7 +121,7 @@ class Srun(Launcher):
         cure = "check that Slurm works on this host"
         self.plugins = re.findall(r"\w+", ask(["srun", "--mpi=list"], cure, with_stderr=True))
         for name in list(os.environ):
-            is_replaced_request = self.gpus_per_node and GPU_REQUESTS.fullmatch(name)
+            is_replaced_request = self.step_gpus and GPU_REQUESTS.fullmatch(name)
             if INHERITED.fullmatch(name) or is_replaced_request:
                 del os.environ[name]
         # The shell of `srun --pty` is a step, and holds the resources.
@@ -119,8 +131,8 @@ class Srun(Launcher):
     def prefix(self, workers: int, mpi: bool = False) -> list[str]:
         words = ["srun", f"--nodes={len(self.nodes(workers))}", f"--ntasks={workers}"]
         words += self._placement(workers)
-        if self.gpus_per_node and not slurm.requests_gpus(self.extra):
-            words.append(f"--gpus-per-node={self.gpus_per_node}")
+        if self.step_gpus and not slurm.requests_gpus(self.extra):
+            words.append(f"--gpus-per-node={self.step_gpus}")
         plugin = self._plugin(mpi)
         if plugin:
             words.append(f"--mpi={plugin}")

@@ -65,7 +65,7 @@ def run_by_jobs(work: Work, planned: Sequence[Cell], batch: Batch) -> int:
     remote = [cell for cell in planned if work.settings.on_cluster(cell)]
     simulated = [cell for cell in planned if not work.settings.on_cluster(cell)]
     login = Login(work, batch)
-    login.collect()
+    login.collect()  # Without this, submit() would take the cells of all jobs for missing.
     login.submit(remote)
     if simulated:
         work.run(simulated)
@@ -76,7 +76,7 @@ def run_by_jobs(work: Work, planned: Sequence[Cell], batch: Batch) -> int:
             code = FAILED
         login.report_cut_short(": run the same command to submit the others")
     login.report_queue()
-    for cell in remote:
+    for cell in remote:  # submit() has called work.missing(), which chose the cells to copy.
         work.share(cell)
     return code
 
@@ -87,7 +87,8 @@ class Login:
     def __init__(self, work: Work, batch: Batch) -> None:
         self.work = work
         self.batch = batch
-        # collect() sorts the jobs that have just left the queue into these lists.
+        # collect() sorts the jobs that have just left the queue into these lists. A job in one of
+        # the last two is called lost.
         self.finished: list[Job] = []  # They ran all their cells, of which some may have failed.
         self.cut_short: list[Job] = []  # They were cancelled, ran out of time or lost a node.
         self.held_back: list[Job] = []  # Slurm cancelled them, as the job on one node did not pass.
@@ -133,8 +134,9 @@ class Login:
                 queued[cell] = job
             elif not self._job_with(cell, self.finished):
                 new.append(cell)
-        # The cells of jobs that were lost so far are among the new ones.
         self.report_cut_short()
+        # The cells of the jobs that were lost so far are among the new ones, so that loss is over.
+        self.cut_short = []
         self.held_back = []
         if not new:
             return
@@ -210,13 +212,12 @@ class Login:
         return bool(self.cut_short or self.held_back)
 
     def report_cut_short(self, cure: str = "") -> None:
-        """Name the jobs that were cut short, and forget them."""
+        """Name the jobs that were cut short."""
         for job in self.cut_short:
             log(
                 f"{job.title()} was cancelled, ran out of time or lost a node; "
                 f"its finished cells are kept{cure}"
             )
-        self.cut_short = []
 
     def report_queue(self) -> None:
         """Name the jobs that are still in the queue."""

@@ -101,7 +101,8 @@ def _absolute_path_in(data: str) -> str:
 def check_nodes(settings: Any, planned: Sequence[Cell]) -> None:
     """Inspect the cluster's nodes, and put the facts about them into the settings. Raises Failure.
 
-    A dry run and a login node cannot reach the nodes, so these facts stay UNKNOWN there.
+    These facts are part of the row keys, so this must precede any search for a cell's row. A dry
+    run and a login node cannot reach the nodes, so the facts stay UNKNOWN there.
     """
     cluster = settings.cluster
     options = settings.options
@@ -123,7 +124,10 @@ def check_nodes(settings: Any, planned: Sequence[Cell]) -> None:
 
 
 def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
-    """Train one small step on the GPUs that these cells need. Raises Failure."""
+    """Train one small step on the GPUs that these cells need. Raises Failure.
+
+    check_nodes() must have run, because it writes the script that starts a worker.
+    """
     cluster = settings.cluster
     options = settings.options
     counts = [cell.workers for cell in cells if cell.mode == "measured"]
@@ -161,7 +165,8 @@ def flaw(work: Work, cells: Sequence[Cell], pending: Sequence[Cell] = ()) -> str
     """Return why the cells on one node did not pass, or "". The `pending` ones are still to run.
 
     Some algorithms need certain worker counts. So refused cells pass, unless the baseline or all
-    the algorithms were refused.
+    the algorithms were refused. Copies of another cell's row do not count, so work.missing() or
+    work.run() must have seen these cells.
     """
     on_one_node = [cell for cell in cells if len(work.settings.cluster.nodes(cell.workers)) == 1]
     with_own_run = [cell for cell in on_one_node if not work.shared(cell)]
@@ -172,7 +177,8 @@ def flaw(work: Work, cells: Sequence[Cell], pending: Sequence[Cell] = ()) -> str
         if row["status"] == "failed" or is_baseline:
             return _describe(row)
     exchanging = [cell for cell in with_own_run if cell.spec != BASELINE_SPEC]
-    if not_ok and len(not_ok) == len(exchanging):
+    all_were_refused = len(not_ok) == len(exchanging)  # The loop has ruled out failed cells.
+    if not_ok and all_were_refused:
         return _describe(not_ok[0])
     return ""
 

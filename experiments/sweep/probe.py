@@ -20,7 +20,7 @@ TIMEOUT_S = 180
 MOST_DIGITS_IN_NAME = 12
 
 # The script needs no file of ours, because the node may not see any. It prints one line, with the
-# fields that _parse_nodes() reads.
+# FIELD_COUNT fields that _parse_nodes() reads by position. The error is last, as it may hold a `|`.
 SCRIPT = r"""
 marker=$1 program=$2 data=$3
 

@@ -20,6 +20,8 @@ VECTOR_BYTES = (FLOAT_BYTES * EVEN_FLOATS, 32 * FLOAT_BYTES * EVEN_FLOATS)
 
 
 class Send(NamedTuple):
+    """One message. Algorithms that differ only in what these fields omit get the same times."""
+
     rank: str
     peer: str
     size: str
