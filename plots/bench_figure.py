@@ -61,7 +61,7 @@ class XAxis(NamedTuple):
 class YAxis(NamedTuple):
     title: str
     value: Callable[[Point, float], float]  # of a point, if its call took this time
-    set_scale: Callable[[Any], None]
+    set_scale: Callable[[Any], None]  # It must call set_ylim(), which ends the autoscaling.
 
 
 class Curve(NamedTuple):
@@ -163,7 +163,7 @@ def _draw_panel(page: Page, panel: Panel, curves: Sequence[Curve], top: float) -
     shown = []
     for curve in curves:
         points = [point for point in curve.points if point.workers in panel.worker_counts]
-        shown.append(Curve(curve.style, sorted(points, key=lambda point: point.workers)))
+        shown.append(Curve(curve.style, sorted(points, key=panel.x_axis.position)))
     y_axes = [TIME]
     if max(panel.worker_counts) > 1:  # One worker has no bus bandwidth.
         y_axes.append(BANDWIDTH)

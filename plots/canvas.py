@@ -84,7 +84,12 @@ def _restart_with_matplotlib() -> None:
 
 
 def import_pyplot() -> Any:
-    """Import matplotlib so that it needs neither a display nor a home folder."""
+    """Import matplotlib so that it needs neither a display nor a home folder. Raises Failure.
+
+    This must precede any other import of matplotlib, which is why the modules of this package
+    import it inside their functions. If this Python lacks matplotlib, the whole script may start
+    again under another one, and repeat what it has done so far.
+    """
     if importlib.util.find_spec("matplotlib") is None:
         _restart_with_matplotlib()
     if "MPLCONFIGDIR" not in os.environ:
@@ -154,9 +159,13 @@ def count_axis(axes: Any, counts: Sequence[float], label: Callable[[float], str]
 # ---- files ----
 
 
+def ending_of(path: str) -> str:
+    return os.path.splitext(path)[1].lower()
+
+
 def check_format(picture: str, formats: Sequence[str] = FORMATS) -> str:
     """Return the ending of the file name, which selects the format. Raises Failure."""
-    ending = os.path.splitext(picture)[1].lower()
+    ending = ending_of(picture)
     if ending not in formats:
         raise Failure(
             f"{picture}: unknown format: the name must end in one of {', '.join(formats)}"

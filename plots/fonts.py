@@ -1,4 +1,7 @@
-"""Measures and wraps text without drawing it, and finds fonts for other scripts."""
+"""Measures and wraps text without drawing it, and finds fonts for other writing systems.
+
+These functions import matplotlib, so canvas.import_pyplot() must have set it up.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +85,7 @@ def wrapped(text: str, inches: float, size: float = SMALL, weight: str = "normal
     return "\n".join(line.rstrip() for line in lines)
 
 
-# ---- other scripts ----
+# ---- other writing systems ----
 
 
 @functools.lru_cache(maxsize=None)

@@ -134,7 +134,7 @@ class Page:
         return bottom
 
     def axes(self, left: float, top: float, width: float, height: float) -> Any:
-        """Add and return bare axes."""
+        """Add and return bare axes. They cover the whole figure until finish() places them."""
         axes = self.figure.add_axes((0, 0, 1, 1), label=str(len(self._placed_axes)))
         axes.spines[["top", "right"]].set_visible(False)
         axes.tick_params(length=2, width=0.6, pad=2)

@@ -74,15 +74,15 @@ def parse(arguments: list[str]) -> Values:
     if not options.words:
         COMMAND.refuse(f"no file: {CURE}")
     try:
-        wants_report(options)
+        canvas.check_format(options.out, (*canvas.FORMATS, REPORT_ENDING))
     except Failure as error:
         COMMAND.refuse(str(error))
     return options
 
 
 def wants_report(options: Values) -> bool:
-    """True for a report, and False for a picture. Raises Failure if --out names neither."""
-    return canvas.check_format(options.out, (*canvas.FORMATS, REPORT_ENDING)) == REPORT_ENDING
+    """True for a report, and False for a picture."""
+    return canvas.ending_of(options.out) == REPORT_ENDING
 
 
 def check_options_fit(inputs: Inputs, options: Values) -> None:
@@ -117,6 +117,7 @@ def draw_trainings(paths: list[str], options: Values) -> Any:
     return training_figure.figure(canvas.import_pyplot(), found, options.width)
 
 
+# There is one for each kind that recognise() returns.
 DRAWERS = {
     "study": draw_studies,
     "sweep": draw_sweeps,

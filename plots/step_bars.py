@@ -14,7 +14,7 @@ from chorale.plots.canvas import GRID, INK, QUIET, Style, plain_number
 from chorale.plots.fonts import LEADING, NO_BREAK_SPACE, POINTS_PER_INCH, SMALL, width_of, wrapped
 from chorale.plots.page import KEY_INDENT, Key, Page
 
-# The parts differ in lightness, so that they are distinct in grey.
+# The parts differ in lightness, so that they are distinct in grey. They have the order of Parts.
 PART_COLORS = {"compute": "#a9c6e0", "exposed communication": "#d1600f", "other": "#e9ebee"}
 PREDICTION = {
     "marker": "D",
@@ -274,7 +274,8 @@ def _rows_of(bars: Sequence[Bar], label_width: float) -> list[_Row]:
     rows = []
     top = 0.0
     for bar in bars:
-        label = bar.label.replace(" *", NO_BREAK_SPACE + "*")  # The mark must not stand alone.
+        # Cell.label ends in " *" for an inexact algorithm. That mark must not stand alone.
+        label = bar.label.replace(" *", NO_BREAK_SPACE + "*")
         lines = wrapped(label, label_width).split("\n")
         row = _Row(bar, lines, top, height=len(lines) * LINE_HEIGHT + ROW_PADDING)
         rows.append(row)
@@ -340,7 +341,8 @@ def draw(
     """Draw a tile of at least one bar, and return its lower edge.
 
     With a `heading`, a column shows each bar's `figure`. The time axis ends at `limit`. A tile
-    that is not `labelled` leaves the room of its labels free.
+    that is not `labelled` leaves the room of its labels free. That and `in_pair` are for
+    draw_pair(), which relies on the labels' room being PAIR_LABELS wide.
     """
     is_wide = width > WIDE_INCHES
     columns = _columns_of(bars, heading, is_wide)

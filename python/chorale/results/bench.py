@@ -14,6 +14,8 @@ Record = Dict[str, str]
 
 REQUIRED = ("allreduce", "workers", "bytes", "time_us")
 NUMBERS = ("workers", "bytes", "time_us", "ci95_us", "predicted_us", "repeats", "wrong")
+# Points that differ in one of these get curves of their own. If a field that changes the time is
+# missing here, its values are told apart only as files or as "run 2".
 SETTINGS = (
     "mode",
     "platform",

@@ -15,6 +15,7 @@ CONTROL = "none"  # This algorithm exchanges nothing.
 # The relative error of a simulated time of communication, for rows that do not record it.
 # sim/advice/trust.c has the same value.
 UNFITTED_ERROR = 0.5
+# The footnotes of tables and figures. "*" is part of Cell.label, and the others are a Cell.mark.
 MARKS = {
     "*": "changes what is learnt (stale or inexact averages): "
     "it may need more steps for the same accuracy",
@@ -24,6 +25,7 @@ MARKS = {
 }
 MARK_OF_LIMIT = {"processors": "!", "images": "#"}  # by the column limited_by
 SKIPPED_LEVEL = re.compile(r"\b(inter|intra)=\[?none\b")  # in a hierarchical spec, at any depth
+# The sweep copies these between cells that share a run. Two real runs never agree in all of them.
 TIME_COLUMNS = ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
 
 
@@ -44,6 +46,7 @@ class Cell:
     """A row's figures.
 
     Times are in milliseconds, errors are half-widths of 95 % intervals, and missing values are nan.
+    Cells compare by identity, so the rankings need one Cell for each row.
     """
 
     def __init__(self, row: Row) -> None:
@@ -53,11 +56,12 @@ class Cell:
         self.ok = row["status"] == "ok"
         self.control = self.spec == CONTROL
         self.simulated = row["mode"] == "simulated"
+        # number() needs `row` and `ok`, so the figures come last.
         self.step = self._step_ms()
         self.step_error = self.number("step_ms_ci95")
         self.efficiency = self.number("efficiency")
-        self.error = self.number("efficiency_ci95")
-        self.predicted = self.number("predicted_step_ms")
+        self.error = self.number("efficiency_ci95")  # of the efficiency
+        self.predicted = self.number("predicted_step_ms")  # the simulator's step time
         self.mark = _mark_of(row)  # a key of MARKS if the result is doubtful, or else ""
 
     def number(self, column: str) -> float:

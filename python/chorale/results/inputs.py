@@ -35,6 +35,7 @@ def _is_training(folder: str) -> bool:
 
 
 def _recognise_folder(folder: str) -> list[Input]:
+    # A study has a runs.csv too, so it is tried first.
     for kind, name in ("study", "curves.csv"), ("sweep", "runs.csv"):
         table = os.path.join(folder, name)
         if os.path.isfile(table):
@@ -57,6 +58,7 @@ def _head_of(path: str) -> str:
 
 
 def _recognise_file(path: str) -> Input:
+    """The first match wins, so a new kind needs names that the kinds above it do not claim."""
     head = _head_of(path)
     folder, name = os.path.split(path)
     if name in ("metrics.jsonl", "summary.json"):

@@ -18,6 +18,7 @@ from chorale.results import released, runs
 from chorale.results.cells import CONTROL, MARKS, Cell, Row
 from chorale.results.places import Place, ranked
 
+# ORDER and MEANINGS must have each mode of runs.MODES.
 ORDER = ("emulated", "measured", "replayed", "simulated")
 MEANINGS = {
     "emulated": "real messages over limited links, compute times from a profile",
@@ -26,6 +27,8 @@ MEANINGS = {
     "simulated": "no real messages",
 }
 # Rows are incomparable if their keys differ in these. Failed rows have a key, but lack columns.
+# A new option of the sweep that changes step times belongs here. Otherwise rows with different
+# values of it are ranked against each other.
 KEY_SETTINGS = (
     "model",
     "image-size",
@@ -55,10 +58,12 @@ def _listed(phrases: Iterable[str]) -> str:
 
 @dataclasses.dataclass
 class Network:
+    """The cells that agree in their _Conditions, so that the first can speak for all in these."""
+
     mode: str
     folder: str  # of runs.csv
-    name: str = ""  # names the sweep, if a figure has several
-    cells: list[Cell] = dataclasses.field(default_factory=list)
+    name: str  # names the sweep if a figure has several, and is empty otherwise
+    cells: list[Cell]  # There is at least one. The list must not change, as `rankings` is cached.
 
     @functools.cached_property
     def rankings(self) -> dict[int, list[Place]]:
@@ -86,7 +91,7 @@ class Network:
         return [cell for cell in self.cells if cell.workers == workers]
 
     def field(self, column: str, workers: int | None = None) -> str:
-        """Return the distinct values of a column, for one worker count or for all.
+        """Return a column's distinct values, joined by commas, for one worker count or for all.
 
         The control and failed cells count only if there are no others.
         """
@@ -215,18 +220,21 @@ class _Conditions(NamedTuple):
     link: str
     platform: str | None  # only in a simulation
     device: str
-    batch: str | None  # only with weak scaling
+    strong: bool
+    batch: str | None  # only with weak scaling, because otherwise it follows the worker count
     settings: frozenset[tuple[str, str]]
 
 
 def _conditions_of(cell: Cell) -> _Conditions:
     row = cell.row
+    strong = row["scaling"] == "strong"
     return _Conditions(
         mode=row["mode"],
         link=row["link"],
         platform=row["platform"] if cell.simulated else None,
         device=row["device"],
-        batch=None if row["scaling"] == "strong" else row["batch"],
+        strong=strong,
+        batch=None if strong else row["batch"],
         settings=frozenset(settings_of(row).items()),
     )
 
@@ -244,13 +252,11 @@ def _without_baselines(cells: list[Cell]) -> list[Cell]:
 
 def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Network]:
     """Return the networks of one sweep's rows, in the ORDER of their modes."""
-    found: dict[_Conditions, Network] = {}
+    groups: dict[_Conditions, list[Cell]] = {}
     for cell in _without_baselines([Cell(row) for row in rows]):
-        conditions = _conditions_of(cell)
-        if conditions not in found:
-            found[conditions] = Network(conditions.mode, folder, name)
-        found[conditions].cells.append(cell)
-    return sorted(found.values(), key=lambda network: ORDER.index(network.mode))
+        groups.setdefault(_conditions_of(cell), []).append(cell)
+    found = [Network(conditions.mode, folder, name, cells) for conditions, cells in groups.items()]
+    return sorted(found, key=lambda network: ORDER.index(network.mode))
 
 
 def rows_of(table: str) -> list[Row]:

@@ -30,6 +30,7 @@ INPUTS = {
 }
 SETTINGS = ("--allreduce=chainermn-hierarchical", "--overlap=none", "--batch=32")
 # A sweep with these values in its columns has ChainerMN's GPU, batch, overlap and precision.
+# They must say the same as SETTINGS and INPUTS.
 ASSUMPTIONS = {"device": PROFILE, "batch": "32", "overlap": "none", "wire": "f32"}
 STORED = "chainermn-prediction.json"
 STORED_FORMAT = 1
@@ -90,7 +91,10 @@ def simulate() -> dict[int, float]:
 
 
 def _stamp(network: Network) -> str:
-    """Identify the prediction's inputs, among which are the builds that simulated the sweep."""
+    """Identify the prediction's inputs, among which are the builds that simulated the sweep.
+
+    Whatever simulate() passes to the program must be hashed here, or an outdated prediction stays.
+    """
     builds = sorted({cell.row["program"] or cell.row["commit"] for cell in network.cells})
     digest = hashlib.sha256(repr([builds, SETTINGS, list(points())]).encode())
     for path in INPUTS.values():

@@ -5,6 +5,10 @@ No other file of the sweep or the plots knows their layouts:
     layout 1    e98d41f    40 columns
     layout 2    81d4c50    49 columns
     layout 3    0.3.0      61 columns
+    layout 4    0.4.0      the current one
+
+The first two releases have no number, and are named by their commits. A fingerprint is the name and
+checksum of a platform or profile in a row's key, such as `ideal@647026bc`.
 
 A migrated row names the algorithm that was run: 81d4c50's `rhd` becomes
 `recursive-halving-doubling:order=far`. algos/compat/spec_upgrade.c holds the same rules for the
@@ -79,6 +83,7 @@ METHODS_OVER_RING = ("synchronous", "double-buffered", "local", "slowmo", "diloc
 # Layout 1 wrote out these defaults, which later keys spell as `auto`.
 DEFAULTS_OF_LAYOUT_1 = {"segment": "262144", "window": "4"}
 # A value in a key may contain spaces. So a space separates only before a mode or a `name=`.
+# The modes are those of runs.MODES. The keys of a mode that is missing here are split wrongly.
 KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )")
 
 # ---- specs ----
@@ -229,7 +234,7 @@ def migrate(rows: list[dict[str, str]], layout: int) -> None:
             row["kind"] = "method"
         add_columns_of_layout_3(row)
     migrate_names(rows, layout)
-    if layout == 1:
+    if layout == 1:  # This comes last, because it needs the step times that were derived above.
         by_key = {row["key"]: row for row in rows}
         for row in rows:
             _, _, baseline_key = row["baseline"].partition("key=")
@@ -297,7 +302,8 @@ def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> d
 def same_cell(row: Mapping[str, str], key: str, renamed: Mapping[str, str]) -> bool:
     """True if `row` is the result of the cell with this key, from any build or release.
 
-    `renamed` is from aliases().
+    `renamed` maps former fingerprints, from aliases(), and former identities of the data set to
+    the current ones. Of a row after layout 1, only the key is read.
     """
     old = settings_of(row["key"])
     new = settings_of(key)

@@ -58,9 +58,9 @@ class Trace(NamedTuple):
 
 
 class Panel(NamedTuple):
-    """Only the traces of one panel are compared."""
+    """One chart of a figure. Only the traces of one panel are compared."""
 
-    name: str
+    name: str  # the column `panel` of a study, or else the platform
     quantity: str
 
 
@@ -88,6 +88,7 @@ def _with_plain_fields(row: Row, line: int, numeric: list[str], mark: str) -> Ro
 def _row_of(record: spreadsheet.Record, names: list[str]) -> Row:
     """Name a record's fields. It may end after its position, as spreadsheets drop empty fields."""
     fields = record.fields
+    # Both kinds of file have the POSITION_COLUMNS side by side, with `step` first.
     fewest_fields = names.index("step") + len(POSITION_COLUMNS)
     if fields is None or len(fields) < fewest_fields or any(fields[len(names) :]):
         raise Failure(f"line {record.line} does not fit the header: correct or remove it")
@@ -152,6 +153,10 @@ def _script_words(script: str) -> list[str]:
 
 
 def _settings_of(row: Row) -> tuple[str, ...]:
+    """Return what defines a training, apart from its method, its panel and its seed.
+
+    A new column that changes the training belongs here. Otherwise its values are mixed up as one.
+    """
     settings = [row.get("subject", "")]
     if row.get("workers"):
         settings.append(f"{row['workers']} workers")
@@ -161,7 +166,7 @@ def _settings_of(row: Row) -> tuple[str, ...]:
 
 
 def _empty_trace(row: Row, column: str, path: str) -> Trace:
-    """Return the trace to which this row belongs, without points."""
+    """Return the row's trace without points. All rows of one trace give an equal result."""
     return Trace(
         source=path,
         panel=row.get("panel") or row["platform"],
