@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
+from chorale._common.errors import Failure
 from chorale.lab import emulated, stats
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import SIZES, Option, choice, plain, whole
@@ -106,6 +107,16 @@ def profile_text(model: str) -> str:
     return text
 
 
+def write_profile(folder: pathlib.Path, model: str) -> pathlib.Path:
+    """The keys of finished runs hold only the profile's path, so its text must never change."""
+    path = folder / f"{model}.txt"
+    text = profile_text(model)
+    if path.exists() and path.read_text(encoding="utf-8") != text:
+        raise Failure(f"{folder} has the runs of another model `{model}`: use another --out")
+    write(path, text)
+    return path
+
+
 def leaders(ranking: Rows) -> list[Candidate]:
     """Return the leading algorithms of a plan, each with its best bucket."""
     best: dict[str, Candidate] = {}
@@ -130,8 +141,7 @@ class Testbed:
         self.workers = host_count * self.per_host
         self.bits_per_s = float(plain("rate", rate)[0])
         self.hosts = experiment.emulation(self.bits_per_s, self.per_host)
-        self.profile = experiment.out / f"{model}.txt"
-        write(self.profile, profile_text(model))
+        self.profile = write_profile(experiment.out, model)
 
     def launch(self, repetition: int, *words: str) -> tuple[str, pathlib.Path]:
         """Run chorale on the hosts, unless that run is cached. Return its output and its folder.

@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+import pathlib
+
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, from_csv, markdown, where
+from chorale.results import runs
 
 KEPT_COLUMNS = (  # of the sweep's runs.csv
     "mode",
@@ -22,6 +25,12 @@ KEPT_COLUMNS = (  # of the sweep's runs.csv
     "gossip_over",
     "step_ms_ci95",
 )
+
+
+def rows_of_last_sweep(table: pathlib.Path) -> Rows:
+    """runs.csv also keeps the rows of other builds. provenance.json lists the last sweep's keys."""
+    keys = runs.provenance(table)["keys"]
+    return [row for row in from_csv(table.read_text(encoding="utf-8")) if row["key"] in keys]
 
 
 def algorithm_name(row: Row) -> str:
@@ -61,10 +70,8 @@ class DefaultSweep(Experiment):
 
     def measure(self) -> Rows:
         self.output(self.program, "sweep", f"--results={self.out}")
-        rows = from_csv((self.out / "default/runs.csv").read_text(encoding="utf-8"))
-        # The file keeps the rows of earlier builds. Its last row is from this one.
-        current = where(rows, status="ok", program=rows[-1]["program"])
-        return [{key: row[key] for key in KEPT_COLUMNS} for row in current]
+        rows = where(rows_of_last_sweep(self.out / "default/runs.csv"), status="ok")
+        return [{key: row[key] for key in KEPT_COLUMNS} for row in rows]
 
     @staticmethod
     def table(rows: Rows) -> str:

@@ -71,6 +71,11 @@ class Overlap(Experiment):
     )
     arguments = "[ROUNDS [STEPS [WORKERS]]]"
 
+    def prepare(self) -> None:
+        # An interrupted command resumes only with the same values in `args`, so a variable that
+        # changes the runs must be there. ALLREDUCE needs no entry, because the cases name it.
+        self.args["bucket"] = BUCKET
+
     def positional_values(self) -> list[int]:
         """Return the rounds, steps and workers. A missing or empty word selects the default."""
         words = self.args.words

@@ -5,7 +5,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS seconds.txt)
 # The tests and targets that match these patterns cannot be built or run here. Such a test is reported as skipped.
 set(lacking "")
 # These tests are exceptions, because they never train.
-set(runs_without_oneDNN "^cli[.](explain|plan)$|^lab[.](runner|script_options)$|^experiments[.](allreduce|headlines)$"
+set(runs_without_oneDNN "^cli[.](explain|plan)$|^lab[.](runner|script_options)$|^experiments[.](allreduce|headlines|reuse)$"
                         "^cli[.]test_(bench|calibrate|catalogue|device_bench|export|invent|links|plan)")
 list(JOIN runs_without_oneDNN "|" runs_without_oneDNN)
 set(runs_without_Criterion "^$")
@@ -249,6 +249,7 @@ chorale_test(verify.sample ${here}/algos/verify.py ${build}/chorale 1..16)
 chorale_test(verify ${here}/algos/verify.py ${build}/chorale 17..130)
 chorale_test(peers ${here}/experiments/peers.py)
 chorale_test(experiments.headlines ${here}/experiments/headlines.py)
+chorale_test(experiments.reuse ${here}/experiments/reuse.py ${build}/chorale)
 chorale_test(experiments.allreduce ${here}/experiments/allreduce.py ${build}/chorale)
 chorale_test(lab.runner ${here}/lab/runner.py)
 chorale_test(cli.holdout ${here}/cli/holdout.py)
