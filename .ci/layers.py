@@ -30,7 +30,9 @@ LAYERS = [
     ["sweep"],
 ]
 RANKS = {name: rank for rank, names in enumerate(LAYERS) for name in names}
+# The folder of each package that is checked.
 FOLDERS = {"chorale": "python/chorale", "chorale.plots": "plots", "sweep": "experiments/sweep"}
+# This is the only link that the package may contain. Its modules are found under plots/ instead.
 ONLY_LINK = "python/chorale/plots"
 
 

@@ -27,6 +27,7 @@ Compilation = Dict[str, str]  # an entry of compile_commands.json
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "chorale" / "lint"
+# An option of clang-tidy that affects its verdict belongs here, because key_of() hashes this list.
 ANALYSER = [
     f"--extra-arg={word}" for word in ("-Xclang", "-analyzer-config", "-Xclang", "max-nodes=50000")
 ]
@@ -54,7 +55,7 @@ def prerequisites(rule: str) -> list[str]:
 def inputs_of(compilation: Compilation) -> list[str]:
     """Return the compiler's options, and the hashes of our files that it reads."""
     words = shlex.split(compilation["command"])
-    options = words[: words.index("-o")]
+    options = words[: words.index("-o")]  # CMake puts only the object and the source after -o.
     folder = compilation["directory"]
     rule = subprocess.run(
         [*options, "-MM", compilation["file"]],

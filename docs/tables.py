@@ -132,6 +132,7 @@ def answer(build: pathlib.Path) -> str:
     """Return the README's first command with its table and the program's caveat."""
     words = " ".join(README_COMMAND).split()
     printed = program.check(program.run([build / "chorale", *words]))
+    # The command prints one line of title, the table, and one line of comment.
     _title, *table, caveat = printed.splitlines()
     lines = ["```sh", "build/release/chorale " + " \\\n    ".join(README_COMMAND)]
     lines += [narrow_comment(line) for line in table]
@@ -141,7 +142,10 @@ def answer(build: pathlib.Path) -> str:
 
 
 def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
-    """Return the right text of each page that has a stale table."""
+    """Return the right text of each page that has a stale table.
+
+    No page may hold both a catalogue and results, because each of the two rewrites a whole page.
+    """
     manual = set(recorded.RESULTS.parent.glob("*.md"))
     without_results = manual - {recorded.RESULTS, recorded.PUBLISHED}
     stale_catalogues = pages.stale(without_results, catalogue_sections(build))

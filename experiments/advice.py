@@ -8,8 +8,9 @@ calibrate found close, and the winners and the usual algorithms with each of --b
 them make a short run. The winners, and all that may be the fastest, then take turns at
 --repeats longer runs. Finished runs are not repeated."""
 
-# Each candidate becomes one row. Its column `wins` counts the plans that put it first. The table
-# compares each such winner with the fastest row of the same rate, layout and model.
+# A candidate is an algorithm with a bucket size, and becomes one row. Its column `wins` counts the
+# plans that put it first. The table compares each such winner with the fastest row of the same
+# rate, layout and model.
 
 from __future__ import annotations
 
@@ -147,7 +148,8 @@ class Testbed:
         """Run chorale on the hosts, unless that run is cached. Return its output and its folder.
 
         The word --out gets that folder as its value. It is bare here, because the words are part
-        of the key from which the folder's name follows.
+        of the key from which the folder's name follows. Whatever else changes a run must be in
+        that key too, or an earlier run is reused.
         """
 
         def run_in(folder: pathlib.Path) -> str:
@@ -241,9 +243,10 @@ def candidate_name(row: Row) -> str:
 
 
 def introduction(rows: Rows) -> str:
+    winner = next(verdicts(rows)).winner
     sentences = [
         f"Hosts: {rows[0]['hosts']}.",
-        f"A winner's time is the median of {rows[0]['steps']} steps.",
+        f"A winner's time is the median of {winner['steps']} steps.",
     ]
     spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
     if spreads:
@@ -338,7 +341,7 @@ class Advice(Experiment):
         """Run all candidates briefly, and then the winners and the close ones for longer."""
         short_steps = min(SHORT_RUN_STEPS, self.args.steps)
         timings = {}
-        for candidate in candidates:
+        for candidate in candidates:  # The longer runs count from 1.
             timings[candidate] = Timing(testbed.train(candidate, repetition=0, steps=short_steps))
         for repetition, candidate in alternate(self.args.repeats, candidates):
             timing = timings[candidate]

@@ -36,7 +36,8 @@ K = 1 << 10
 M = 1 << 20
 F32_BYTES = 4
 
-# These map the values of the column `system` to their headings.
+# These map the values of the column `system` to their headings. Recorded rows hold these values.
+# A new system also needs a run in native_systems() or torch_systems(), and a case in command_of().
 MPIS = {"openmpi": "Open MPI", "mpich": "MPICH"}
 PEERS = {**MPIS, "gloo": "Gloo"}
 OURS = {"ordinary": "chorale", "own": "chorale, own memory"}  # The keys are values of --memory.
@@ -475,7 +476,7 @@ class Allreduce(peers.Comparison):
             self.versions["gloo"] = f"Gloo of PyTorch {version.strip()}"
 
     def set_defaults(self) -> None:
-        """An option keeps the first value that it gets."""
+        """An option keeps the first value that it gets. The help texts state these values too."""
         if self.args.quick:
             self.default(rounds=1, workers=[2], sizes=[8, 4 * K, 64 * K, M, 16 * M])
         if self.args.pytorch:
@@ -505,7 +506,7 @@ class Allreduce(peers.Comparison):
             )
         if args.busy and args.pytorch:
             refuse("--pytorch measures on an idle machine: omit --busy")
-        section_names_two_networks = "," in self.section
+        section_names_two_networks = self.section in ("allreduce-shm,tcp", "allreduce-tcp,shm")
         if args.record and section_names_two_networks:
             refuse("--record writes one network's section: add --networks=shm or tcp")
         if any(size == 0 or size % F32_BYTES != 0 for size in args.sizes):
@@ -640,6 +641,7 @@ class Allreduce(peers.Comparison):
         if self.args.calls:
             return self.args.calls
         calls_by_class = BUSY_CALLS[run.network] if self.args.busy else IDLE_CALLS
+        # run_groups() gives a run sizes of one class. Only a run under torch has several classes.
         calls = calls_by_class[self.size_class(run.sizes[0])]
         lacks_cores = run.workers > CORES
         if run.system == "mpich" and lacks_cores:
@@ -719,6 +721,7 @@ class Allreduce(peers.Comparison):
             return self.chorale_command(run, calls)
         if run.system in MPIS:
             return self.mpi_command(run, calls)
+        assert run.system == "gloo" or run.system in UNDER_TORCH, run.system
         return self.torch_command(run, calls)
 
     def measure(

@@ -40,9 +40,10 @@ SHARED_OPTIONS = (
     "--batch=16 --lr=0.03 --warmup-steps=20 --eval=end --bucket=4M"
 )
 # The study knows a cell only by its name, so the name joins the table, the row and the column.
+# None of the three may contain this text.
 NAME_SEPARATOR = ": "
 
-PASS_S = 0.1  # The profile needs this time for a batch.
+PASS_S = 0.1  # The profile that Described chooses, p100-fp32, needs this time for a batch.
 TOLERANT_METHODS = {
     "AD-PSGD": "ad-psgd",
     "quorum DiLoCo": "diloco:period=10,momentum=0.6,inner=quorum",
@@ -97,6 +98,7 @@ PARTS = {"deaths": deaths, "momentum": momentum}
 
 def cell_text(seeds: Rows) -> str:
     accuracy = spread(column(seeds, "averaged"), ".1f")
+    # A run that has diverged may have no time.
     times = [seconds for seconds in column(seeds, "seconds") if seconds]
     if not times:
         return accuracy
@@ -139,7 +141,7 @@ class Asynchronous(Described):
             "Learnt: lenet on Fashion-MNIST at 16 pixels. "
             "Timed: ResNet-50 on a P100 with 100 Gbit/s Ethernet.\n"
             "Test accuracy of the averaged model in %, "
-            f"median (range) of {rows[-1]['seed']} seeds, and simulated time.\n"
+            f"median (range) of {max(column(rows, 'seed'))} seeds, and simulated time.\n"
             "A diverged run counts as 0.\n"
         )
         tables = [part_table(title, runs) for title, runs in groups(rows, "table").items()]

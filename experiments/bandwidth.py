@@ -49,7 +49,7 @@ class Measurement(NamedTuple):
     step_ms: tuple[float, ...]  # at each of MEASURED_MBITS
 
 
-PERCENTS = (50, 80, 90, 95, 99)
+PERCENTS = (50, 80, 90, 95, 99)  # PUBLISHED has its columns in this order.
 LAYERS_PER_FRAGMENT = 3
 F32_BITS = 32
 MODELS = {
@@ -61,7 +61,7 @@ MODELS = {
 DATA_PARALLEL = Method("data-parallel", "ring", 16)
 DILOCO = Method("DiLoCo", "diloco:period=100", 16)
 OVERLAPPED = Method("streaming, overlapped", "diloco:period=100,fragments={},late=1", 16)
-PAPER_METHODS = (
+PAPER_METHODS = (  # PUBLISHED has its rows in this order.
     DATA_PARALLEL,
     DILOCO,
     Method("streaming", "diloco:period=100,fragments={}", 16),
@@ -235,7 +235,7 @@ def further_table(rows: Rows) -> str:
 def measured_table(rows: Rows) -> str:
     lines = []
     for period, measurement in MEASURED.items():
-        ours = column(rows, "step_ms", period=period)
+        ours = column(rows, "step_ms", period=period)  # in the order of MEASURED_MBITS
         lines.append([period, *map(beside_published, ours, measurement.step_ms)])
     head = ["period", *(f"{mbits} Mbit/s" for mbits in MEASURED_MBITS)]
     return markdown(head, lines, texts=0)
@@ -283,7 +283,7 @@ class Bandwidth(Experiment):
 
     def cases(self) -> Iterator[Row]:
         for model in self.args.models:
-            yield {"part": "paper", "model": model, "workers": 2}
+            yield {"part": "paper", "model": model, "workers": 2}  # closed_form() assumes 2.
         for model in self.args.models:
             yield {"part": "beside", "model": model, "workers": self.args.workers}
         yield {"part": "measured", "model": "l40s", "workers": 4}

@@ -69,11 +69,13 @@ class Point(NamedTuple):
     workers: int
     size: int
     measured_us: float
-    predicted_us: float = 0.0
-    cluster: str = "leonardo"
+    predicted_us: float = 0.0  # Only the points that Predictor.predict() returns have one.
+    cluster: str = "leonardo"  # library_parts() replaces this with the name in sources.csv.
 
 
 class Log(NamedTuple):
+    """The published times of one job. Logs compare by their nodes, and then by their options."""
+
     nodes: int
     options: list[str]  # With these, chorale calibrate reads the log.
 
@@ -209,6 +211,7 @@ def ring_or_tree(predictor: Predictor, platform: str, points: list[Point]) -> li
     points = [point for point in points if point.size in DERIVED_SIZES]
     rings = predictor.predict(platform, [point._replace(allreduce="ring") for point in points])
     trees = predictor.predict(platform, [point._replace(allreduce="dbt") for point in points])
+    # predict() orders both lists alike, so each pair is one published time.
     return [min(pair, key=lambda point: point.predicted_us) for pair in zip(rings, trees)]
 
 
@@ -255,7 +258,7 @@ def leonardo_parts(predictor: Predictor, path: pathlib.Path) -> Parts:
     with ThreadPoolExecutor() as pool:
         platforms = list(pool.map(predictor.fit, logs.values()))
 
-    parts: Parts = {"own": [], "doubled": []}
+    parts: Parts = {"own": [], "doubled": []}  # PARTS explains the names.
     for run, platform in zip(logs, platforms):
         parts["own"] += predictor.predict(platform, points[run])
         if logs[run].nodes == 512:

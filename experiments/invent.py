@@ -31,11 +31,11 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 class Task(NamedTuple):
     bits_per_s: float  # of each host but the slow one
-    size: str  # of the vector, or of a bucket
+    size: str  # of the vector, or of a bucket; it also names the task's files
     trains: bool  # The task is a training step, and not one allreduce.
 
 
-HOSTS = 8
+HOSTS = 8  # The help and the headline state this number too.
 TASKS = {
     "allreduce of 8 MiB": Task(bits_per_s=1e8, size="8M", trains=False),
     "ResNet-50 step": Task(bits_per_s=1e9, size="25M", trains=True),
@@ -46,7 +46,10 @@ SEGMENTS = ("32K", "1M")  # The fastest algorithm also tries these, beside the d
 
 
 class Testbed:
-    """The emulated hosts of one task."""
+    """The emulated hosts of one task.
+
+    calibrate() must run first, because calibrated_share() and invent() read the platform from it.
+    """
 
     def __init__(self, experiment: Experiment, task: Task, slow_host: int) -> None:
         self.experiment = experiment
@@ -140,6 +143,7 @@ class Testbed:
 
     def best_of_catalogue(self, invention: Any) -> list[str]:
         """Return the options of the fastest algorithm, with its fastest segment size."""
+        # Only invented candidates have a shape.
         simulated = [one["allreduce"] for one in invention["candidates"] if one["shape"] is None]
         times = {}
         for spec in dict.fromkeys([*simulated, *USUAL_ALGORITHMS]):
@@ -210,7 +214,7 @@ class Invent(Experiment):
                 "best": " ".join(catalogue)[len("--allreduce=") :],
                 "shape": invention["shape"],
                 "fit": fit,
-                "found": round(calibrated_share, 3),
+                "found": round(calibrated_share, 3),  # Recorded rows fix this column's name.
                 "round": number,
                 "side": side,
                 "ms": round(testbed.time_ms(sides[side]), 1),

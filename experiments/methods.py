@@ -84,7 +84,7 @@ def results_table(results: Rows) -> str:
         runs = where(results, panel=panel)
         head += [f"{runs[0]['data']}: averaged model", "mean / worst worker", "rate, momentum"]
         for summary in summaries:
-            name = summary["allreduce"]
+            name = summary["allreduce"]  # In a summary, this is the method's name and not its spec.
             lines[name] += result_cells(summary, where(runs, method=name))
     return markdown(head, lines.values())
 
@@ -153,7 +153,7 @@ class Methods(Described):
         legend = (
             f"{conditions(results)}. "
             f"All methods take **equal steps**, and get {trials} tuning runs.\n"
-            f"Test accuracy in %, mean (range) of {results[-1]['seed']} seeds. "
+            f"Test accuracy in %, mean (range) of {max(column(results, 'seed'))} seeds. "
             "Bytes are the mean over the workers.\n\n"
         )
         return legend + results_table(results)

@@ -4,7 +4,8 @@
 That page names the source of each number. The training runs need NumPy."""
 
 # Each paper is one part. A row holds one quantity twice, in the columns `theirs` and `ours`. The
-# properties of graphs come from chorale explain, and the trainings from chorale.lab.papers.
+# column `setting` is the parameter that a paper varies. The properties of graphs come from
+# chorale explain, and the trainings from chorale.lab.papers.
 
 from __future__ import annotations
 
@@ -73,13 +74,14 @@ def exponential_outcome(rows: Rows) -> str:
     )
 
 
+def is_overlapped(row: Row) -> bool:
+    _, options = spec.parse(row["spec"])
+    return options.get("order") == "overlapped"
+
+
 def choco_outcome(rows: Rows) -> str:
     """Only order=overlapped is the form of the authors' code."""
-    differences = []
-    for row in rows:
-        _, options = spec.parse(row["spec"])
-        if options.get("order") == "overlapped":
-            differences.append(abs(row["ours"] - row["theirs"]))
+    differences = [abs(row["ours"] - row["theirs"]) for row in rows if is_overlapped(row)]
     return f"at most {max(differences):.0e} apart"
 
 
@@ -130,9 +132,10 @@ def relay_sum_table(rows: Rows) -> str:
     counts = sorted(set(column(rows, "workers")))
     lines = []
     for (method, heterogeneity), runs in groups(rows, "spec", "setting").items():
-        cells = [steps_cell(row) for row in runs]
-        cells += ["-"] * (len(counts) - len(runs))  # Some methods lack the largest counts.
-        lines.append([f"`{method}`", heterogeneity, *cells])
+        cells = dict.fromkeys(counts, "-")  # Some methods lack the largest counts.
+        for row in runs:
+            cells[row["workers"]] = steps_cell(row)
+        lines.append([f"`{method}`", heterogeneity, *cells.values()])
     return markdown(["method", "ζ²", *(f"n = {count}" for count in counts)], lines)
 
 
@@ -163,7 +166,9 @@ def beyond_gap_table(rows: Rows) -> str:
 
 def choco_table(rows: Rows) -> str:
     lines = []
-    for coordinates, (overlapped, default) in groups(rows, "setting").items():
+    for coordinates, pair in groups(rows, "setting").items():
+        (overlapped,) = filter(is_overlapped, pair)
+        (default,) = [row for row in pair if not is_overlapped(row)]
         losses = [overlapped["theirs"], overlapped["ours"], default["ours"]]
         lines.append([coordinates, *(f"{loss:.7f}" for loss in losses)])
     head = ["coordinates sent", "their code", "`order=overlapped`", "default order"]
@@ -194,6 +199,7 @@ class Published(Experiment):
         return self.train(part)
 
     def train(self, part: str, *arguments: int) -> Rows:
+        """The arguments go by position to the part's function in chorale.lab.papers.PARTS."""
         python = self.python("numpy")  # This need not be the interpreter that runs this script.
         return json.loads(self.output(python, "-m", "chorale.lab.papers", part, *arguments))
 

@@ -36,7 +36,7 @@ class Case(NamedTuple):
 
 
 class Variant(NamedTuple):
-    system: str  # its name in the rows and in the table
+    system: str  # its name in the table and in recorded rows, so it must not change
     options: tuple[str, ...]  # of torch_train.py
 
 
@@ -58,7 +58,7 @@ VARIANTS = {
 }
 GPU_CASES = "224:64:1,224:256:1"
 CPU_CASES = "64:16:1,64:16:2,64:16:2:1,224:8:1,224:8:2"
-UNTIMED_STEPS = {"cuda": 20, "cpu": 2}
+UNTIMED_STEPS = {"cuda": 20, "cpu": 2}  # The help of --steps states these too.
 PRECISIONS = {"cuda": "bf16", "cpu": "f32"}
 # The multiplications and additions that train on one image of 224 x 224 pixels. Forward has 4.09e9
 # products (He et al. 2015, with the stride in the 3x3). Backward has twice as many, but the first
@@ -69,9 +69,11 @@ Speeds = Dict[str, Dict[int, float]]  # each system's images/s, by round
 
 
 def parse_case(text: str) -> Case:
-    if not re.fullmatch(r"[1-9]\d{0,4}(:[1-9]\d{0,4}){2,3}", text):
+    words = text.split(":")
+    are_numbers = all(re.fullmatch(r"[1-9]\d{0,4}", word) for word in words)  # 1 to 99,999
+    if len(words) not in (3, 4) or not are_numbers:
         raise ValueError("use pixels:batch[:workers]:threads, as in 224:64:1")
-    numbers = [int(number) for number in text.split(":")]
+    numbers = [int(word) for word in words]
     if len(numbers) == 4:
         return Case(*numbers)
     image_size, batch, threads = numbers
@@ -282,6 +284,7 @@ class Resnet50(peers.Comparison):
         self.table_file = f"{self.section}.md"
 
     def set_defaults(self) -> None:
+        """The help texts state these values too."""
         if self.on_gpu:
             variants = ["nhwc", "compiled"]
             self.default(rounds=5, cases=parse_cases(GPU_CASES), steps=120, variants=variants)

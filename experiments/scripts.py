@@ -17,7 +17,8 @@ from chorale.lab.tables import Row, Rows, from_csv, markdown
 
 HOSTS = 4
 SCRIPT = EXPERIMENTS / "pytorch/paced.py"
-# The script prints its mean time per step between the ends of these steps, in this form.
+# The script prints its mean time per step between the ends of these steps, in this form. It has its
+# own copy of the two numbers, which must agree with these.
 FIRST_STEP = 5
 LAST_STEP = 25
 PRINTED_TIME = r"seconds per step: (\S+)"

@@ -66,7 +66,8 @@ class SmallGpt(Experiment):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        # The column after the time is named for the loss that was chosen as the target.
+        # summary() names one column for the loss that it chose as the target, so only its place
+        # after the time identifies it.
         columns = list(rows[0])
         time_to_target = columns[columns.index("simulated s") + 1]
         head = ["platform", "method", "steps", "final", "simulated s", time_to_target, "MB/worker"]

@@ -42,17 +42,19 @@ class Method(NamedTuple):
 
     def tuning_start(self) -> str:
         start = f"lr={self.rate},momentum={self.momentum}"
-        if self.period is not None:
+        if self.period is not None:  # It must come last, because steps_cell() reads to the end.
             start += f",period={self.period}"
         return start
 
 
 BATCH = 8
+STRAGGLER_SLOWDOWN = 4
+# Budgets must rise, because the short figure takes a scenario's last one as its longest.
 SCENARIOS = (  # A slower network needs more time for as many synchronous steps.
     Scenario("ethernet-1g", budgets="40s,120s"),
     Scenario("ethernet-10g", budgets="10s,30s"),
     Scenario("ethernet-100g", budgets="8s,24s"),
-    Scenario("ethernet-10g", budgets="30s", inject="straggler=0:4"),
+    Scenario("ethernet-10g", budgets="30s", inject=f"straggler=0:{STRAGGLER_SLOWDOWN}"),
 )
 BASELINE = "synchronous"
 # This worker computes the whole batch, and shows what the outer optimizer gains by itself.
@@ -102,8 +104,8 @@ def costs_of_targets(curve: Rows, close_target: float) -> Row:
 def network_text(row: Row) -> str:
     """Turn a platform such as ethernet-10g into "10 Gbit/s", and mention the straggler."""
     rate = row["platform"].replace("ethernet-", "").replace("g", " Gbit/s")
-    if row["vary"]:
-        return f"{rate}, one worker 4 times slower"
+    if row["vary"]:  # A scenario injects nothing but that straggler.
+        return f"{rate}, one worker {STRAGGLER_SLOWDOWN} times slower"
     return rate
 
 
@@ -205,6 +207,7 @@ class TimeToAccuracy(Described):
         results = where(super().measure_all(), purpose="result")
         for panel, runs in groups(results, "panel").items():
             baseline_accuracy = mean(column(runs, "averaged", method=BASELINE)) / 100
+            # The call of measure_all() above has filled self.points with the points of all curves.
             points = where(self.points, panel=panel, status="ok")
             for run in runs:
                 curve = where(points, method=run["method"], seed=run["seed"])

@@ -1,7 +1,8 @@
 /* array_text.c - see array_text.h.
  *
  * Two passes overwrite text with blanks, so that each number keeps its line for error messages. The first removes
- * Python's syntax around a bracketed array. The second removes the header and the row labels of a data frame. */
+ * Python's syntax around a bracketed array. The second removes the header and the row labels of a data frame.
+ * The numbers are the weights of a square mixing matrix. A frame's corner is the cell above its row labels. */
 #include "base/formats/array_text.h"
 
 #include <stdio.h>
@@ -33,7 +34,7 @@ static bool is_constructor(const char *text)
     size_t start = end; /* of the part after the last dot */
     while (start > 0 && text[start - 1] != '.')
         start--;
-    char function[16];
+    char function[16]; /* It must be longer than every name below, so that no truncated name matches. */
     (void)snprintf(function, sizeof function, "%.*s", (int)(end - start), text + start);
     return name_choose(function, "array|asarray|matrix|tensor|float32|float64", NULL) >= 0;
 }
@@ -228,8 +229,8 @@ static bool numbers_columns_after_named_corner(struct cell corner, struct cell r
            cell_is(row_label, first_label.at, 1);
 }
 
-/* Return true and fill *header if `line` is one. It must differ from a title, and from a row of weights.
- * Three forms are known:
+/* Return true if `line` is a header. *header is valid only then. A header must differ from a title, and from a row of
+ * weights. Three forms are known:
  *
  *        0    1        rank 0    1        0    1    2
  *   0  0.5  0.5           0 0.5  0.5      0.5  0.5  0

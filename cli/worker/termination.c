@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "comm/bootstrap/launch.h"
 
+/* termination_catch() sets these two before it installs the handler, which only reads them. */
 static struct sigaction former_action; /* It can be libfabric's handler, which cleans up /dev/shm. */
 static pid_t launcher;                 /* 0 unless the local launcher started this process */
 
@@ -18,6 +19,7 @@ static _Atomic uint64_t first_signal_ns; /* when the first signal that is not th
 
 /* ---- the handler, which may call only async-signal-safe functions ---- */
 
+/* Inside the handler SIGTERM is blocked. So there this call returns, and the signal acts when the handler ends. */
 void termination_obey(void)
 {
     (void)sigaction(SIGTERM, &former_action, NULL);
@@ -29,7 +31,8 @@ static bool is_from_launcher(const siginfo_t *info)
     return launcher != 0 && info->si_pid == launcher;
 }
 
-/* The launcher forwards a SIGTERM with sigqueue(), and orders an immediate end with kill(). */
+/* The launcher (comm/bootstrap/shutdown.c) forwards a SIGTERM with sigqueue(), and orders an immediate end with
+ * kill(). */
 static bool is_forwarded(const siginfo_t *info)
 {
     return info->si_code == SI_QUEUE;

@@ -19,7 +19,7 @@ import torch.distributed as dist
 OPTIMIZER = sys.argv[1]
 STEPS = int(sys.argv[2])
 WIDTH = int(sys.argv[3])
-LAYERS = 50
+LAYERS = 50  # The help of method_step.py states this number too.
 VECTOR_BYTES = 4 * LAYERS * WIDTH * (WIDTH + 1)  # the weights and biases in float32
 OPTIMIZERS: dict = {"sgd": (torch.optim.SGD, {"momentum": 0.9}), "adamw": (torch.optim.AdamW, {})}
 
@@ -41,6 +41,7 @@ def reset_peak_memory() -> None:
 
 
 def time_ms(step: Callable[[], Any]) -> float:
+    """All workers must call this together."""
     dist.barrier()
     began = time.perf_counter()
     step()
@@ -60,7 +61,7 @@ def set_random_gradients(model: torch.nn.Module) -> None:
 def main() -> None:
     dist.init_process_group("gloo")
     optimizer_class, options = OPTIMIZERS[OPTIMIZER]
-    # chorale wraps this function when the first optimizer is created.
+    # This must precede the first optimizer, whose creation makes chorale wrap the class's step().
     plain_step = optimizer_class.step
 
     # The method applies only to the model under DDP.

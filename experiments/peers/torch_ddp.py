@@ -17,11 +17,11 @@ import torch
 import torch.distributed as dist
 from torch_allreduce import BATCH, LAYERS, WIDTH
 
-import chorale.torch  # noqa: F401
+import chorale.torch  # noqa: F401 (The import registers the backend.)
 from chorale.lab.experiment import alternate
 from chorale.lab.stats import spread
 
-BACKENDS = ("gloo", "chorale")
+BACKENDS = ("gloo", "chorale")  # ddp.py finds the JSON by its first key, which must be "gloo".
 WARMUP_STEPS = 3  # DDP rebuilds its buckets in the second step.
 TOLERANCE = 1e-4  # The backends' gradients may differ by this share of the largest element.
 
@@ -40,7 +40,7 @@ class Trainer:
         self.batch = torch.randn(BATCH, WIDTH, generator=generator)
 
     def train(self, steps: int) -> float:
-        """Return the slowest worker's milliseconds per step."""
+        """Return the slowest worker's milliseconds per step. All workers must call this."""
         dist.barrier()
         begin = time.perf_counter()
         for _ in range(steps):
@@ -95,7 +95,7 @@ def main() -> int:
 
     gradients_agree = agree(trainers["gloo"].gradient(), trainers["chorale"].gradient())
     if gradients_agree and dist.get_rank() == 0:
-        if options.json:  # ddp.py finds this line by its first key.
+        if options.json:
             print(json.dumps({**times, "torch": torch.__version__}))
         else:
             print(table_row(options.title, times))
