@@ -144,6 +144,55 @@ finally:
             output = self.launch("-n 3 --pass=1 s.py", script, code=1)
         self.assertRegex(output, "(?s)worker 1 raised.*bad label")
 
+    def test_the_cause_does_not_depend_on_who_reports_first(self):
+        script = """
+import time, torch, torch.distributed as dist, chorale
+dist.init_process_group("gloo")
+rank = dist.get_rank()
+%s
+dist.all_reduce(torch.ones(1))
+"""
+        slow_clean_up = """
+dist.barrier()
+if rank == 1:
+    try:
+        raise ValueError("bad label")
+    finally:
+        dist.destroy_process_group()
+        time.sleep(0.5)"""
+        recovered_peer = """
+pair = dist.new_group([0, 2])
+try:
+    raise KeyError("harmless")
+except KeyError:
+    dist.destroy_process_group(pair)
+dist.barrier()
+if rank == 1:
+    raise ValueError("bad label")"""
+        own_pipe = """
+dist.barrier()
+if rank == 1:
+    raise BrokenPipeError("bad label")"""
+        # Worker 1 tells only worker 0, whose end then reaches worker 2 through gloo.
+        chain = """
+from chorale._backend._calls import Store
+if rank < 2:
+    group = chorale.open(Store(dist.distributed_c10d._get_default_store(), rank, 2), rank, 2)
+dist.barrier()
+if rank == 0:
+    group.barrier()
+if rank == 1:
+    try:
+        with group:
+            raise RuntimeError("bad label")
+    finally:
+        time.sleep(0.5)
+dist.recv(torch.ones(1), 0)"""
+        for fault in slow_clean_up, recovered_peer, own_pipe, chain:
+            with self.subTest(fault), mock.patch.object(_processes, "GRACE_SECONDS", 0.1):
+                output = self.launch("-n 3 --pass=1 s.py", script % fault, code=1)
+                self.assertRegex(output, "(?s)worker 1 raised.*bad label")
+
     def test_script_without_method(self):
         for given in "", "--pass=1":
             output = self.launch(f"--method=ring --method=local {given} s.py --figure=a.pdf", "pass", code=1)

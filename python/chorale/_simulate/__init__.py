@@ -9,6 +9,7 @@ In the launcher:
     _comparison       runs those trainings, and measures the pass
     _queue            decides how many run at once, and prints their progress
     _processes        the worker processes of one training
+    _failures         chooses the cause among the workers' exceptions
     _memory           the free memory, and the workers' need
     _run, _times      the events of one training, and its times on a platform
     _report           the table, the CSV file and the figure

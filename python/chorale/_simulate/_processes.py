@@ -21,11 +21,12 @@ from typing import Any, Callable, List, NamedTuple, Optional
 
 from .._common.text import duration
 from ..results._record import IN_METHOD, IN_SCRIPT, NOT_WAITING, place_of
-from . import _memory
+from . import _failures, _memory
 from ._run import Run
 
 DEADLOCK_SECONDS = 30
 GRACE_SECONDS = 1  # After a failure, the worker that caused it has this long to report the cause.
+CLEAN_UP_SECONDS = 30  # It has this long if it is known to be handling an exception.
 LEAST_FREE_BYTES = 64 << 20
 
 TERMINATING_SIGNALS = (signal.SIGTERM, signal.SIGHUP)  # The launcher treats these like Ctrl-C.
@@ -166,14 +167,26 @@ class Job:
         if any(codes):
             if self._failed_at is None:
                 self._failed_at = now
+            self._read_all_events()
         else:
             self._note_wait_states(now)
             self.failure = self._deadlock(now)
             if self.failure is None and some_run:
                 self.failure = self._lack_of_memory()
 
-        grace_is_over = self._failed_at is not None and now > self._failed_at + GRACE_SECONDS
-        return not some_run or self.run.has_enough or self.failure is not None or grace_is_over
+        if not some_run or self.run.has_enough or self.failure is not None:
+            return True
+        return self._failed_at is not None and now > self._failed_at + self._grace_seconds(codes)
+
+    def _grace_seconds(self, codes: List[Optional[int]]) -> float:
+        """Wait longer for a worker that left before all reported errors: it is their cause."""
+        if not self.run.errors:
+            return GRACE_SECONDS
+        earliest = min(error.time for error in self.run.errors)
+        for rank, left_at in self.run.left_at.items():
+            if codes[rank] is None and left_at < earliest:
+                return CLEAN_UP_SECONDS
+        return GRACE_SECONDS
 
     def delay(self) -> str:
         """Name the worker that holds up the others, as an addition to the status, or return ""."""
@@ -190,6 +203,10 @@ class Job:
     def _exit_codes(self) -> List[Optional[int]]:
         """A code is None while its worker runs, and negative after a signal."""
         return [process.exitcode for process in self.processes]
+
+    def _read_all_events(self) -> None:
+        for rank in range(self.run.workers):
+            self._read_events(rank)
 
     def _read_events(self, rank: int) -> None:
         """The file may not exist yet, and its last batch of events may be incomplete."""
@@ -256,8 +273,7 @@ class Job:
             if not self.processes:
                 return
             self._read_output(show, is_last=True)
-            for rank in range(self.run.workers):
-                self._read_events(rank)
+            self._read_all_events()
             if self.failure is None and not self.run.has_enough:
                 self.failure = self._find_cause(codes)
 
@@ -273,8 +289,8 @@ class Job:
     def _find_cause(self, codes: List[Optional[int]]) -> Optional[Cause]:
         """One failure makes the other workers fail too, so choose the likeliest origin.
 
-        A death by a signal explains all exceptions. Next comes the earliest exception that is no
-        symptom. Without any exception, a worker that exited early is the cause.
+        A death by a signal explains all exceptions. Otherwise _failures.py chooses among them.
+        Without any exception, a worker that exited early is the cause.
         """
         for rank, code in enumerate(codes):
             if code is None:
@@ -285,7 +301,7 @@ class Job:
                 return Cause(None, self._describe_death(rank, code))
         if not self.run.errors:
             return None
-        first = min(self.run.errors, key=lambda error: (error.is_symptom, error.time))
+        first = _failures.cause(self.run.errors)
         return Cause(first.status, first.text)
 
     def _describe_death(self, rank: int, code: int) -> str:

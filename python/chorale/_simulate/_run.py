@@ -6,6 +6,7 @@ import statistics
 from typing import Any, Callable, DefaultDict, Dict, List, NamedTuple, Optional, Set
 
 from ..results._record import Call
+from ._failures import WorkerError
 
 _COLD_PASSES = 2  # The first passes include the start of the script.
 _SHARE_DIGITS = 3
@@ -24,15 +25,6 @@ class Pass(NamedTuple):
     seconds: float
     leads: List[float]  # how long before the last of DDP's buckets each one was ready
     gradients: Dict[int, float]  # the time into backward when each was ready, by parameter key
-
-
-class WorkerError(NamedTuple):
-    """The exception that ended a worker."""
-
-    is_symptom: bool  # Its type shows that another worker failed first.
-    time: float  # of time.monotonic()
-    status: Optional[str]  # that of a chorale.Error
-    text: str
 
 
 class _Sample(NamedTuple):
@@ -96,6 +88,7 @@ class Run:
         self.parts: Dict[int, Part] = {}  # by the number of their training
         self.evaluations: Dict[int, float] = {}  # by step
         self.errors: List[WorkerError] = []
+        self.left_at: Dict[int, float] = {}  # when a rank last left its peers amid an exception
         self.finished_ranks: Set[int] = set()  # These reached the end of the script.
         # Both are by step. The buckets overlap with backward, and the other calls follow the pass.
         self.buckets: DefaultDict[int, List[Call]] = collections.defaultdict(list)
@@ -148,6 +141,9 @@ class Run:
 
     def _on_failure(self, rank: int, error: WorkerError) -> None:
         self.errors.append(error)
+
+    def _on_leaving(self, rank: int, time: float) -> None:
+        self.left_at[rank] = time
 
     def _on_ended(self, rank: int) -> None:
         self.finished_ranks.add(rank)

@@ -2,22 +2,28 @@
 
 Tensor.backward, GradScaler.scale and two setters of FSDPModule are wrapped to record the losses.
 init_process_group and destroy_process_group are wrapped to replace NCCL, and to date a failure.
+chorale.Group's abort and close are wrapped for that date too.
 """
 
 import os
 import sys
 import time
-from typing import Any, Callable, NamedTuple, Optional
+from typing import Any, Callable, List, NamedTuple, Optional
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from .. import Group
 from .._training._patch import around
 from .._training._replica import Replica
 from ..results._record import Purpose, Record
 
 _FSDP_FACTOR_SETTERS = ("set_gradient_divide_factor", "set_reduce_scatter_divide_factor")
+
+# This attribute of an exception says when the worker left because of it. A reference to the
+# exception would keep its frames alive, with their tensors and process groups.
+_LEFT_AT = "_chorale_left_at"
 
 
 class _Scaling(NamedTuple):
@@ -100,41 +106,85 @@ def _would_use_nccl(backend: Optional[str]) -> bool:
     return "nccl" in str(backend).lower()
 
 
-class Groups:
-    """Adapts the script's process groups to a simulation, and notes when the worker leaves them."""
+def _with_contexts(error: BaseException) -> List[BaseException]:
+    """Return the exception, and those that were being handled when it arose."""
+    chain = [error]
+    context = error.__context__
+    while context is not None and context not in chain:
+        chain.append(context)
+        context = context.__context__
+    return chain
 
-    def __init__(self, purpose: Purpose) -> None:
-        self._purpose = purpose
-        self._left_at: Optional[float] = None
+
+class Groups:
+    """Adapts the script's process groups to a simulation, and notes when the worker leaves them.
+
+    _failures.py explains why that time matters.
+    """
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._joined_at = time.monotonic()  # the last call of init_process_group()
+        self._left_at: Optional[float] = None  # Since then, the worker has left for good.
 
     def install(self) -> None:
         around(dist, "init_process_group")(self._init)
         around(dist, "destroy_process_group")(self._destroy)
+        around(Group, "abort")(self._abort)
+        around(Group, "close")(self._close)
 
-    def time_of_failure(self) -> float:
+    def time_of_failure(self, error: BaseException) -> float:
         """Date the exception that ends this worker, so that it precedes the errors that it causes.
 
-        Peers fail only when this worker's connections close. `finally: destroy_process_group()`
-        closes them before the exception has left the script.
+        `finally: destroy_process_group()` lets the peers fail before it has left the script.
         """
-        return time.monotonic() if self._left_at is None else self._left_at
+        times = [time.monotonic()]
+        if self._left_at is not None:
+            times.append(self._left_at)
+        for each in _with_contexts(error):
+            left_at = vars(each).get(_LEFT_AT)
+            if left_at is not None and left_at >= self._joined_at:
+                times.append(left_at)
+        return min(times)
+
+    def _note_leaving(self, for_good: bool) -> None:
+        """Call this before connections close.
+
+        Unless the worker leaves for good, it may recover. So the time then counts only for the
+        exception that is being handled, and not for a later failure.
+        """
+        now = time.monotonic()
+        if for_good and self._left_at is None:
+            self._left_at = now
+        error = sys.exc_info()[1]
+        if error is not None and _LEFT_AT not in vars(error):
+            vars(error)[_LEFT_AT] = now
+            self._record.write("leaving", now)
+            self._record.flush()
 
     def _init(
         self, original: Callable, backend: Optional[str] = None, *arguments: Any, **named: Any
     ) -> Any:
         has_peers = named.get("world_size", _world_size(*arguments)) > 1
-        if self._purpose is Purpose.MEMORY and has_peers:
+        if self._record.purpose is Purpose.MEMORY and has_peers:
             os._exit(1)  # The worker that measures the memory is alone, and would wait for ever.
         if _would_use_nccl(backend):  # NCCL cannot put two workers on one GPU.
             backend = "gloo"
             named.pop("pg_options", None)
             named.pop("device_id", None)
+        self._joined_at = time.monotonic()
         self._left_at = None
         return original(backend, *arguments, **named)
 
     def _destroy(self, original: Callable, group: Any = None) -> None:
-        destroys_all = group is None or group is dist.group.WORLD
-        handles_exception = sys.exc_info()[1] is not None
-        if self._left_at is None and (destroys_all or handles_exception):
-            self._left_at = time.monotonic()
+        self._note_leaving(for_good=group is None or group is dist.group.WORLD)
+        original(group)
+
+    def _abort(self, original: Callable, group: Group, cause: str) -> None:
+        is_scripts_decision = sys.exc_info()[1] is None  # Its exception is still to come.
+        self._note_leaving(for_good=is_scripts_decision)
+        original(group, cause)
+
+    def _close(self, original: Callable, group: Group) -> None:
+        self._note_leaving(for_good=False)
         original(group)

@@ -18,14 +18,13 @@ from typing import Any, Dict, Optional
 
 import torch
 
-from .. import Error, PeerLost
+from .. import Error
 from .._training import _collectives, _dcp, _job, _sharded, _takeover
 from ..results import _record
 from ..results._record import Purpose
-from . import _watch
+from . import _failures, _watch
 from ._options import Options
 from ._processes import ENDING_SIGNALS, TERMINATING_SIGNALS, WorkerContext
-from ._run import WorkerError
 
 _PR_SET_PDEATHSIG = 1
 _STDIN, _STDOUT, _STDERR = range(3)
@@ -154,7 +153,7 @@ def main(
         times_gradients=options.profile_out is not None,
     )
     _record.current = record
-    groups = _watch.Groups(purpose)
+    groups = _watch.Groups(record)
     try:
         _takeover.install()
         _collectives.watch()
@@ -165,9 +164,9 @@ def main(
         _takeover.run(options.command, options.module)
         record.write("ended")
     except BaseException as error:
-        failure = WorkerError(
-            is_symptom=isinstance(error, (PeerLost, BrokenPipeError, ConnectionResetError)),
-            time=groups.time_of_failure(),
+        failure = _failures.WorkerError(
+            kind=_failures.kind_of(error),
+            time=groups.time_of_failure(error),
             status=getattr(error, "status", None),
             text=_explain(error, context.rank),
         )
