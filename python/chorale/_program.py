@@ -6,7 +6,7 @@ import sys
 
 from ._places import PACKAGE
 
-_PYTHON_COMMANDS = ("sweep", "plot")
+_PYTHON_COMMANDS = ("sweep", "plot")  # The program runs these with the interpreter in $PYTHON.
 
 
 def main() -> None:

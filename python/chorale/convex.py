@@ -64,7 +64,13 @@ def iterates(
         return numpy.frombuffer(c_vector.from_address(address), numpy.float32)
 
     with _turns.Loop(
-        None, [length], seed, method=method, workers=workers, wire=wire, start=initial.ctypes.data
+        group=None,  # All workers are in this process.
+        sizes=[length],
+        seed=seed,
+        method=method,
+        workers=workers,
+        wire=wire,
+        start=initial.ctypes.data,
     ) as loop:
         velocities = numpy.zeros((workers, length), numpy.float32)
         while True:
@@ -78,6 +84,7 @@ def iterates(
                 velocity[:] = momentum * velocity + vector_at(turn.gradient)
                 vector_at(turn.parameters)[:] -= turn.rate * velocity
             else:
+                # All workers have ended the step.
                 models = numpy.array([vector_at(loop.parameters(rank)) for rank in range(workers)])
                 if not numpy.isfinite(models).all():
                     raise Error(

@@ -143,7 +143,7 @@ def _simulate(options: _options.Options) -> int:
     if options.figure:
         _command.require("matplotlib")
     _command.require("torch")
-    from ._simulate import _comparison
+    from ._simulate import _comparison  # This imports torch, so it must follow the lines above.
 
     succeeded = _comparison.run(options, tasks, began)
     return 0 if succeeded else FAILED

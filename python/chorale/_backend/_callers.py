@@ -29,6 +29,7 @@ def is_direct(caller: Optional[FrameType]) -> bool:
     """True if the call does not pass through C++. Such a caller may never wait for its work."""
     if is_in(caller, C10D):
         return True
+    # DDP's join() calls the group from this method.
     return caller is not None and caller.f_code.co_name == "_match_unused_params_allreduce"
 
 

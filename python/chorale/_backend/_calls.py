@@ -216,7 +216,9 @@ class Calls:
         self._spec = chorale._encode(options.allreduce)
         self._buckets = Buckets(self.group, options.share)
         self._pids: List[int] = []  # of the workers on this host
-        self._unclaimed: Set[Work] = set()  # works that nothing else would keep alive
+        # ProcessGroup._issue() adds the works that nothing else would keep alive. Each work removes
+        # itself when its caller waits for it, or asks for its future.
+        self._unclaimed: Set[Work] = set()
         self._staged: Set[Future] = set()  # running calls that end with a copy
         self._gloo: Optional[_Gloo] = None
         self._gloo_may_run = False  # gloo has started a collective since the last barrier.
@@ -399,7 +401,8 @@ class Calls:
     ) -> Work:
         host.load()
         dtype = _DTYPES[tensors[0].dtype]
-        arguments = (self._spec, host, host, host.memory.numel(), dtype, _op(opts))
+        source = target = host
+        arguments = (self._spec, source, target, host.memory.numel(), dtype, _op(opts))
         return self._start("allreduce", arguments, opts, tensors, tensors, host, blocking)
 
     def _start(
@@ -415,6 +418,7 @@ class Calls:
         """Call chorale_NAME() of chorale.h, with the `arguments` between its group and its work.
 
         `target` is the host memory of the outputs. Only torch's profiler gets the `inputs`.
+        Pass each Host itself and not its address: the group keeps `arguments` alive for the call.
         """
         counts[name, _BY_CHORALE] += 1
         self.started += 1
@@ -428,8 +432,8 @@ class Calls:
             if end_event:
                 end_event()
 
-        # torch marks an unset timeout by a negative value.
-        seconds = opts.timeout.total_seconds() if hasattr(opts, "timeout") else 0
+        # torch marks an unset timeout by a negative value, and some forms of `opts` have none.
+        seconds = opts.timeout.total_seconds() if hasattr(opts, "timeout") else -1
         has_own_timeout = seconds > 0
         if has_own_timeout:
             self.group.set_deadline(seconds)
@@ -485,7 +489,11 @@ class Calls:
             multiprocessing.util.Finalize(None, _print_fallbacks, exitpriority=0)
 
     def _by_gloo(self, name: str, *arguments: Any, **named: Any) -> Any:
-        """An argument that is None was absent from the call."""
+        """An argument that is None was absent from the call.
+
+        A collective that may still run afterwards must go through fall_back(), or else barrier()
+        would not wait for it.
+        """
         method = getattr(self.gloo, _NEWER_GLOO_NAMES.get(name, name), None)
         if method is None:
             method = getattr(self.gloo, name)

@@ -45,6 +45,10 @@ def size_of(tensors: List[Tensor]) -> int:
     return sum(tensor.numel() * tensor.element_size() for tensor in tensors)
 
 
+def _new_staging(like: Tensor, length: int) -> Tensor:
+    return torch.empty(length, dtype=like.dtype, device="cpu", pin_memory=like.is_cuda)
+
+
 class Host:
     """Tensors of one type as consecutive bytes in host memory. ctypes accepts it as their address.
 
@@ -53,15 +57,14 @@ class Host:
     """
 
     def __init__(self, tensors: List[Tensor], staging: Optional[Tensor] = None) -> None:
+        """Pass `staging` to reuse a buffer. Otherwise tensors that need one get a new one."""
         first = tensors[0]
         self.memory = first
         self._pairs: List[Tuple[Tensor, Tensor]] = []  # each tensor, and its part of the buffer
         if len(tensors) > 1 or not is_direct(first):
             lengths = [tensor.numel() for tensor in tensors]
             if staging is None:
-                staging = torch.empty(
-                    sum(lengths), dtype=first.dtype, device="cpu", pin_memory=first.is_cuda
-                )
+                staging = _new_staging(first, sum(lengths))
             self.memory = staging
             for tensor, part in zip(tensors, staging.split(lengths)):
                 self._pairs.append((tensor.data, part.view(tensor.shape)))
@@ -86,10 +89,13 @@ class Host:
 
 
 class _Bucket(NamedTuple):
-    """The host memory of one of DDP's buckets. At most one of the last two fields is set."""
+    """The host memory of one of DDP's buckets.
+
+    At most one of `mapping` and `staging` is set. With neither, the library uses it in place.
+    """
 
     storage: StorageWeakRef
-    address: int  # The entry is valid only while the storage keeps this address.
+    address: int  # of the data; the entry is valid only while they stay there
     mapping: Optional[memoryview]  # the library's own view of the bucket in shared memory
     staging: Optional[Tensor]
 
@@ -104,7 +110,9 @@ class Buckets:
     def __init__(self, group: chorale.Group, share: bool) -> None:
         self._group = group
         self._share = share
-        self._known: Dict[int, _Bucket] = {}  # by the address of the storage's C++ object
+        # The key is storage._cdata, the address of torch's C++ object. No other storage can get
+        # that address while the entry exists, because its StorageWeakRef keeps it allocated.
+        self._known: Dict[int, _Bucket] = {}
 
     def host(self, bucket: Tensor) -> Host:
         if hasattr(bucket, "untyped_storage"):
@@ -116,11 +124,13 @@ class Buckets:
         known = self._known.get(storage._cdata)
         if known is None:
             known = self._add(bucket, storage)
-        if known.address != storage.data_ptr():
+        if known.address != storage.data_ptr():  # The storage has been resized.
             return Host([bucket])
-        if known.mapping is None:
+        if known.mapping is not None:
+            return Host([torch.frombuffer(known.mapping, dtype=bucket.dtype)])
+        if known.staging is not None:
             return Host([bucket], known.staging)
-        return Host([torch.frombuffer(known.mapping, dtype=bucket.dtype)])
+        return Host([bucket])
 
     def _add(self, bucket: Tensor, storage: Any) -> _Bucket:
         self._release_expired()
@@ -129,8 +139,9 @@ class Buckets:
         if is_direct(bucket):
             mapping = self._move_to_shared_memory(storage)
         else:
-            staging = Host([bucket]).memory
-        known = _Bucket(StorageWeakRef(storage), storage.data_ptr(), mapping, staging)
+            staging = _new_staging(bucket, bucket.numel())
+        address = storage.data_ptr()  # Read this last: the move to shared memory changes it.
+        known = _Bucket(StorageWeakRef(storage), address, mapping, staging)
         self._known[storage._cdata] = known
         return known
 
@@ -145,6 +156,7 @@ class Buckets:
                 "a bucket stays in slower, ordinary memory: /dev/shm is too small: enlarge it"
             )
             return None
+        # This private method copies the data to a file in /dev/shm, and points the storage there.
         descriptor, size = storage._share_fd_cpu_()
         return self._group._map(descriptor, size)
 
@@ -171,6 +183,7 @@ def remove_leftovers(pids: List[int]) -> None:
     A bucket's file has a name only while torch creates it. A kill in that moment leaves it behind.
     """
     for pid in pids:
+        # /proc/PID remains until the parent reaps a dead process, but this link goes at once.
         if os.path.exists(f"/proc/{pid}/exe"):
             continue
         for path in glob.glob(f"/dev/shm/torch_{pid}_*"):

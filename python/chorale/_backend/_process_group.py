@@ -119,10 +119,11 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     ) -> _c10d.Work:
         if more or named:
             return _by_torch(self, "allreduce", tensors, opts, *more, **named)
-        caller = sys._getframe().f_back
+        caller = sys._getframe().f_back  # This must be torch's frame, so add no wrapper.
         blocking = False
         if caller is not None and _callers.is_in(caller, _callers.C10D):
-            blocking = not caller.f_locals.get("async_op", True)  # dist.all_reduce() omits it.
+            # dist.all_reduce() does not pass on its parameter async_op.
+            blocking = not caller.f_locals.get("async_op", True)
         is_bucket = _callers.is_reducer(caller)
         work = self._calls.allreduce(_listed(tensors), opts, blocking, is_bucket)
         if blocking:
@@ -207,7 +208,8 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
         Only the public methods may call this, because it examines the frame of their caller.
         """
         if _MUST_KEEP_WORKS_ALIVE and type(work) is Work:
-            caller = sys._getframe(1).f_back
+            public_method = sys._getframe(1)
+            caller = public_method.f_back
             if not _callers.is_direct(caller):
                 self._calls._unclaimed.add(work)
         if _wants_registration() and isinstance(outputs, (Tensor, list)):

@@ -78,7 +78,8 @@ class Backend(_Base):
 
     def allreduce(self, tensors: List[Tensor], opts: Any) -> Work:
         blocking = not opts.asyncOp
-        is_bucket = not blocking and is_reducer(sys._getframe().f_back)
+        caller = sys._getframe().f_back  # This must be torch's frame, so add no wrapper.
+        is_bucket = not blocking and is_reducer(caller)
         return _as_our_work(self.calls.allreduce(tensors, opts, blocking, is_bucket))
 
     all_gather_single = _by_calls("all_gather_single")
@@ -203,7 +204,8 @@ def _add_group_attributes() -> None:
             setattr(dist.ProcessGroup, name, _Attribute(name, read))
 
 
-# Each of these operators writes to its first argument.
+# Each of these operators writes to its first argument. One that is missing here would silently lose
+# its result in a negated view.
 _WRITING_OPERATORS = (
     "allreduce_",
     "allreduce_coalesced_",

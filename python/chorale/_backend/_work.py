@@ -94,9 +94,9 @@ class Work(_c10d.Work, metaclass=_WorkType):
         owner: Optional[_Owner],
     ) -> None:
         super().__init__()
-        self._call = call  # None after a blocking call
+        self._call = call  # None if the library has no call left to finish
         self._outputs = outputs
-        self._owner = owner
+        self._owner = owner  # None in a GlooWork
 
     def wait(self, timeout: Optional[timedelta] = None) -> bool:
         self._claim()

@@ -3,6 +3,16 @@
 The workers are forked processes that really train, and that record their steps and collectives.
 The simulator then turns one record into the times on each platform.
 
+These words have one meaning each:
+    task      a method to train, and the platforms that this training serves
+    job       the processes that run the script once, for a task or for a measurement
+    trial     a job without exchanges, which only measures the pass and the length of the loop
+    run       all that the workers of one job have reported
+    part      one optimizer's share of a run
+    pass      a worker's own time per step
+    meetings  the list of who exchanged with whom in an asynchronous run
+    acts      a method's operations; its final acts follow the last step
+
 In the launcher:
     _options, _units  the checked options of the command
     _tasks            the trainings that the options ask for

@@ -61,7 +61,10 @@ class _Comparison:
     # ---- jobs ----
 
     def _settings(self, task: Task) -> _job.Settings:
-        """The paths are absolute, because the script may change its folder."""
+        """The paths are absolute, because the script may change its folder.
+
+        This copies the pass and the loop's length, so create a job only when its task can start.
+        """
         options = self._options
         platform = task.platforms[0]
         if os.path.isfile(platform):
@@ -104,7 +107,7 @@ class _Comparison:
 
     def _startable_tasks(self) -> List[Task]:
         with_fixed_partners = [task for task in self._unqueued if not task.asynchronous]
-        if not self.timing.pass_seconds:
+        if not self.timing.pass_seconds:  # One training runs alone, and measures the pass.
             return sorted(with_fixed_partners, key=_order_of_measuring)[:1]
         if not self._loop_length:
             return with_fixed_partners
@@ -122,7 +125,10 @@ class _Comparison:
     # ---- measurements ----
 
     def check_memory(self) -> None:
-        """A script that cannot make a step on one worker gets no estimate."""
+        """Call this before train(), which takes the tasks out of `_unqueued`.
+
+        A script that cannot make a step on one worker gets no estimate.
+        """
         options = self._options
         if options.workers <= _UNMEASURED_WORKERS and not options.memory:
             return
@@ -172,7 +178,7 @@ class _Comparison:
         earlier_timing = self.timing
         earlier_profiled = self.profiled
         self._learn_loop_length(job)
-        self._learn_pass(job.run)
+        self._learn_pass(job.run)  # The report below needs the time of a pass.
 
         task = self._task_of.get(job)
         if task is not None:
@@ -197,7 +203,7 @@ class _Comparison:
     def _fails_with_any_method(self, job: Job) -> bool:
         """True if the script itself has failed, before any training has made a step."""
         script_failed = job.failure is not None and job.failure.status in (None, "script")
-        return script_failed and not job.run.steps and not self.report.parameters
+        return script_failed and not job.run.steps and not self.report.has_steps
 
 
 def _processor_seconds() -> float:
@@ -229,7 +235,7 @@ def run(options: Options, tasks: List[Task], began: float) -> bool:
     try:
         comparison.train()
     finally:
-        if comparison.report.parameters:  # An interrupted command still presents what it has.
+        if comparison.report.has_steps:  # An interrupted command still presents what it has.
             comparison.report.present(comparison.timing, comparison.profiled)
             print(
                 f"This took {duration(time.monotonic() - began)}, "

@@ -38,6 +38,10 @@ class Options:
     memory: Optional[int]  # bytes
 
     def flags_that_change_the_script(self) -> List[str]:
+        """The CSV file and the title name these. Add any new flag that changes the training.
+
+        Otherwise two different trainings would look alike there.
+        """
         flags = []
         if self.replica != "1":
             flags.append(f"--replica={self.replica}")

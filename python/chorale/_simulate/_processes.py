@@ -160,11 +160,12 @@ class Job:
         codes = self._exit_codes()
         now = time.monotonic()
         self._read_output(show)
-        self._read_events(0)
+        self._read_events(0)  # Rank 0 reports the progress. The others matter only at the end.
         self._measure_pace(now)
 
         some_run = None in codes
-        if any(codes):
+        some_failed = any(code not in (None, 0) for code in codes)
+        if some_failed:
             if self._failed_at is None:
                 self._failed_at = now
             self._read_all_events()
@@ -246,7 +247,10 @@ class Job:
             self._states_changed_at = now
 
     def _deadlock(self, now: float) -> Optional[Cause]:
-        """The method and the script wait in different libraries, so neither can notice this."""
+        """The method and the script wait in different libraries, so neither can notice this.
+
+        This reads the states that _note_wait_states() has last seen.
+        """
         places = [place_of(state) for state in self._seen_states]
         wait_for_each_other = set(places) == {IN_METHOD, IN_SCRIPT}
         if not wait_for_each_other or now < self._states_changed_at + DEADLOCK_SECONDS:
@@ -267,7 +271,7 @@ class Job:
 
     def stop(self, show: Show) -> None:
         """Kill the workers and their children, read their last events, and set `failure`."""
-        codes = self._exit_codes()
+        codes = self._exit_codes()  # After the kill, all workers would seem to have died.
         self._kill()
         with self._resources:
             if not self.processes:

@@ -24,7 +24,10 @@ _ERASE_LINE = "\r\033[K"
 
 @contextlib.contextmanager
 def _uninterrupted() -> Iterator[None]:
-    """Delay Ctrl-C. Python's fork handlers would swallow it, or some workers would survive it."""
+    """Delay Ctrl-C. Python's fork handlers would swallow it, or some workers would survive it.
+
+    A worker that starts in this context inherits the mask, and _worker.py clears it.
+    """
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
     try:
         yield
@@ -115,7 +118,12 @@ class Queue:
     def _poll(self) -> List[Job]:
         """Wait briefly for output, and return the jobs that have ended."""
         multiprocessing.connection.wait([job.output for job in self.running], _POLL_SECONDS)
-        return [job for job in self.running if job.poll(self._console.show_output)]
+        ended = []
+        for job in self.running:
+            has_ended = job.poll(self._console.show_output)
+            if has_ended:
+                ended.append(job)
+        return ended
 
     def _stop(self, job: Job) -> None:
         with _uninterrupted():
@@ -130,6 +138,7 @@ class Queue:
         return any(job.run.steps > WARM_STEPS or job.delay() for job in self.running)
 
     def status(self) -> str:
+        """At least one job must be running."""
         total = len(self._ended) + len(self.running) + len(self.waiting) + self.later
         text = f"{len(self._ended)} of {total} done{self._time_left()}"
         for job in self.running:

@@ -82,14 +82,19 @@ class Report:
     """The results so far. The CSV file is rewritten after each training, so a crash loses none."""
 
     def __init__(self, options: Options) -> None:
-        self.parameters = 0  # of the model; 0 until a training has made a step
         self.has_failures = False
         self._options = options
+        self._parameters = 0  # of the first model that made a step
         self._pass_source = "given" if options.pass_seconds else "measured"
         self._curves: List[_curves.Curve] = []
         self._backwards = 0  # the most calls of backward() in one pass
         self._initial_checksums: Set[int] = set()
         self._files = Files()
+
+    @property
+    def has_steps(self) -> bool:
+        """True if some training has stepped a model, so that there is something to present."""
+        return self._parameters > 0
 
     # ---- after each training ----
 
@@ -113,7 +118,7 @@ class Report:
             for platform in task.platforms:
                 self._add_curve(_empty_curve(task.method, platform, outcome.status))
 
-        if self.parameters:
+        if self.has_steps:
             self._write_csv(timing)
         if run.steps and run.first.meetings:
             self._write_meetings(job.name, run.first.meetings)
@@ -129,8 +134,8 @@ class Report:
         )
 
     def _note_model(self, run: Run) -> None:
-        if not self.parameters:
-            self.parameters = run.parameters
+        if not self.has_steps:
+            self._parameters = run.parameters
         self._backwards = max(self._backwards, run.backwards)
         self._initial_checksums.add(run.first.start)
 
@@ -175,7 +180,7 @@ class Report:
         script = Path(options.command[0]).name
         milliseconds = 1e3 * (timing.pass_seconds or 0)
         details = [
-            f"{self.parameters:,} parameters",
+            f"{self._parameters:,} parameters",
             f"{milliseconds:g} ms per pass ({self._pass_source})",
         ]
         details += [setting for setting in (options.wire, options.inject) if setting]

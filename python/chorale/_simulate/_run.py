@@ -37,7 +37,11 @@ _Series = DefaultDict[int, List[_Sample]]  # by step
 
 @dataclasses.dataclass
 class Part:
-    """One optimizer's share of the training."""
+    """One optimizer's share of the training.
+
+    _training/_training.py passes the fields by name to Record.opened(), which adds `tensors` and
+    `device`.
+    """
 
     name: str  # the canonical spec
     wire: str

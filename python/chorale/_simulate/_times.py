@@ -91,7 +91,11 @@ class Replay:
         return [call for call in calls if call.spec]
 
     def schedules(self) -> List[int]:
-        """Return a value that is equal for platforms on which the run computes the same bits."""
+        """Return a value that is equal for platforms on which the run computes the same bits.
+
+        Add anything by which a platform can change a call's result. Otherwise that platform would
+        silently get the losses of another.
+        """
         first = self._run.first
         fingerprint = [self._facts(part).schedules for part in self._run.parts.values()]
 

@@ -35,7 +35,10 @@ class _Scaling(NamedTuple):
 
 
 def _fsdp_workers(module: Any) -> Optional[int]:
-    """Return the number of workers over which FSDP reduces the module's gradients, if any."""
+    """Return the number of workers over which FSDP reduces the module's gradients, if any.
+
+    This reads FSDP2's private state. Newer torch has a list of groups there, and older torch one.
+    """
     state = module._get_fsdp_state()
     groups = getattr(state, "_fsdp_param_groups", None)
     group = groups[-1] if groups else state._fsdp_param_group

@@ -37,6 +37,7 @@ def prepare() -> None:
 
     This computes nothing with torch, because its threads would not survive a fork.
     """
+    # Only the imports that these three calls cause are of use.
     torch.optim.SGD([torch.empty(1)], 1)
     _sharded.parameter_groups()
     _dcp.module("state_dict")
@@ -82,10 +83,10 @@ def _reset_inherited_state() -> None:
     # The worker is outside the terminal's foreground group, where writing could stop it.
     signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDING_SIGNALS)
-    atexit._clear()
+    atexit._clear()  # The launcher's exit handlers must not run here; see the end of main().
     # torch rebuilds its thread pool after a fork, and aborts if autograd's threads all try at once.
     torch.init_num_threads()
-    multiprocessing.set_start_method(None, force=True)
+    multiprocessing.set_start_method(None, force=True)  # The script may choose its own.
 
 
 def _redirect_streams(context: WorkerContext, is_shown: bool) -> None:
@@ -144,6 +145,7 @@ def main(
     _redirect_streams(context, is_shown=context.rank == 0 and purpose is Purpose.TRAINING)
     for name, value in _torchrun_variables(context).items():
         os.environ[name] = str(value)
+    # The training reads these two globals, so they are set before anything is installed.
     _job.settings = dataclasses.replace(settings, folder=str(context.folder))
     record = _record.Record(
         context.events_path,
@@ -175,5 +177,5 @@ def main(
         _flush_files()
         os._exit(1)
     record.flush()
-    atexit._run_exitfuncs()
+    atexit._run_exitfuncs()  # multiprocessing would skip the script's exit handlers.
     _flush_files()

@@ -1,10 +1,12 @@
 """What a simulated worker reports to its launcher: steps, losses, collectives and its passes.
 
 A pass is a worker's own time per step: forward, backward and the optimizer's update.
+A training is one optimizer with its method, and a run is all trainings of one script.
 
 The training reports to `current`, which ignores everything on a real worker. On a simulated worker,
 it appends events to a file. An event is a tuple of its kind and its values. The class Run in
-_simulate/_run.py reads the events, and has one method for each kind.
+_simulate/_run.py reads the events, and has one method for each kind. It gets the values by
+position, so change both ends together.
 """
 
 import contextlib
@@ -27,10 +29,10 @@ IN_SCRIPT = 2
 # A worker's wait state is NOT_WAITING, or else a count of its waits with the place in the low bits.
 # The count lets the launcher distinguish one long wait from many short ones.
 NOT_WAITING = 0
-_PLACE_BITS = 2
+_PLACE_BITS = 2  # Each of the places above must fit.
 
 TIMED_STEPS = 50  # Only the first passes are measured.
-TRIAL_STEPS = 14
+TRIAL_STEPS = 14  # A trial ends after these steps, if it knows the length of the loop.
 WARM_STEPS = 3  # After these steps, the optimizers have allocated their state.
 
 
@@ -64,8 +66,12 @@ class Silence:
     """The record of a real worker. It defines the interface, and ignores every report."""
 
     simulates = False
-    waits = 0  # the nesting depth of waiting()
-    losses: List[Any] = []  # the tensors on which the current pass has called backward()
+    # The nesting depth of waiting(). Only a Record counts it: on a real worker it is always 0, so
+    # it cannot show there that one call is part of another.
+    waits = 0
+    # The tensors on which the current pass has called backward(). _simulate/_watch.py appends them
+    # to a Record's own list. This one stays empty.
+    losses: List[Any] = []
 
     def write(self, kind: str, *values: Any) -> None:
         """Add an event."""
@@ -176,6 +182,7 @@ class Record(Silence):
         self.steps = 0  # of the run, including those before a resume
         self.declared: Optional[int] = None  # the length of the script's loop
         self.losses = []
+        self.waits = 0
         self._times_gradients = times_gradients
         self._own_steps = 0  # of this process
 
@@ -187,7 +194,7 @@ class Record(Silence):
         self._wait_count = 0
 
         # The rest describes the current step and pass.
-        self._stepped_lanes: Set[int] = set()
+        self._stepped_lanes: Set[int] = set()  # This is empty only before the first step.
         self._calls: List[Call] = []
         self._buckets: List[_Bucket] = []
         self._in_bucket = False
@@ -201,6 +208,7 @@ class Record(Silence):
     # ---- events ----
 
     def write(self, kind: str, *values: Any) -> None:
+        """The event reaches the launcher with the next flush(), which each step makes."""
         self._events.append((kind, *values))
 
     def flush(self) -> None:
@@ -227,7 +235,9 @@ class Record(Silence):
     def call(self, call: Call) -> None:
         if self.rank != 0:
             return
-        belongs_to_next_step = bool(self.losses) or not self._stepped_lanes
+        follows_backward = bool(self.losses)
+        precedes_first_step = not self._stepped_lanes
+        belongs_to_next_step = follows_backward or precedes_first_step
         if self._in_bucket:
             self._buckets.append(_Bucket(call, self._clock.now()))
         elif belongs_to_next_step:
@@ -295,6 +305,7 @@ class Record(Silence):
         self._gradients[key] = self._clock.now() - self._backward_began
 
     def _end_pass(self) -> None:
+        """This reads the buckets, so it must precede _write_calls()."""
         now = self._clock.now()
         if self._clock.runs:
             leads = [self._buckets[-1].ready_at - bucket.ready_at for bucket in self._buckets]
@@ -360,7 +371,7 @@ class Record(Silence):
         return self.purpose is Purpose.MEMORY
 
 
-current = Silence()
+current = Silence()  # _simulate/_worker.py replaces it, so always read it as `_record.current`.
 
 
 def log(**values: Any) -> None:
