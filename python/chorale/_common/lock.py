@@ -7,10 +7,11 @@ two commands that start in the same instant can both pass.
 
 from __future__ import annotations
 
+import enum
 import fcntl
 import os
 import socket
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from . import program
 from .errors import Failure
@@ -69,6 +70,45 @@ class Owner(NamedTuple):
         return text
 
 
+class _Flock(enum.Enum):
+    """The result of an attempt to take the flock."""
+
+    TAKEN = enum.auto()
+    BUSY = enum.auto()
+    UNSUPPORTED = enum.auto()
+
+
+class _State(enum.Enum):
+    """Whether another process holds the lock."""
+
+    FREE = enum.auto()
+    HELD = enum.auto()
+    UNKNOWN = enum.auto()
+
+
+def _take_flock(file: IO[str]) -> _Flock:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return _Flock.BUSY
+    except OSError:  # File systems without flock() differ in their errors. Cray's returns 524.
+        return _Flock.UNSUPPORTED
+    return _Flock.TAKEN
+
+
+def _state_of(flock: _Flock, owner: Owner, tool: str) -> _State:
+    """Decide by the flock where that reaches the owner, and else by its process or its job."""
+    if flock is _Flock.BUSY:
+        return _State.HELD
+    if owner.is_elsewhere():
+        if flock is _Flock.UNSUPPORTED and not owner.job:
+            return _State.UNKNOWN
+        return _State.HELD if owner.has_running_job() else _State.FREE
+    if flock is _Flock.UNSUPPORTED and process_runs(owner.process, tool):
+        return _State.HELD
+    return _State.FREE
+
+
 class Lock:
     """Holds FOLDER/.lock until close() or the end of the process.
 
@@ -82,30 +122,20 @@ class Lock:
         self.file = open(self.path, "a+", encoding="utf-8", errors="replace")
         self.file.seek(0)
         owner = Owner(*self.file.read(1024).split()[:3])
-        held = self._is_held(owner, tool)
-        if held is None:
-            cure = f"if it has ended, remove {self.path}"
-        elif held:
-            cure = f"wait for it, or use another {option}"
-        else:
+        flock = _take_flock(self.file)
+        state = _state_of(flock, owner, tool)
+        if state is _State.FREE:
             self._write_owner()
             return
         self.file.close()
+        if state is _State.HELD:
+            cure = f"wait for it, or use another {option}"
+        else:
+            cure = f"if it has ended, remove {self.path}"
         raise Failure(f"{folder}: a {tool} of this name runs ({owner.describe()}): {cure}")
 
-    def _is_held(self, owner: Owner, tool: str) -> bool | None:
-        """Take the flock if that is possible. Return None if nothing tells whether `owner` runs."""
-        try:
-            fcntl.flock(self.file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-        except OSError:  # File systems without flock() differ in their errors. Cray's returns 524.
-            if not owner.is_elsewhere():
-                return process_runs(owner.process, tool)
-            return owner.has_running_job() if owner.job else None
-        return owner.is_elsewhere() and owner.has_running_job()
-
     def _write_owner(self) -> None:
+        """Write the fields of Owner in their order. Only the last one may be empty."""
         job = os.environ.get("SLURM_JOB_ID", "")
         self.file.truncate(0)
         self.file.write(f"{os.getpid()} {socket.gethostname()} {job}\n")

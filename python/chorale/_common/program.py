@@ -20,12 +20,14 @@ DEFAULT_TIMEOUT_S = 600
 GRACE_S = 10  # A command gets this long to exit after each signal.
 TIMED_OUT = 124  # the exit code of a command that passed its deadline, as under timeout(1)
 
-_PR_SET_PDEATHSIG = 1
+_PR_SET_PDEATHSIG = 1  # from <linux/prctl.h>
+# The function is looked up here, because a lookup after fork() can deadlock if there are threads.
 _prctl = ctypes.CDLL(None).prctl
 
 
 def end_with_parent() -> None:
     """Ask for SIGTERM when the parent dies. A child calls this between fork and exec."""
+    # prctl() takes an operation and four arguments, of which this one uses only the first.
     _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
 
 
@@ -70,7 +72,9 @@ def run(
     """
     command = [str(word) for word in words]
     with contextlib.ExitStack() as stack:
-        log_file: IO[bytes] | None = stack.enter_context(open(log, "w+b")) if log else None
+        log_file: IO[bytes] | None = None
+        if log:
+            log_file = stack.enter_context(open(log, "w+b"))
         process = subprocess.Popen(
             command,
             env=environment,
