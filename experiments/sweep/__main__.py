@@ -273,8 +273,6 @@ def emulation(options):
     if "emulated" not in options["modes"] and not options["measured-link"]:
         return emulated.Namespaces
     hosts, why = emulated.choose(options["emulate"])
-    if why and options["emulate"] == emulated.Namespaces.name:
-        sys.exit(f"sweep: --emulate=namespaces: {why}: use --emulate=loopback")
     if hosts is emulated.Loopback and any(isinstance(link, tuple) for link in [*options["link"], options["measured-link"]]):
         sys.exit(f"sweep: hosts with their own rates need network namespaces: {why or 'leave out --emulate'}")
     if why:

@@ -10,7 +10,9 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from unittest import mock
 
+from chorale._common.errors import Failure
 from chorale._places import PROGRAM
 from chorale.lab import emulated
 from experiments.sweep import options, twins
@@ -156,6 +158,25 @@ class Rules(unittest.TestCase):
         self.assertEqual([hosts.rates(2), hosts.rates(4)], [[1e9, 2e9], [1e9, 2e9, 3e9, 3e9]])
         for wrong in ("1gbit+", "+1gbit", "1gbit+1bit", "1gbit++2gbit"):
             self.assertRaises(ValueError, options.links, wrong)
+
+    def test_loopback_refuses_a_rate_for_each_host(self):
+        with self.assertRaisesRegex(Failure, "need network namespaces"):
+            emulated.Loopback((1e9, 2e9), None)
+
+    def test_loopback_puts_each_rank_on_its_host(self):
+        command = emulated.Loopback(1e9, 2).command("echo", [], workers=5)
+        wrapper = command[command.index("--") + 1 : command.index("echo", 1)]
+        for rank, host in enumerate(["h1", "h1", "h2", "h2", "h3"]):
+            printed = subprocess.check_output(
+                [*wrapper, "printenv", "CHORALE_NODE"], env=dict(os.environ, RANK=str(rank))
+            )
+            self.assertEqual(printed.decode().strip(), host)
+
+    def test_only_auto_falls_back_to_loopback(self):
+        with mock.patch.object(emulated, "_why_namespaces_fail", return_value="no root"):
+            self.assertEqual(emulated.choose("auto"), (emulated.Loopback, "no root"))
+            with self.assertRaisesRegex(Failure, "no root: use --emulate=loopback"):
+                emulated.choose("namespaces")
 
     def test_values_are_spelt_as_in_other_commands(self):
         typed = [

@@ -1,16 +1,18 @@
 """The mode `emulated`: several hosts with limited links on this machine.
 
 Workers of one host use shared memory, and the hosts talk through libfabric's tcp. Each host has
-one full-duplex link. The module also describes these hosts to the simulator.
+one full-duplex link. The module also describes these hosts to the simulator, which calls
+a host a node.
 """
 
 from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from typing import Callable, Tuple, Union
+from typing import Callable, NamedTuple, Tuple, Union
 
 from chorale._common import program as commands
+from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 
 HOSTS_SCRIPT = os.path.join(EXPERIMENTS, "hosts.sh")
@@ -36,6 +38,17 @@ link inter latency=40us bandwidth={payload:.9f}GB/s
 reduce cost=0.15ns/B
 sharing fair
 """
+
+# A shell script that runs one worker. $1 lists the host of each rank, as in h1,h1,h2, and the
+# further arguments are the worker's command.
+_ON_ITS_HOST = "; ".join(
+    [
+        "field=$((RANK + 1))",  # `chorale run` sets RANK. Ranks count from 0, and fields from 1.
+        'export CHORALE_NODE="$(echo "$1" | cut -d, -f$field)"',
+        "shift",
+        'exec "$@"',
+    ]
+)
 
 
 def link_name(bits_per_s: Link) -> str:
@@ -81,7 +94,7 @@ class Hosts:
     payload_share = 1.0  # of the link's rate
 
     def nodes(self, workers: int) -> list[int]:
-        """Return the number of workers on each host."""
+        """Return the number of workers on each host. A host has consecutive ranks."""
         if self.per_host:
             size = self.per_host
         elif workers > WORKERS_PER_HOST:
@@ -90,18 +103,25 @@ class Hosts:
             size = 1  # On a single host, the workers would use no link.
         return [min(size, workers - first) for first in range(0, workers, size)]
 
-    def rates(self, hosts: int | None = None) -> list[float]:
-        """Return the rate of each of so many hosts, or else the given rates."""
-        given = list(self.bits_per_s) if isinstance(self.bits_per_s, tuple) else [self.bits_per_s]
-        if hosts is None:
-            return given
+    def has_rate_per_host(self) -> bool:
+        return isinstance(self.bits_per_s, tuple)
+
+    def given_rates(self) -> list[float]:
+        """Return the rates of the first hosts. The last one also holds for all further hosts."""
+        if isinstance(self.bits_per_s, tuple):
+            return list(self.bits_per_s)
+        return [self.bits_per_s]
+
+    def rates(self, host_count: int) -> list[float]:
+        """Return the rate of each of so many hosts."""
+        given = self.given_rates()
         last = len(given) - 1
-        return [given[min(host, last)] for host in range(hosts)]
+        return [given[min(host, last)] for host in range(host_count)]
 
     def write_platform(self, folder: str) -> str:
         """Write the platform file that describes these hosts, and return its path."""
         path = os.path.join(folder, "platform.txt")
-        payloads = [rate / BITS_PER_GIGABYTE * self.payload_share for rate in self.rates()]
+        payloads = [rate / BITS_PER_GIGABYTE * self.payload_share for rate in self.given_rates()]
         with open(path, "w", encoding="ascii") as file:
             file.write(PLATFORM.format(payload=payloads[-1]))
             for node, payload in enumerate(payloads[:-1]):
@@ -119,8 +139,8 @@ class Namespaces(Hosts):
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         """Return the command that runs `program WORDS` with so many workers on these hosts."""
         nodes = self.nodes(workers)
-        has_rate_per_host = isinstance(self.bits_per_s, tuple)
-        rates = self.rates(len(nodes)) if has_rate_per_host else self.rates()
+        # The script takes either a rate for each host, or a single one for all.
+        rates = self.rates(len(nodes)) if self.has_rate_per_host() else self.given_rates()
         launcher = [
             "bash",
             HOSTS_SCRIPT,
@@ -133,6 +153,7 @@ class Namespaces(Hosts):
         return [*launcher, "--", program, *words, "--interface=eth0"]
 
 
+@dataclass(frozen=True)
 class Loopback(Hosts):
     """All hosts use the loopback interface, and have one rate.
 
@@ -141,17 +162,33 @@ class Loopback(Hosts):
 
     name = "loopback"
 
+    def __post_init__(self) -> None:
+        if self.has_rate_per_host():
+            raise Failure(
+                f"{link_name(self.bits_per_s)}: hosts with their own rates need network "
+                "namespaces: use one rate"
+            )
+
+    def _host_of_each_rank(self, workers: int) -> list[str]:
+        names = []
+        for number, workers_on_host in enumerate(self.nodes(workers), 1):
+            names += [f"h{number}"] * workers_on_host
+        return names
+
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         """Return the command that runs `program WORDS` with so many workers on these hosts."""
-        nodes = self.nodes(workers)
         # The limit is an injected fault, so it must share one --inject with the caller's faults.
         faults = [word.partition("=")[2] for word in words if word.startswith("--inject=")]
         others = [word for word in words if not word.startswith("--inject=")]
-        if len(nodes) > 1:
-            faults.append(f"node-bandwidth={self.rates()[0]:.0f}bit/s")
-        on_its_node = ["sh", "-c", f'CHORALE_NODE=h$((RANK / {nodes[0]} + 1)) exec "$@"', "sh"]
+        if len(self.nodes(workers)) > 1:
+            (rate,) = self.given_rates()
+            faults.append(f"node-bandwidth={rate:.0f}bit/s")
         worker = [program, *others, "--interface=lo", "--inject=" + ",".join(faults)]
-        return [program, "run", "-n", str(workers), "--", *on_its_node, *worker]
+
+        script_name = "sh"  # The word after the script becomes its $0, which only messages show.
+        host_list = ",".join(self._host_of_each_rank(workers))
+        on_its_host = ["sh", "-c", _ON_ITS_HOST, script_name, host_list]
+        return [program, "run", "-n", str(workers), "--", *on_its_host, *worker]
 
 
 def _why_namespaces_fail() -> str:
@@ -166,11 +203,23 @@ def _why_namespaces_fail() -> str:
     return commands.cause(done).replace("hosts.sh: ", "", 1)
 
 
-def choose(wanted: str) -> tuple[type[Namespaces] | type[Loopback], str]:
-    """Return the way of emulating for --emulate=WANTED, and why namespaces failed if they did."""
+class Emulation(NamedTuple):
+    """The result of choose()."""
+
+    kind: type[Namespaces] | type[Loopback]
+    why_namespaces_fail: str  # empty unless the choice has fallen back to Loopback
+
+
+def choose(wanted: str) -> Emulation:
+    """Return the way of emulating for --emulate=WANTED.
+
+    Only `auto` falls back to Loopback. Raises Failure if namespaces are wanted and do not work.
+    """
     if wanted == Loopback.name:
-        return Loopback, ""
+        return Emulation(Loopback, "")
     cause = _why_namespaces_fail()
-    if cause:
-        return Loopback, cause
-    return Namespaces, ""
+    if not cause:
+        return Emulation(Namespaces, "")
+    if wanted == Namespaces.name:
+        raise Failure(f"--emulate=namespaces: {cause}: use --emulate=loopback")
+    return Emulation(Loopback, cause)
