@@ -22,9 +22,13 @@ from chorale.lab.experiment import digest
 from chorale.lab.options import Option, Values
 from chorale.lab.study import Study
 from chorale.lab.study.keys import run_of
+from chorale.lab.study.runner import COMMANDS_FILE, CURVES_FILE, JSON_FILE
+from chorale.lab.subjects.store import RUNS
 from chorale.lab.tables import Row, Rows, markdown
+from chorale.lab.tuning import first_setting
 
-PRESENTATION = ("dry-run", "json", "jobs", "program")  # These options change no result.
+# These options change no result. All others that the user gives decide the default folder.
+PRESENTATION = ("dry-run", "json", "jobs", "program")
 FOLDER_DIGITS = 8  # of the hash in the default folder's name
 
 
@@ -56,10 +60,10 @@ class Command(Study):
     def place(self) -> pathlib.Path:
         """Return the output folder. A dry run reuses an existing study's, but leaves no new one."""
         folder = pathlib.Path(self.args.out or self.folder_of_command()).expanduser()
-        holds_study = (folder / "commands.txt").exists()
+        holds_study = (folder / COMMANDS_FILE).exists()
         if holds_study:
             return folder
-        outputs = (self.rows_file, self.table_file, "curves.csv", "study.json", "runs")
+        outputs = (self.rows_file, self.table_file, CURVES_FILE, JSON_FILE, RUNS)
         if any((folder / name).exists() for name in outputs):
             raise Failure(
                 f"{folder} holds other results than a study's: use another --out", WRONG_USAGE
@@ -83,7 +87,7 @@ class Command(Study):
             "vary": cell.varied,
             "panel": cell.panel,
             "steps": self.plan.steps.get(cell),
-            "spec": run_of(cell, cell.search.best).spec,
+            "spec": run_of(cell, first_setting(cell.search.axes)).spec,
             "bucket": cell.bucket,
             "tuned": [axis.key for axis in cell.search.axes],
             "refused": cell.refused or None,

@@ -127,7 +127,7 @@ class Experiment:
         return {}
 
     def place(self) -> pathlib.Path:
-        """Return the output folder."""
+        """Return the output folder. The constructor calls this before `out` and `log` exist."""
         if self.args.out:
             return pathlib.Path(self.args.out)
         if INSTALLED:
@@ -199,6 +199,9 @@ class Experiment:
 
         The value must be JSON. The folder lies in the subfolder `shelf` of the output folder, and
         is empty when `compute` starts. Several threads may call this.
+
+        The key's repr() must have everything that the value depends on, apart from the program.
+        If it lacks something, an earlier value is returned although that has changed.
         """
         folder = self.out / shelf / digest(self.build, key)
         result = folder / "result.json"
@@ -264,8 +267,9 @@ class Experiment:
         if INSTALLED and self._is_recording():
             self.command.refuse("--record writes into a checkout: leave it out")
         self.program = self.find_program()
+        # This hash is part of every key of cached(), so another program reuses no result.
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
-        options.PROGRAM = str(self.program)
+        options.use_program(str(self.program))
         self.args = self.command.parse(self.typed)
 
         self.out = self.place().resolve()
@@ -329,7 +333,11 @@ class Experiment:
         return completed
 
     def measure_all(self) -> Rows:
-        """Measure all cases. They are cached until the last one ends, so that a command resumes."""
+        """Measure all cases. They are cached until the last one ends, so that a command resumes.
+
+        An edit of the experiment's own file prevents that. An edit of a module that it imports
+        does not.
+        """
         cases = list(self.cases())
         cache = f"unfinished-{self.path.stem}"
         settings = {key: value for key, value in self.args.items() if key not in _NO_EFFECT_ON_ROWS}
@@ -363,7 +371,7 @@ class Experiment:
 
         self.show(rows, table)
         self.finish(rows)
-        if self.args.get("record"):
+        if self.args.get("record"):  # A subclass's own --record=TEXT counts here too.
             self.record(rows)
         self.note(f"the rows are in {self.out / self.rows_file}")
 

@@ -19,7 +19,11 @@ from typing import Any, Callable, Dict, Iterator, NamedTuple, NoReturn, Sequence
 
 from chorale._common import program
 from chorale._common.errors import WRONG_USAGE, Failure
-from chorale._places import PROGRAM  # The runner of experiments replaces it by --program.
+from chorale._places import PROGRAM as _DEFAULT_PROGRAM
+
+# The program that reads the values. use_program() replaces it, so another module must look up
+# `options.PROGRAM` at each use, and must not import the name.
+PROGRAM = _DEFAULT_PROGRAM
 
 HELP_COLUMN = 28  # An option's help begins here.
 COLUMNS = 100
@@ -28,6 +32,15 @@ PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}  # for a value i
 NotBuilt = Failure  # Release 0.4.0 has this name for the exception of plain().
 
 # ---- values ----
+
+
+def use_program(path: str) -> None:
+    """Let this program read all further values of this process.
+
+    It is no argument of parse(), because a converter is any function that takes only a text.
+    """
+    global PROGRAM
+    PROGRAM = path
 
 
 def names_table(platform: str) -> bool:
@@ -320,7 +333,7 @@ class Command:
                 yield self._read_option(word, rest)
 
     def _read_option(self, word: str, rest: list[str]) -> tuple[str, str]:
-        """Return an option's key and text. A text that is a word of its own leaves `rest`."""
+        """Return an option's key and text. If the text is the next word, remove it from `rest`."""
         key, text = self.key_of(word)
         if key == "help":
             # This is a single write, because a reader such as `head` may close the pipe.
@@ -329,7 +342,7 @@ class Command:
         if self.options[key].type is FLAG:
             if text is not None:
                 self.refuse(f"--{key} takes no value")
-            return key, "yes"
+            return key, "yes"  # FLAG converts any text to True, and the empty default to False.
         if text is not None:
             return key, text
         if not rest or rest[0].startswith("--"):

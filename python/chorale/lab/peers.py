@@ -21,6 +21,7 @@ from .experiment import Experiment
 from .options import Option
 from .tables import Row, Rows
 
+# The columns of each kind of comparison. checked() drops a printed column that is not listed.
 COLUMNS = {
     "allreduce": [
         "started",
@@ -108,7 +109,8 @@ def failed(rows: Rows) -> int:
 def checked(printed: Iterable[str], code: int, keys: Row, sizes: Sequence[Any] = ()) -> Rows:
     """Return the rows of a run from its CSV lines and its exit code.
 
-    `keys` are the columns that the caller knows. A size that was not printed becomes a failed row.
+    `keys` are the columns that the caller knows. If `image_size` is among them, the run is a
+    training, and else an allreduce. A size that was not printed becomes a failed row.
     """
     kind = "training" if "image_size" in keys else "allreduce"
     rows = []
@@ -175,7 +177,9 @@ class Comparison(Experiment):
         """Install the Debian packages that are missing. Exits if `needed` ones cannot be had."""
         if not packages:
             return
+        # common.sh reads `me` for its messages. It sets `log`, so that is replaced afterwards.
         script = 'me=$1; source "$0"; log=$2; install_packages "${@:3}"'
+        # bash calls these $0, $1, $2 and so on.
         arguments = [EXPERIMENTS / "common.sh", self.command.name, self.log, *packages]
         # sudo may ask for a password. common.sh prints the cause of a failure, and its cure.
         code = program.run_on_terminal(["bash", "-c", script, *arguments])

@@ -154,7 +154,11 @@ def _hides_communication(row: Row) -> bool:
 
 
 class _Candidates:
-    """Simulates one method with several buckets. Each row that it returns has the key `bucket`."""
+    """Simulates one method with several buckets.
+
+    A step is a row of `chorale sim train`. Those that the public methods return also have the key
+    `bucket`.
+    """
 
     def __init__(self, query: Query, method: str, options: Sequence[str]) -> None:
         self.query = query
@@ -164,7 +168,10 @@ class _Candidates:
         self.best_by_bucket: dict[str | None, Row | None] = {}
 
     def best_at(self, bucket: str | None) -> Row | None:
-        """Return the step with the best schedule, or None if the simulator refuses them all."""
+        """Return the step with the best schedule, or None if the simulator refuses them all.
+
+        Without a `bucket`, the options or the simulator's default decide it.
+        """
         if bucket not in self.best_by_bucket:
             rows = [row for row in self._steps_at(bucket) if not row["refused"]]
             best = {**_first_of_the_fastest(rows), "bucket": bucket} if rows else None

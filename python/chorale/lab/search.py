@@ -24,8 +24,8 @@ def _neighbours(point: Point) -> list[Point]:
 def climb(score: Callable[[Point], float | None], axes: int) -> tuple[Point, dict[Point, float]]:
     """Return the best point and all scores. `score` returns None for a point that does not exist.
 
-    The search starts at the origin. It ends when it has tried the best point's neighbours on each
-    axis. The earliest point wins a tie.
+    The search starts at the origin, which must exist. It ends when it has tried the best point's
+    neighbours on each axis. The earliest point wins a tie.
     """
     centre: Point = (0,) * axes
     scores: dict[Point, float] = {}

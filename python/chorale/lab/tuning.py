@@ -124,6 +124,28 @@ def _learning_rate(setting: Setting) -> float:
     return dict(setting).get("lr", 0)
 
 
+def setting_at(axes: Sequence[Axis], point: Point) -> Setting:
+    """Return the values at a point.
+
+    Another momentum keeps the effective rate lr / (1 - momentum), so that these two axes are
+    nearly independent.
+    """
+    values = {axis.key: axis.at(position) for axis, position in zip(axes, point)}
+    for axis in axes:
+        if axis.key == "momentum" and "lr" in values:
+            values["lr"] *= (1 - values["momentum"]) / (1 - axis.at(0))
+    for axis in axes:
+        is_rounded = axis.whole or axis.key in DECAYS
+        if not is_rounded:
+            values[axis.key] = float(f"{values[axis.key]:.3g}")
+    return tuple(values.items())
+
+
+def first_setting(axes: Sequence[Axis]) -> Setting:
+    """Return the setting at the origin, with which a search starts."""
+    return setting_at(axes, (0,) * len(axes))
+
+
 class Search:
     """The state of one method's tuning."""
 
@@ -135,22 +157,6 @@ class Search:
         self._points: dict[Setting, Point] = {}  # of all settings that wanted() has returned
         # Widening moves this far on the guessed axes, until the first stride finds nothing new.
         self._strides = [FAR, STEP] if any(axis.guessed for axis in axes) else [STEP]
-
-    def setting(self, point: Point) -> Setting:
-        """Return the values at a point.
-
-        Another momentum keeps the effective rate lr / (1 - momentum), so that these two axes are
-        nearly independent.
-        """
-        values = {axis.key: axis.at(position) for axis, position in zip(self.axes, point)}
-        for axis in self.axes:
-            if axis.key == "momentum" and "lr" in values:
-                values["lr"] *= (1 - values["momentum"]) / (1 - axis.at(0))
-        for axis in self.axes:
-            is_rounded = axis.whole or axis.key in DECAYS
-            if not is_rounded:
-                values[axis.key] = float(f"{values[axis.key]:.3g}")
-        return tuple(values.items())
 
     def _scored(self) -> dict[Setting, float]:
         """Return the scores of the settings that could run."""
@@ -169,7 +175,7 @@ class Search:
         """
         scores = self._scored()
         if not scores:
-            return self.setting(self.origin)
+            return first_setting(self.axes)
         if max(scores.values()) == DIVERGED:
             return min(scores, key=_learning_rate)
         return max(scores, key=lambda setting: scores[setting])
@@ -188,9 +194,10 @@ class Search:
         return min(tied, key=lambda setting: (_learning_rate(setting), -scores[setting]))
 
     def wanted(self, trials: int) -> list[Setting]:
-        """Return the next settings to try.
+        """Hand out the next settings to try. No setting is handed out twice.
 
-        There are none once the optimum is inside the grid and at least `trials` are made.
+        So the caller must store a score for each of them before it calls again. There are none
+        once the optimum is inside the grid and at least `trials` are made.
         """
         nothing_can_run = bool(self.scores) and self.trials == 0
         if not self.axes or nothing_can_run:
@@ -224,7 +231,7 @@ class Search:
         """Return the new settings among these points, each with its first point."""
         found: dict[Setting, Point] = {}
         for point in points:
-            setting = self.setting(point)
+            setting = setting_at(self.axes, point)
             if setting not in self._points:
                 found.setdefault(setting, point)
         return found
@@ -244,7 +251,10 @@ class Search:
         return points
 
     def _widening(self) -> dict[Setting, Point]:
-        """Return the untried points of the first grid and around the best point."""
+        """Return the untried points of the first grid and around the best point.
+
+        A stride that finds no such point is dropped for the rest of the search.
+        """
         best = self._best_point()
         while self._strides:
             neighbours = self._neighbours(best, self._strides[0])
@@ -265,3 +275,8 @@ class Search:
             points.append(point)
         nearest = list(self._untried(points).items())[:count]
         return dict(nearest)
+
+
+def first_batch_size(axes: Sequence[Axis]) -> int:
+    """Return the number of settings that a new search hands out before it knows any score."""
+    return len(Search(axes).wanted(trials=0))

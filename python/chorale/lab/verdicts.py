@@ -18,6 +18,7 @@ from . import stats
 from .tables import Row, Rows, column, groups, markdown, where
 
 PERCENT = ("top1", "top5")  # The table shows these scores in percent.
+TEXT_COLUMNS = 4  # of a panel's table
 
 # The values of a run's `status`. After `refused` come a colon and the reason.
 OK = "ok"
@@ -56,7 +57,7 @@ def _summary(runs: Rows) -> Row:
     values = column(finished, "value")
     status, _, refusal = first["status"].partition(": ")
     is_refused = status == REFUSED
-    varied = [pair for pair in first["vary"].split("; ") if pair]
+    varied = [pair for pair in first["vary"].split("; ") if pair]  # as in "shard=label; wire=f16"
     return {
         "allreduce": str(first["method"]),
         "platform": str(first["platform"]),
@@ -245,7 +246,10 @@ def _tuned(summary: Row) -> str:
 
 
 def _cells(summary: Row) -> dict[str, Any]:
-    """Return a method's line of the table, by the titles of the columns."""
+    """Return a method's line of the table, by the titles of the columns.
+
+    The first TEXT_COLUMNS of them are aligned left.
+    """
     seconds = summary["simulated_s"]
     return {
         "method": summary["allreduce"],
@@ -262,7 +266,7 @@ def _cells(summary: Row) -> dict[str, Any]:
 def _panel_table(panel: Rows) -> str:
     lines = [_cells(summary) for summary in panel]
     head = [_quantity(panel[0]) if title == "score" else title for title in lines[0]]
-    return markdown(head, [list(line.values()) for line in lines], texts=4, padded=True)
+    return markdown(head, [list(line.values()) for line in lines], texts=TEXT_COLUMNS, padded=True)
 
 
 def table(runs: Rows) -> str:

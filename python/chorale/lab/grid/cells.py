@@ -21,17 +21,21 @@ class Cell:
     workers: int
     platform: str
     budget_s: float | None  # None if all methods take args.steps
-    varied: dict[str, str]
+    varied: dict[str, str]  # by the key of --vary; an empty value leaves the option out
     args: Values  # of the command that describes the cell
 
-    # Planning sets the rest.
+    # study.preparation.set_up() sets these two.
     subject: Any = None  # a subjects.Subject, which this module must not import
+    search: Search = dataclasses.field(default_factory=lambda: Search([]))
+
+    # study.budget.Planner.choose() then sets these two.
     bucket: str = ""  # empty if the study has not chosen one
     # The time per step that `chorale sim train` does not know. Its repr() is part of a cache key,
     # so the default must remain the int 0.
     extra_s: float = 0
-    search: Search = dataclasses.field(default_factory=lambda: Search([]))
-    refused: str = ""  # the reason why this method cannot run here
+
+    # The reason why this method cannot run here. Planning and any training may set it.
+    refused: str = ""
 
     @property
     def panel(self) -> str:

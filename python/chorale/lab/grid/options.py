@@ -66,7 +66,8 @@ def tuned(text: str) -> dict[str, list[str]]:
         return found
     for item in _items(text):
         key, equals, value = item.rpartition("=")
-        is_bare_key = not equals and not re.match(r"[\d.]", item)
+        begins_like_number = re.match(r"[\d.]", item)
+        is_bare_key = not equals and not begins_like_number
         if is_bare_key:
             key = item
             value = ""
@@ -100,6 +101,8 @@ def _repeated(key: str, default: str | None, text: str, convert: Callable[[str],
     return Option(key, default, f"{text}; may be repeated", convert, repeats=True, joiner="\n")
 
 
+# List an option that changes no result in PRESENTATION of experiments/study.py. Any other option
+# is part of the default folder's name, so that another value of it starts a new study.
 OPTIONS = [
     _repeated(
         "allreduce",

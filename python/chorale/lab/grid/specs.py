@@ -1,7 +1,9 @@
 """The methods in a study's --allreduce, and the options that their specs leave open.
 
-A study may tune, vary or choose only an option that the user has not spelt out. The program's
-plain form of a spec omits options that have their default value, so this module adds them again.
+An option is open if the user has not spelt it out, and a study may tune, vary or choose only such
+an option. The typed spec is the user's own text. The plain spec is its canonical form, as
+`chorale parse` prints it. That omits options with their default value, so this module adds them
+again.
 """
 
 from __future__ import annotations

@@ -2,6 +2,15 @@
 
 runner.py has the order of these stages. `chorale study` passes its own options to it. Our
 published studies are subclasses that list several such commands.
+
+The modules of this package use these words:
+
+- A cell is one method under one set of conditions, and a panel has the cells that are compared.
+- The subject is what a cell trains: chorale's own trainer, or a user's script.
+- A probe is a short run with which a subject measures itself before the study is planned.
+- A key is a name in --tune or --vary. keys.py says what it refers to.
+- A setting has a value for each tuned key, and a trial is a tuning run with one setting.
+- An open option is an option of a method that its spec does not spell out.
 """
 
 from .published import Described, accuracies, options_of

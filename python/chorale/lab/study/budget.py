@@ -21,6 +21,7 @@ from ..grid.options import MOST_STEPS
 from ..grid.specs import in_python, open_options
 from ..subjects import Outcome, Run
 from ..subjects.store import PLANS, identity
+from ..tuning import first_setting
 from .keys import run_of
 
 TOLERANCE = 0.05  # the largest share by which a training may miss its budget
@@ -124,8 +125,11 @@ class Planner:
         return float(self._query(words)["run_s"])
 
     def choose(self, cell: Cell) -> None:
-        """Give the cell its schedule, its bucket and its extra time. All its trials share them."""
-        start = cell.search.setting(cell.search.origin)
+        """Give the cell its schedule, its bucket and its extra time. All its trials share them.
+
+        Call this once for each cell, before steps_of() and train(), which read these choices.
+        """
+        start = first_setting(cell.search.axes)
         run = run_of(cell, start)
         if not in_python(run.spec):
             self._choose_schedule(run)
@@ -161,6 +165,7 @@ class Planner:
         def seconds(steps: int) -> float:
             return self._predicted_s(run, steps) + extra_s * steps
 
+        # The key must have everything that _predicted_s() passes to the simulator, except steps.
         key = (identity([run.spec, *_simulator_options(run)]), run.seed, budget_s, extra_s)
         steps, _ = self.study.cached(key, lambda _folder: steps_for(budget_s, seconds), PLANS)
         return int(steps)

@@ -3,8 +3,8 @@
 A key means the first of these that exists:
 
 1. a placeholder in the method's spec, or after `--`;
-2. an option of the method that its spec leaves open;
-3. an option of the subject.
+2. an option of the method that its spec does not spell out;
+3. an option of the subject, which is the trainer or the script that the cell runs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from chorale._common.spec import with_option
 from ..grid import Cell
 from ..grid.placeholders import filled, placeholders
 from ..grid.specs import open_options
-from ..subjects import Run
+from ..subjects import Run, Subject
 from ..tuning import DECAYS, Axis, Setting
 
 GUESSED_RATE = 0.003  # for a script; it lies between the usual rates of Adam and of SGD
@@ -43,17 +43,16 @@ def method_option(cell: Cell, key: str) -> dict[str, Any] | None:
     return option
 
 
-def uses(cell: Cell, key: str) -> bool:
-    """True if the key means anything in this cell."""
-    return bool(_is_placeholder(cell, key) or method_option(cell, key) or cell.subject.accepts(key))
+def uses(cell: Cell, subject: Subject, key: str) -> bool:
+    """True if the key means anything in this cell, whose subject is given."""
+    return bool(_is_placeholder(cell, key) or method_option(cell, key) or subject.accepts(key))
 
 
-def _untuned_value(cell: Cell, key: str) -> float | None:
-    """Return the value that a key has without tuning. A whole number has the type int."""
+def untuned_value(cell: Cell, subject: Subject, key: str) -> float | None:
+    """Return the value that a key has without tuning, if any. A whole number has the type int."""
     option = method_option(cell, key)
     if option is None:
-        # A script's probes need first values before the subject exists.
-        return cell.subject.untuned_value(key) if cell.subject else None
+        return subject.untuned_value(key)
     try:
         return int(option["default"]) if option["type"] == "int" else float(option["default"])
     except ValueError:
@@ -63,21 +62,20 @@ def _untuned_value(cell: Cell, key: str) -> float | None:
         ) from None
 
 
-def _counts_something(key: str, untuned: float | None, typed: list[str]) -> bool:
-    """True if a key takes only whole numbers. Without a default, the typed values decide."""
+def _counts_something(key: str, first_values: list[str], untuned: float | None) -> bool:
+    """True if a key takes only whole numbers. Without a default, the first values decide."""
     if untuned is not None:
         return isinstance(untuned, int)
     if key == "lr" or key in DECAYS:
         return False
-    return all(text.isdecimal() for text in typed)
+    return all(text.isdecimal() for text in first_values)
 
 
-def axis_of(cell: Cell, key: str, typed: list[str]) -> Axis:
-    """Return the axis of a tuned key. Without typed values, it starts at the default."""
-    untuned = _untuned_value(cell, key)
-    whole = _counts_something(key, untuned, typed)
-    if typed:
-        return Axis(key, sorted({float(text) for text in typed}), whole)
+def axis_of(key: str, first_values: list[str], untuned: float | None) -> Axis:
+    """Return the axis of --tune=KEY=FIRST_VALUES. Without such values, it starts at `untuned`."""
+    whole = _counts_something(key, first_values, untuned)
+    if first_values:
+        return Axis(key, sorted({float(text) for text in first_values}), whole)
     # On a logarithmic axis, only a decay can start at 0.
     if untuned is not None and (untuned != 0 or key in DECAYS):
         return Axis(key, [untuned], whole)
@@ -96,13 +94,16 @@ def _goes_to_subject(cell: Cell, key: str) -> bool:
 
 
 def run_of(cell: Cell, setting: Setting) -> Run:
-    """Distribute the varied and the tuned values. The steps and the seed are still open."""
+    """Distribute the varied and the tuned values. The caller sets the steps and the seed.
+
+    The cell must have its subject.
+    """
     all_values = {**cell.varied, **dict(setting)}
     spec = cell.spec
     subject_values = {}
     for key, value in all_values.items():
         if method_option(cell, key):
-            if value != "":
+            if value != "":  # An empty value of --vary leaves the option out.
                 spec = with_option(spec, key, value)
         elif _goes_to_subject(cell, key):
             subject_values[key] = value

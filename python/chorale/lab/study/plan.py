@@ -12,7 +12,7 @@ from ..experiment import Experiment
 from ..grid import Cell
 from ..grid.placeholders import placeholders
 from ..subjects import is_script
-from ..tuning import DECAYS, Search
+from ..tuning import DECAYS, first_batch_size, first_setting
 from .budget import Planner, stop_if_too_short
 from .keys import run_of
 from .parallel import map_in_threads
@@ -27,7 +27,10 @@ class Cost(NamedTuple):
 
 
 class Plan:
-    """The plan for cells that have their subjects. The first cell's options hold for all."""
+    """The plan for cells that have been through set_up(). The first cell's options hold for all.
+
+    Planning changes the cells: each gets its schedule and its bucket, or the reason for a refusal.
+    """
 
     def __init__(self, study: Experiment, cells: list[Cell]) -> None:
         self.study = study
@@ -75,7 +78,8 @@ class Plan:
     def _plan_cell(self, cell: Cell) -> None:
         try:
             self.planner.choose(cell)
-            steps = self.planner.steps_of(run_of(cell, cell.search.best), cell.extra_s)
+            first_run = run_of(cell, first_setting(cell.search.axes))  # with the chosen schedule
+            steps = self.planner.steps_of(first_run, cell.extra_s)
         except Refused as refusal:
             stop_if_too_short(cell, refusal)
             cell.refused = str(refusal)
@@ -108,7 +112,7 @@ class Plan:
         trainings = 0
         processor_s = 0.0
         for cells in self.panels().values():
-            first_grid = max(len(Search(cell.search.axes).wanted(0)) for cell in cells)
+            first_grid = max(first_batch_size(cell.search.axes) for cell in cells)
             trials = max(round(USUAL_WIDENING * first_grid), self.args.trials)
             for cell in cells:
                 tuning_runs = rounds * trials if cell.search.axes else 0

@@ -19,11 +19,15 @@ ERASE_LINE = "\r\033[K"
 
 
 class Progress:
-    """Counts the trainings. All costs are the plan's estimates of processor time."""
+    """Counts the trainings. All costs are the plan's estimates of processor time.
+
+    Create it before the first training, because the runs that exist by then count as reused.
+    """
 
     def __init__(self, study: Experiment, planned_s: float) -> None:
         self.name = study.command.name
         self.on_terminal = sys.stderr.isatty()
+        # Experiment.cached() writes result.json once a run has finished.
         self.reused = {path.parent for path in study.out.glob(f"{RUNS}/*/result.json")}
         self.lock = threading.Lock()
         self.trainings = 0

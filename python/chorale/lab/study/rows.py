@@ -60,6 +60,7 @@ def run_row(training: Training, outcome: Outcome, study_folder: pathlib.Path) ->
         "method": cell.name,
         "platform": cell.platform,
         "budget_s": cell.budget_s or "",
+        # verdicts.py takes this text apart again.
         "vary": "; ".join(f"{key}={text}" for key, text in cell.varied.items()),
         "panel": cell.panel,
         "workers": cell.workers,

@@ -33,6 +33,11 @@ from .progress import Progress
 from .rows import as_json, curve_rows, run_row, scored_series
 from .training import Training, Trainings, effort
 
+# A study writes these files beside those of every experiment.
+COMMANDS_FILE = "commands.txt"  # It also marks a folder as a study's.
+CURVES_FILE = "curves.csv"
+JSON_FILE = "study.json"
+
 
 class Study(Experiment):
     """A subclass defines commands()."""
@@ -44,7 +49,7 @@ class Study(Experiment):
     # prepare() sets these.
     cells: list[Cell]
     plan: Plan
-    _lock: Lock
+    _lock: Lock  # The folder stays claimed for as long as this object lives.
     # measure_all() sets these.
     points: Rows  # of curves.csv
     _tuning_gains: list[float]  # by how much each tuning run's score has improved while it ran
@@ -86,7 +91,7 @@ class Study(Experiment):
     def _remember_command(self) -> None:
         """The list of a folder's commands lets a user repeat an earlier table."""
         line = f"{self.command.name} {shlex.join(self.typed)}\n"
-        with open(self.out / "commands.txt", "a+", encoding="utf-8") as history:
+        with open(self.out / COMMANDS_FILE, "a+", encoding="utf-8") as history:
             history.seek(0)
             if line not in history.read():
                 history.write(line)
@@ -113,6 +118,7 @@ class Study(Experiment):
         return rows
 
     def _tune(self, trainings: Trainings, least_trials: dict[str, int]) -> Rows:
+        # A row describes its cell as it is at that moment, so each is made right after its trial.
         rows = [self._add(training, outcome) for training, outcome in trainings.tune(least_trials)]
         self._check_direction(self._tuning_gains, tuning=True)
         return rows
@@ -165,11 +171,12 @@ class Study(Experiment):
 
     def show(self, rows: Rows, table: str) -> None:
         json_text = as_json(rows)
-        tables.write(self.out / "study.json", json_text)
-        tables.write(self.out / "curves.csv", tables.to_csv(self.points))
+        tables.write(self.out / JSON_FILE, json_text)
+        tables.write(self.out / CURVES_FILE, tables.to_csv(self.points))
         super().show(rows, json_text if self.plan.args.json else table)
 
     def finish(self, rows: Rows) -> None:
-        traces = load_traces(str(self.out / "curves.csv"))
+        """Draw the curves that show() has written. Experiment.run() calls that first."""
+        traces = load_traces(str(self.out / CURVES_FILE))
         x_axis = "time" if self.plan.args.budget else "steps"
         canvas.save(curves.figure(traces, x_axis), str(self.out / "study.png"))

@@ -81,17 +81,19 @@ class Trainings:
         """Finish each cell's search, and yield each trial once its score is stored.
 
         Within a panel, every method gets as many trials as the one that needs the most, and at
-        least those in `least_trials`. A cell is refused if none of its settings can run.
+        least those in `least_trials`. A cell is refused if none of its settings can run. The
+        searches advance only while the caller iterates, so it must take all trials.
         """
         while trainings := self._next_trials(least_trials):
             for training, result in self._train_all(trainings).items():
                 cell = training.cell
                 if isinstance(result, Refused):
                     cell.search.scores[training.setting] = None
-                    cell.refused = str(result) if cell.search.trials == 0 else ""
+                    nothing_has_run = cell.search.trials == 0
+                    cell.refused = str(result) if nothing_has_run else ""
                 else:
                     cell.search.scores[training.setting] = self._score(cell, result)
-                    cell.refused = ""
+                    cell.refused = ""  # An earlier setting of this batch may have been refused.
                     yield training, result
 
     @staticmethod
@@ -102,7 +104,10 @@ class Trainings:
         return metric_of(cell, tuning=True).as_score(value)
 
     def train_chosen(self, seeds: range) -> dict[Training, Outcome]:
-        """Train each cell's chosen setting with these seeds. A refused training has no outcome."""
+        """Train each cell's chosen setting with these seeds.
+
+        A refused training has no outcome, and marks its cell as refused.
+        """
         trainings = []
         for cells in self.plan.panels().values():
             for cell in cells:

@@ -6,7 +6,7 @@ study. Each run is kept in its own folder, and is never repeated.
 
 from .runs import Outcome, Run, Sample
 from .script import Script, is_script
-from .subject import Subject
+from .subject import Description, Subject
 from .trainer import Trainer
 
-__all__ = ["Outcome", "Run", "Sample", "Script", "Subject", "Trainer", "is_script"]
+__all__ = ["Description", "Outcome", "Run", "Sample", "Script", "Subject", "Trainer", "is_script"]

@@ -11,7 +11,7 @@ from chorale.results.smoothing import trailing_means
 
 from ..grid import Cell
 
-Values = Dict[str, Any]  # by the key of an option or a placeholder
+KeyValues = Dict[str, Any]  # by the key of an option or a placeholder
 
 SMOOTHED_PARTS = 20  # A smoothed series has a sample at the end of each such part of the run.
 PARTS_PER_WINDOW = 2
@@ -22,8 +22,8 @@ class Run(NamedTuple):
 
     cell: Cell
     spec: str  # with the varied and tuned options of the method
-    values: Values  # the other varied and tuned keys
-    steps: int = 0  # The planner sets them.
+    values: KeyValues  # the other varied and tuned keys
+    steps: int = 0  # Planner.train() sets them before it passes the run to a subject.
     seed: int = 1
     tuning: bool = False
     threads: int = 1
@@ -45,7 +45,7 @@ class Outcome(NamedTuple):
     """The result of one training."""
 
     folder: pathlib.Path
-    series: dict[str, Series]  # by name; empty after a divergence
+    series: dict[str, Series]  # by name; empty if the training has diverged or has not run
     steps: int = 0
     seconds: float = math.nan  # simulated
     wire: str = ""

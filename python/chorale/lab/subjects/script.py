@@ -10,26 +10,39 @@ import math
 import os
 import pathlib
 import re
-from typing import Callable, Dict, List, Sequence
+from typing import Callable, Dict, List, NamedTuple, Sequence
 
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
 
 from ..experiment import Experiment
-from ..grid import Cell
 from ..grid.placeholders import filled, placeholders
-from .runs import Outcome, Run, Sample, Series, Values, smoothed
+from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed
 from .store import PROBES, RUNS, Invocation, Stored, identity, stored
-from .subject import Subject, flags
+from .subject import Description, Subject, flags
 
 StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the state after N steps
 
 PROBED_STEPS = 12  # of the shorter probe
 FIRST_STEADY_STEP = 2
-OPTION_KEYS = ("pass", "wire", "inject")  # The study passes these options to chorale.simulate.
+OPTION_KEYS = ("pass", "wire", "inject")  # These options of chorale.simulate may be varied.
 ROWS_FILE = "simulated.csv"
 PROFILE_FILE = "profile.txt"
 LOG_PREFIX = "log_"  # of the columns that chorale.log() fills
+
+
+class _Launch(NamedTuple):
+    """What differs between the commands of one script. Unlike a Run, it needs no cell."""
+
+    spec: str
+    platform: str
+    values: KeyValues
+    steps: int
+    seed: int
+
+
+def _launch_of(run: Run) -> _Launch:
+    return _Launch(run.spec, run.cell.platform, run.values, run.steps, run.seed)
 
 
 def is_script(words: Sequence[str]) -> bool:
@@ -71,7 +84,8 @@ def _series(rows: StepRows, column: str) -> Series:
                 value=float(row[column]),
             )
             series.append(sample)
-    return smoothed(series) if 2 * len(series) > len(rows) else series
+    is_in_most_steps = len(series) > len(rows) / 2
+    return smoothed(series) if is_in_most_steps else series
 
 
 def _outcome_in(folder: pathlib.Path) -> Outcome:
@@ -91,36 +105,42 @@ class Script(Subject):
     tune_by = "training_loss"
     tuned_on = "runs with another seed"
 
-    def __init__(self, study: Experiment, cell: Cell, values: Values) -> None:
-        """Check the command, and run the probes. `values` has each placeholder's first value.
+    def __init__(self, study: Experiment, description: Description, platform: str) -> None:
+        """Check the command, and run the probes.
 
-        Scripts share no measured times, because a varied value may change the time of a pass.
+        They run on `platform`, but what they measure holds for every platform. Scripts share no
+        measured times, because a varied value may change the time of a pass.
         """
-        super().__init__(study, cell)
+        super().__init__(study, description)
         if "steps" not in placeholders(*self.words):
             raise Failure(
                 "the study sets the script's length: pass {steps} to it, as in --max_iters={steps}",
                 WRONG_USAGE,
             )
-        if cell.args.profile:
+        if description.profile:
             study.note(
                 "warning: --profile has no effect on a script, whose own model is timed: "
                 "set its speed with --pass"
             )
         self.python = study.python("torch")
-        self.options: Values = {key: cell.args[key] for key in OPTION_KEYS}
+        self.options: KeyValues = {
+            "pass": description.pass_time,
+            "wire": description.wire,
+            "inject": description.inject,
+        }
         self.surplus_steps = 0  # Some loops make one more step than they are asked to.
 
         def probe(steps: int) -> Stored:
-            run = Run(cell, "synchronous", values, steps, tuning=True)
-            return self._simulate(run, PROBES, profiling=True)
+            launch = _Launch("synchronous", platform, description.values, steps, seed=1)
+            return self._simulate(launch, PROBES, profiling=True)
 
         self._check_that_no_file_changes(probe)
         more_steps = self.fit_cost(probe, PROBED_STEPS)
         rows = _rows_in(probe(more_steps).folder)
 
-        # The next lines change the command of later probes, so their order decides cache keys.
-        # The profile comes from a probe that makes exactly `more_steps` without the measured pass.
+        # A probe's command depends on `surplus_steps` and on `options`, so keep this order. The
+        # profile must come from a probe that makes exactly `more_steps`, and that still measures
+        # its own pass.
         self.surplus_steps = self._measure_surplus(probe, more_steps)
         self.profile = probe(more_steps).folder / PROFILE_FILE
         self.options["pass"] = rows[0]["pass_s"]
@@ -169,7 +189,7 @@ class Script(Subject):
     def takes(study: Experiment, key: str) -> bool:
         return key in OPTION_KEYS
 
-    def _options_with(self, values: Values) -> Values:
+    def _options_with(self, values: KeyValues) -> KeyValues:
         """Return the options of chorale.simulate. A placeholder's value goes to the script."""
         options = dict(self.options)
         for key, value in values.items():
@@ -177,7 +197,7 @@ class Script(Subject):
                 options[key] = without_brackets(str(value))
         return options
 
-    def simulator_options(self, values: Values) -> list[str]:
+    def simulator_options(self, values: KeyValues) -> list[str]:
         options = self._options_with(values)
         return [
             f"--workers={self.workers}",
@@ -187,19 +207,22 @@ class Script(Subject):
             *flags({"wire": options["wire"], "inject": options["inject"]}),
         ]
 
-    def _simulate(self, run: Run, subfolder: str, profiling: bool = False) -> Stored:
-        """Run the script. With `profiling`, it also writes a profile, and ends only by itself."""
+    def _simulate(self, launch: _Launch, subfolder: str, profiling: bool = False) -> Stored:
+        """Run the script. With `profiling`, it also writes a profile, and ends only by itself.
+
+        The lack of --steps is all that tells such a run from another in the cache key.
+        """
         outputs = [f"--csv={{out}}/{ROWS_FILE}"]
-        options = self._options_with(run.values)
+        options = self._options_with(launch.values)
         options.update(
-            workers=self.workers, method=run.spec, platform=run.cell.platform, seed=run.seed
+            workers=self.workers, method=launch.spec, platform=launch.platform, seed=launch.seed
         )
         if profiling:
             outputs.append(f"--profile-out={{out}}/{PROFILE_FILE}")
         else:
-            options["steps"] = run.steps
-        asked_steps = max(1, run.steps - self.surplus_steps)
-        values = {**run.values, "steps": asked_steps, "seed": run.seed}
+            options["steps"] = launch.steps
+        asked_steps = max(1, launch.steps - self.surplus_steps)
+        values = {**launch.values, "steps": asked_steps, "seed": launch.seed}
         script = [filled(word, values) for word in self.words]
         invocation = Invocation(
             executable=self.python,
@@ -211,18 +234,18 @@ class Script(Subject):
 
     def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
         """DDP's overlap and the script's own collectives change each step by the same time."""
-        probe = self._simulate(run._replace(steps=PROBED_STEPS), PROBES)
+        probe = self._simulate(_launch_of(run)._replace(steps=PROBED_STEPS), PROBES)
         rows = _rows_in(probe.folder)
         first = FIRST_STEADY_STEP
         last = len(rows) - 2  # The very last row includes the final exchanges.
         if last <= first:
-            return 0
+            return 0  # 0.0 would change the cache key in Planner.steps_of().
         taken_s = float(rows[last]["simulated_s"]) - float(rows[first]["simulated_s"])
         expected_s = predicted_s(last) - predicted_s(first)
         return (taken_s - expected_s) / (last - first)
 
     def run(self, run: Run) -> Outcome:
-        result = self._simulate(run, RUNS)
+        result = self._simulate(_launch_of(run), RUNS)
         if result.diverged:
             return Outcome(result.folder, {}, run.steps)
         return _outcome_in(result.folder)

@@ -33,7 +33,9 @@ class Invocation(NamedTuple):
 
     executable: str  # not part of the key
     subcommand: Sequence[str]
-    neutral_options: Sequence[str]  # They do not change the result, and are not part of the key.
+    # These are not part of the key. An option that changes the result belongs in `arguments`,
+    # because the study would otherwise reuse the run with another value of it.
+    neutral_options: Sequence[str]
     arguments: Sequence[str]
 
 
@@ -42,12 +44,16 @@ class Stored(NamedTuple):
 
     folder: pathlib.Path
     diverged: bool
+    # This includes all commands that ended meanwhile. So it is right only for a command that ran
+    # alone, as the probes in a subject's constructor do.
     processor_s: float
 
 
 def _named_files(word: str) -> list[str]:
     """Return the existing files in a word, which may be a path, an option or a spec."""
-    candidates = [word, word.partition("=")[2], *re.split(r"[=:,\[\]]", word)]
+    value_of_option = word.partition("=")[2]
+    parts_of_spec = re.split(r"[=:,\[\]]", word)
+    candidates = [word, value_of_option, *parts_of_spec]
     return [name for name in dict.fromkeys(candidates) if os.path.isfile(name)]
 
 
@@ -65,6 +71,7 @@ def identity(words: Sequence[str]) -> list[Any]:
         for path in _named_files(word):
             parts.append(_fingerprint(path))
             if word == f"--platform={path}" and names_table(path):
+                # The figures of the platform's table are in a file that no word names.
                 parts.append(plain("network", path))
     return parts
 

@@ -1,13 +1,15 @@
-"""What the two kinds of subject have in common."""
+"""What the two kinds of subject, the trainer and a script, have in common.
+
+A probe is a short run with which a subject measures itself.
+"""
 
 from __future__ import annotations
 
 import abc
-from typing import Callable
+from typing import Callable, NamedTuple
 
 from ..experiment import Experiment
-from ..grid import Cell
-from .runs import Outcome, Run, Values
+from .runs import KeyValues, Outcome, Run
 from .store import Stored
 
 # The second probe has more steps than the first, but only a few more if the first was slow.
@@ -18,7 +20,7 @@ FURTHER_STEPS_IF_SLOW = 4
 LEAST_SHARE_OF_STEPS = 0.05
 
 
-def flags(values: Values) -> list[str]:
+def flags(values: KeyValues) -> list[str]:
     """Spell values as options. True gives a bare flag, and an empty value gives no option."""
     words = []
     for key, value in values.items():
@@ -29,6 +31,23 @@ def flags(values: Values) -> list[str]:
     return words
 
 
+class Description(NamedTuple):
+    """What a subject is made from. Cells with equal descriptions share one subject.
+
+    A constructor gets this instead of a cell, so that it cannot read an option in which these
+    cells differ. If a subject needs another option of the study, add a field for it.
+    """
+
+    workers: int
+    words: list[str]  # after `--`
+    values: KeyValues  # of the varied keys and of a script's tuned ones, for the probes
+    # These are the study's --profile, --pass, --wire and --inject.
+    profile: str | None
+    pass_time: str | None
+    wire: str | None
+    inject: str | None
+
+
 class Subject(abc.ABC):
     """One model with its data and its number of workers. Several cells can share a subject.
 
@@ -37,24 +56,24 @@ class Subject(abc.ABC):
 
     title: str  # names the learnt and the timed model
     score: str  # the default of --score
-    tune_by: str  # the default of --tune-by; empty for the score
+    tune_by: str | None  # the default of --tune-by, or None if tuning uses the score
     tuned_on: str  # the table's words for the data on which tuning scores a run
     fixed_warmup = 0  # steps of warm-up that do not follow the length of the run
     start_s: float  # processor time of a run without steps
     step_s: float  # processor time of a step
 
-    def __init__(self, study: Experiment, cell: Cell) -> None:
+    def __init__(self, study: Experiment, description: Description) -> None:
         self.study = study
-        self.workers = cell.workers
-        self.words: list[str] = cell.args.words  # after `--`
+        self.workers = description.workers
+        self.words = description.words
 
     @staticmethod
     @abc.abstractmethod
     def takes(study: Experiment, key: str) -> bool:
-        """True if a key is an option of this kind of subject."""
+        """Like accepts(), for a caller that has no subject of this kind yet."""
 
     @abc.abstractmethod
-    def simulator_options(self, values: Values) -> list[str]:
+    def simulator_options(self, values: KeyValues) -> list[str]:
         """Return the options of `chorale sim train` that describe a run with these values."""
 
     @abc.abstractmethod
@@ -72,16 +91,19 @@ class Subject(abc.ABC):
     def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
         """Return the time per step that `chorale sim train` does not know.
 
-        `predicted_s` gives the simulator's time for a number of steps. See Cell.extra_s.
+        `predicted_s` gives the simulator's time for a number of steps.
         """
-        return 0
+        return 0  # 0.0 would change the cache key in Planner.steps_of().
 
     def cost_s(self, steps: int, tuning: bool) -> float:
         """Estimate the processor time of a run."""
         return self.start_s + steps * self.step_s
 
     def fit_cost(self, probe: Callable[[int], Stored], few_steps: int) -> int:
-        """Set `start_s` and `step_s` from two probes. Return the steps of the longer one."""
+        """Set `start_s` and `step_s` from two probes. Return the steps of the longer one.
+
+        `probe` takes a number of steps. Its results are stored, so a second call costs nothing.
+        """
         short_s = probe(few_steps).processor_s
         further = FURTHER_STEPS_IF_SLOW if short_s > SLOW_PROBE_S else FURTHER_STEPS
         more_steps = few_steps + further

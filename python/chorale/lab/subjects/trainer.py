@@ -16,12 +16,11 @@ from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
 
 from ..experiment import Experiment
-from ..grid import Cell
 from ..grid.placeholders import filled, placeholders
 from ..options import plain
-from .runs import Outcome, Run, Sample, Series, Values, smoothed
+from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed
 from .store import PROBES, RUNS, Invocation, Stored, stored
-from .subject import Subject, flags
+from .subject import Description, Subject, flags
 
 EVALUATIONS = 12  # points of a reported curve
 PROBED_STEPS = 2  # of the shorter probe
@@ -41,12 +40,20 @@ SET_BY_STUDY = {
     "out": "--out",
     "json": "--json",
 }
-# The simulator must know these options. A training's summary has the values of the first group.
+# These are all options of `chorale train` that change the simulated time. The planner passes only
+# them to the simulator, so one that is missing here gives a wrong schedule and wrong steps without
+# an error. A training's summary has the values of the first group.
 TIMING_KEYS_IN_SUMMARY = ("batch", "accumulate", "overlap", "segment", "window")
 OTHER_TIMING_KEYS = ("profile", "wire", "inject", "nodes", "bucket")
 # A recipe's line for one of the second group, such as `wire = f16  # a comment`.
 RECIPE_LINE = re.compile(
-    rf"^[ \t-]*({'|'.join(OTHER_TIMING_KEYS)})[ \t=:]+([^#\n]*)", re.IGNORECASE | re.MULTILINE
+    rf"""
+    ^[ \t-]*                          # The key may be indented, and may have dashes.
+    ({"|".join(OTHER_TIMING_KEYS)})
+    [ \t=:]+
+    ([^#\n]*)                         # The value ends before a comment.
+    """,
+    re.IGNORECASE | re.MULTILINE | re.VERBOSE,
 )
 
 
@@ -57,14 +64,14 @@ def _keys_of_train(study: Experiment) -> set[str]:
     return {option["key"] for option in described["options"]}
 
 
-def _options_in(words: Sequence[str]) -> Values:
+def _options_in(words: Sequence[str]) -> KeyValues:
     """Read the options --key=value, --key value and --flag. A flag has the value True."""
-    options: Values = {}
+    options: KeyValues = {}
     for index, word in enumerate(words):
         if not word.startswith("-"):
             continue
         typed_key, equals, value = word.lstrip("-").partition("=")
-        if re.fullmatch(r"n\d*", typed_key):
+        if re.fullmatch(r"n\d*", typed_key):  # -n, or -n8
             key = "workers"
         else:
             key = typed_key.lower().replace("_", "-")
@@ -135,29 +142,34 @@ class Trainer(Subject):
     """chorale's own trainer, with the options after `--`."""
 
     score = "top1"
-    tune_by = ""
+    tune_by = None
     tuned_on = "training images that the tuning runs leave out"
 
     def __init__(
-        self, study: Experiment, cell: Cell, values: Values, profiles: dict[Any, str]
+        self, study: Experiment, description: Description, profiles: dict[Any, str]
     ) -> None:
-        """Check the options, and run the probes. `values` has the cell's varied options.
+        """Check the options, and run the probes.
 
         `profiles` has the measured profile of each model so far, and gets this model's if it is
         new. So all subjects with one model share its times.
         """
-        super().__init__(study, cell)
-        if cell.args["pass"]:
+        super().__init__(study, description)
+        if description.pass_time:
             raise Failure(
                 "--pass is the time of a script's step: use --profile for chorale's own trainer",
                 WRONG_USAGE,
             )
-        self.options: Values = {key: cell.args[key] for key in ("profile", "wire", "inject")}
+        self.options: KeyValues = {
+            "profile": description.profile,
+            "wire": description.wire,
+            "inject": description.inject,
+        }
         self.options.update(_options_in(self.words))
-        self._check_options(values)
+        self._check_options(description.values)
         self._add_recipe()
 
-        probe = functools.partial(self._probe, values)
+        # A probe's command has self.options, so they stay as they are until the last probe.
+        probe = functools.partial(self._probe, description.values)
         steps = self.fit_cost(probe, PROBED_STEPS)
         shorter = probe(PROBED_STEPS)
         longest = probe(steps)
@@ -181,7 +193,7 @@ class Trainer(Subject):
             self.options["profile"] = profiles[model]
         self.title = self._title()
 
-    def _check_options(self, values: Values) -> None:
+    def _check_options(self, values: KeyValues) -> None:
         # The workers may be varied, but not be set after `--`.
         given = set(self.options) | (set(values) - {"workers"})
         for key, own_option in SET_BY_STUDY.items():
@@ -197,7 +209,7 @@ class Trainer(Subject):
             )
 
     def _add_recipe(self) -> None:
-        """Take those options from the recipe that the simulator must know. Typed ones win."""
+        """Take those options from the recipe that the simulator must know, unless they are set."""
         if "recipe" not in self.options:
             return
         for typed_key, value in RECIPE_LINE.findall(_recipe_text(str(self.options["recipe"]))):
@@ -205,7 +217,7 @@ class Trainer(Subject):
             if not self.options.get(key):
                 self.options[key] = value.strip().strip("'\"")
 
-    def _probe(self, values: Values, steps: int) -> Stored:
+    def _probe(self, values: KeyValues, steps: int) -> Stored:
         """Train synchronously for a few steps, without faults and without an evaluation."""
         options = self._options_with({**values, "steps": steps, "seed": 1})
         options.update(inject=None, wire=None, eval="never")
@@ -240,7 +252,7 @@ class Trainer(Subject):
         value = self.summary.get(key.replace("-", "_"))
         return value if isinstance(value, (int, float)) else None
 
-    def _options_with(self, values: Values) -> Values:
+    def _options_with(self, values: KeyValues) -> KeyValues:
         """Return the options of a run. Each value fills its placeholders, or else sets its option.
 
         An option whose placeholder has no value is left out, and so keeps its default.
@@ -254,7 +266,7 @@ class Trainer(Subject):
                 options[key] = without_brackets(str(value))
         return {key: value for key, value in options.items() if not placeholders(str(value))}
 
-    def simulator_options(self, values: Values) -> list[str]:
+    def simulator_options(self, values: KeyValues) -> list[str]:
         options = {key: self.summary[key] for key in TIMING_KEYS_IN_SUMMARY}
         for key, value in self._options_with(values).items():
             if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
@@ -285,7 +297,7 @@ class Trainer(Subject):
 
     def run(self, run: Run) -> Outcome:
         # The user's options replace these defaults.
-        options: Values = {
+        options: KeyValues = {
             "eval": math.ceil(run.steps / EVALUATIONS),
             "eval-workers": 0,
             "bucket": run.cell.bucket,
