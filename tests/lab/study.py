@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 import unittest
+from unittest import mock
 
 PROGRAM = os.environ["CHORALE_PROGRAM"] = os.path.abspath(sys.argv.pop(1))
 
@@ -26,7 +27,7 @@ from chorale.lab import verdicts  # noqa: E402
 from chorale.lab.grid.options import tuned  # noqa: E402
 from chorale.lab.grid.placeholders import filled  # noqa: E402
 from chorale.lab.grid.specs import methods  # noqa: E402
-from chorale.lab.study import budget  # noqa: E402
+from chorale.lab.study import budget, training  # noqa: E402
 from chorale.lab.tuning import DIVERGED, MOST_TRIALS, Axis, Search  # noqa: E402
 
 RATE, MOMENTUM = Axis("lr", [0.1]), Axis("momentum", [0.9])
@@ -112,6 +113,17 @@ class Tuning(unittest.TestCase):
     def test_a_setting_that_cannot_run_is_no_trial(self):
         search, best, _ = tune([Axis("gamma", [0.45])], lambda gamma: gamma if gamma <= 1 else None)
         self.assertEqual((best, search.trials), ({"gamma": 0.9}, 3))
+
+    def test_a_reported_run_with_the_seed_of_the_tuning_is_no_trial(self):
+        """--seeds=500 --recheck reaches that seed."""
+        cell = mock.Mock(varied={}, search=Search([]))
+        cell.spec = "ring"
+        plan = mock.Mock(jobs=1, cores=1, steps={cell: 10})
+        plan.panels.return_value = {"panel": [cell]}
+        seed = training.TUNING_SEED
+        (reported,) = training.Trainings(plan, mock.Mock()).train_chosen(range(seed, seed + 1))
+        (run,) = plan.planner.train.call_args.args
+        self.assertEqual((run.seed, run.tuning, reported.tuning), (seed, False, False))
 
 
 class Budgets(unittest.TestCase):

@@ -17,17 +17,14 @@ from .parallel import map_in_threads
 from .plan import Plan
 from .progress import Progress
 
-TUNING_SEED = 1000  # No reported run has this seed.
+TUNING_SEED = 1000  # The reported seeds count from 1, so only a study with very many reaches it.
 
 
 class Training(NamedTuple):
     cell: Cell
     setting: Setting
     seed: int
-
-    @property
-    def tuning(self) -> bool:
-        return self.seed == TUNING_SEED
+    tuning: bool = False  # Otherwise it is a reported run.
 
 
 def effort(cells: Sequence[Cell]) -> int:
@@ -73,8 +70,8 @@ class Trainings:
         for title, cells in self.plan.panels().items():
             trials = max(least_trials[title], effort(cells))
             for cell in cells:
-                settings = cell.search.wanted(trials)
-                trainings += [Training(cell, setting, TUNING_SEED) for setting in settings]
+                for setting in cell.search.wanted(trials):
+                    trainings.append(Training(cell, setting, TUNING_SEED, tuning=True))
         return trainings
 
     def tune(self, least_trials: Mapping[str, int]) -> Iterator[tuple[Training, Outcome]]:
