@@ -27,6 +27,7 @@ from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import (
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
+from chorale._training import _plugin
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
 STEPS = 8
@@ -393,6 +394,12 @@ class InPython(unittest.TestCase):
             assert_close(
                 *(list(run.column("simulated_s").values()) for run in (own, built_in)), 1e-5
             )
+
+    def test_a_text_option_keeps_its_brackets_and_spaces(self):
+        with tempfile.NamedTemporaryFile("w", suffix=".py") as file:
+            print('def step(worker, left="", right=""): pass', file=file, flush=True)
+            method = _plugin.read(f"{file.name}:left=[0,right=1) ")
+        self.assertEqual(method.functions["step"].keywords, {"left": "[0", "right": "1) "})
 
     def test_mixtures_and_medians(self):
         source = """if True:

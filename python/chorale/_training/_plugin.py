@@ -66,11 +66,23 @@ def _convert(text: str, kind: type) -> Any:
     return text
 
 
+def _given_options(spec: str) -> list[str]:
+    """Return the spec's items KEY=VALUE.
+
+    A value is any text up to the next comma. specs.parse() would strip its spaces, and would take
+    a bracket in it for the start of another spec.
+    """
+    file = _job.python_file(spec)
+    if file is None:
+        return []
+    return [item for item in file.options.split(",") if item]
+
+
 def _read_options(spec: str, defaults: dict[str, Any]) -> dict[str, Any]:
     """Return the value of each option: the spec's, or else the default."""
     options = dict(defaults)
-    _, given = specs.parse(spec)
-    for key, text in given.items():
+    for item in _given_options(spec):
+        key, _, text = item.partition("=")
         if key not in defaults:
             known = ", ".join(defaults) or "no options"
             raise Error(f"{spec}: {key} is unknown: use {known}")
