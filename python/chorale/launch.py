@@ -71,6 +71,8 @@ def _prepare(options: argparse.Namespace) -> None:
         _plugin.read(method)
     _job.stored_meetings()
     _takeover.install()
+    # A script may use chorale.torch after `import chorale` alone.
+    from . import torch  # noqa: F401
 
 
 def _run(options: argparse.Namespace) -> None:

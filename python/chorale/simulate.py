@@ -143,7 +143,10 @@ def _simulate(options: _options.Options) -> int:
     if options.figure:
         _command.require("matplotlib")
     _command.require("torch")
-    from ._simulate import _comparison  # This imports torch, so it must follow the lines above.
+    # Both import torch, so they must follow the lines above. The first is for the script, which may
+    # use chorale.torch after `import chorale` alone.
+    from . import torch  # noqa: F401
+    from ._simulate import _comparison
 
     succeeded = _comparison.run(options, tasks, began)
     return 0 if succeeded else FAILED

@@ -7,6 +7,7 @@ import functools
 import importlib.util
 import os
 import re
+import sys
 import tempfile
 import unittest
 from pathlib import Path
@@ -16,7 +17,7 @@ import oracle
 import torch
 import torch.distributed as dist
 from launchers import launched, simulated
-from support import Job
+from support import Job, execute
 from test_launchers import by_torchrun
 from test_method import ADAMW, SGD, assert_close, batch, needs_cpu_scaler, network, scalar, values
 from torch import nn
@@ -222,6 +223,21 @@ class Equalities(unittest.TestCase):
             right,
             1e-5,
         )
+
+    def test_a_script_need_not_import_chorale_torch(self):
+        """The launchers need new processes, because this one has imported the module."""
+        source = """if True:
+            import chorale, torch
+            model = torch.nn.Linear(1, 1)
+            optimizer = chorale.torch.Method(model, torch.optim.SGD(model.parameters(), 0.1))
+            model(torch.ones(1)).sum().backward()
+            optimizer.step()"""
+        with tempfile.TemporaryDirectory() as folder:
+            path = Path(folder, "script.py")
+            path.write_text(source)
+            simulate = ["chorale.simulate", "-n1", "--pass=1ms", f"--csv={folder}/s.csv"]
+            for launcher in ["chorale.launch"], simulate:
+                execute(sys.executable, "-m", *launcher, "--method=local", path)
 
     def test_torchrun_starts_the_example(self):
         output = by_torchrun(
