@@ -16,6 +16,10 @@ from . import Error
 from ._common.errors import FAILED, WRONG_USAGE
 from ._training import _command
 
+# One of these after the script's name gets a warning. --seed and --steps are left out, because
+# many scripts have such options of their own.
+_OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier"
+
 
 def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     parser = _command.Parser("torchrun [ITS OPTIONS] -m chorale.launch", __doc__, ["method"])
@@ -50,7 +54,7 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
 
 def _prepare(options: argparse.Namespace) -> None:
     """Check the options and the files that they name, and patch torch."""
-    _command.check_script(options, "method wire meetings replica shared-model carrier")
+    _command.check_script(options, _OFTEN_MISPLACED_FLAGS)
     _command.require("torch")
     # These modules import torch, which --help must not need.
     from ._training import _job, _plugin, _takeover

@@ -61,7 +61,10 @@ def _timeout_option(world: Any, device: torch.device) -> dict[str, Any]:
 
 @functools.lru_cache(maxsize=None)
 def _process_group(world: Any, ranks: _job.Ranks, device: torch.device) -> Any:
-    """Give the exchanges a group of their own, so they do not queue behind the script's calls."""
+    """Give the exchanges a group of their own, so they do not queue behind the script's calls.
+
+    The first call with these arguments is collective among all workers, not only among `ranks`.
+    """
     # A group's leader is its first rank.
     if len(ranks) < world.size():
         leaders = list(_host.gather_one(_job.group(), ranks[0]))
@@ -102,7 +105,12 @@ class _Arrival(NamedTuple):
 
 
 def _has_peer(message: _turns.Message) -> bool:
+    """A message without a peer only scales the worker's own part."""
     return message.peer >= 0
+
+
+def _end_nothing() -> None:
+    """The End of an exchange that has no round yet."""
 
 
 class Backend:
@@ -139,7 +147,8 @@ class Backend:
 
         A worker can then end the exchange alone, as it must to save a state.
         """
-        end = self._start_round(flat, [], wire)
+        end: End = _end_nothing
+        # The library lists the messages in the order of their rounds.
         for _, one_round in itertools.groupby(messages, lambda message: message.round):
             end()
             end = self._start_round(flat, list(one_round), wire)

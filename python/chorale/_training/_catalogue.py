@@ -123,7 +123,7 @@ class Catalogue(Engine):
         self._equal = set(members(facts.saved_vectors))
         # A loaded state has these vectors for the model and the optimizer, until the next step.
         self._loaded: dict[int, Tensor] = {}
-        # The result of save_last() shares the memory of these vectors.
+        # The result of save_last() shares the memory of these vectors, until an act writes them.
         self._copy_on_write: set[int] = set()
 
         self._read_facts()
@@ -148,7 +148,7 @@ class Catalogue(Engine):
     # ---- steps ----
 
     def updates_first(self, steps: int) -> bool:
-        acts = self._loop.acts()
+        acts = self._loop.acts()  # At a PASS, these are the acts that will follow it.
         for index, act in enumerate(acts):
             if act.kind == _turns.ACT_UPDATE:
                 is_plain_update = act.vector == PARAMETERS and act.term[0] == GRADIENT
@@ -165,12 +165,12 @@ class Catalogue(Engine):
         # Replicated workers skip together, so none of them waits for an exchange.
         if self.over or (skips and self.replicated):
             return None
-        if self._turn is None:
+        if self._turn is None:  # This is the first step of an asynchronous run.
             _collectives.watch()
             self._run_to_next_pass()
         self.replica.check_step()
         self._apply_loaded_moments()
-        self._weight_watch.compare()
+        self._weight_watch.compare()  # This must precede the acts, which change the weights too.
         self._stability.before_step()
         rate = self.replica.read_rates()
         if self._loop.facts.needs_sgd:
@@ -215,7 +215,10 @@ class Catalogue(Engine):
     # ---- turns ----
 
     def _run_to_next_pass(self, rate: float = 0) -> Any:
-        """Perform turns until the next pass or the end, and return the optimizer's result."""
+        """Perform turns until the next pass or the end, and return the optimizer's result.
+
+        `rate` is the learning rate of the pass that has just ended, if there was one.
+        """
         result = None
         while True:
             with _record.current.waiting(_record.IN_METHOD):
@@ -236,8 +239,10 @@ class Catalogue(Engine):
     def _return_to_script(self, turn: _turns.Turn, next_acts: list[Act]) -> None:
         """Prepare for the script's pass, or for the rest of the script if the run is over."""
         self.over = turn.kind == _turns.OVER
-        refuses_collectives = self.asynchronous and not self.over
-        _collectives.refused_by = self.name if refuses_collectives else None
+        if self.asynchronous and not self.over:
+            _collectives.refuse_during(self.name)
+        else:
+            _collectives.allow()
         self._vectors.drop_scratch()
         self._equal.discard(GRADIENT)
         with _record.current.waiting(_record.IN_METHOD):
@@ -323,7 +328,7 @@ class Catalogue(Engine):
             result_is_equal = self._equal.issuperset([act.vector, *act.reads])
         else:
             result_is_equal = self._equal.issuperset(act.reads)
-        self._equal.discard(act.sent)
+        self._equal.discard(act.sent)  # It receives what this worker has sent.
         if not result_is_equal:
             self._equal.discard(act.vector)
         elif act.count == self._loop.facts.count:
@@ -337,7 +342,8 @@ class Catalogue(Engine):
 
     def shared(self) -> list[Tensor] | None:
         vector = self._loop.facts.shared_vector
-        return self._vectors.parts(vector) if vector >= 0 else None
+        has_shared_model = vector >= 0
+        return self._vectors.parts(vector) if has_shared_model else None
 
     def average(self) -> Tensor:
         backend = _carrier.if_open(self.backend)

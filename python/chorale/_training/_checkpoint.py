@@ -47,7 +47,8 @@ Entry = Dict[str, Any]
 Moments = List[Dict[Any, Tensor]]  # the optimizer's tensors for each trained parameter
 
 # Optimizers have loaded these entries before their training exists. None stands for a checkpoint
-# without an entry.
+# without an entry. _optimizer_patches.py adds them, and _taken.py or _method.py removes each when
+# it resumes the training.
 loaded: weakref.WeakKeyDictionary[Optimizer, Entry | None] = weakref.WeakKeyDictionary()
 
 
@@ -96,13 +97,13 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
     moments = moments_of(training, optimizer)
     entry.update(steps=training.steps, rates=replica.rates)
     with training.outputs.own_model():
-        if training.last_state:
+        if training.last_state:  # The training is finished, and a longer run may resume it.
             entry.update(training.last_state)
         elif engine is not None:
             entry.update(engine.save())
-        weights = [checksum(value) for value in replica.values] if has_vectors(entry) else []
-    if engine is None or not weights:
-        return entry
+        if engine is None or not has_vectors(entry):
+            return entry
+        weights = [checksum(value) for value in replica.values]
     entry.update(
         method=engine.name,
         ranks=list(training.ranks),
@@ -139,7 +140,8 @@ def insert(state: dict, entry: Entry) -> dict:
 def extract(groups: list[dict]) -> Entry | None:
     """Remove the entries from an optimizer's groups. Return this rank's, or else any.
 
-    The result is empty if _dcp.py has found no entry in the checkpoint.
+    Without an entry the result is None, or an empty dictionary if _dcp.py has emptied the one that
+    torch.distributed.checkpoint was to fill. Callers must treat both alike.
     """
     entries = {}
     for group in groups:

@@ -1,8 +1,12 @@
-"""Watches the collectives that a script makes itself.
+"""Watches the collectives that a script makes itself, by torch or by a chorale.Group of its own.
 
-They take simulated time, and asynchronous runs refuse them. The simulator has no schedule for some,
-and times the nearest one: reduce as a broadcast, send as a broadcast to one worker, gather and
-all-to-all as an allgather, and scatter as a reduce-scatter.
+Three things can happen to such a call, in this order:
+
+1. It is refused while an asynchronous method runs. See refuse_during().
+2. It is listed within listed(), by which _update.py learns that an optimizer communicates.
+3. On a simulated worker it takes simulated time, which _call_timings.py describes.
+
+The call then runs as usual. Calls of a chorale.Group are never listed.
 """
 
 from __future__ import annotations
@@ -14,7 +18,6 @@ import sys
 from typing import Any, Callable, Iterator, NamedTuple
 
 import torch.distributed as dist
-from torch import Tensor
 from torch._C import _distributed_c10d as c10d
 from torch.nn.parallel import DistributedDataParallel as DDP
 
@@ -23,70 +26,48 @@ import chorale
 from .. import Error
 from .._backend._process_group import ProcessGroup
 from .._backend._work import Work
-from .._bindings import _library
 from ..results import _record
-from ..results._record import ALLGATHER, ALLREDUCE, BROADCAST, MIX, REDUCE_SCATTER
-from . import _job
+from . import _call_timings, _job
 from ._patch import around
 
-_ELEMENT_BYTES = 4  # The simulator times every reduction as one of int32.
+# ---- refusing ----
+
+_asynchronous_method: str | None = None  # the name of the one that is running
 
 
-class _Timing(NamedTuple):
-    """How the simulator times one method of torch's ProcessGroup."""
-
-    collective: int
-    sized_by: int | None  # the index of the argument with the data; None stands for one element
-    has_all_blocks: bool = False  # That argument has a block for each worker.
+def refuse_during(method: str) -> None:
+    """Refuse the script's collectives until allow(), in the name of an asynchronous method."""
+    global _asynchronous_method
+    _asynchronous_method = method
 
 
-_ALLREDUCE = _Timing(ALLREDUCE, sized_by=0)
-_BARRIER = _Timing(ALLREDUCE, sized_by=None)
-_BROADCAST = _Timing(BROADCAST, sized_by=0)
-_ALLGATHER = _Timing(ALLGATHER, sized_by=1)
-_ALL_TO_ALL = _Timing(ALLGATHER, sized_by=1, has_all_blocks=True)
-_REDUCE_SCATTER = _Timing(REDUCE_SCATTER, sized_by=0)
+def allow() -> None:
+    global _asynchronous_method
+    _asynchronous_method = None
 
-# No version of torch has all of these methods.
-_TIMINGS = {
-    "allreduce": _ALLREDUCE,
-    "allreduce_coalesced": _ALLREDUCE,
-    "barrier": _BARRIER,
-    "broadcast": _BROADCAST,
-    "reduce": _BROADCAST,
-    "send": _BROADCAST,
-    "allgather": _ALLGATHER,
-    "allgather_coalesced": _ALLGATHER,
-    "allgather_into_tensor_coalesced": _ALLGATHER,
-    "_allgather_base": _ALLGATHER,
-    "all_gather_single": _ALLGATHER,
-    "all_gather_single_coalesced": _ALLGATHER,
-    "gather": _ALLGATHER,
-    "gather_single": _ALLGATHER,
-    "alltoall": _ALL_TO_ALL,
-    "alltoall_base": _ALL_TO_ALL,
-    "all_to_all_single": _ALL_TO_ALL,
-    "reduce_scatter": _REDUCE_SCATTER,
-    "reduce_scatter_tensor_coalesced": _REDUCE_SCATTER,
-    "_reduce_scatter_base": _REDUCE_SCATTER,
-    "reduce_scatter_single": _REDUCE_SCATTER,
-    "reduce_scatter_single_coalesced": _REDUCE_SCATTER,
-    "scatter": _REDUCE_SCATTER,
-}
+
+def _check_allowed(name: str) -> None:
+    if _asynchronous_method is None:
+        return
+    cure = "remove the call"
+    if "transformers" in sys.modules:
+        cure += " (Trainer: average_tokens_across_devices=False, logging_strategy='no')"
+    raise Error(
+        f"{_asynchronous_method}: the script calls {name} in its loop, but asynchronous workers "
+        f"make different numbers of steps: {cure}, or use fixed partners"
+    )
+
+
+# ---- listing ----
 
 
 class ListedCall(NamedTuple):
     """One call of a method of ProcessGroup."""
 
-    name: str
+    name: str  # the method's
     ranks: _job.Ranks
 
-    @property
-    def is_allreduce(self) -> bool:
-        return _TIMINGS[self.name] == _ALLREDUCE
 
-
-refused_by: str | None = None  # the asynchronous method that is running
 _listed: contextvars.ContextVar[list[ListedCall] | None]
 _listed = contextvars.ContextVar("listed", default=None)
 
@@ -102,27 +83,17 @@ def listed() -> Iterator[list[ListedCall]]:
         _listed.reset(token)
 
 
-def _refuse_if_asynchronous(name: str) -> None:
-    if not refused_by:
-        return
-    cure = "remove the call"
-    if "transformers" in sys.modules:
-        cure += " (Trainer: average_tokens_across_devices=False, logging_strategy='no')"
-    raise Error(
-        f"{refused_by}: the script calls {name} in its loop, but asynchronous workers make "
-        f"different numbers of steps: {cure}, or use fixed partners"
-    )
+# ---- the patches ----
 
 
-# ---- torch's collectives ----
+def _is_accounted_for() -> bool:
+    """Return whether a simulated worker is within a call whose time is handled elsewhere.
 
-
-def _bytes_in(value: Any) -> int:
-    if isinstance(value, Tensor):
-        return value.numel() * value.element_size()
-    if isinstance(value, (list, tuple)):
-        return sum(_bytes_in(part) for part in value)
-    return 0
+    That is a watched call that makes another, or an exchange of chorale's own. A real worker does
+    not track this, and always gets False. There such inner calls are checked and listed too, so
+    the users of listed() must not count calls, and must not exchange within it.
+    """
+    return _record.current.waits > 0
 
 
 def _known_ranks(group: Any) -> _job.Ranks | None:
@@ -133,57 +104,36 @@ def _known_ranks(group: Any) -> _job.Ranks | None:
         return None
 
 
-def _simulated_length(timing: _Timing, group: Any, arguments: tuple) -> int:
-    """Return the bytes of a call that only moves data, or the elements of a reduction."""
-    if timing.sized_by is None:
-        return 1
-    # The slice is empty if the script has passed the data by keyword.
-    size = _bytes_in(arguments[timing.sized_by : timing.sized_by + 1])
-    if timing.has_all_blocks:
-        size //= group.size()
-    if timing.collective in (BROADCAST, ALLGATHER):
-        return size
-    return (size + _ELEMENT_BYTES - 1) // _ELEMENT_BYTES
-
-
-def _simulate_torch_call(name: str, group: Any, arguments: tuple) -> None:
-    timing = _TIMINGS[name]
+def _list_call(name: str, group: Any) -> None:
+    calls = _listed.get()
+    if calls is None:
+        return
     ranks = _known_ranks(group)
-    if ranks is None:
-        ranks = tuple(range(group.size()))
-    if name == "send" and len(arguments) > 1:
-        receiver = arguments[1]
-        ranks = (ranks[group.rank()], ranks[receiver])
-    call = _record.Call(
-        collective=timing.collective,
-        spec=None,
-        dtype=_library.I32,
-        length=_simulated_length(timing, group, arguments),
-        workers=len(ranks),
-        spacing=max(1, _job.spacing(ranks)),
-    )
-    _record.current.call(call)
+    if ranks is not None:
+        calls.append(ListedCall(name, ranks))
 
 
 def _note_torch_call(name: str, group: Any, arguments: tuple) -> None:
-    _refuse_if_asynchronous(name)
-    calls = _listed.get()
-    if calls is not None:
-        ranks = _known_ranks(group)
-        if ranks is not None:
-            calls.append(ListedCall(name, ranks))
-    if _record.current.simulates and group.size() > 1:
-        _simulate_torch_call(name, group, arguments)
+    _check_allowed(name)
+    _list_call(name, group)
+    if not _record.current.simulates or group.size() == 1:
+        return
+    ranks = _known_ranks(group)
+    if ranks is None:
+        ranks = tuple(range(group.size()))
+    _record.current.call(_call_timings.of_torch(name, group, ranks, arguments))
 
 
-def _watch_method(owner: type, name: str) -> None:
-    """Patch a collective of a process group, or the wait() of a work."""
+def _watch_method(owner: type, name: str, is_collective: bool) -> None:
+    """Keep a method's time out of the pass, and note its calls if it is a collective.
+
+    The wrapper adds a frame between the method and its caller. Before torch 2.14, the backend's
+    ProcessGroup examines its caller's frame (_backend/_callers.py), and finds this one instead.
+    """
     original = getattr(owner, name)
-    is_collective = name in _TIMINGS
 
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        # One call of a group may make another, which then runs within waiting().
-        if is_collective and not _record.current.waits:
+        if is_collective and not _is_accounted_for():
             _note_torch_call(name, self, arguments)
         with _record.current.waiting(_record.IN_SCRIPT):
             return original(self, *arguments, **named)
@@ -203,33 +153,13 @@ def _broadcast_buffers(
         original(model, tensors, *arguments, **named)
 
 
-# ---- the collectives of a chorale.Group ----
-
-
-def _describe_library_call(name: str, workers: int, arguments: tuple) -> _record.Call:
-    """The arguments are those of chorale.h, after the group."""
-    spec = arguments[0].decode() if arguments and arguments[0] else None
-    if name in ("allreduce", "reduce_scatter"):
-        count, dtype = arguments[3:5]
-        collective = ALLREDUCE if name == "allreduce" else REDUCE_SCATTER
-        return _record.Call(collective, spec, dtype, count, workers)
-    if name == "broadcast":
-        return _record.Call(BROADCAST, spec, dtype=0, length=arguments[2], workers=workers)
-    if name == "allgather":
-        return _record.Call(ALLGATHER, spec, dtype=0, length=arguments[3], workers=workers)
-    if name == "mix":
-        count, dtype = arguments[4:6]
-        return _record.Call(MIX, spec, dtype, count, workers, turn=arguments[1])
-    # Any other call is timed as a barrier.
-    return _record.Call(ALLREDUCE, None, _library.I32, length=1, workers=workers)
-
-
 def _call_library(
     original: Callable, group: chorale.Group, name: str, arguments: tuple, *rest: Any, **named: Any
 ) -> Any:
-    if not _record.current.waits and not _job.is_ours(group):
-        _refuse_if_asynchronous(name)
-        _record.current.call(_describe_library_call(name, group.size, arguments))
+    """All collectives of a chorale.Group pass through its _call()."""
+    if not _is_accounted_for() and not _job.is_ours(group):
+        _check_allowed(name)
+        _record.current.call(_call_timings.of_library(name, group.size, arguments))
     with _record.current.waiting(_record.IN_SCRIPT):
         return original(group, name, arguments, *rest, **named)
 
@@ -237,9 +167,13 @@ def _call_library(
 @functools.lru_cache(maxsize=None)
 def watch() -> None:
     """Install the patches. Further calls do nothing."""
-    for owner in (dist.ProcessGroup, ProcessGroup, c10d.Work, Work):
-        for name in (*_TIMINGS, "wait"):
-            if name in vars(owner):
-                _watch_method(owner, name)
+    # Only a class's own methods are patched, so that an inherited one is not wrapped twice.
+    for group_class in (dist.ProcessGroup, ProcessGroup):
+        for name in _call_timings.TORCH_METHODS:
+            if name in vars(group_class):
+                _watch_method(group_class, name, is_collective=True)
+    for work_class in (c10d.Work, Work):
+        if "wait" in vars(work_class):
+            _watch_method(work_class, "wait", is_collective=False)
     around(chorale.Group, "_call")(_call_library)
     around(DDP, "_distributed_broadcast_coalesced")(_broadcast_buffers)

@@ -174,6 +174,7 @@ class Copies:
 
     def _share_master_name(self, group: chorale.Group) -> None:
         """A worker whose shard has only zeros cannot recognise the master by itself."""
+        # A worker without a master sends the empty name, which matches no set of tensors.
         own_name = min(self._master_names, default="")
         numbers = _host.gather_one(group, _number_of(own_name))
         for name in self._find():

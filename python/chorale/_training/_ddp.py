@@ -25,7 +25,9 @@ from ._buckets import BucketHook
 from ._claims import Claim, CommHook
 from ._patch import around
 
-on_creation: list[Callable[[DDP], None]] = []  # These functions get each new model.
+# These functions get each new model. _takeover.py and _method.py add one each, in either order. The
+# first to call take_over() makes the claim.
+on_creation: list[Callable[[DDP], None]] = []
 
 
 def take_over(model: DDP, spec: str, carrier: str | None = None) -> None:
@@ -41,6 +43,7 @@ def take_over(model: DDP, spec: str, carrier: str | None = None) -> None:
         ranks=_job.ranks_of(model.process_group),
         syncs_gradients=schedule is not None,
     )
+    # Only DDP's private logging data show that a hook has been registered.
     has_own_hook = bool(model._get_ddp_logging_data().get("comm_hook"))
     if has_own_hook and not _job.allows_own_exchange(spec):
         raise _own_hook_error(spec)
@@ -102,6 +105,7 @@ def _can_leave_to_ddp(claim: Claim, carrier: str | None) -> bool:
 
 
 def _get_sync(model: DDP) -> bool:
+    """The property serves all DDP models. Each one's own value stays in its __dict__."""
     claim = _claims.models.get(model)
     is_allowed = claim is None or claim.syncs_gradients
     return vars(model)["require_backward_grad_sync"] and is_allowed
@@ -119,7 +123,10 @@ def _stop_averaging(model: DDP) -> None:
 
 
 def _form_replicas(model: DDP, claim: Claim, size: int) -> None:
-    """Let DDP average among `size` consecutive ranks. It has given all workers rank 0's model."""
+    """Let DDP average among `size` consecutive ranks, and narrow the claim to match.
+
+    This is collective. DDP has given all workers rank 0's model, so the replicas start equal.
+    """
     workers = _job.world_size()
     if len(claim.ranks) != workers:
         raise Error(

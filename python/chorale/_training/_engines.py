@@ -21,11 +21,14 @@ class Engine:
 
     That suffices for a single worker, and when DDP or FSDP has averaged the gradients. Such a
     plain engine has no `group`. Subclasses set the attributes below to describe their method.
+    Training replaces a plain engine's `name` and `wire` by those of DDP's hook.
     """
 
     name = "synchronous"  # the spec with all its options
     wire = "f32"
-    clock = "none"  # the method whose exchanges the simulator must time
+    # The simulator times the exchanges of this method of the catalogue. "none" has no exchanges,
+    # and suits the engines whose exchanges are reported to the record one by one.
+    clock = "none"
     exact = True  # All workers end each step with the same model.
     replicated = True  # Their updates are equal too.
     agrees = True  # All workers have the same model at this moment.

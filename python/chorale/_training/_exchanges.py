@@ -29,7 +29,8 @@ from ._carrier import WIRES, Backend, End
 from ._replica import assign
 from ._vectors import Vectors
 
-# At exit, higher priorities run first. A loop must close before its group does, at priority 100.
+# At exit, higher priorities run first. A loop must close before its group does, and
+# _bindings/_exit.py closes the groups at priority 100.
 EXIT_PRIORITY = 101
 _NO_VECTOR = -1  # Act.sent has this value if the method does not need what was sent.
 
@@ -89,7 +90,8 @@ class Exchanges:
         self._running: list[_Running] = []
         self._early: _Early | None = None
         self._sent_model: Tensor | None = None  # Its memory serves all early exchanges.
-        self._staging: dict[int, memoryview] = {}  # the library's buffers, by vector
+        # The library's buffers, by vector. The finalizer frees those in this very dictionary.
+        self._staging: dict[int, memoryview] = {}
         self._finalizer = multiprocessing.util.Finalize(
             self, _close, (loop, group, self._staging), exitpriority=EXIT_PRIORITY
         )
@@ -125,6 +127,7 @@ class Exchanges:
 
     def start(self, index: int, act: Act, step: int) -> None:
         """Start the exchange that has this index in the turn's acts, or end it if it was early."""
+        # An early exchange is its step's first act, so the next start() is always its own.
         if self._early is not None:
             self._end_early()
             return
@@ -149,7 +152,7 @@ class Exchanges:
         else:
             # The buffer's device changes if the library takes over from the backend.
             self._sent_model = self._sent_model.to(buffer).copy_(buffer)
-        end = self._send(0, act, buffer, sent=None)
+        end = self._send(index=0, act=act, buffer=buffer, sent=None)
         self._early = _Early(end, buffer, self._sent_model)
 
     def _backend_for(self, act: Act) -> Backend | None:

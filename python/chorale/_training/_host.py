@@ -24,7 +24,7 @@ def memory(tensor: Tensor) -> memoryview:
 
 
 def gather(group: chorale.Group, *numbers: int) -> list[Sequence[int]]:
-    """Return, for each of the numbers, its values on all workers."""
+    """Return, for each of the numbers, its values on all workers. Each must fit into an int64."""
     count = len(numbers)
     own = array.array("q", numbers)
     values = group.allgather(own, array.array("q", [0] * count * group.size))
@@ -64,5 +64,7 @@ def allreduce(
 ) -> Any:
     """Reduce a contiguous tensor in place. Return it, or without `wait` the running call."""
     address = host.data_ptr()
+    # Group.allreduce() takes the type from a Python buffer, and those have no bfloat16. So these
+    # are the arguments of chorale_allreduce() in chorale.h, between the group and the work.
     arguments = (spec.encode(), address, address, host.numel(), dtype, _library.OPS[op])
     return group._call("allreduce", arguments, lambda: host, wait)

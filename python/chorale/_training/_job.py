@@ -42,13 +42,15 @@ class Settings:
 
     # The rest is for simulated workers.
     folder: str | None = None  # The workers meet here.
-    node_workers: int = 0
+    node_workers: int = 0  # the workers per node of the platform; 0 on real workers
     platform: str | None = None  # It gives the workers their sites.
     length: int | None = None  # the steps that an earlier training made
-    # These options of the library time an asynchronous run.
+    # These options of the library time an asynchronous run. Any other run has none.
     clock: dict[str, Any] = dataclasses.field(default_factory=dict)
 
 
+# launch.py and _simulate/_worker.py replace this object before the script starts. So read it as
+# _job.settings, and never import it by name.
 settings = Settings()
 
 
@@ -122,7 +124,7 @@ def _facts_of(spec: str, workers: int) -> Any:
 def allreduce_of(spec: str) -> str | None:
     """Return the schedule if the method is plain synchronous training, and else None.
 
-    An invalid spec raises Error.
+    Many callers ask only whether it is such a training. An invalid spec raises Error.
     """
     if python_file(spec):
         return None
@@ -210,6 +212,7 @@ def _rendezvous(ranks: Ranks | None) -> tuple:
         own_rank = rank()
         size = world_size()
     else:
+        # The name must differ between groups, and these three numbers identify evenly spaced ranks.
         name = f"method-{ranks[0]}-{ranks[-1]}-{len(ranks)}"
         own_rank = ranks.index(rank())
         size = len(ranks)

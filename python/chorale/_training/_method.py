@@ -119,6 +119,7 @@ class Method(torch.optim.Optimizer):
 
         if spec:
             self._join(spec, _take_loaded_entry(optimizer))
+        # A Method that _join() has refused must not take over later DDP models.
         _methods.add(self)
         ddp_models = [model] if isinstance(model, DDP) else list(_claims.models)
         for ddp_model in ddp_models:
@@ -141,7 +142,7 @@ class Method(torch.optim.Optimizer):
             _broadcast_model(training)
             if _has_history(self.optimizer):
                 _resume.expect_loss(training)
-        training.remember_start()
+        training.remember_start()  # The broadcast or the resume has replaced the statistics.
         self._seed_worker(seed)
         _first_pass.watch(training, _stepped_ids)
 
@@ -242,7 +243,9 @@ class Method(torch.optim.Optimizer):
         """
         # The caller's dictionaries must keep their entries, so copies lose them.
         groups = [dict(group) for group in state_dict["param_groups"]]
-        entry = _checkpoint.extract(groups) or state_dict.get("chorale")
+        entry = _checkpoint.extract(groups)
+        if not entry:  # Layout 1 has only this key, and so has a Method without a method.
+            entry = state_dict.get("chorale")
         optimizer_state = {**state_dict, "param_groups": groups}
         optimizer_state.pop("chorale", None)
         self.optimizer.load_state_dict(optimizer_state)
@@ -353,6 +356,7 @@ def _broadcast_model(training: Training) -> None:
 
 
 def _stepped_ids() -> Set[int]:
+    """Return the id() of the parameters that the optimizer of any Method has."""
     ids: Set[int] = set()
     for method in _methods:
         ids.update(id(parameter) for parameter in optimized(method.optimizer))

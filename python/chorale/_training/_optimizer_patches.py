@@ -136,7 +136,9 @@ def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict)
     original(optimizer, state_dict)
     if _taken.is_wrapped_by_method(optimizer) or optimizer not in _taken.optimizers:
         return
-    entry = _checkpoint.extract(optimizer.param_groups) or state_dict.get("chorale")
+    entry = _checkpoint.extract(optimizer.param_groups)
+    if not entry:  # Layout 1 has only this key.
+        entry = state_dict.get("chorale")
     if _is_synchronous():
         if state_dict.get("state"):
             _warn_of_lost_residuals()
@@ -145,7 +147,7 @@ def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict)
     if entry and entry["steps"] == 0:
         return
     _checkpoint.loaded[optimizer] = entry
-    _taken.attach(optimizer)
+    _taken.attach(optimizer)  # This resumes from the entry, unless the DDP model is still to come.
 
 
 def install() -> None:

@@ -18,17 +18,22 @@ _with_gradient: set[int] = set()
 
 
 def _checksum_on_device(parameter: Tensor) -> Tensor:
+    """Add the parameter's bits in pieces of 16, so that a NaN equals itself."""
     return parameter.detach().reshape(-1).view(torch.int16).sum(dtype=torch.int16)
 
 
-def _learns(orphan: Tensor) -> bool:
-    """The first call begins to watch the orphan."""
+def _watch_once(orphan: Tensor) -> None:
     key = id(orphan)
-    checksum = _checksum_on_device(orphan)
     if key not in _first_checksums:
-        _first_checksums[key] = checksum
+        _first_checksums[key] = _checksum_on_device(orphan)
         orphan.register_hook(lambda _gradient: _with_gradient.add(key))
-    return key in _with_gradient and bool(checksum != _first_checksums[key])
+
+
+def _has_learned(orphan: Tensor) -> bool:
+    """Return whether the orphan has learned since _watch_once(). This can wait for the device."""
+    if id(orphan) not in _with_gradient:
+        return False
+    return bool(_checksum_on_device(orphan) != _first_checksums[id(orphan)])
 
 
 def check(optimized_ids: set[int]) -> None:
@@ -37,7 +42,10 @@ def check(optimized_ids: set[int]) -> None:
         for name, parameter in claim.module.named_parameters():
             is_averaged_by_ddp = id(parameter) in claim.parameters and parameter.requires_grad
             is_orphan = is_averaged_by_ddp and id(parameter) not in optimized_ids
-            if is_orphan and _learns(parameter):
+            if not is_orphan:
+                continue
+            _watch_once(parameter)
+            if _has_learned(parameter):
                 raise Error(
                     f"{claim.spec}: {name} learns without an optimizer, so the workers would "
                     "drift apart: update it by a torch.optim.Optimizer"

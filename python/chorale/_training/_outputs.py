@@ -87,7 +87,7 @@ class Outputs:
     def __init__(self, training: _Training) -> None:
         self._training = training
         self.replica = training.replica
-        # A resume sets this, for a model that the script loads before the next step.
+        # _resume.py sets this, for a model that the script loads before the next step.
         self.after_load: Callable[[], None] | None = None
 
         # During an evaluation this module holds the shared model, and the list has the worker's.
@@ -149,11 +149,16 @@ class Outputs:
             return None
         if self._script_has_replaced_weights():
             return None
-        return self._training.open().shared()
+        return self._shared_of_engine()
+
+    def _shared_of_engine(self) -> list[Tensor] | None:
+        """This never opens an engine. That is collective, and a worker may save alone."""
+        engine = self._training.engine
+        return None if engine is None else engine.shared()
 
     def _averages_shared_model(self, module: Module) -> bool:
         """Return whether a moving average gets its values from the shared model."""
-        if not _job.settings.shared_model or not self._training.open().shared():
+        if not _job.settings.shared_model or not self._shared_of_engine():
             return False
         reads_regularly = self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
         return is_torch_average(module) or reads_regularly
@@ -171,7 +176,7 @@ class Outputs:
             return
         self._has_warned = True
         training = self._training
-        if training.engine is not None and training.engine.shared():
+        if self._shared_of_engine():
             cure = "use --shared-model, with state_dict() and eval()"
         else:
             cure = "use the model after the last step, with --steps=N or finish()"
@@ -237,7 +242,7 @@ class Outputs:
     def on_eval(self, module: Module) -> None:
         """The script is about to put a module into eval mode. It may be any module."""
         if _job.settings.shared_model:
-            _reshard(module)
+            _reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
         begins_evaluation = module.training and not self.is_evaluating()
         if begins_evaluation and self._models_differ() and self._is_whole_model(module):
             self._begin_evaluation(module)

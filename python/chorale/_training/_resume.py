@@ -23,7 +23,9 @@ from ._engines import Engine
 from ._replica import assign, checksum
 from ._training import Training
 
-_RANK_BYTES = slice(24, 28)  # the place of the writer's rank in the library's state
+# The header of the library's state has the writer's rank here. Only entries of layout 1 need this,
+# so it must not follow a later change of that header.
+_RANK_BYTES = slice(24, 28)
 _FIRST_LAYOUT_WITH_MOMENTS = 3
 
 
@@ -129,7 +131,8 @@ def _try_to_load(training: Training, entry: Entry, as_copy: bool) -> Error | Non
             raise Error("load: the state is of another shard: save one state per rank")
         training.open().load(entry, as_copy)
     except Error as error:
-        if error.status not in ("usage", "refused"):
+        is_unfit_state = error.status in ("usage", "refused")
+        if not is_unfit_state:
             raise
         return error
     return None
@@ -199,7 +202,9 @@ def _saved_checksums(training: Training, entry: Entry) -> list[set[int]]:
 
 
 def _restore_model_if_it_fits(training: Training, entry: Entry, strict: bool) -> None:
+    """Step 3 of the module's docstring. This is collective, so all workers pass one `strict`."""
     saved_checksums = _saved_checksums(training, entry)
+    statistics = entry.get("statistics", [])
 
     def fits() -> bool:
         pairs = zip(training.replica.values, saved_checksums)
@@ -210,14 +215,18 @@ def _restore_model_if_it_fits(training: Training, entry: Entry, strict: bool) ->
 
     def after_model_load() -> None:
         if fits():
-            restore_model(training, entry.get("statistics", []))
+            restore_model(training, statistics)
 
     def last_check() -> None:
         if not fits_on_all_workers():
             _start_anew(training, "it belongs to other weights")
 
     training.outputs.after_load = after_model_load
-    if strict or fits_on_all_workers():
-        restore_model(training, entry.get("statistics", []))
+    if strict:
+        restore_model(training, statistics)
+        return
+    has_loaded_weights = fits_on_all_workers()
+    if has_loaded_weights:
+        restore_model(training, statistics)
     else:
         training.at_next_step.append(last_check)

@@ -2,6 +2,13 @@
 
 After an overflow GradScaler omits the optimizer's step(), but the other workers expect this one's
 exchanges. So the patch looks for an overflow first, and then makes a step without an update.
+Which workers skip depends on the kind of training, which the package's docstring defines:
+
+    averaged           All have the same gradients, so each finds the overflow by itself.
+    only replicated    The mean is still to come, so the workers tell each other, and all skip.
+    any other          Only the worker that overflows skips its update.
+
+GradScaler has no public way to ask for an overflow. _ScalerState has all uses of its private state.
 """
 
 from __future__ import annotations
@@ -17,7 +24,36 @@ from ._patch import around
 from ._training import Training
 
 # Each function knows one kind of optimizer, and returns its training, or None for any other kind.
+# _method.py and _takeover.py add one each. The latter may create the training, which is collective.
 finders: list[Callable[[Any], Training | None]] = []
+
+
+class _ScalerState:
+    """What a GradScaler knows about one optimizer in the current step.
+
+    Its stage goes from READY to UNSCALED to STEPPED, and the scaler's update() resets it.
+    """
+
+    def __init__(self, scaler: Any, optimizer: Any) -> None:
+        self._state = scaler._per_optimizer_states[id(optimizer)]
+        # The module of this enum depends on torch's version, so the current member provides it.
+        self._stages = type(self._state["stage"])
+
+    def is_scaled(self) -> bool:
+        return self._state["stage"] is self._stages.READY
+
+    def has_stepped(self) -> bool:
+        return self._state["stage"] is self._stages.STEPPED
+
+    def has_overflow(self) -> bool:
+        """The gradients must have been unscaled. This waits for the device."""
+        return any(flag.item() for flag in self._state["found_inf_per_device"].values())
+
+    def mark_skipped(self) -> None:
+        """Leave what GradScaler.step() leaves after an overflow, so update() lowers the scale."""
+        for flag in self._state["found_inf_per_device"].values():
+            flag.fill_(1)
+        self._state["stage"] = self._stages.STEPPED
 
 
 def _training_of(optimizer: Any) -> Training | None:
@@ -28,38 +64,44 @@ def _training_of(optimizer: Any) -> Training | None:
     return None
 
 
-def _needs_skipped_step(training: Training, scaler: Any, optimizer: Any) -> bool:
-    """Unscale the gradients, and return whether the step must be skipped. It can be collective."""
-    state = scaler._per_optimizer_states[id(optimizer)]
-    stages = type(state["stage"])
-    if training.spec is None or state["stage"] is stages.STEPPED:
-        return False
+def _is_left_to_scaler(training: Training, state: _ScalerState, optimizer: Any) -> bool:
+    if training.spec is None:  # No other worker waits.
+        return True
+    if state.has_stepped():  # torch refuses a second step in its own words.
+        return True
+    # GradScaler calls a fused optimizer even after an overflow, so no step goes missing.
     is_fused = getattr(optimizer, "_step_supports_amp_scaling", False)
-    if is_fused and training.is_averaged():  # GradScaler calls a fused optimizer in any case.
-        return False
-    if state["stage"] is stages.READY:
-        scaler.unscale_(optimizer)
-    overflows = any(flag.item() for flag in state["found_inf_per_device"].values())
-    if not training.is_averaged() and training.open().replicated:
-        # As under DDP, all workers skip and lower their scale.
-        with _record.current.waiting():
-            overflows = any(_host.gather_one(training.group, overflows))
-    return overflows
+    return is_fused and training.is_averaged()
 
 
-def _mark_overflow(scaler: Any, optimizer: Any) -> None:
-    """Leave the state that GradScaler.step() leaves after an overflow, for its update()."""
-    state = scaler._per_optimizer_states[id(optimizer)]
-    for flag in state["found_inf_per_device"].values():
-        flag.fill_(1)
-    state["stage"] = type(state["stage"]).STEPPED
+def _agree_on_skipping(training: Training, has_overflow: bool) -> bool:
+    """Return whether this worker skips its update. This is collective."""
+    if training.is_averaged():
+        return has_overflow
+    engine = training.open()
+    if not engine.replicated:
+        return has_overflow
+    with _record.current.waiting():
+        return any(_host.gather_one(training.group, has_overflow))
 
 
 def _step(original: Callable, scaler: Any, optimizer: Any, *arguments: Any, **named: Any) -> Any:
-    training = _training_of(optimizer) if scaler.is_enabled() else None
-    if training is None or not _needs_skipped_step(training, scaler, optimizer):
-        return original(scaler, optimizer, *arguments, **named)
-    _mark_overflow(scaler, optimizer)
+    usual_step = functools.partial(original, scaler, optimizer, *arguments, **named)
+    if not scaler.is_enabled():
+        return usual_step()
+    training = _training_of(optimizer)
+    if training is None:
+        return usual_step()
+    state = _ScalerState(scaler, optimizer)
+    if _is_left_to_scaler(training, state, optimizer):
+        return usual_step()
+
+    if state.is_scaled():
+        scaler.unscale_(optimizer)
+    skips = _agree_on_skipping(training, state.has_overflow())
+    if not skips:
+        return usual_step()
+    state.mark_skipped()
     training.step(skips=True)
     return None
 

@@ -17,6 +17,7 @@ from . import _host, _job
 
 
 def is_sharded(tensor: Tensor) -> bool:
+    """Recognise a DTensor by its private attribute, because older torch lacks the class."""
     return hasattr(tensor, "_local_tensor")
 
 
@@ -46,15 +47,16 @@ def _set_divisor(group: Any, divisor: float | None) -> None:
     vars(group)["gradient_divide_factor"] = divisor
 
 
-def separate_replicas() -> bool:
-    """Stop FSDP2 from averaging between replicas, and return whether this torch allows that."""
+def can_separate_replicas() -> bool:
+    return hasattr(parameter_groups(), "_all_reduce_process_group")
+
+
+def separate_replicas() -> None:
+    """Stop all FSDP2 models from averaging between replicas. Ask can_separate_replicas() first."""
     group_class = parameter_groups()
-    if not hasattr(group_class, "_all_reduce_process_group"):
-        return False
     # Without this group, FSDP divides by the number of shards alone.
     group_class._all_reduce_process_group = None
     group_class.gradient_divide_factor = property(_get_divisor, _set_divisor)
-    return True
 
 
 def _ranks_in_mesh(parameter: Any) -> _job.Ranks:
@@ -117,12 +119,14 @@ def join(spec: str, parameters: Sequence[Any], any_mesh: bool) -> _job.Ranks:
         )
     if _job.allreduce_of(spec):
         _check_synchronous(spec, first, any_mesh)
-        return ranks or (_job.rank(),)
+        is_only_replica = not ranks
+        return (_job.rank(),) if is_only_replica else ranks
     if any_mesh and not ranks:
         ranks = _ranks_across_meshes(first)
     _check_replicas(spec, ranks)
-    if not separate_replicas():
+    if not can_separate_replicas():
         raise Error(
             f"{spec}: this torch's FSDP always averages between replicas: use torch 2.6 or later"
         )
+    separate_replicas()
     return ranks

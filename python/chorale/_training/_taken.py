@@ -168,7 +168,8 @@ def _follow_earlier_trainings(training: TakenTraining, shared: ParameterIds) -> 
         if earlier_shared.isdisjoint(shared):
             continue
         training.follow(earlier)
-        if earlier.finished and earlier.engine is None:
+        was_replaced = earlier.finished and earlier.engine is None
+        if was_replaced:
             del _trainings[earlier_shared]
 
 
@@ -203,6 +204,6 @@ def attach(optimizer: Any) -> TakenTraining | None:
         _follow_earlier_trainings(created, shared)
         _trainings[shared] = created
     training = _trainings[shared]
-    training.replica.optimizer = optimizer
+    training.replica.optimizer = optimizer  # The script may have replaced or wrapped the last one.
     _resume_if_loaded(optimizer, training)
     return training

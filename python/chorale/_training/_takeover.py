@@ -62,7 +62,9 @@ def install() -> None:
     _scalers.install()
     _optimizer_patches.install()
     if not is_synchronous:
-        _sharded.separate_replicas()
+        # Without that ability, _sharded.join() refuses only the scripts that use FSDP.
+        if _sharded.can_separate_replicas():
+            _sharded.separate_replicas()
         _training.watch_script()
     around(torch.multiprocessing, "spawn")(_refuse_spawn)
 
@@ -77,7 +79,7 @@ def _run_script(command: Sequence[str], module: bool) -> None:
             sys.path[0] = os.path.dirname(os.path.realpath(script))
             runpy.run_path(script, run_name="__main__")
     except SystemExit as request:
-        if request.code:
+        if request.code:  # After a successful exit, the trainings still need to be finished.
             raise
 
 
@@ -92,7 +94,8 @@ def _finish(training: _training.Training) -> bool:
         return False
     if not models_differed:
         return False
-    has_saved_shared_model = _job.settings.shared_model and training.open().shared()
+    assert training.engine  # Only an open engine finds that models differ.
+    has_saved_shared_model = _job.settings.shared_model and training.engine.shared()
     return not has_saved_shared_model
 
 

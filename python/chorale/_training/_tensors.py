@@ -10,6 +10,9 @@ from torch.optim import Optimizer
 from ._replica import optimized
 
 SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
+# This reaches the tensors of a checkpoint such as {"models": [state_dict]}. Without a limit, a
+# container that holds itself would never end.
+_DEEPEST_NESTING = 3
 
 
 def sample_one(tensor: Tensor) -> Tensor:
@@ -23,8 +26,11 @@ def sample(tensors: Sequence[Tensor]) -> list[Tensor]:
     return [sample_one(tensor) for tensor in tensors]
 
 
-def leaves(value: Any, depth: int = 3) -> list:
-    """Return the contents of containers, down to `depth` levels. An optimizer holds parameters."""
+def leaves(value: Any, depth: int = _DEEPEST_NESTING) -> list:
+    """Return the contents of containers, down to `depth` levels.
+
+    A deeper container is returned whole. An optimizer is replaced by its parameters.
+    """
     if depth > 0 and isinstance(value, (list, tuple, dict)):
         parts = value.values() if isinstance(value, dict) else value
         found = []

@@ -106,12 +106,13 @@ class Training:
         self._first_statistics: list[Tensor] | None = None
         self._final_average: list[Tensor] | None = None
 
-        # A training that replaces another keeps its lane, so the simulator counts them as one.
+        # A lane is a sequence of trainings that replace each other, which the simulator counts as
+        # one. It has the number of the first. TakenTraining.follow() continues a lane.
         self.number = next(_numbers)
         self.lane = self.number
-        self.inherited_steps = 0
+        self.inherited_steps = 0  # those that the lane's earlier trainings have made
 
-        self.update = Update(self)
+        self.update = Update(self)  # This and Outputs read self.replica at once.
         self.outputs = _outputs.Outputs(self)
         self._audit = _audit.Audit(replica, spec)
         self._at_exit: multiprocessing.util.Finalize | None = None
@@ -180,7 +181,8 @@ class Training:
                 f"{engine.name}: the meetings of two optimizers would wait for each other: "
                 "use one, or fixed partners"
             )
-        if self.spec or self.every:
+        needs_finish = bool(self.spec) or self.every > 0
+        if needs_finish:
             unfinished.append(self)
             self._at_exit = multiprocessing.util.Finalize(
                 None, self._finish_at_exit, exitpriority=_EXIT_PRIORITY
@@ -218,6 +220,7 @@ class Training:
             trained=self.replica.trained,
             model=self.replica.model,
         )
+        # _begin() has added this training to the list.
         is_first_training = len(unfinished) == 1 and self.inherited_steps == 0
         if is_first_training:
             announce(engine, replicas)
@@ -234,6 +237,7 @@ class Training:
         try:
             yield
         except BaseException as error:
+            # A plain engine exchanges nothing, so the script may catch the error and go on.
             self.failed = self.engine is None or not self.engine.is_plain
             if isinstance(error, (Mismatch, Timeout)):
                 message = f"{error}: give all workers the same number of batches and steps"
@@ -265,7 +269,7 @@ class Training:
                 if not engine.exact:
                     self.outputs.begin_step()
                 result = self._step_engine(engine, skips, call, closure)
-                if not engine.asynchronous:
+                if not engine.asynchronous:  # An asynchronous engine makes this call itself.
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._become_final_average()

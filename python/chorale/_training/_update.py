@@ -31,6 +31,9 @@ _PROBED_UPDATES = 4  # One update is too few, because a warm-up may begin at the
 # An optimizer is refused if more than this share of the elements gets a common update. A few small
 # tensors can be equal by chance, because Adam's first update is a sign.
 _REFUSED_SHARE = 0.1
+# These methods of ProcessGroup serve for norms and similar sums. Any other might spread one
+# replica's weights, so an optimizer that calls it is probed for a common update.
+_UNSUSPECTED_CALLS = ("allreduce", "allreduce_coalesced")
 
 
 class _Training(Protocol):
@@ -85,6 +88,7 @@ class Update:
 
     def __call__(self) -> Any:
         """Make one update, and return the optimizer's result."""
+        # Method.step() without a closure stores no call, and neither do the final acts.
         call = self._call or self._training.plain_update
         if self._training.open().replicated:  # The optimizer gets the mean gradient, as under DDP.
             return call()
@@ -153,13 +157,19 @@ class Update:
     def _check_collectives(
         self, calls: list[_collectives.ListedCall], before: list[Tensor]
     ) -> None:
-        """Judge an update's calls. `before` is a sample of the earlier weights, or empty."""
+        """Judge an update's calls.
+
+        `before` is a sample of the earlier weights. It is empty for an optimizer of torch.optim,
+        and after the updates that _copies.py examines, which must be at least _PROBED_UPDATES.
+        """
         replicas = set(self._training.ranks)
         between_replicas = [call for call in calls if len(replicas.intersection(call.ranks)) > 1]
         if not between_replicas:
             return
-        may_spread_weights = any(not call.is_allreduce for call in between_replicas)
-        if may_spread_weights and before and self._updates <= _PROBED_UPDATES:
+        may_spread_weights = any(call.name not in _UNSUSPECTED_CALLS for call in between_replicas)
+        can_probe = len(before) > 0 and self._updates <= _PROBED_UPDATES
+        # The probe is collective. All replicas run the same optimizer, so they decide alike.
+        if may_spread_weights and can_probe:
             self._refuse_common_update(before)
         if not self._has_warned:
             self._has_warned = True

@@ -66,6 +66,7 @@ def members(vectors: int) -> list[int]:
 
 
 def _storage_id(tensor: Any) -> int:
+    """Return the address of torch's C++ storage object, which all views of a tensor share."""
     if hasattr(tensor, "untyped_storage"):
         return tensor.untyped_storage()._cdata
     return tensor.storage()._cdata
@@ -110,6 +111,7 @@ class Vectors:
         self.own: dict[int, Tensor] = {}  # the flat tensors that exist
         self.swapped: Swap | None = None
         offsets = [0, *itertools.accumulate(replica.sizes)]
+        # The library's acts begin and end only at the borders between parameters.
         self._position_at = {offset: position for position, offset in enumerate(offsets)}
         # These zeros replace state that the optimizer has not created yet. A key is the vector and
         # the parameter's position.
@@ -122,7 +124,11 @@ class Vectors:
         return torch.empty(self._facts.count, dtype=torch.float32, device=self._replica.device)
 
     def flat(self, vector: int) -> Tensor | None:
-        """Return a vector's flat tensor, or None if the model or the optimizer holds the vector."""
+        """Return a vector's flat tensor, or None if the model or the optimizer holds the vector.
+
+        The first call creates the tensor. For GRADIENT it copies the script's gradients, and later
+        updates use that copy.
+        """
         if vector in self.own:
             return self.own[vector]
         if self._is_in_model(vector) or vector in _MOMENTS:
@@ -206,6 +212,7 @@ class Vectors:
 
     def combine(self, act: Act, swaps: bool) -> None:
         """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
+        # These views must be taken before a swap, which gives their tensors other meanings.
         terms = [self.parts(vector, act) for vector in act.reads]
         if _is_copy(act):
             assign(self.parts(act.vector, act), terms[0])
