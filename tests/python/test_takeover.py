@@ -485,6 +485,24 @@ class Time(unittest.TestCase):
         self.assertTrue(0.020 + 0.003 <= seconds < 0.020 + 0.00601, seconds)
         assert_close(sent, 2 * 3000 / 3, 6)
 
+    def test_data_that_is_passed_by_keyword_counts_too(self):
+        def exchange(_, by_keyword):
+            group = dist.group.WORLD
+            own = torch.zeros(750)
+            blocks = [torch.zeros(750) for _ in range(3)]
+            if by_keyword:
+                group.broadcast(tensor=own, root=0).wait()
+                group.allgather(output_tensors=blocks, input_tensor=own).wait()
+            else:
+                group.broadcast(own, 0).wait()
+                group.allgather(blocks, own).wait()
+
+        def time_and_bytes(by_keyword):
+            after = functools.partial(exchange, by_keyword=by_keyword)
+            return self.simulate(functools.partial(loop, after=after), "local:period=100")
+
+        self.assertEqual(time_and_bytes(True), time_and_bytes(False))
+
     def test_calls_of_a_chorale_group_count_once(self):
         def work(rank, size):
             def exchange(_):

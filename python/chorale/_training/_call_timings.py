@@ -82,17 +82,21 @@ def _bytes_in(value: Any) -> int:
     return 0
 
 
-def _data_bytes(position: int, arguments: tuple) -> int:
+def _data_bytes(position: int, arguments: tuple, named: dict[str, Any]) -> int:
     """Return the size of the _OUTPUTS or the _INPUTS."""
     if position < len(arguments):
         return _bytes_in(arguments[position])
-    return 0
+    # The keywords vary with the method and with torch's version, but those of the inputs, and no
+    # others, begin with "input".
+    inputs = [value for key, value in named.items() if key.startswith("input")]
+    others = [value for key, value in named.items() if not key.startswith("input")]
+    return _bytes_in(inputs if position == _INPUTS else others)
 
 
-def _length(timing: _Timing, workers: int, arguments: tuple) -> int:
+def _length(timing: _Timing, workers: int, arguments: tuple, named: dict[str, Any]) -> int:
     if timing.sized_by is None:
         return 1
-    size_bytes = _data_bytes(timing.sized_by, arguments)
+    size_bytes = _data_bytes(timing.sized_by, arguments, named)
     if timing.has_all_blocks:
         size_bytes //= workers
     if timing.collective in (BROADCAST, ALLGATHER):
@@ -101,13 +105,16 @@ def _length(timing: _Timing, workers: int, arguments: tuple) -> int:
     return elements
 
 
-def of_torch(name: str, group: Any, ranks: _job.Ranks, arguments: tuple) -> Call:
+def of_torch(
+    name: str, group: Any, ranks: _job.Ranks, arguments: tuple, named: dict[str, Any]
+) -> Call:
     """Describe group.NAME(...) for one of TORCH_METHODS. `ranks` are the group's global ranks."""
     timing = TORCH_METHODS[name]
-    length = _length(timing, len(ranks), arguments)
-    if name == "send" and len(arguments) > 1:
-        receiver = arguments[1]  # in send(tensors, dstRank, tag)
-        ranks = (ranks[group.rank()], ranks[receiver])
+    length = _length(timing, len(ranks), arguments, named)
+    if name == "send":  # Its parameters are tensors, dstRank and tag.
+        receiver = arguments[1] if len(arguments) > 1 else named.get("dstRank")
+        if receiver is not None:  # Otherwise torch will refuse the call.
+            ranks = (ranks[group.rank()], ranks[receiver])
     return Call(
         collective=timing.collective,
         spec=None,

@@ -113,7 +113,7 @@ def _list_call(name: str, group: Any) -> None:
         calls.append(ListedCall(name, ranks))
 
 
-def _note_torch_call(name: str, group: Any, arguments: tuple) -> None:
+def _note_torch_call(name: str, group: Any, arguments: tuple, named: dict[str, Any]) -> None:
     _check_allowed(name)
     _list_call(name, group)
     if not _record.current.simulates or group.size() == 1:
@@ -121,7 +121,7 @@ def _note_torch_call(name: str, group: Any, arguments: tuple) -> None:
     ranks = _known_ranks(group)
     if ranks is None:
         ranks = tuple(range(group.size()))
-    _record.current.call(_call_timings.of_torch(name, group, ranks, arguments))
+    _record.current.call(_call_timings.of_torch(name, group, ranks, arguments, named))
 
 
 def _watch_method(owner: type, name: str, is_collective: bool) -> None:
@@ -134,7 +134,7 @@ def _watch_method(owner: type, name: str, is_collective: bool) -> None:
 
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
         if is_collective and not _is_accounted_for():
-            _note_torch_call(name, self, arguments)
+            _note_torch_call(name, self, arguments, named)
         with _record.current.waiting(_record.IN_SCRIPT):
             return original(self, *arguments, **named)
 
@@ -148,7 +148,7 @@ def _broadcast_buffers(
     original: Callable, model: DDP, tensors: list, *arguments: Any, **named: Any
 ) -> None:
     """DDP broadcasts its buffers from C++, past the patches of ProcessGroup."""
-    _note_torch_call("broadcast", model.process_group, (tensors,))
+    _note_torch_call("broadcast", model.process_group, (tensors,), named={})
     with _record.current.waiting(_record.IN_SCRIPT):
         original(model, tensors, *arguments, **named)
 
