@@ -224,6 +224,23 @@ class Equalities(unittest.TestCase):
             1e-5,
         )
 
+    def test_ddps_join_works_over_the_backend_chorale(self):
+        def work(rank, size, backend):
+            dist.init_process_group(backend)
+            model = DDP(scalar())
+            optimizer = torch.optim.SGD(model.parameters(), 1)
+            with model.join(divide_by_initial_world_size=False):
+                for _ in range(3):
+                    optimizer.zero_grad()
+                    model(torch.full((1,), 1.0 + rank)).mean().backward()
+                    optimizer.step()
+            return values(model)
+
+        self.assertEqual(
+            simulated(2, functools.partial(work, backend="chorale")).results,
+            simulated(2, functools.partial(work, backend="gloo")).results,
+        )
+
     def test_a_script_need_not_import_chorale_torch(self):
         """The launchers need new processes, because this one has imported the module."""
         source = """if True:

@@ -14,10 +14,20 @@ _C10D_AND_ITS_DECORATORS = (
     "torch.distributed.c10d_logger",
     "torch.distributed.c10d_error_logger",
 )
+# The training wraps the methods of ProcessGroup by a function of this module.
+_WATCHER = "chorale._training._collectives"
 
 
 def is_in(frame: Optional[FrameType], *modules: str) -> bool:
     return frame is not None and frame.f_globals.get("__name__") in modules
+
+
+def caller_of(method: FrameType) -> Optional[FrameType]:
+    """Return the frame that has called a method of a group, apart from chorale's own wrappers."""
+    caller = method.f_back
+    while caller is not None and is_in(caller, _WATCHER):
+        caller = caller.f_back
+    return caller
 
 
 def is_reducer(caller: Optional[FrameType]) -> bool:

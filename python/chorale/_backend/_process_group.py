@@ -119,7 +119,7 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     ) -> _c10d.Work:
         if more or named:
             return _by_torch(self, "allreduce", tensors, opts, *more, **named)
-        caller = sys._getframe().f_back  # This must be torch's frame, so add no wrapper.
+        caller = _callers.caller_of(sys._getframe())
         blocking = False
         if caller is not None and _callers.is_in(caller, _callers.C10D):
             # dist.all_reduce() does not pass on its parameter async_op.
@@ -209,7 +209,7 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
         """
         if _MUST_KEEP_WORKS_ALIVE and type(work) is Work:
             public_method = sys._getframe(1)
-            caller = public_method.f_back
+            caller = _callers.caller_of(public_method)
             if not _callers.is_direct(caller):
                 self._calls._unclaimed.add(work)
         if _wants_registration() and isinstance(outputs, (Tensor, list)):

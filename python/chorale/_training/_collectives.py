@@ -128,7 +128,7 @@ def _watch_method(owner: type, name: str, is_collective: bool) -> None:
     """Keep a method's time out of the pass, and note its calls if it is a collective.
 
     The wrapper adds a frame between the method and its caller. Before torch 2.14, the backend's
-    ProcessGroup examines its caller's frame (_backend/_callers.py), and finds this one instead.
+    ProcessGroup examines its caller's frame, so _backend/_callers.py skips this module by its name.
     """
     original = getattr(owner, name)
 
