@@ -646,6 +646,8 @@ class Failures(unittest.TestCase):
         case("different learning rates", rule=lambda p: SGD([{"params": p[:1], "lr": 1}, {"params": p[1:]}]), spec="qg")
         case("learning rates differ", rule=lambda p: SGD([{"params": p[:1]}, {"params": p[1:], "lr": 3}]),
              then=lambda _, optimizer: optimizer.param_groups[0].update(lr=optimizer.rank))
+        case("learning rates differ",
+             then=lambda _, optimizer: optimizer.param_groups[0].update(lr=torch.tensor(0.1 + 1e-6 * optimizer.rank)))
         case("added or unfrozen", then=lambda _, optimizer: optimizer.add_param_group({"params": shared[0].bias}))
         case("same number of batches", then=lambda model, optimizer: train(model, optimizer, optimizer.rank))
         case("same number of batches", then=lambda model, optimizer: train(model, optimizer, 2 - optimizer.rank))

@@ -41,8 +41,9 @@ class Audit:
 
     def keep_equal(self, engine: Engine, compares: bool) -> None:
         """Call this on all workers after each step. It makes an audit if it `compares`."""
-        rates = repr(self._replica.rates).encode()
-        self._rates_checksum = zlib.crc32(rates, self._rates_checksum)
+        # A rate can be a tensor, whose repr() is rounded and names the worker's own GPU.
+        rates = [None if rate is None else float(rate) for rate in self._replica.rates]
+        self._rates_checksum = zlib.crc32(repr(rates).encode(), self._rates_checksum)
         if not compares and not self._differing:
             return
         assert engine.group
@@ -57,6 +58,7 @@ class Audit:
                 sent_bytes += buffer.numel() * buffer.element_size()
         if sent_bytes > 0:
             workers = engine.group.size
+            # The length of a broadcast is in bytes, whatever its type.
             call = _record.Call(_record.BROADCAST, None, _library.F32, sent_bytes, workers)
             _record.current.call(call)
 

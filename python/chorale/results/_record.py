@@ -55,7 +55,7 @@ class Call(NamedTuple):
     collective: int
     spec: Optional[str]
     dtype: int
-    length: int
+    length: int  # in elements for a collective that reduces, and otherwise in bytes
     workers: int
     spacing: int = 1
     turn: int = 0
