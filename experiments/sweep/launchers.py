@@ -236,9 +236,7 @@ class Template(Launcher):
             "{nodes}": len(self.nodes(workers)),
             "{gpus_per_node}": min(workers, self.per_node),
         }
-        words = self.words
-        for field, value in values.items():
-            words = [word.replace(field, str(value)) for word in words]
+        words = [ANY_FIELD.sub(lambda field: str(values[field[0]]), word) for word in self.words]
         return [*words, *self.extra]
 
 
@@ -269,13 +267,15 @@ def parse(text: str) -> str:
 
 
 def _check_template(text: str) -> None:
-    sets_worker_count = "{workers}" in text or ("{nodes}" in text and "{gpus_per_node}" in text)
+    fields = ANY_FIELD.findall(text)
+    sets_layout = "{nodes}" in fields and "{gpus_per_node}" in fields
+    sets_worker_count = "{workers}" in fields or sets_layout
     if not sets_worker_count:
         raise ValueError(
             "use local, slurm, mpirun, or a command with {workers}, "
             "such as 'flux run -N {nodes} -n {workers}'"
         )
-    for field in ANY_FIELD.findall(text):
+    for field in fields:
         if field not in TEMPLATE_FIELDS:
             raise ValueError(f"{field} is unknown: use {', '.join(TEMPLATE_FIELDS)}")
     shlex.split(text)  # This raises ValueError for an open quote.

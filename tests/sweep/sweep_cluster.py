@@ -209,6 +209,12 @@ class Commands(Folder):
             )
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 3)
 
+    def test_a_template_leaves_the_variables_of_a_shell_alone(self):
+        text = launchers.parse("sh -c 'run -n {workers} --hosts ${nodes} \"$@\"' sh")
+        words = launchers.Template(2, [], text).prefix(5)
+        self.assertEqual(words, ["sh", "-c", 'run -n 5 --hosts ${nodes} "$@"', "sh"])
+        self.assertRaises(ValueError, launchers.parse, "run -n ${workers}")
+
     def test_only_a_held_lock_means_another_sweep(self):
         for number in 524, errno.EINVAL, errno.ENOSYS:
             with mock.patch("fcntl.flock", side_effect=OSError(number, "no locks")):
