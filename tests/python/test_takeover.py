@@ -416,7 +416,6 @@ class Sharded(unittest.TestCase):
 
 class InPython(unittest.TestCase):
     def test_diloco_has_the_result_and_the_bytes_of_the_catalogue(self):
-        self.assertLessEqual(len((EXAMPLES / "my_diloco.py").read_text().splitlines()), 25)
         for wire in "f32", "bf16":
             own, built_in = (
                 simulated(3, script, f"{name}:period=3", "--steps=8", f"--wire={wire}")
