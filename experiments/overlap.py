@@ -58,7 +58,7 @@ TIMES = {  # fields of a training's summary, and their headings
 
 
 def is_positive_number(word: str) -> bool:
-    return word.isdigit() and int(word) > 0
+    return word.isdecimal() and int(word) > 0
 
 
 class Overlap(Experiment):

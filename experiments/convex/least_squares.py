@@ -3,7 +3,7 @@
 
     python3 experiments/convex/least_squares.py [METHOD...]
 
-For a problem of your own, copy this file and change gradient().
+For a problem of your own, copy this file and change gradient() and the optimum.
 """
 
 import itertools
