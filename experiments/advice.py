@@ -388,7 +388,8 @@ class Advice(Experiment):
             (
                 "`plan`'s winner, emulated hosts",
                 good_plans_text(rows),
-                f"loses up to {loss:.0f} %; only at {rates}; the fit was developed on such hosts",
+                f"at most {loss:.0f} % slower than the fastest; only at {rates}; "
+                "the fit was developed on such hosts",
             ),
             (
                 "simulator against emulated hosts",

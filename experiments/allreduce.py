@@ -163,7 +163,8 @@ def legend(rows: Rows) -> str:
     systems = {row["system"] for row in rows}
     sentences = [
         "Times are µs per call of an f32 sum; every element is checked.",
-        "chorale uses `auto`, in ordinary memory (malloc) or its own (comm_alloc).",
+        "chorale uses `auto`, in ordinary memory (malloc) or its own (comm_alloc, which is "
+        "chorale_alloc() in the library).",
     ]
     if systems & set(EARLIER):
         sentences.append("**Bold**: slower than the best peer, or than the earlier chorale.")

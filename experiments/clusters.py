@@ -40,11 +40,11 @@ PARTS = {
 HEADLINES = {  # These parts appear in the README, with a title and a caveat.
     "larger": (
         "simulator against NCCL on real clusters, from a log of fewer nodes",
-        "the model was chosen on these",
+        "the simulator was developed on these logs",
     ),
     "mpi": (
         "simulator against MPI on real clusters, from a log of fewer nodes",
-        "the model was chosen on these",
+        "the simulator was developed on these logs",
     ),
     "unfitted": (
         "bundled DGX platforms against NCCL on other clusters, without a log",

@@ -107,7 +107,7 @@ class Ddp(Experiment):
         worst = max(medians, key=lambda link: medians[link])
         return [
             (
-                "DDP step, 2 CPU workers, measured",
+                "DDP step, 2 CPU workers, measured and emulated",
                 f"{medians[best]:.2f} of Gloo's time {placement(best)}",
                 f"at worst {medians[worst]:.2f}, {placement(worst)}",
             )

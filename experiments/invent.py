@@ -238,7 +238,7 @@ class Invent(Experiment):
             (
                 "invented allreduce, 8 hosts, one at half rate, emulated",
                 f"faster than the catalogue's best by {', '.join(gains)}",
-                "little or none on equal links, or if the slow host is the first or the last",
+                "little or no gain on equal links, or if the slow host is the first or the last",
             )
         ]
 

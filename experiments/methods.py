@@ -111,7 +111,7 @@ def draw_panel(axes: Any, results: Rows, data: str) -> None:
 
 class Methods(Described):
     options = options_of(METHODS, workers=8, steps=600)
-    kind = "Measured"
+    kind = "Simulated"
     pictures = {"methods.png": "plots/methods.png"}
 
     def described(self) -> Iterator[tuple[str, str]]:
