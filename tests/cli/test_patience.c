@@ -82,7 +82,8 @@ Test(timeout, output_may_be_read_late)
                    "its output has not been read");
     program_teardown();
     program_setup();
-    expect_awaited(FULL "\"$CHORALE\" " CNN " --steps=2 >pipe 3<&-", "its output has not been read");
+    expect_awaited(FULL "\"$CHORALE\" " CNN " --steps=2 >pipe 3<&- && exec 3<&- && wait",
+                   "its output has not been read");
 }
 
 Test(timeout, errors_may_be_read_late_too)
