@@ -120,7 +120,7 @@ struct progression {
     struct op previous;   /* the latest SEND or receiving op; kept to detect messages that span several ops */
     bool previous_counts; /* The current message already has at least one element. */
 
-    struct flaw flaw; /* of the malformed op that ended the run, if any */
+    struct flaw flaw; /* It describes the malformed op that ended the run, if there was one. */
 };
 
 /* ---- written chunks (rule 5) ---- */

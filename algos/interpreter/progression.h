@@ -71,7 +71,7 @@ enum status progression_next(struct progression *progression, struct action *act
 
 enum flaw_kind { FLAW_NONE, FLAW_BAD_OP, FLAW_SCRATCH, FLAW_WAIT };
 
-/* What is wrong with a malformed op. */
+/* A flaw describes a malformed op. */
 struct flaw {
     enum flaw_kind kind;
     unsigned round, lane;

@@ -53,7 +53,7 @@ struct mixing_figures {
     uint64_t estimated_from;
     /* turns until all workers hold the exact mean; 0 if two periods are not enough, and for period 0 */
     uint64_t exact_after;
-    const char *unit; /* what the vertices are: "workers", "nodes" or "sites"; a string constant */
+    const char *unit; /* This string constant names the vertices: "workers", "nodes" or "sites". */
 };
 enum status mixing_analyse(const struct mixing *mixing, struct mixing_figures *figures) MUST_CHECK;
 

@@ -72,7 +72,7 @@ static char *end_of_keyword_argument(char *equals)
 }
 
 /* `name` begins with a letter. Blank it if it opens a constructor, a keyword argument or an assignment.
- * Returns where to go on. */
+ * Returns where to continue. */
 static char *strip_name(char *name, int *open_calls)
 {
     char *name_end = name + strspn(name, DOTTED_NAME);

@@ -89,7 +89,7 @@ void termination_catch(void)
     installed = true;
     if (job_is_launched_here())
         launcher = getppid();
-    /* With SA_RESTART, reads and writes go on until training reaches a step at which it can stop. */
+    /* With SA_RESTART, reads and writes resume until training reaches a step at which it can stop. */
     const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO | SA_RESTART};
     (void)sigaction(SIGTERM, &action, NULL);
 }
