@@ -81,7 +81,7 @@ static bool listed_address(const char *list, char host[HOST_ADDRESS_BYTES])
 static enum status listen_outward(const struct joining *joining, int *fd)
 {
     char host[HOST_ADDRESS_BYTES];
-    if (listed_address(joining->options->interface, host))
+    if (listed_address(joining->options->interface, host) || host_nccl_address(host))
         return listen_on(host, 0, false, fd);
     if (listen_on(joining->host_name, 0, false, fd) == STATUS_OK)
         return STATUS_OK;

@@ -23,6 +23,7 @@
 #include "base/file.h"
 #include "base/hash.h"
 #include "base/text.h"
+#include "comm/machine/nccl_names.h"
 
 #define SHARED_MEMORY "/dev/shm"
 #define BOOT_ID "/proc/sys/kernel/random/boot_id"
@@ -387,21 +388,36 @@ bool host_address_interface(const char *address, char interface[HOST_INTERFACE_B
     return interface[0] != '\0';
 }
 
-static bool find_outward(const struct ifaddrs *list, int family, char *address)
+/* `names` is NULL, or a list in NCCL's syntax. */
+static bool find_outward(const struct ifaddrs *list, const char *names, int family, char *address)
 {
-    for (; list != NULL; list = list->ifa_next)
-        if ((list->ifa_flags & IFF_UP) != 0 && (list->ifa_flags & IFF_LOOPBACK) == 0 &&
-            find_address(list, list->ifa_name, family, address) && strchr(address, '%') == NULL) /* not link-local */
+    for (; list != NULL; list = list->ifa_next) {
+        const bool is_outward = (list->ifa_flags & IFF_UP) != 0 && (list->ifa_flags & IFF_LOOPBACK) == 0;
+        const bool is_allowed = names == NULL || nccl_names_allow(names, list->ifa_name, 1);
+        if (is_outward && is_allowed && find_address(list, list->ifa_name, family, address) &&
+            strchr(address, '%') == NULL) /* not link-local */
             return true;
+    }
     return false;
 }
 
-enum status host_outward_address(char address[HOST_ADDRESS_BYTES])
+static enum status outward_address(const char *names, char address[HOST_ADDRESS_BYTES])
 {
     struct ifaddrs *list;
     if (getifaddrs(&list) != 0)
         return fail(STATUS_IO, "interfaces: %s", strerror(errno));
-    const bool found = find_outward(list, AF_INET, address) || find_outward(list, AF_INET6, address);
+    const bool found = find_outward(list, names, AF_INET, address) || find_outward(list, names, AF_INET6, address);
     freeifaddrs(list);
     return found ? STATUS_OK : fail(STATUS_UNAVAILABLE, "interfaces: only loopback has an address");
+}
+
+enum status host_outward_address(char address[HOST_ADDRESS_BYTES])
+{
+    return outward_address(NULL, address);
+}
+
+bool host_nccl_address(char address[HOST_ADDRESS_BYTES])
+{
+    const char *names = getenv("NCCL_SOCKET_IFNAME");
+    return names != NULL && names[0] != '\0' && outward_address(names, address) == STATUS_OK;
 }

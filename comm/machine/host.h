@@ -63,5 +63,7 @@ bool host_address_interface(const char *address, char interface[HOST_INTERFACE_B
 
 /* Get the first active non-loopback interface's address, preferring IPv4. Returns STATUS_UNAVAILABLE if none exists. */
 enum status host_outward_address(char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
+/* The same among the interfaces that NCCL_SOCKET_IFNAME allows. Returns false if it is unset, or allows none of them. */
+bool host_nccl_address(char address[HOST_ADDRESS_BYTES]);
 
 #endif

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "comm/machine/nccl_names.h"
 #include "comm/machine/rdma.h"
 
 /* ---- listing ---- */
@@ -109,27 +110,10 @@ bool inventory_has(const struct inventory *inventory, const char *names)
     return false;
 }
 
-/* An entry is NAME, NAME:PORT, or that with further fields. An unknown port counts as the first. */
-static bool matches_nccl_entry(const struct adapter *adapter, const char *entry, bool exact)
-{
-    const size_t length = strcspn(entry, ":,");
-    const long port = entry[length] == ':' ? strtol(entry + length + 1, NULL, 10) : 0;
-    const bool has_prefix = length > 0 && strncmp(adapter->device, entry, length) == 0;
-    const bool has_name = has_prefix && (!exact || adapter->device[length] == '\0');
-    return has_name && (port <= 0 || port == (adapter->port > 0 ? adapter->port : 1));
-}
-
+/* An unknown port counts as the first. */
 static bool nccl_allows(const struct adapter *adapter, const char *value)
 {
-    const bool negated = value[0] == '^', exact = value[negated] == '=';
-    const char *entry = value + negated + exact;
-    while (!matches_nccl_entry(adapter, entry, exact)) {
-        entry = strchr(entry, ',');
-        if (entry == NULL)
-            return negated;
-        entry++;
-    }
-    return !negated;
+    return nccl_names_allow(value, adapter->device, adapter->port > 0 ? (int)adapter->port : 1);
 }
 
 void inventory_follow_nccl(struct inventory *inventory, const char *value)

@@ -49,9 +49,8 @@ enum status inventory_read(const struct libfabric *fi, const char *provider, str
 void inventory_release(const struct libfabric *fi, struct inventory *inventory);
 /* True if `names` lists a usable adapter. NULL stands for all names. */
 bool inventory_has(const struct inventory *inventory, const char *names);
-/* Exclude the adapters that a value of NCCL_IB_HCA leaves out. It is a list such as "mlx5_0,mlx5_1:1", whose names are
- * prefixes. A leading "^" negates it, and a leading "=" or "^=" asks for exact names (NCCL's user guide). A value that
- * is NULL or empty, or that would leave no adapter, changes nothing. */
+/* Exclude the adapters that a value of NCCL_IB_HCA leaves out (nccl_names.h). A value that is NULL or empty, or that
+ * would leave no adapter, changes nothing. */
 void inventory_follow_nccl(struct inventory *inventory, const char *value);
 /* Choose among the adapters with this kind of address: those in `names`, else the fastest. Their fate is FATE_SPARE. */
 void inventory_choose(struct inventory *inventory, enum fabric_addressing addressing);

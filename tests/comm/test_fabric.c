@@ -3,6 +3,7 @@
 #include <criterion/criterion.h>
 #include <dlfcn.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -288,4 +289,30 @@ Test(host, knows_addresses)
     cr_expect_str_empty(interface);
     EXPECT_OK(host_interface_address("lo", address));
     cr_expect_str_eq(address, "127.0.0.1");
+}
+
+static bool address_under_nccl(const char *prefix, const char *name, char address[HOST_ADDRESS_BYTES])
+{
+    char value[HOST_INTERFACE_BYTES + 8];
+    (void)snprintf(value, sizeof value, "%s%s", prefix, name);
+    cr_assert_eq(setenv("NCCL_SOCKET_IFNAME", value, 1), 0);
+    return host_nccl_address(address);
+}
+
+Test(host, follows_the_interfaces_of_nccl)
+{
+    char outward[HOST_ADDRESS_BYTES], chosen[HOST_ADDRESS_BYTES], interface[HOST_INTERFACE_BYTES];
+    cr_expect_not(address_under_nccl("", "", chosen));
+    cr_expect_not(address_under_nccl("=", "lo", chosen), "other hosts cannot reach loopback");
+    cr_expect_not(address_under_nccl("", "absent", chosen));
+    if (host_outward_address(outward) != STATUS_OK)
+        cr_skip_test("this host has a loopback interface only");
+    cr_assert(host_address_interface(outward, interface));
+    static const char *const allowing[] = {"", "=", "absent,", "^=absent"};
+    for (size_t i = 0; i < sizeof allowing / sizeof *allowing; i++) {
+        cr_expect(address_under_nccl(allowing[i], interface, chosen), "%s", allowing[i]);
+        cr_expect_str_eq(chosen, outward);
+    }
+    const bool has_other = address_under_nccl("^=", interface, chosen);
+    cr_expect(!has_other || strcmp(chosen, outward) != 0);
 }
