@@ -189,6 +189,15 @@ enum status wire_format_check_compressed(const struct wire_format *format, const
     return STATUS_OK;
 }
 
+bool wire_format_spares_weights(const struct wire_format *format)
+{
+    if (!wire_format_changes(format, DTYPE_F32) || !wire_format_by_element(format))
+        return false;
+    const struct option *options = format->codec->options;
+    const bool has_choice = options != NULL && option_find(options, "weights") != NULL;
+    return !has_choice || strcmp(option_text(&format->options, "weights"), "exact") == 0;
+}
+
 double wire_format_decay(const struct wire_format *format)
 {
     return option_real(&format->options, "decay");

@@ -53,6 +53,13 @@ struct codec {
         .key = "decay", .type = OPTION_REAL, .default_text = "1", .min = 0, .max = 1,                                  \
         .help = "factor on the residual in each exchange; 0 = no error feedback"                                       \
     }
+/* The option of f16 and bf16. wire_format_spares_weights() reads it. */
+#define CODEC_WEIGHTS_OPTION                                                                                           \
+    {                                                                                                                  \
+        .key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded",                  \
+        .help = "rounded: a method's exchange also rounds the worker's own weights, as up to 0.4.0"                    \
+    }
+#define CODEC_ROUNDED_WEIGHTS ":weights=rounded"
 /* The `ratio` option of top-k and random-k. codec_ratio_count() returns how many of `count` elements are sent. */
 #define CODEC_RATIO_OPTION                                                                                             \
     {                                                                                                                  \
@@ -88,6 +95,8 @@ enum status wire_format_check_compressed(const struct wire_format *format, const
 /* True if the format rounds each element separately (CODEC_CLOSED_UNDER_SUM). The other formats keep residuals for
  * error feedback. */
 bool wire_format_by_element(const struct wire_format *format);
+/* True if the format rounds by element, and a method must keep that error out of its weights. `format` may be NULL. */
+bool wire_format_spares_weights(const struct wire_format *format);
 double wire_format_decay(const struct wire_format *format); /* only for formats with error feedback */
 
 size_t wire_format_bound(const struct wire_format *format, size_t count); /* the encoded bytes of one segment */

@@ -113,6 +113,9 @@ struct moment {
 
 /* Return the weight that this worker gives its own vector in an exchange: w_ii of W(turn), or 1/n for a mean. */
 double moment_share(const struct moment *now, const char *by, uint64_t turn);
+/* For a method with `uses_reference`: under a 16-bit wire format, return a read-only vector that holds the same model on
+ * all workers, at first the initial one. Otherwise return NO_VECTOR. */
+int moment_reference(const struct moment *now);
 
 struct own_vector {
     const char *name;     /* used in checkpoints and by chorale explain */
@@ -165,6 +168,9 @@ struct method {
     void (*finish)(const struct moment *now, struct script *script);
     /* Check that the options fit together (else STATUS_USAGE), and set *cycle. It starts as {0, 1}. */
     enum status (*setup)(const struct option_values *options, struct cycle *cycle);
+    /* The library keeps a 16-bit format's rounding out of the weights if the exchanges average them. A method that
+     * instead recovers its neighbours' messages sets this, and sends differences from moment_reference(). */
+    bool uses_reference;
 };
 
 #endif

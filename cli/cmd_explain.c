@@ -118,6 +118,7 @@ static enum status add_traffic(const struct option_values *options, const struct
     TRY(bucket_parse(option_text(options, "bucket"), bucket_default(true, gpu), &bytes));
     TRY(plan_create(spec, layout, (uint64_t)option_int(options, "seed"), &plan));
     TRY_TO(done, wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &wire));
+    TRY_TO(done, plan_use_wire(plan, &wire));
     if (tensors->count > 0)
         TRY_TO(done, buckets_cut(tensors->size, tensors->count, bytes, plan->facts.fragments, &bucket, &buckets));
     else

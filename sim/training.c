@@ -264,6 +264,7 @@ static enum status set_up(struct training *training)
 {
     struct region *region = &training->region;
     TRY(create_plan(training->request, &training->plan));
+    TRY(plan_use_wire(training->plan, training->request->network.wire));
     TRY(traffic_check_method(training->plan, training->request->network.wire));
     TRY(training_cut(training->request, training->request->spec->kind == SPEC_EXTERNAL, training->plan->facts.fragments,
                      &training->bucket, &training->buckets));

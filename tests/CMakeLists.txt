@@ -163,7 +163,8 @@ foreach(script install packages wheel)
 endforeach()
 chorale_test(experiments.pytorch ${CMAKE_CURRENT_SOURCE_DIR}/experiments/pytorch.sh ${CMAKE_BINARY_DIR})
 
-foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_plain_library
+foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_test_library_weights
+                comm_plain_library
         comm_worker_library comm_worker_verbs)
     target_link_libraries(${program} PRIVATE chorale_library)
 endforeach()
@@ -255,6 +256,7 @@ chorale_test(lab.runner ${here}/lab/runner.py)
 chorale_test(cli.holdout ${here}/cli/holdout.py)
 chorale_test(cli.control_bytes ${here}/cli/control_bytes.py)
 chorale_test(cli.gpu_defaults ${here}/cli/gpu_defaults.py)
+chorale_test(cli.half_weights ${here}/cli/half_weights.py)
 chorale_test(cli.sigterm ${here}/cli/sigterm.py)
 chorale_test(cli.weights ${here}/cli/weights.py)
 chorale_test(lab.study ${here}/lab/study.py ${build}/chorale)

@@ -250,7 +250,8 @@ static void add_gathering(const struct method_plan *plan, struct text *text)
     for (const struct option *option = spec->table; option->key != NULL; option++)
         text_addf(text, "%s %s=%s", option == spec->table ? ";" : ",", option->key,
                   option_text(&spec->options, option->key));
-    text_add(text, "\n             Means use " MEETING_ALLREDUCE ". The final acts include all living workers.\n"
+    text_add(text, "\n             Means use " MEETING_ALLREDUCE ", or all pairs for models in 16 bits.\n"
+                   "             The final acts include all living workers.\n"
                    "             Times and bytes depend on the platform; chorale sim train prints them.\n");
 }
 

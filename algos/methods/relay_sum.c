@@ -12,7 +12,8 @@
  * Deviation: the halves are runs of whole tensors, not the even and the odd elements.
  * Cost: one model per neighbour and step on the chain; at most two models per step on the trees.
  * Pitfall: a model from d hops away is d - 1 steps old. Longer chains therefore need a higher learning rate. With
- * missing=initial, the stored messages hold for one worker count only.
+ * missing=initial, the stored messages hold for one worker count only. The error of a 16-bit wire format grows with the
+ * distance from the initial model.
  * Source: T. Vogels et al., NeurIPS 2021 (arXiv:2110.04175), and their code relaysgd.
  */
 #include "algos/methods/common.h"
@@ -44,13 +45,33 @@ static void swap_messages(const struct moment *now, struct script *script, uint6
     emit_combine(script, received, {2, received}, {-2 * moment_share(now, "graph", turn), sent});
 }
 
+/* Count the models in this step's message from a worker to its neighbour in the chain. */
+static double models_in_message(const struct moment *now, int from, int to)
+{
+    if (from < 0 || from >= now->workers || to < 0 || to >= now->workers)
+        return 0;
+    const uint64_t behind = (uint64_t)(from < to ? from + 1 : now->workers - from);
+    return (double)(behind < now->step + 1 ? behind : now->step + 1);
+}
+
+/* In 16 bits, a sum of models travels as its difference from as many initial models. */
+static void swap_sums(const struct moment *now, struct script *script, int turn, int sent, int received)
+{
+    const int initial = moment_reference(now), partner = now->rank + (now->rank % 2 == turn ? 1 : -1);
+    if (initial != NO_VECTOR)
+        emit_combine(script, sent, {1, sent}, {-models_in_message(now, now->rank, partner), initial});
+    swap_messages(now, script, (uint64_t)turn, sent, received);
+    if (initial != NO_VECTOR)
+        emit_combine(script, received, {1, received}, {models_in_message(now, partner, now->rank), initial});
+}
+
 static void relay_models(const struct moment *now, struct script *script)
 {
     const int to_even = GRADIENT, to_odd = OUTGOING;
     emit_combine(script, to_even, {1, PARAMETERS}, {1, FROM_ODD});
     emit_combine(script, to_odd, {1, PARAMETERS}, {1, FROM_EVEN});
-    swap_messages(now, script, 0, to_even, FROM_EVEN);
-    swap_messages(now, script, 1, to_odd, FROM_ODD);
+    swap_sums(now, script, 0, to_even, FROM_EVEN);
+    swap_sums(now, script, 1, to_odd, FROM_ODD);
     emit_combine(script, PARAMETERS, {1, PARAMETERS}, {1, FROM_EVEN}, {1, FROM_ODD});
     emit_debias(script, PARAMETERS, PARAMETERS);
 }
@@ -113,6 +134,7 @@ const struct method method_relay_sum = {
     .step = relay_sum_step,
     .setup = relay_sum_setup,
     .needs_equal_starts = true,
+    .uses_reference = true,
     .own = {{.name = "from_even"},
             {.name = "from_odd"},
             {.name = "outgoing"},

@@ -1,4 +1,4 @@
-/* mixing_internal.h - shared by mixing.c, mixing_schedule.c, mixing_analyse.c and mixing_spectrum.c. */
+/* mixing_internal.h - shared by the files of algos/mixing/. */
 #ifndef CHORALE_ALGOS_MIXING_INTERNAL_H
 #define CHORALE_ALGOS_MIXING_INTERNAL_H
 

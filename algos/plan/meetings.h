@@ -10,7 +10,7 @@
  * ENTRY_ACTS     The member performs updates and sums.
  * ENTRY_MEETING  The members perform exchanges, one after the other, on their current vectors.
  *                - A mean is an allreduce with REDUCE_AVG among all members, including the visited ones. member[i] is
- *                  rank i of meetings_shape(). Buckets, segments and the wire format are those of a synchronous run.
+ *                  rank i of plan_shape(). Buckets, segments and the wire format are those of a synchronous run.
  *                - An act with `latest` copies the vector of worker `source` to the members that are `behind`. The
  *                  copy is exact in every wire format.
  *                A meeting with one member changes nothing.

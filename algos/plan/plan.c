@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plan/plan_wire.h"
+
 /* ---- carriers ---- */
 
 static enum status unsuitable_gathering(const struct gathering *gathering)
@@ -96,11 +98,15 @@ const struct carrier *plan_carrier(const struct method_plan *plan, const char *b
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count, struct shape **shape)
 {
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
+    if (plan->gathering != NULL && plan->spares_weights)
+        return mixing_spared_mean(plan->layout.workers, shape);
     if (carrier->mixing == NULL)
         return spec_shape(&carrier->allreduce, &plan->layout, 0, count, shape);
     TRY(mixing_schedule(carrier->mixing, exchange->turn, shape));
     if (plan->method->accumulates_errors)
         mixing_round_weights(*shape);
+    if (plan_spares_in_graph(plan, exchange))
+        mixing_spare_weights(*shape);
     return STATUS_OK;
 }
 
@@ -125,6 +131,11 @@ void plan_apply(const struct method_plan *plan, const struct act *exchange, cons
         to[r] = carrier->averages ? sum / workers : from[r];
 }
 
+int moment_reference(const struct moment *now)
+{
+    return now->plan->spares_weights ? now->plan->reference : NO_VECTOR;
+}
+
 double moment_share(const struct moment *now, const char *by, uint64_t turn)
 {
     const struct carrier *carrier = plan_carrier(now->plan, by);
@@ -140,12 +151,21 @@ double moment_share(const struct moment *now, const char *by, uint64_t turn)
 const char *plan_vector_name(const struct method_plan *plan, int vector)
 {
     static const char *const names[OWN] = {"parameters", "gradient", "momentum", "squares"};
+    if (vector == plan->reference)
+        return "reference";
     return vector < OWN ? names[vector] : plan->method->own[vector - OWN].name;
 }
 
 bool plan_starts_as_parameters(const struct method_plan *plan, int vector)
 {
-    return vector == PARAMETERS || (vector >= OWN && plan->method->own[vector - OWN].from_parameters);
+    if (vector == PARAMETERS || vector == plan->reference)
+        return true;
+    return vector >= OWN && plan->method->own[vector - OWN].from_parameters;
+}
+
+int plan_own_vectors(const struct method_plan *plan)
+{
+    return plan->vectors - OWN - (plan->reference != NO_VECTOR);
 }
 
 /* With a gathering, workers make different numbers of outer steps on their own vectors. */
@@ -235,6 +255,7 @@ enum status plan_script(const struct method_plan *plan, int rank, struct plan_st
         plan->method->step(&now, script);
     else if (plan->method->finish != NULL)
         plan->method->finish(&now, script);
+    plan_send_differences(plan, script);
     if (script->overflowed)
         return fail(STATUS_INTERNAL, "step %llu has more than %d acts, or a sum of more than %d terms", step, MAX_ACTS,
                     MAX_TERMS);
@@ -326,7 +347,7 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
     enum status status;
     *out = NULL;
     TRY(NEW(plan, 1));
-    *plan = (struct method_plan){.seed = seed, .vectors = OWN, .cycle = {.period = 1}};
+    *plan = (struct method_plan){.seed = seed, .vectors = OWN, .reference = NO_VECTOR, .cycle = {.period = 1}};
     TRY_TO(failed, layout_copy(layout, &plan->layout));
     TRY_TO(failed, external != NULL ? spec_parse("synchronous", &plan->spec) : spec_as_method(spec, &plan->spec));
     plan->method = plan->spec.method;

@@ -2,6 +2,7 @@
 #ifndef CHORALE_ALGOS_PLAN_H
 #define CHORALE_ALGOS_PLAN_H
 
+#include "algos/codec.h"
 #include "algos/method.h"
 #include "algos/mixing/mixing.h"
 #include "algos/spec.h"
@@ -17,6 +18,9 @@ struct carrier {
     bool averages;         /* all workers get the exact mean; false for graphs, gatherings and `none` */
     bool used;             /* some act exchanges by this carrier */
     bool after_warmup;     /* some act after the warm-up exchanges by it */
+    /* Bit v is set in `models` if the carrier ever exchanges vector v while it holds parameters, and in `others` if it
+     * ever does so while the vector holds none. */
+    unsigned models, others;
 };
 
 /* Properties that follow from the acts, without any data. */
@@ -50,6 +54,9 @@ struct method_plan {
     const struct spec *gathering;
     int quorum;    /* the least number of workers that must come to a meeting */
     bool lockstep; /* the quorum is all workers */
+    /* plan_use_wire() sets these. */
+    bool spares_weights; /* some exchange has another form, which keeps the wire format's rounding out of the weights */
+    int reference;       /* the last of the `vectors` if the means of models need it, or else NO_VECTOR */
 };
 
 /* Copies `spec` and `layout`. An allreduce algorithm or external library means synchronous training. `seed` is for
@@ -57,6 +64,16 @@ struct method_plan {
  * if the method breaks a rule of method.h. */
 enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed,
                         struct method_plan **plan) MUST_CHECK;
+/* Adapt a new plan to its wire format, which may be NULL. Rounding a model to 16 bits would erase every update below
+ * half of the format's spacing. So under such a format:
+ *
+ *   graphs, and meetings that average models    keep each rounding error with the worker that made it (mixing.h);
+ *   exact means of models                       send the difference from the last such mean, which is `reference`.
+ *
+ * Fails like plan_create(). */
+enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire) MUST_CHECK;
+/* Return the number of the method's own vectors, without `reference`. */
+int plan_own_vectors(const struct method_plan *plan);
 void plan_destroy(struct method_plan *plan); /* accepts NULL */
 
 /* One training step, or the end of training. */
@@ -74,7 +91,7 @@ bool acts_equal(const struct act *a, const struct act *b); /* NULL equals only N
 bool scripts_equal(const struct script *a, const struct script *b);
 /* Return the carrier that option `by` names, or NULL. */
 const struct carrier *plan_carrier(const struct method_plan *plan, const char *by);
-/* Create the schedule of an exchange of `count` floats. Run it with REDUCE_SUM if the carrier is a graph, and with
+/* Create the schedule of an exchange of `count` floats. Run it with REDUCE_SUM if it has TRAIT_MIXING, and with
  * REDUCE_AVG otherwise. Free it with shape_destroy(). */
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count,
                        struct shape **shape) MUST_CHECK;

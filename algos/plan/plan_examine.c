@@ -228,8 +228,11 @@ static enum status note_facts(struct method_plan *plan, const struct sketch *ske
     facts->uses_latest |= act->latest;
     facts->mixes |= carrier->mixing != NULL;
     facts->averages |= carrier->mixing == NULL;
-    facts->sends_models |= act->fragment == 0 && !act->latest && act->sent == NO_VECTOR &&
-                           fabs(sketch->team.level[act->vector]) > TOLERANCE;
+    if (act->fragment != 0 || act->latest) /* The sketch follows only the first fragment. */
+        return STATUS_OK;
+    const bool is_model = fabs(sketch->team.level[act->vector]) > TOLERANCE;
+    *(is_model ? &carrier->models : &carrier->others) |= 1U << act->vector;
+    facts->sends_models |= is_model && act->sent == NO_VECTOR;
     return STATUS_OK;
 }
 

@@ -79,6 +79,7 @@ struct collective {
     const unsigned char *input;
     unsigned char *output;
     void *scratch;
+    size_t lent_bytes;   /* of the scratch memory, if it is borrowed for each run (scratch.h) */
     uint64_t signature;  /* hash of the arguments that all workers must agree on */
     struct task **table; /* hash table that matches arriving messages to waiting sends and receives */
     size_t table_size, tabled;

@@ -8,6 +8,7 @@
 #include "comm/collective/device_link.h"
 #include "comm/collective/executor.h"
 #include "comm/collective/relay.h"
+#include "comm/collective/scratch.h"
 #include "comm/kernels/kernels.h"
 
 /* Two workers on one node swap a vector up to this size in small messages. It fills half of their ring of payloads. */
@@ -185,9 +186,10 @@ enum status collective_create(const struct collective_request *request, struct c
     TRY_TO(done, relay_plan(c));
     c->chooses = collective_is_near_pair(c) && !c->exchanges;
     TRY_TO(done, slices_scratch(c->shape, c->count, c->size, c->slice, &planes));
-    if (planes > 0)
-        TRY_TO(done,
-               c->on_device ? comm_device_alloc(comm, planes, &c->scratch) : comm_alloc(comm, planes, &c->scratch));
+    if (planes > 0 && c->mixes)
+        c->lent_bytes = planes;
+    else if (planes > 0)
+        TRY_TO(done, scratch_allocate(c, planes, &c->scratch));
     c->signature = call_signature(c);
     *out = c;
 done:
@@ -219,12 +221,10 @@ void collective_destroy(struct collective *c)
     if (c->running != NULL)
         abort_run(c);
     const bool in_use = executor_clear(c) || queued;
+    scratch_return(c, in_use);
     comm_leave(comm);
-    /* Scratch memory that is still in use is left for comm_close() to free. */
-    if (!in_use && c->on_device)
-        comm_device_free(comm, c->scratch);
-    else if (!in_use)
-        comm_free(comm, c->scratch);
+    if (!in_use && c->lent_bytes == 0) /* Scratch memory that is still in use is left for comm_close() to free. */
+        scratch_free(c, c->scratch);
     slices_destroy(c->slices[0]);
     slices_destroy(c->slices[1]);
     free(c->table);
@@ -349,6 +349,7 @@ static enum status start_locked(struct collective *c, const void *input, void *o
 enum status collective_start(struct collective *c, const void *input, void *output)
 {
     struct comm *comm = c->team->comm;
+    TRY(scratch_borrow(c));
     comm_enter(comm);
     const enum status status = start_locked(c, input, output, NULL);
     comm_leave(comm);
@@ -358,6 +359,7 @@ enum status collective_start(struct collective *c, const void *input, void *outp
 enum status collective_start_compressed(struct collective *c, const void *input, void *output, void *sent, uint64_t key)
 {
     struct comm *comm = c->team->comm;
+    TRY(scratch_borrow(c));
     comm_enter(comm);
     const enum status status = start_locked(c, input, output, &(struct compression){.sent = sent, .key = key});
     comm_leave(comm);

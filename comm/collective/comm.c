@@ -10,6 +10,7 @@
 #include "comm/collective/comm_internal.h"
 #include "comm/collective/device_link.h"
 #include "comm/collective/executor.h"
+#include "comm/collective/scratch.h"
 #include "comm/machine/host.h"
 #include "comm/machine/idle.h"
 
@@ -560,6 +561,7 @@ void comm_close(struct comm *comm)
     device_link_close(comm->calls.link);
     while (comm->plains != NULL)
         plain_free(comm, comm->plains->memory);
+    scratch_close(comm);
     early_free(&comm->calls.early);
     calls_remove_team(&comm->calls, &comm->world);
     pthread_cond_destroy(&comm->work);

@@ -20,6 +20,7 @@ struct comm {
     struct calls calls;
     struct team world;
     struct plain *plains;               /* comm_alloc() buffers that are not in shared memory */
+    struct loan *loans;                 /* see scratch.h */
     bool moved;                         /* there was progress since the last deadline check */
     unsigned quiet;                     /* consecutive idle polls */
     uint64_t progressed_ns, checked_ns; /* times of the last progress and the last deadline check */

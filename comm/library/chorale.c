@@ -437,6 +437,11 @@ struct queue *group_queue(const chorale_group *group)
     return group->queue;
 }
 
+const struct wire_format *group_wire(const chorale_group *group)
+{
+    return &group->runner.wire;
+}
+
 const struct layout *group_layout(const chorale_group *group)
 {
     return group->runner.layout;

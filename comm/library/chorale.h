@@ -251,6 +251,8 @@ typedef struct {
     int push_sum;             /* the parameters are derived from another vector, which undoes a change to them */
     /* If the platform is a rate such as "1Gbit/s", one line with the other figures that it assumes; otherwise "". */
     const char *platform_note;
+    size_t fragments;             /* the parts of the vectors that an act can cover; 1 for most methods */
+    const size_t *fragment_start; /* the first element of each, in rising order */
 } chorale_method_facts;
 
 typedef enum {
@@ -308,7 +310,8 @@ int chorale_method_save(chorale_method *method, int rank, void *state);
 /* Resume from a state of a real or simulated worker. Each worker loads its own, before it completes its next PASS.
  * Get the parameters of a current PASS anew from chorale_method_parameters(). A replicated method without error
  * feedback accepts the state of any rank. Asynchronous runs cannot resume, nor can a state saved after final acts.
- * A run that an earlier release began keeps that release's meaning of options.method, and facts.method then shows it. */
+ * A run that an earlier release began keeps that release's meaning of options.method and options.wire. The facts then
+ * show it, and facts.state_bytes can shrink. */
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes);
 
 /* Like chorale_method_load(), when only one worker's state was saved and all continue as copies of it. That would bias a
@@ -387,6 +390,14 @@ int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t
 /* Start the exchange acts[index] in place, on whole vectors in host memory. `sent` is NULL unless the act names it.
  * Pass *work to chorale_wait() before the method is closed. It is NULL if the exchange is complete already. */
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work);
+/* At a PASS with fixed partners, get the acts of each kind of step that the run can have, so as to allocate its memory
+ * early. `kind` counts from 0, and the last kinds are final acts. After them, the result is CHORALE_AGAIN. Until the next
+ * chorale_method_acts(), these acts are the current ones for chorale_method_program(). */
+int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final);
+/* Let each exchange and average cover only slice `index` of the `slices` into which each fragment is cut. That is for several workers
+ * with equal vectors, who each run the method in a group of their own, and then pass their slices to each other. Of n
+ * elements, slice i starts at i (n / slices) + min(i, n % slices). Call this before the first exchange. */
+int chorale_method_slice(chorale_method *method, int index, int slices);
 int chorale_method_is_alive(const chorale_method *method, int rank); /* 0 for a dead worker or another process's */
 
 /* One step of a schedule, on the part x of a vector. A round's messages all start before any of them changes x. */
@@ -404,6 +415,56 @@ int chorale_method_messages(chorale_method *method, size_t index, chorale_on_mes
 /* The same for chorale_mix() on `count` floats, or for their mean by a ring if `graph` is NULL. */
 int chorale_messages(chorale_group *group, const char *graph, uint64_t step, size_t count, chorale_on_message *report,
                      void *context);
+
+/* ---- any schedule on another library ----
+ *
+ * A program is one worker's part of a schedule, as steps for a library that sends in batches, such as NCCL. The caller
+ * performs the steps in order, and gets libchorale's bits. Creating a program sends nothing. Its time grows with the
+ * messages of all workers, so keep a program that you need again. */
+
+typedef enum {
+    CHORALE_STEP_SEND,    /* add a send of `from` to the batch */
+    CHORALE_STEP_RECEIVE, /* add a receive into `to` to the batch; messages between two workers match in order */
+    CHORALE_STEP_RUN,     /* start the batch, and wait for all of it */
+    CHORALE_STEP_COPY,    /* to = from, rounded to the type of `to` */
+    CHORALE_STEP_ADD,     /* to = (own to + weight from) / divisor, without fused operations */
+    CHORALE_STEP_SCALE,   /* to = weight to */
+    CHORALE_STEP_ROUND    /* round `to` to the type of the mail */
+} chorale_step_kind;
+
+/* The scratch memory has the vector's type. The mail has that of the wire format, if there is one. */
+typedef enum { CHORALE_IN_VECTOR, CHORALE_IN_SCRATCH, CHORALE_IN_MAIL } chorale_memory;
+
+typedef struct {
+    chorale_memory memory;
+    size_t offset;
+} chorale_address;
+
+typedef struct {
+    chorale_step_kind kind;
+    int peer;
+    chorale_address to, from;
+    size_t count; /* Offsets and counts are in elements. */
+    double own, weight, divisor;
+} chorale_step;
+
+typedef struct {
+    const chorale_step *step;
+    size_t steps;
+    size_t scratch, mail;    /* the elements that these memories need */
+    chorale_dtype mail_type; /* equal to the vector's type without a wire format */
+    int mixes;               /* the schedule is a turn of a graph */
+} chorale_program;
+
+/* Create the program of an in-place chorale_allreduce() with CHORALE_SUM or CHORALE_AVG on floats, or of a chorale_mix().
+ * `turn` is the latter's `step`. All workers pass the same `room`: messages are cut until the mail needs at most so many
+ * elements. Returns CHORALE_REFUSED for a wire format other than f16 and bf16. On failure *program is empty. */
+int chorale_program_create(chorale_group *group, chorale_collective collective, const char *spec, uint64_t turn,
+                           size_t count, chorale_dtype dtype, chorale_op op, size_t room, chorale_program *program);
+/* The same for the exchange acts[index], on its whole vector. It also refuses a meeting. If the act has `sent`, first
+ * round the vector to the mail's type, and copy it there. */
+int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program);
+void chorale_program_release(chorale_program *program);
 
 #ifdef __cplusplus
 }

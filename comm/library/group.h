@@ -7,6 +7,7 @@
 bool group_has_failed(const chorale_group *group);
 struct queue *group_queue(const chorale_group *group);
 const struct layout *group_layout(const chorale_group *group);
+const struct wire_format *group_wire(const chorale_group *group);
 
 /* messages.c: report the ops of a ring or a gossip turn, on `count` floats from element `offset` on. */
 enum status messages_report(const struct shape *shape, int rank, size_t offset, size_t count,

@@ -137,6 +137,15 @@ int chorale_method_assign(chorale_method *method, const float *parameters)
     return method_record(method, method->ops->assign(method, parameters));
 }
 
+static enum status average_range(chorale_method *method, size_t first, size_t count, float *average)
+{
+    for (size_t at = first; at < first + count; at += AVERAGE_SLICE) {
+        const size_t length = first + count - at < AVERAGE_SLICE ? first + count - at : AVERAGE_SLICE;
+        TRY(method_record(method, method->ops->average(method, at, length, average + at)));
+    }
+    return STATUS_OK;
+}
+
 int chorale_method_average(chorale_method *method, float *average)
 {
     TRY(method_check_rest(method, "average"));
@@ -146,9 +155,9 @@ int chorale_method_average(chorale_method *method, float *average)
             memcpy(average, method->ops->vector(method, method->turn.rank, PARAMETERS), count * sizeof *average);
         return STATUS_OK;
     }
-    for (size_t at = 0; at < count; at += AVERAGE_SLICE) {
-        const size_t length = count - at < AVERAGE_SLICE ? count - at : AVERAGE_SLICE;
-        TRY(method_record(method, method->ops->average(method, at, length, average + at)));
-    }
+    if (!method->is_sliced)
+        return average_range(method, 0, count, average);
+    for (const struct bucket *slice = method->sent; slice < method->sent + method->buckets; slice++)
+        TRY(average_range(method, slice->offset, slice->count, average));
     return STATUS_OK;
 }

@@ -64,7 +64,11 @@ struct chorale_method {
     struct encoding encoding;
     size_t *tensor, tensors;
     struct bucket *bucket; /* one per fragment */
+    struct bucket *sent;   /* the part of each that an exchange covers; see chorale_method_slice() */
     size_t buckets;
+    bool is_sliced;
+    struct plan_step *kind; /* one step of each kind, once chorale_method_preview() has listed them */
+    size_t kinds;
     uint64_t identity; /* a hash of the method, wire format, seed, worker count and tensor sizes */
     struct text name, wire_name, meetings, warning, platform_note;
     struct region memory;
@@ -108,13 +112,16 @@ bool method_mixes_early(const chorale_method *method, const struct act *act);
 bool act_covers(const struct act *act, const struct bucket *bucket);
 /* method_acts.c: ops->next() for fixed partners, if the method lists its acts. */
 enum status method_next_acts(chorale_method *method) MUST_CHECK;
-uint64_t method_exchange_number(const chorale_method *method, int index); /* see struct plan_route */
+enum status method_check_exchange(const chorale_method *method, size_t index) MUST_CHECK; /* of the current acts */
+uint64_t method_exchange_number(const chorale_method *method, int index);                 /* see struct plan_route */
 
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
 size_t method_state_bytes(const chorale_method *method);
 
-/* Set up a method without workers that equals `method` except for its spec. The caller closes *twin in any case. */
-enum status method_twin(const chorale_method *method, const char *spec, chorale_method **twin) MUST_CHECK;
+/* Set up a method without workers, as an earlier release would have. It equals `method`, but has this spec and rounds
+ * its weights. The caller closes *twin in any case. */
+enum status method_twin(const chorale_method *method, const char *spec, bool has_sites,
+                        chorale_method **twin) MUST_CHECK;
 /* Return the identity that the method would have under another name. */
 uint64_t method_identity(const chorale_method *method, const char *name);
 

@@ -3,7 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plan/plan_wire.h"
 #include "algos/plan/weights.h"
+#include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 
@@ -25,6 +27,13 @@ uint64_t method_exchange_number(const chorale_method *method, int index)
 
 /* ---- turns with fixed partners ---- */
 
+static void drop_pass(struct script *script, struct plan_step when)
+{
+    const int passes = !when.finishes;
+    script->acts -= passes;
+    memmove(script->act, script->act + passes, (size_t)script->acts * sizeof *script->act);
+}
+
 /* A preview leaves push-sum's weights as they are. */
 static enum status list_step(chorale_method *method, bool preview)
 {
@@ -34,8 +43,7 @@ static enum status list_step(chorale_method *method, bool preview)
     TRY(plan_script(method->plan, rank, when, script));
     if (method->plan->facts.weighted && !preview)
         TRY(weights_advance(method->plan, when, method->ops->counters(method, rank).weights, rank, script));
-    script->acts -= passes;
-    memmove(script->act, script->act + passes, (size_t)script->acts * sizeof *script->act);
+    drop_pass(script, when);
     return STATUS_OK;
 }
 
@@ -68,14 +76,16 @@ enum status method_next_acts(chorale_method *method)
 
 /* ---- the list ---- */
 
-/* A schedule that the user has named is the library's to run, and so is compression. */
-static chorale_carrier carrier_of(const chorale_method *method, const struct carrier *carrier)
+/* A schedule that the user has named is the library's to run, and so is compression. A graph that spares the weights
+ * needs scratch memory, which a plain list of messages cannot describe. */
+static chorale_carrier carrier_of(const chorale_method *method, const struct act *act)
 {
+    const struct carrier *carrier = plan_carrier(method->plan, act->by);
     const bool rounds = method->encoding.wire != NULL;
-    if (method->facts.asynchronous || (rounds && strcmp(method->facts.wire, "bf16") != 0))
+    if (method->facts.asynchronous || (rounds && strcmp(method->wire.codec->name, "bf16") != 0))
         return CHORALE_BY_LIBRARY;
     if (carrier->mixing != NULL)
-        return CHORALE_BY_MESSAGES;
+        return plan_spares_in_graph(method->plan, act) ? CHORALE_BY_LIBRARY : CHORALE_BY_MESSAGES;
     if (!carrier->averages || option_given(&method->plan->spec.options, carrier->key))
         return CHORALE_BY_LIBRARY;
     if (!rounds)
@@ -92,14 +102,14 @@ static enum status find_averages(const struct method_plan *plan, const struct ac
     for (size_t r = 0; r < workers; r++)
         value[r] = sin((double)r + 1);
     plan_apply(plan, act, value, value + workers);
-    *averages = true;
+    *averages = !plan_spares_in_graph(plan, act); /* Each worker would keep its own rounding error. */
     for (size_t r = 1; r < workers; r++)
         *averages &= fabs(value[workers + r] - value[workers]) < 1e-12;
     free(value);
     return STATUS_OK;
 }
 
-static enum status describe(chorale_method *method, int index)
+static enum status describe(chorale_method *method, int index, bool final)
 {
     const struct act *act = &method->script.act[index];
     chorale_act *listed = &method->listed[index];
@@ -116,8 +126,8 @@ static enum status describe(chorale_method *method, int index)
         }
     if (act->kind != ACT_EXCHANGE || method->facts.asynchronous)
         return STATUS_OK;
-    listed->carrier = carrier_of(method, plan_carrier(method->plan, act->by));
-    listed->early = index == 0 && !method->finishes && method_mixes_early(method, act);
+    listed->carrier = carrier_of(method, act);
+    listed->early = index == 0 && !final && method_mixes_early(method, act);
     return find_averages(method->plan, act, &listed->averages);
 }
 
@@ -135,15 +145,94 @@ int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t
     if (method->turn.kind == CHORALE_PASS && !method->facts.asynchronous) /* A load may have changed the step. */
         TRY(list_step(method, true));
     for (int i = 0; i < acts_now(method); i++)
-        TRY(describe(method, i));
+        TRY(describe(method, i, method->finishes));
     *acts = method->listed;
     *count = (size_t)acts_now(method);
     return STATUS_OK;
 }
 
+/* ---- the kinds of step ---- */
+
+/* Steps of one kind differ only in their factors and turns. */
+static uint64_t hash_outline(const struct script *script, bool final)
+{
+    uint64_t hash = hash_bytes(HASH_START, &final, sizeof final);
+    for (const struct act *act = script->act; act < script->act + script->acts; act++) {
+        const int fields[] = {(int)act->kind, act->vector, act->sent, (int)act->fragment, (int)act->fragments};
+        hash = hash_bytes(hash, fields, sizeof fields);
+        for (int k = 0; k < act->terms; k++)
+            hash = hash_bytes(hash, &act->term[k].vector, sizeof act->term[k].vector);
+        if (act->kind == ACT_EXCHANGE)
+            hash = hash_bytes(hash, act->by, strlen(act->by));
+    }
+    return hash;
+}
+
+static enum status list_kinds(chorale_method *method)
+{
+    const struct cycle cycle = method->plan->cycle;
+    const uint64_t steps = cycle.start + cycle.period;
+    uint64_t *outline = NULL;
+    size_t outlines = 0, capacity = 0;
+    for (uint64_t k = 0; k < 2 * steps; k++) {
+        const bool final = k >= steps;
+        const struct plan_step when = {.step = final ? k - steps + 1 : k, .rate = 1, .finishes = final};
+        TRY(plan_script(method->plan, chorale_rank(method->group), when, &method->script));
+        TRY(GROW_IN(&method->memory, outline, outlines, method->kinds + 1));
+        outline[method->kinds] = hash_outline(&method->script, final);
+        size_t same = 0;
+        while (outline[same] != outline[method->kinds])
+            same++;
+        if (same < method->kinds)
+            continue;
+        TRY(GROW_IN(&method->memory, method->kind, capacity, method->kinds + 1));
+        method->kind[method->kinds++] = when;
+    }
+    return STATUS_OK;
+}
+
+int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final)
+{
+    TRY(method_check(method));
+    if (!method->lists_acts || method->facts.asynchronous || method->turn.kind != CHORALE_PASS)
+        return fail(STATUS_USAGE, "preview: call it at a PASS of fixed partners, after chorale_method_open_acts()");
+    if (kind == 0) /* A load may have changed the plan. */
+        method->kinds = 0;
+    if (method->kinds == 0)
+        TRY(list_kinds(method));
+    if (kind >= method->kinds)
+        return STATUS_AGAIN;
+    const struct plan_step when = method->kind[kind];
+    TRY(plan_script(method->plan, chorale_rank(method->group), when, &method->script));
+    drop_pass(&method->script, when);
+    for (int i = 0; i < method->script.acts; i++)
+        TRY(describe(method, i, when.finishes));
+    *acts = method->listed;
+    *count = (size_t)method->script.acts;
+    *final = when.finishes;
+    return STATUS_OK;
+}
+
 /* ---- exchanges ---- */
 
-static enum status check_exchange(const chorale_method *method, size_t index)
+int chorale_method_slice(chorale_method *method, int index, int slices)
+{
+    TRY(method_check(method));
+    if (!method->lists_acts || method->facts.asynchronous)
+        return fail(STATUS_USAGE, "slice: it needs fixed partners, and chorale_method_open_acts()");
+    if (index < 0 || index >= slices)
+        return fail(STATUS_USAGE, "slice: %d is none of %d slices: count them from 0", index, slices);
+    for (size_t b = 0; b < method->buckets; b++) {
+        const struct bucket *whole = &method->bucket[b];
+        const size_t first = partition_offset(whole->count, (uint32_t)slices, (uint32_t)index);
+        method->sent[b].offset = whole->offset + first;
+        method->sent[b].count = partition_offset(whole->count, (uint32_t)slices, (uint32_t)index + 1) - first;
+    }
+    method->is_sliced = slices > 1;
+    return method_record(method, method->ops->replan(method));
+}
+
+enum status method_check_exchange(const chorale_method *method, size_t index)
 {
     TRY(method_check(method));
     if (index >= (size_t)acts_now(method) || method->script.act[index].kind != ACT_EXCHANGE)
@@ -154,7 +243,7 @@ static enum status check_exchange(const chorale_method *method, size_t index)
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work)
 {
     *work = NULL;
-    TRY(check_exchange(method, index));
+    TRY(method_check_exchange(method, index));
     if (vector == NULL || (sent == NULL) != (method->script.act[index].sent == NO_VECTOR))
         return fail(STATUS_USAGE, "exchange: the vectors are not those of act %zu: pass the ones that it names", index);
     return method_record(method, method->ops->exchange(method, (int)index, vector, sent, work));
@@ -162,11 +251,11 @@ int chorale_method_exchange(chorale_method *method, size_t index, float *vector,
 
 int chorale_method_messages(chorale_method *method, size_t index, chorale_on_message *report, void *context)
 {
-    TRY(check_exchange(method, index));
+    TRY(method_check_exchange(method, index));
     const struct act *act = &method->script.act[index];
-    if (carrier_of(method, plan_carrier(method->plan, act->by)) != CHORALE_BY_MESSAGES)
+    if (carrier_of(method, act) != CHORALE_BY_MESSAGES)
         return fail(STATUS_USAGE, "messages: act %zu has another carrier: use chorale_method_exchange()", index);
-    for (const struct bucket *bucket = method->bucket; bucket < method->bucket + method->buckets; bucket++) {
+    for (const struct bucket *bucket = method->sent; bucket < method->sent + method->buckets; bucket++) {
         struct shape *shape;
         if (!act_covers(act, bucket))
             continue;

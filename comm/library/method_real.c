@@ -62,7 +62,7 @@ static enum status run_exchange(struct comm *comm, void *context)
     const chorale_method *method = exchange->method;
     struct real *real = method->workers;
     const struct act_task *task = &exchange->task;
-    const struct bucket *bucket = &method->bucket[task->bucket];
+    const struct bucket *bucket = &method->sent[task->bucket];
     float *residual = real->route[exchange->route].residual;
     struct exchange_call *call;
     char name[128];
@@ -420,12 +420,18 @@ static void clear_slots(const chorale_method *method, struct real *real)
     queue_resume(group_queue(method->group));
 }
 
+static enum status copy_plan(const chorale_method *method, struct method_plan **copy)
+{
+    TRY(plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, copy));
+    return plan_use_wire(*copy, method->plan->spares_weights ? &method->wire : NULL);
+}
+
 static enum status real_replan(chorale_method *method)
 {
     struct real *real = method->workers;
     clear_slots(method, real);
     plan_destroy(real->queue_plan);
-    return plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, &real->queue_plan);
+    return copy_plan(method, &real->queue_plan);
 }
 
 static enum status real_set_vector(chorale_method *method, int rank, int vector, const void *data)
@@ -452,9 +458,9 @@ static struct route_state real_route(chorale_method *method, int rank, size_t ro
 
 static enum status open_routes(chorale_method *method, struct real *real)
 {
-    TRY(plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, &real->queue_plan));
+    TRY(copy_plan(method, &real->queue_plan));
     real->calls =
-        (struct exchange_calls){.routes = &method->routes, .bucket = method->bucket, .buckets = method->buckets};
+        (struct exchange_calls){.routes = &method->routes, .bucket = method->sent, .buckets = method->buckets};
     TRY(exchange_calls_open(&real->calls, &method->memory));
     TRY(NEW_IN(&method->memory, real->route, method->routes.count));
     for (size_t r = 0; r < method->routes.count; r++) {

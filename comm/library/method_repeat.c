@@ -51,7 +51,8 @@ static enum status attend(const chorale_method *method, struct meeting meeting, 
 
 static enum status meet(const chorale_method *method, struct repeat *repeat, bool copies, float *vector, size_t count)
 {
-    struct meeting meeting = {.request.wire = copies ? NULL : method->encoding.wire};
+    struct meeting meeting = {.request.wire = copies ? NULL : method->encoding.wire,
+                              .spares = method->plan->spares_weights};
     meeting_of_entry(repeat->entry, copies, repeat->member, &meeting);
     return attend(method, meeting, vector, count);
 }

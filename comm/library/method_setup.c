@@ -94,15 +94,32 @@ static enum status plan_workers(chorale_method *method, const chorale_method_opt
     return status;
 }
 
+/* The buckets run from the last tensors to the first. */
+static enum status list_fragments(chorale_method *method)
+{
+    size_t *start;
+    TRY(NEW_IN(&method->memory, start, method->buckets));
+    TRY(NEW_IN(&method->memory, method->sent, method->buckets));
+    for (size_t b = 0; b < method->buckets; b++) {
+        method->sent[b] = method->bucket[b];
+        start[method->buckets - 1 - b] = method->bucket[b].offset;
+    }
+    method->facts.fragments = method->buckets;
+    method->facts.fragment_start = start;
+    return STATUS_OK;
+}
+
 static enum status plan_exchanges(chorale_method *method, const char *wire)
 {
-    const struct method_plan *plan = method->plan;
+    struct method_plan *plan = method->plan;
     TRY(wire_format_parse(traffic_wire(&plan->spec, wire), &method->wire));
+    TRY(plan_use_wire(plan, &method->wire));
     method->encoding =
         (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : NULL, DEFAULT_SEGMENT};
     TRY(traffic_check_method(plan, method->encoding.wire));
     TRY(buckets_cut(method->tensor, method->tensors, BUCKET_WHOLE, plan->facts.fragments, &method->bucket,
                     &method->buckets));
+    TRY(list_fragments(method));
     if (plan->gathering != NULL)
         return STATUS_OK;
     const struct ensemble_request request = {.plan = plan, .encoding = method->encoding};
@@ -175,7 +192,7 @@ static enum status find_facts(chorale_method *method)
     facts->replicated = plan->facts.replicated && !facts->asynchronous;
     facts->uses_squares = plan->facts.uses_squares;
     facts->needs_sgd = plan->method->needs_sgd;
-    facts->keeps_vectors = plan->vectors > OWN;
+    facts->keeps_vectors = plan_own_vectors(plan) > 0;
     for (size_t r = 0; r < method->routes.count; r++)
         facts->keeps_vectors |= plan_route_has_residuals(&method->routes.route[r], &method->wire);
     facts->node_workers = method->platform.node_workers;
@@ -194,7 +211,11 @@ uint64_t method_identity(const chorale_method *method, const char *name)
     (void)spec_files_hash(&method->plan->spec, &numbers[2]);
     uint64_t hash = hash_bytes(HASH_START, numbers, sizeof numbers);
     hash = hash_bytes(hash, name, strlen(name));
-    hash = hash_bytes(hash, method->facts.wire, method->wire_name.length);
+    /* Up to 0.4.0, the plain name of a 16-bit format stood for rounded weights. */
+    const char *wire = method->facts.wire, *rounded = strstr(wire, CODEC_ROUNDED_WEIGHTS);
+    hash = hash_bytes(hash, wire, rounded != NULL ? (size_t)(rounded - wire) : strlen(wire));
+    if (method->plan->spares_weights)
+        hash = hash_bytes(hash, ":weights=exact", strlen(":weights=exact"));
     return hash_bytes(hash, method->tensor, method->tensors * sizeof *method->tensor);
 }
 
@@ -246,15 +267,29 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     return method_record(method, method->ops->open(method, options->start));
 }
 
-enum status method_twin(const chorale_method *method, const char *spec, chorale_method **twin)
+/* The workers keep their vectors, so the reference stays in the plan, although no act uses it and no state holds it. */
+static enum status round_weights(chorale_method *twin, const chorale_method *method)
+{
+    struct text wire = {0};
+    text_addf(&wire, "%s" CODEC_ROUNDED_WEIGHTS, method->wire.codec->name);
+    enum status status = text_check(&wire);
+    if (status >= 0)
+        status = plan_exchanges(twin, text_string(&wire));
+    text_release(&wire);
+    twin->plan->vectors = method->plan->vectors;
+    twin->plan->reference = method->plan->reference;
+    return status;
+}
+
+enum status method_twin(const chorale_method *method, const char *spec, bool has_sites, chorale_method **twin)
 {
     const chorale_method_options options = {.tensor_sizes = method->tensor, .tensors = method->tensors};
-    const struct layout *real = &method->plan->layout; /* Earlier releases ignored sites. */
+    const struct layout *real = &method->plan->layout;
     const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     TRY(NEW(*twin, 1));
     TRY(copy_tensors(*twin, &options));
-    TRY(create_plan(*twin, spec, &nodes, method->plan->seed));
-    TRY(plan_exchanges(*twin, method->facts.wire));
+    TRY(create_plan(*twin, spec, has_sites ? real : &nodes, method->plan->seed));
+    TRY(method->plan->spares_weights ? round_weights(*twin, method) : plan_exchanges(*twin, method->facts.wire));
     TRY(find_facts(*twin));
     return identify(*twin);
 }

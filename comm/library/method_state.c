@@ -25,6 +25,8 @@ enum offset {
 
 bool method_has_vector(const chorale_method *method, int vector)
 {
+    if (vector == method->plan->reference)
+        return method->plan->spares_weights;
     return (vector != MOMENTUM || method->facts.uses_momentum) && (vector != SQUARES || method->facts.uses_squares);
 }
 
@@ -170,6 +172,10 @@ static enum status check_state(const chorale_method *method, int rank, const cha
                                const struct state_header *header)
 {
     struct plan_ending ending = {.has_acts = false};
+    /* A caller may pass the length that the facts had before a load dropped the reference. */
+    const bool dropped_reference = method->plan->reference != NO_VECTOR && !method->plan->spares_weights;
+    if (dropped_reference && bytes == method->facts.state_bytes + method->facts.count * sizeof(float))
+        bytes = method->facts.state_bytes;
     if (header->identity != method->identity)
         return fail(
             STATUS_USAGE,
@@ -243,7 +249,7 @@ int chorale_method_load(chorale_method *method, int rank, const void *state, siz
 int chorale_method_load_copy(chorale_method *method, int rank, const void *state, size_t bytes)
 {
     TRY(method_check(method));
-    if (method->plan->facts.mixes && method->plan->vectors > OWN)
+    if (method->plan->facts.mixes && plan_own_vectors(method->plan) > 0)
         return fail(STATUS_REFUSED, "load: the workers of %s need their own vectors: save one state per rank",
                     method->facts.method);
     return load(method, rank, state, bytes, true);

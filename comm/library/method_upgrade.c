@@ -2,7 +2,10 @@
  *
  * Release 81d4c50 wrote version 1, with a first_version of 0, and 0.3.0 wrote version 2. Both have today's layout. The
  * identity hashes the release's spelling of the method, and some allreduce algorithms had other defaults. Such a run
- * keeps them. */
+ * keeps them.
+ *
+ * Up to 0.4.0, which wrote version 3, a 16-bit wire format rounded the weights. Such a run continues with the format's
+ * option weights=rounded, and keeps its identity. */
 #include <string.h>
 
 #include "algos/compat/spec_upgrade.h"
@@ -36,22 +39,34 @@ static bool belongs_to(const chorale_method *candidate, struct state_header *hea
     return true;
 }
 
-/* Workers keep pointers into the plan, so a new one may differ only in the algorithms of its carriers. */
+/* Workers keep pointers into the plan, so a new one may differ only in the schedules of its exchanges. */
 static bool same_structure(const chorale_method *a, const chorale_method *b)
 {
     return a->plan->method == b->plan->method && a->plan->vectors == b->plan->vectors &&
-           a->routes.count == b->routes.count && a->buckets == b->buckets &&
-           a->facts.state_bytes == b->facts.state_bytes && a->facts.replicated == b->facts.replicated;
+           a->routes.count == b->routes.count && a->buckets == b->buckets && a->facts.replicated == b->facts.replicated;
 }
 
-static enum status open_former(const chorale_method *method, enum spec_origin release, chorale_method **twin)
+static enum status open_former(const chorale_method *method, uint32_t first_version, chorale_method **twin)
 {
+    if (first_version == STATE_VERSION)
+        return method_twin(method, method->typed, true, twin);
     struct text spec = {0};
-    enum status status = spec_upgrade(release, method->typed, &spec);
-    if (status >= 0)
-        status = method_twin(method, text_string(&spec), twin);
+    enum status status = spec_upgrade(release_of(first_version), method->typed, &spec);
+    if (status >= 0) /* These releases ignored sites. */
+        status = method_twin(method, text_string(&spec), false, twin);
     text_release(&spec);
     return status;
+}
+
+/* Return false if the state needs no other plan, or if no other plan could help. */
+static bool needs_twin(const chorale_method *method, struct state_header *header)
+{
+    if (header->first_version < 1 || header->first_version > STATE_VERSION)
+        return false;
+    if (header->first_version == STATE_VERSION)
+        return method->plan->spares_weights && header->identity != method->identity;
+    const bool sees_sites = method->plan->layout.sites > 0 && method->plan->gathering == NULL;
+    return sees_sites || !belongs_to(method, header);
 }
 
 enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin)
@@ -59,11 +74,9 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
     *twin = NULL;
     if (header->version == 1)
         header->first_version = 1;
-    const bool sees_sites = method->plan->layout.sites > 0 && method->plan->gathering == NULL;
-    if (header->first_version < 1 || header->first_version >= STATE_VERSION ||
-        (!sees_sites && belongs_to(method, header)))
+    if (!needs_twin(method, header))
         return STATUS_OK;
-    enum status status = open_former(method, release_of(header->first_version), twin);
+    enum status status = open_former(method, header->first_version, twin);
     if (status >= 0 && method->former == NULL && belongs_to(*twin, header)) {
         if (same_structure(method, *twin))
             return STATUS_OK;
@@ -88,6 +101,9 @@ enum status method_adopt(chorale_method *method, chorale_method *twin)
     twin->name = name; /* The caller may still hold the old facts.method. */
     method->former = twin;
     method->facts.method = text_string(&method->name);
+    method->facts.wire = twin->facts.wire;
+    method->facts.state_bytes = twin->facts.state_bytes;
+    method->facts.saved_vectors = twin->facts.saved_vectors;
     method->facts.allreduce = twin->facts.allreduce;
     method->facts.schedules = twin->facts.schedules;
     method->identity = twin->identity;

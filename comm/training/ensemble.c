@@ -416,11 +416,12 @@ static enum status average_members(struct ensemble *ensemble, const struct act *
     enum status status = STATUS_OK;
     struct shape *shape;
     TRY(begin_exchange(ensemble, act, members));
-    TRY(meetings_shape(members, &shape));
+    const bool spares = ensemble->request.plan->spares_weights;
+    TRY((spares ? mixing_spared_mean : meetings_shape)(members, &shape));
     for (size_t b = 0; b < ensemble->request.buckets && status >= 0; b++)
         status = exchange_bucket(ensemble, shape, b, 0);
     shape_destroy(shape);
-    end_exchange(ensemble, act, members, true);
+    end_exchange(ensemble, act, members, !spares);
     return status;
 }
 

@@ -28,6 +28,7 @@ static enum status copy_from_source(struct exchanges *exchanges, const struct me
 static enum status average_members(struct exchanges *exchanges, const struct meetings_entry *entry, float *vector)
 {
     struct meeting meeting = {.request.wire = exchanges->request.wire,
+                              .spares = exchanges->request.plan->spares_weights,
                               .bucket = exchanges->request.bucket,
                               .buckets = exchanges->request.buckets};
     meeting_of_entry(entry, false, exchanges->member, &meeting);

@@ -33,7 +33,7 @@ static enum status broadcast_shape(int members, struct shape **shape)
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting)
 {
     meeting->request.name = copies ? "copy of the latest vector" : "mean of a meeting";
-    meeting->request.op = copies ? REDUCE_SUM : REDUCE_AVG;
+    meeting->request.op = copies || meeting->spares ? REDUCE_SUM : REDUCE_AVG;
     meeting->copies = copies;
     meeting->member = member;
     meeting->members = 0;
@@ -44,11 +44,18 @@ void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *memb
             member[meeting->members++] = entry->member[k].rank;
 }
 
+static enum status create_shape(const struct meeting *meeting, struct shape **shape)
+{
+    if (meeting->copies)
+        return broadcast_shape(meeting->members, shape);
+    return (meeting->spares ? mixing_spared_mean : meetings_shape)(meeting->members, shape);
+}
+
 static enum status run_bucket(const struct meeting *meeting, struct collective_request request, float *vector)
 {
     struct exchange_call call = {0};
     struct collective_traffic traffic;
-    TRY((meeting->copies ? broadcast_shape : meetings_shape)(meeting->members, &call.shape));
+    TRY(create_shape(meeting, &call.shape));
     const enum status status = exchange_call_run(meeting->comm, request, &call, vector, vector, meeting->lost);
     if (status >= 0 && meeting->bytes != NULL) {
         collective_traffic(call.collective, &traffic);

@@ -13,6 +13,7 @@ struct meeting {
     const int *member;
     int members;
     bool copies; /* broadcast the first member's vector instead of reducing */
+    bool spares; /* average by mixing_spared_mean(); for a plan with `spares_weights` */
     const struct bucket *bucket;
     size_t buckets;
     size_t *bytes;                    /* grows by the bytes sent; may be NULL */
@@ -21,7 +22,7 @@ struct meeting {
 };
 
 /* Set the name, operator and members for an entry's mean, or for its copy from entry->source to those behind.
- * `member` must have room for all workers. */
+ * `member` must have room for all workers. Set meeting->spares first. */
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting);
 /* Exchange `vector` in place. Workers that are no members return at once. */
 enum status meeting_run(const struct meeting *meeting, float *vector) MUST_CHECK;

@@ -167,7 +167,8 @@ static void warn_of_changes(const struct trainer *trainer, const struct resumed 
         warn(trainer, "checkpoint %s of %d worker%s resumes with %d: %srunning statistics are averaged%s%s",
              resumed->path, resumed->workers, plural((size_t)resumed->workers), job_size(trainer->job),
              trainer->plan->facts.replicated ? "" : "parameters, momentum and ",
-             trainer->plan->vectors > OWN ? "; the method's own vectors are means over the previous workers" : "",
+             plan_own_vectors(trainer->plan) > 0 ? "; the method's own vectors are means over the previous workers"
+                                                 : "",
              exchanges_feedback(trainer->exchanges).count > 0 ? "; the wire format's residuals are dropped" : "");
 }
 

@@ -160,7 +160,7 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
 {
     const struct train_settings *settings = trainer->settings;
     const struct method_plan *plan = trainer->plan;
-    history->in_memory = plan->facts.mixes && !(plan->facts.averages && plan->vectors > OWN);
+    history->in_memory = plan->facts.mixes && !(plan->facts.averages && plan_own_vectors(plan) > 0);
     if (!history->in_memory && settings->checkpoint_steps == 0 && strcmp(settings->checkpoint, "epoch") != 0)
         return fail(STATUS_USAGE,
                     "--tolerate: the method %s continues from its last checkpoint: add --checkpoint=STEPS",
@@ -301,13 +301,14 @@ static enum status donate(const struct trainer *trainer, size_t floats, int dono
     return STATUS_OK;
 }
 
-/* Own vectors have invariants over all workers, such as a sum of zero. They restart, as in a new run from this model. */
+/* Own vectors have invariants over all workers, such as a sum of zero. They restart, as in a new run from this model.
+ * The plan's reference must be equal on all workers, so it keeps the initial parameters. */
 static enum status load_snapshot(struct trainer *trainer, const struct parts *parts)
 {
     const struct tolerance *tolerance = trainer->request->tolerance;
     for (const struct part *part = parts->part; part < parts->part + parts->count; part++)
         TRY(arena_copy(&trainer->space, part->arena, tolerance->vectors + part->offset, part->count));
-    for (int v = OWN; v < trainer->plan->vectors; v++)
+    for (int v = OWN; v < OWN + plan_own_vectors(trainer->plan); v++)
         if (plan_starts_as_parameters(trainer->plan, v) && acts_vector(trainer->acts, v) != NULL)
             TRY(arena_copy(&trainer->space, acts_vector(trainer->acts, v), tolerance->vectors,
                            trainer->model->parameters));

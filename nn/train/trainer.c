@@ -323,6 +323,7 @@ static enum status open_plan(struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
+    TRY(plan_use_wire(trainer->plan, &settings->wire));
     trainer->exact = trainer->plan->facts.exact;
     if (trainer->plan->gathering != NULL && settings->platform == NULL && settings->meetings == NULL)
         return fail(STATUS_REFUSED, "--allreduce: the partners of this method depend on time: simulate the run with "

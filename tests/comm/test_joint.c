@@ -175,6 +175,9 @@ static void compare_graph(struct trial *trial, const char *name, const char *opt
     if (mixing_from_spec(&spec, &trial->layout, 7, &mixing) == STATUS_OK) {
         EXPECT_OK(mixing_schedule(mixing, 1, &shape));
         compare_formats(trial, text, shape, REDUCE_SUM);
+        EXPECT_OK(mixing_schedule(mixing, 1, &shape));
+        mixing_spare_weights(shape);
+        compare_formats(trial, text, shape, REDUCE_SUM);
         mixing_destroy(mixing);
     }
     spec_release(&spec);

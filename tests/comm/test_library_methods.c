@@ -22,6 +22,8 @@ static const struct variant {
     {"gossip:order=overlapped", NULL},
     {"gossip:order=overlapped,warmup=2,period=3,final=mean", "bf16"},
     {"sgp:order=overlapped", NULL},
+    {"sgp:order=overlapped", "f16"},
+    {"local:period=3,late=2", "bf16"},
     {"local:period=3,late=1,momentum=mean", NULL},
     {"local:period=2,momentum=reset", NULL},
     {"slowmo:period=3", NULL},
@@ -653,14 +655,15 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     MUST(fclose(file) == 0);
     OK(chorale_method_open(group, &options, &before));
     OK(chorale_method_open(group, &options, &after));
-    const size_t bytes = chorale_method_describe(before)->state_bytes;
+    const size_t announced = chorale_method_describe(before)->state_bytes;
+    const size_t bytes = announced - (strcmp(run->file, "local-bf16") == 0 ? model : 0); /* It lacks the reference. */
     MUST(length == STATES_WORKERS * (bytes + model)); /* Programs size their reads by state_bytes. */
     for (int rank = first; rank < end; rank++)
         OK(chorale_method_load(before, rank, stored + (size_t)rank * bytes, bytes));
     OK(states_train(before, STATES_SAVED + 2));
     for (int rank = first; rank < end; rank++) {
         OK(chorale_method_save(before, rank, state));
-        OK(chorale_method_load(after, rank, state, bytes));
+        OK(chorale_method_load(after, rank, state, announced));
     }
     chorale_method_close(before);
     OK(states_train(after, STATES_STEPS));
@@ -673,6 +676,8 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     const bool former_auto = strstr(chorale_method_describe(after)->method, release) != NULL;
     const bool has_todays_auto = strcmp(release, "0.4.0") == 0;
     MUST(former_auto == (strstr(run->file, "auto") != NULL && !has_todays_auto));
+    const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
+    MUST(is_half == (strstr(chorale_method_describe(after)->wire, ":weights=rounded") != NULL));
     chorale_method_close(after);
 }
 
@@ -683,6 +688,8 @@ static void resume_every_state(chorale_group *group)
         resume_on(group, NULL, "0.3.0", &released_states[k]);
         resume_on(group, NULL, "0.4.0", &released_states[k]);
     }
+    for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++)
+        resume_on(group, NULL, "0.4.0", &states_in_16_bits[k]);
 }
 
 static void resume_all_released(struct player *p)

@@ -39,5 +39,7 @@ int main(void)
         write_file(&released_states[k], NULL);
     for (size_t k = 0; access("sites.txt", R_OK) == 0 && k < sizeof states_on_sites / sizeof *states_on_sites; k++)
         write_file(&states_on_sites[k], "sites.txt");
+    for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++)
+        write_file(&states_in_16_bits[k], NULL);
     return 0;
 }

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "algos/compat/spec_upgrade.h"
+#include "algos/plan/plan.h"
 #include "base/memory.h"
 #include "nn/train/files/metrics.h"
 
@@ -63,9 +64,8 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
     if (strcmp(key, "overlap") == 0)
         return gossip ? "none" : NULL;
     if (strcmp(key, "residuals") == 0)
-        return gossip && !is(options, "wire", "f32") && !is(options, "wire", "f16") && !is(options, "wire", "bf16")
-                   ? "per-turn"
-                   : NULL;
+        return gossip && !is(options, "wire", "f32") && strstr(option_of(options, "wire"), "f16") == NULL ? "per-turn"
+                                                                                                          : NULL;
     if (strcmp(key, "lr-cap") == 0)
         return !is(options, "warmup-lr", "0") || !is(options, "lr-end", "0") ? "no" : NULL;
     return NULL;
@@ -99,11 +99,35 @@ static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *
     return STATUS_OK;
 }
 
-/* Up to 0.4.0, which also wrote version 5, tiny buckets were always kept. A worker's file has no `options`. */
-static enum status add_tiny_buckets(json_t *options)
+/* Return true if this wire format changes the method's exchanges today. Without a plan, assume that it does. */
+static bool spares_weights(const char *method, const char *format, int workers)
 {
-    const bool lacks = json_is_object(options) && json_object_get(options, "tiny-buckets") == NULL;
-    return lacks ? set(options, "tiny-buckets", json_string("keep")) : STATUS_OK;
+    struct spec spec = {0};
+    struct layout layout = {0};
+    struct wire_format wire = {0};
+    struct method_plan *plan = NULL;
+    bool spares = wire_format_parse(format, &wire) >= 0 && wire_format_spares_weights(&wire);
+    spares = spares && wire.codec->options != NULL && spec_parse(method, &spec) >= 0 && spec.kind == SPEC_METHOD;
+    if (spares && layout_flat(workers, &layout) >= 0 && plan_create(&spec, &layout, 0, &plan) >= 0)
+        spares = plan_use_wire(plan, &wire) >= 0 && plan->spares_weights;
+    plan_destroy(plan);
+    wire_format_release(&wire);
+    layout_release(&layout);
+    spec_release(&spec);
+    return spares;
+}
+
+/* 0.4.0 also wrote version 5, but lacked the option tiny-buckets. Up to that release, tiny buckets were always kept, and
+ * a 16-bit wire format rounded the weights. A worker's file has no `options`. */
+static enum status upgrade_from_0_4_0(json_t *options)
+{
+    enum { ANY_TEAM = 2 };
+    if (!json_is_object(options) || json_object_get(options, "tiny-buckets") != NULL)
+        return STATUS_OK;
+    const char *wire = option_of(options, "wire");
+    if (spares_weights(option_of(options, "allreduce"), wire, ANY_TEAM))
+        TRY(set(options, "wire", json_sprintf("%s" CODEC_ROUNDED_WEIGHTS, wire)));
+    return set(options, "tiny-buckets", json_string("keep"));
 }
 
 /* ---- the section "metrics": a C struct of doubles, followed by the step times ---- */
@@ -253,7 +277,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
 {
     json_t *header = checkpoint_edit_header(checkpoint);
     const int version = checkpoint_version(checkpoint);
-    TRY(add_tiny_buckets(json_object_get(header, "options")));
+    TRY(upgrade_from_0_4_0(json_object_get(header, "options")));
     if (version == CHECKPOINT_VERSION)
         return STATUS_OK;
     if (version == 2)

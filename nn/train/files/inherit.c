@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/codec.h"
 #include "algos/spec.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 
@@ -73,6 +74,21 @@ static enum status keep_stored(struct option_values *options, const json_t *stor
     return value != NULL && !option_given(options, key) ? option_set(options, key, value) : STATUS_OK;
 }
 
+/* A run that began with rounded weights keeps them, although its command line names only the format. */
+static enum status inherit_wire(struct option_values *options, const char *stored, struct text *changes)
+{
+    const char *typed = option_text(options, "wire");
+    const struct codec *codec = typed != NULL && stored != NULL ? codec_find(typed) : NULL;
+    const size_t length = codec != NULL ? strlen(codec->name) : 0;
+    const bool was_rounded = codec != NULL && strncmp(stored, codec->name, length) == 0 &&
+                             strcmp(stored + length, CODEC_ROUNDED_WEIGHTS) == 0;
+    if (!was_rounded)
+        return STATUS_OK;
+    text_addf(changes, " --wire=%s", stored);
+    TRY(text_check(changes));
+    return option_set(options, "wire", stored);
+}
+
 static enum status inherit_from(const json_t *header, struct option_values *options, int *first_version,
                                 struct text *changes)
 {
@@ -81,6 +97,7 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
     TRY(keep_stored(options, stored, "data-rules"));
     TRY(keep_stored(options, stored, "bucket")); /* Buckets decide the order of sums, and the layout of residuals. */
     TRY(keep_stored(options, stored, "tiny-buckets"));
+    TRY(inherit_wire(options, json_string_value(json_object_get(stored, "wire")), changes));
     if (version < CHECKPOINT_OLDEST || version >= CHECKPOINT_VERSION)
         return STATUS_OK;
     *first_version = (int)version;

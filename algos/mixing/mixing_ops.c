@@ -1,0 +1,240 @@
+/* mixing_ops.c - the ops of one gossip turn x_i <- w_ii x_i + sum_j w_ij x_j.
+ *
+ * Worker i first sends its old vector to its neighbours, then scales it by w_ii. It adds the incoming vectors in rank
+ * order, so every run gives the same bits.
+ *
+ * With over=nodes, each worker owns a share of its node's vector, and there are three rounds:
+ *
+ *   reduce-scatter inside the node | mix each share with its owners on neighbouring nodes | allgather inside the node
+ *
+ * Each edge of the graph therefore carries one vector, for any node size.
+ *
+ * A wire format rounds what a worker sends (rule 7 of schedule.h). To spare its weights, a worker sends a copy from
+ * scratch memory, and subtracts from its vector exactly what the others add to theirs. So every rounding error stays
+ * with the worker that made it, and the workers' sum does not change. With the rounding q, a turn between workers is
+ *
+ *   x_i <- x_i - (1 - w_ii) q(x_i) + sum_j w_ij q(x_j)
+ */
+#include "algos/mixing/mixing_ops.h"
+
+#include <math.h>
+
+/* An owner keeps the error of its allgather once for each receiver. That would disturb its weights in a larger group,
+ * so there it sends the error in a second message, and keeps only the error of that one. */
+enum { LARGEST_GROUP_OF_ONE_MESSAGE = 8 };
+
+/* With more bits, a weight lies so near a fraction like 1/3 that the rounding of its products is biased. */
+double mixing_round_weight(double weight)
+{
+    int exponent;
+    (void)frexp(weight, &exponent);
+    const double unit = fmax(ldexp(1, exponent - 12), 0x1p-24);
+    return floor(weight / unit) * unit;
+}
+
+/* ---- shares ---- */
+
+/* The chunks that one worker owns. The largest group has one chunk per worker. */
+struct share {
+    int rank, group, index;
+    uint32_t chunk, chunks;
+};
+
+/* `index` counts the members of the group, and wraps around. */
+static struct share share_at(const struct groups *groups, int group, int index)
+{
+    const uint32_t size = (uint32_t)group_size(groups, group), i = (uint32_t)index % size;
+    const size_t first = partition_offset((size_t)groups->largest, size, i);
+    return (struct share){.rank = groups->member[groups->first[group] + (int)i],
+                          .group = group,
+                          .index = (int)i,
+                          .chunk = (uint32_t)first,
+                          .chunks = (uint32_t)(partition_offset((size_t)groups->largest, size, i + 1) - first)};
+}
+
+static struct share share_of(const struct groups *groups, int rank)
+{
+    const int group = groups->of[rank];
+    int index = 0;
+    while (groups->member[groups->first[group] + index] != rank)
+        index++;
+    return share_at(groups, group, index);
+}
+
+uint32_t mixing_largest_share(const struct groups *groups, int group)
+{
+    return share_at(groups, group, 0).chunks;
+}
+
+/* ---- single ops ---- */
+
+static struct range range_of(struct share share, enum buffer buffer)
+{
+    return (struct range){.chunk = share.chunk, .chunks = share.chunks, .buffer = (uint8_t)buffer};
+}
+
+static enum status emit_op(struct sink *sink, struct op op)
+{
+    op.round = sink->round;
+    op.lane = sink->lane;
+    return sink->op(sink, &op);
+}
+
+static enum status emit_send_of(struct sink *sink, int peer, struct range from)
+{
+    return emit_op(sink, (struct op){.kind = OP_SEND, .peer = peer, .src = from, .weight = 1});
+}
+
+static enum status emit_copy_to_scratch(struct sink *sink, struct share share)
+{
+    const struct range from = range_of(share, BUFFER_VECTOR), to = range_of(share, BUFFER_SCRATCH);
+    return emit_op(sink, (struct op){.kind = OP_COPY, .src = from, .dst = to, .weight = 1});
+}
+
+/* vector += weight * scratch */
+static enum status emit_add_scratch(struct sink *sink, struct share share, double weight)
+{
+    const struct range from = range_of(share, BUFFER_SCRATCH), to = range_of(share, BUFFER_VECTOR);
+    return emit_op(sink, (struct op){.kind = OP_REDUCE, .src = from, .dst = to, .weight = weight});
+}
+
+/* scratch = vector - scratch */
+static enum status emit_error_in_scratch(struct sink *sink, struct share share)
+{
+    const struct range vector = range_of(share, BUFFER_VECTOR), scratch = range_of(share, BUFFER_SCRATCH);
+    TRY(emit_op(sink, (struct op){.kind = OP_SCALE, .dst = scratch, .weight = -1}));
+    return emit_op(sink, (struct op){.kind = OP_REDUCE, .src = vector, .dst = scratch, .weight = 1});
+}
+
+/* ---- inside a group: the mean of each share ---- */
+
+/* Leave only the rounding error of a share that goes to its owner. */
+static enum status emit_give_spared(struct sink *sink, struct share other)
+{
+    TRY(emit_copy_to_scratch(sink, other));
+    TRY(emit_send_of(sink, other.rank, range_of(other, BUFFER_SCRATCH)));
+    return emit_add_scratch(sink, other, -1);
+}
+
+/* This round computes means rather than sums, which could overflow an f16 wire format. */
+static enum status emit_reduce_scatter(const struct matrix *matrix, struct share own, struct sink *sink)
+{
+    const struct groups *groups = &matrix->groups;
+    const int size = group_size(groups, own.group);
+    const double weight = matrix->rounded ? mixing_round_weight(1.0 / size) : 1.0 / size;
+    for (int i = 1; i < size; i++) {
+        const struct share other = share_at(groups, own.group, own.index + i);
+        TRY(matrix->spares ? emit_give_spared(sink, other) : emit_send(sink, other.rank, other.chunk, other.chunks));
+    }
+    const double own_weight = matrix->rounded ? 1 - (size - 1) * weight : weight;
+    for (int i = size - 1; i > 0; i--)
+        TRY(emit_recv_mix(sink, share_at(groups, own.group, own.index + i).rank, own.chunk, own.chunks,
+                          i == size - 1 ? own_weight : 1, weight));
+    return STATUS_OK;
+}
+
+/* ---- between the groups ---- */
+
+/* Return the chunks that two shares have in common, which may be none. */
+static struct share overlap_of(struct share own, struct share other)
+{
+    const uint32_t own_end = own.chunk + own.chunks, other_end = other.chunk + other.chunks;
+    const uint32_t first = own.chunk > other.chunk ? own.chunk : other.chunk;
+    const uint32_t end = own_end < other_end ? own_end : other_end;
+    return (struct share){.rank = other.rank, .chunk = first, .chunks = first < end ? end - first : 0};
+}
+
+static enum status emit_sends_to(const struct groups *groups, struct share own, int group, enum buffer from,
+                                 struct sink *sink)
+{
+    for (int i = 0; i < group_size(groups, group); i++) {
+        const struct share common = overlap_of(own, share_at(groups, group, i));
+        if (common.chunks > 0)
+            TRY(emit_send_of(sink, common.rank, range_of(common, from)));
+    }
+    return STATUS_OK;
+}
+
+static enum status emit_receives_from(const struct groups *groups, struct share own, struct graph_edge edge,
+                                      double own_weight, struct sink *sink)
+{
+    for (int i = 0; i < group_size(groups, edge.peer); i++) {
+        const struct share common = overlap_of(own, share_at(groups, edge.peer, i));
+        if (common.chunks > 0)
+            TRY(emit_recv_mix(sink, common.rank, common.chunk, common.chunks, own_weight, edge.weight));
+    }
+    return STATUS_OK;
+}
+
+static enum status emit_gossip(const struct matrix *matrix, struct share own, struct sink *sink)
+{
+    const size_t first_receiver = matrix->column[own.group], end_of_receivers = matrix->column[own.group + 1];
+    const bool sends_copy = matrix->spares && first_receiver < end_of_receivers;
+    double own_weight = matrix->self[own.group];
+    if (sends_copy)
+        TRY(emit_copy_to_scratch(sink, own));
+    for (size_t i = first_receiver; i < end_of_receivers; i++)
+        TRY(emit_sends_to(&matrix->groups, own, matrix->receivers[i], sends_copy ? BUFFER_SCRATCH : BUFFER_VECTOR,
+                          sink));
+    if (sends_copy) {
+        TRY(emit_add_scratch(sink, own, own_weight - 1));
+        own_weight = 1;
+    }
+    const size_t first = matrix->row[own.group], end = matrix->row[own.group + 1];
+    if (first == end && own_weight != 1)
+        TRY(emit_scale(sink, own.chunk, own.chunks, own_weight));
+    for (size_t i = first; i < end; i++)
+        TRY(emit_receives_from(&matrix->groups, own, matrix->edges[i], i == first ? own_weight : 1, sink));
+    return STATUS_OK;
+}
+
+/* ---- inside a group: the results ---- */
+
+static enum status emit_allgather(const struct groups *groups, struct share own, struct sink *sink)
+{
+    const int size = group_size(groups, own.group);
+    for (int i = 1; i < size; i++) {
+        const struct share other = share_at(groups, own.group, own.index + size - i);
+        TRY(emit_send(sink, share_at(groups, own.group, own.index + i).rank, own.chunk, own.chunks));
+        TRY(emit_recv(sink, other.rank, other.chunk, other.chunks));
+    }
+    return STATUS_OK;
+}
+
+/* Send the own share of the scratch memory to all members, and add theirs to the vector. */
+static enum status emit_spread_scratch(const struct groups *groups, struct share own, struct sink *sink)
+{
+    const int size = group_size(groups, own.group);
+    for (int i = 1; i < size; i++) {
+        const struct share other = share_at(groups, own.group, own.index + size - i);
+        TRY(emit_send_of(sink, share_at(groups, own.group, own.index + i).rank, range_of(own, BUFFER_SCRATCH)));
+        TRY(emit_recv_mix(sink, other.rank, other.chunk, other.chunks, 1, 1));
+    }
+    return STATUS_OK;
+}
+
+static enum status emit_allgather_spared(const struct groups *groups, struct share own, struct sink *sink)
+{
+    const int size = group_size(groups, own.group), receivers = size - 1;
+    if (receivers == 0)
+        return STATUS_OK;
+    TRY(emit_copy_to_scratch(sink, own));
+    TRY(emit_spread_scratch(groups, own, sink));
+    TRY(emit_error_in_scratch(sink, own));
+    TRY(emit_add_scratch(sink, own, receivers));
+    if (size <= LARGEST_GROUP_OF_ONE_MESSAGE)
+        return STATUS_OK;
+    TRY(emit_spread_scratch(groups, own, sink));
+    return emit_add_scratch(sink, own, -receivers);
+}
+
+enum status mixing_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+{
+    const struct matrix *matrix = shape->state;
+    const struct share own = share_of(&matrix->groups, rank);
+    if (matrix->groups.largest == 1 || round == 1)
+        return emit_gossip(matrix, own, sink);
+    if (round == 0)
+        return emit_reduce_scatter(matrix, own, sink);
+    return (matrix->spares ? emit_allgather_spared : emit_allgather)(&matrix->groups, own, sink);
+}

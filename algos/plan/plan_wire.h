@@ -1,0 +1,12 @@
+/* plan_wire.h - how plan_use_wire() changes the exchanges of a step. */
+#ifndef CHORALE_ALGOS_PLAN_WIRE_H
+#define CHORALE_ALGOS_PLAN_WIRE_H
+
+#include "algos/plan/plan.h"
+
+/* True if the schedule of this exchange by a graph must keep the rounding errors at home. */
+bool plan_spares_in_graph(const struct method_plan *plan, const struct act *exchange);
+/* Let the script's exact means of models send differences from plan->reference. The script records an overflow. */
+void plan_send_differences(const struct method_plan *plan, struct script *script);
+
+#endif

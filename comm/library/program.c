@@ -1,0 +1,161 @@
+/* program.c - lists a schedule as steps in batches, so that the caller can run it on another library. */
+#include <stddef.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/interpreter/batches.h"
+#include "comm/kernels/kernels.h"
+#include "comm/library/group.h"
+#include "comm/library/method.h"
+
+_Static_assert(CHORALE_STEP_ROUND == (int)BATCH_ROUND && CHORALE_IN_MAIL == (int)BATCH_MAIL,
+               "chorale_step has the numbers of struct batch_step");
+
+/* What a program's schedules have in common. */
+struct setting {
+    int rank;
+    enum dtype dtype;
+    bool averages;
+    const struct wire_format *wire; /* NULL if the elements travel as they are */
+    size_t room;
+};
+
+static enum status find_mail_type(const struct setting *setting, chorale_dtype *type)
+{
+    *type = (chorale_dtype)setting->dtype;
+    if (setting->wire == NULL)
+        return STATUS_OK;
+    const char *name = setting->wire->codec->name;
+    if (strcmp(name, "f16") != 0 && strcmp(name, "bf16") != 0)
+        return fail(STATUS_REFUSED, "program: only libchorale can encode %s: use f32, f16 or bf16", name);
+    *type = strcmp(name, "f16") == 0 ? CHORALE_F16 : CHORALE_BF16;
+    return STATUS_OK;
+}
+
+/* The slices and the scaled mean are those of comm/collective/collective.c. */
+static enum status add_schedule(const struct setting *setting, const struct shape *shape, size_t offset, size_t count,
+                                struct batches *batches)
+{
+    const bool is_narrow = setting->wire != NULL || dtype_is_half(setting->dtype);
+    const bool scales = setting->averages && is_narrow && shape->workers > 1 && shape->rounds > 0;
+    const double divisor = scales ? mean_divisor(shape->workers) : shape->workers;
+    const struct batches_request request = {
+        .shape = shape,
+        .rank = setting->rank,
+        .offset = offset,
+        .count = count,
+        .slice = slice_elements(shape, count, dtype_size(setting->dtype), SLICES_SCRATCH),
+        .room = setting->room,
+        .rounds = setting->wire != NULL,
+        .scale = scales ? mean_scale(shape->workers) : 1,
+        .divisor = setting->averages ? divisor : 1};
+    return batches_add(&request, batches);
+}
+
+static enum status fill_program(const struct batches *batches, chorale_program *program)
+{
+    chorale_step *steps;
+    TRY(NEW(steps, batches->count + 1));
+    for (size_t k = 0; k < batches->count; k++) {
+        const struct batch_step *step = &batches->step[k];
+        steps[k] = (chorale_step){.kind = (chorale_step_kind)step->kind,
+                                  .peer = step->peer,
+                                  .to = {(chorale_memory)step->to.memory, step->to.offset},
+                                  .from = {(chorale_memory)step->from.memory, step->from.offset},
+                                  .count = step->count,
+                                  .own = step->own,
+                                  .weight = step->weight,
+                                  .divisor = step->divisor};
+    }
+    program->step = steps;
+    program->steps = batches->count;
+    program->scratch = batches->scratch;
+    program->mail = batches->mail;
+    return STATUS_OK;
+}
+
+static enum status check_call(chorale_collective collective, chorale_dtype dtype, chorale_op op, size_t count)
+{
+    const bool is_real = dtype == CHORALE_F32 || dtype == CHORALE_F64 || dtype == CHORALE_F16 || dtype == CHORALE_BF16;
+    if (collective != CHORALE_ALLREDUCE && collective != CHORALE_MIX)
+        return fail(STATUS_USAGE, "program: only an allreduce or a mix has one: pass another collective");
+    if (!is_real || (op != CHORALE_SUM && op != CHORALE_AVG))
+        return fail(STATUS_USAGE, "program: it can only add floats: pass such a type, and CHORALE_SUM or CHORALE_AVG");
+    if (count > SIZE_MAX / 2 / sizeof(double))
+        return fail(STATUS_USAGE, "program: %zu elements exceed the address space: check the count", count);
+    return STATUS_OK;
+}
+
+int chorale_program_create(chorale_group *group, chorale_collective collective, const char *spec, uint64_t turn,
+                           size_t count, chorale_dtype dtype, chorale_op op, size_t room, chorale_program *program)
+{
+    const enum call_kind kind = (enum call_kind)collective;
+    *program = (chorale_program){.mixes = collective == CHORALE_MIX};
+    TRY(check_call(collective, dtype, op, count));
+    TRY(chorale_check(group, collective, spec));
+    const struct call call = {.kind = kind,
+                              .spec = spec != NULL ? spec : call_default_spec(kind),
+                              .bytes = count * dtype_size((enum dtype)dtype),
+                              .dtype = (enum dtype)dtype,
+                              .op = (enum reduce_op)op,
+                              .step = turn};
+    const struct runner runner = {.layout = group_layout(group), .wire = *group_wire(group)};
+    struct setting setting = {.rank = chorale_rank(group),
+                              .dtype = (enum dtype)dtype,
+                              .averages = op == CHORALE_AVG && !program->mixes,
+                              .room = room};
+    struct batches batches = {.step = NULL};
+    struct shape *shape;
+    enum status status;
+    TRY(runner_shape(&runner, &call, &shape, &count, &setting.wire));
+    TRY_TO(done, find_mail_type(&setting, &program->mail_type));
+    TRY_TO(done, add_schedule(&setting, shape, 0, count, &batches));
+    status = fill_program(&batches, program);
+done:
+    free(batches.step);
+    shape_destroy(shape);
+    return status;
+}
+
+static enum status add_buckets(const chorale_method *method, const struct act *act, const struct setting *setting,
+                               struct batches *batches)
+{
+    for (const struct bucket *bucket = method->sent; bucket < method->sent + method->buckets; bucket++) {
+        struct shape *shape;
+        if (!act_covers(act, bucket))
+            continue;
+        TRY(plan_shape(method->plan, act, bucket->count, &shape));
+        const enum status status = add_schedule(setting, shape, bucket->offset, bucket->count, batches);
+        shape_destroy(shape);
+        TRY(status);
+    }
+    return STATUS_OK;
+}
+
+int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program)
+{
+    *program = (chorale_program){.step = NULL};
+    TRY(method_check_exchange(method, index));
+    if (method->facts.asynchronous)
+        return fail(STATUS_REFUSED, "program: only libchorale can run a meeting: use chorale_method_exchange()");
+    const struct act *act = &method->script.act[index];
+    program->mixes = plan_carrier(method->plan, act->by)->mixing != NULL;
+    const struct setting setting = {.rank = chorale_rank(method->group),
+                                    .dtype = DTYPE_F32,
+                                    .averages = !program->mixes,
+                                    .wire = method->encoding.wire,
+                                    .room = room};
+    struct batches batches = {.step = NULL};
+    TRY(find_mail_type(&setting, &program->mail_type));
+    enum status status = add_buckets(method, act, &setting, &batches);
+    if (status >= 0)
+        status = fill_program(&batches, program);
+    free(batches.step);
+    return status;
+}
+
+void chorale_program_release(chorale_program *program)
+{
+    free((void *)program->step);
+    *program = (chorale_program){.step = NULL};
+}
