@@ -20,6 +20,7 @@ LAYERS = [
     ["chorale._common"],
     ["chorale.results"],
     ["chorale", "chorale._bindings"],
+    ["chorale._patches"],
     ["chorale._backend", "chorale.convex"],
     ["chorale._training"],
     ["chorale.plots"],

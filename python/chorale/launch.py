@@ -69,6 +69,7 @@ def _prepare(options: argparse.Namespace) -> None:
         replica=options.replica,
         shared_model=options.shared_model,
         carrier=options.carrier,
+        offload=options.offload,
     )
     # A faulty file must fail before the script starts, so both files are read here.
     if _job.python_file(options.method):
@@ -98,7 +99,8 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         _run(options)
     except Error as error:
         sys.last_value = error  # The groups then tell the other workers the cause.
-        print(f"chorale.launch: {error}", file=sys.stderr, flush=True)
+        sys.stderr.write(f"chorale.launch: {error}\n")  # One write keeps the workers' lines apart.
+        sys.stderr.flush()
         return code_of_error
     except SystemExit as request:
         sys.last_value = request

@@ -2,10 +2,9 @@
 
 import copy
 import ctypes
-import datetime
 import functools
-import importlib.util
 import io
+import itertools
 import os
 import re
 import tempfile
@@ -22,11 +21,10 @@ from test_method import SGD, assert_close, scalar
 from test_takeover import EXAMPLES, expected, loop, needs_fsdp2, script, sharded
 from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_flatten
 
 import chorale
 from chorale._bindings import _turns
-from chorale._training import _carrier, _claims, _host, _job, _training
+from chorale._training import _host, _job
 from chorale.torch import Method
 
 SIZES, STEPS, RATE = [6, 1, 11, 5], 7, 0.125
@@ -120,8 +118,8 @@ def compare(rank, size, cases, node_workers=0):
             _turns.Loop, "exchange", autospec=True, side_effect=_turns.Loop.exchange
         ) as by_library:
             found = by_acts(spec, "torch")
-        lossy = wire not in ("f32", "bf16") if wire else spec.startswith(("choco", "sparta"))
-        expect.assertEqual(by_library.called, lossy or spec in NAMED, case)
+        has_residuals = not wire and spec.startswith(("choco", "sparta"))
+        expect.assertEqual(by_library.called, has_residuals, case)
         error = (torch.tensor(found) - torch.tensor(right)).abs().max()
         expect.assertLessEqual(error, 0 if size == 2 else 1e-6, case)
         if size == 2:
@@ -137,8 +135,9 @@ class Bits(unittest.TestCase):
         ]
         cases += [
             (spec, "bf16")
-            for spec in ("synchronous", VARIANTS[0], "gossip:graph=ring", VARIANTS[4], "choco")
+            for spec in ("synchronous", "gossip:graph=ring", "choco", "sparta", *VARIANTS[:5])
         ]
+        cases += [(spec, "f16") for spec in ("sgp", "relay-sum", "gossip:period=3", *NAMED)]
         for size in 2, 3, 5:
             Job(size, functools.partial(compare, cases=[*cases, ("diloco:period=3", "f16")]))
 
@@ -194,14 +193,6 @@ class Scripts(unittest.TestCase):
                     launched(3, without_library, spec, f"--wire={wire}", "--carrier=torch").results,
                     launched(3, script, spec, f"--wire={wire}").results,
                 )
-
-    def test_plain_synchronous_training_is_left_to_ddp(self):
-        def work(rank, size):
-            with mock.patch.object(_host, "allreduce", side_effect=_host.allreduce) as by_library:
-                return loop(rank, size), by_library.called
-
-        for spec, named in ("synchronous", False), ("ring", True):
-            self.assertEqual(launched(2, work, spec, "--carrier=torch").results, [(-6, named)] * 2)
 
     @on_workers(2)
     def test_a_wrong_carrier_is_named(rank, size):
@@ -263,13 +254,93 @@ class Checks(unittest.TestCase):
                     expect.assertEqual(run(spec, carrier, change), right, (spec, carrier))
         dist.barrier()
 
-    @on_workers(2)
-    def test_the_carriers_group_has_the_scripts_timeout(rank, size):
-        init("gloo", 7200)
-        with mock.patch.object(dist, "new_group", side_effect=dist.new_group) as new_group:
-            _carrier.Backend((0, 1), torch.device("cpu"))
-        expect.assertEqual(new_group.call_args.kwargs, {"timeout": datetime.timedelta(hours=2)})
-        dist.barrier()
+    def test_all_groups_have_the_scripts_timeout(self):
+        def work(rank, size):
+            init("gloo", 7200)
+            with mock.patch.object(dist, "new_group", side_effect=dist.new_group) as new_group:
+                with mock.patch.object(chorale, "open", side_effect=chorale.open) as opened:
+                    model = nn.parallel.DistributedDataParallel(scalar())
+                    model(torch.ones(1)).backward()
+                    torch.optim.SGD(model.parameters(), 1).step()
+            return (
+                {call.kwargs["timeout"].total_seconds() for call in new_group.call_args_list},
+                {call.kwargs["deadline"] for call in opened.call_args_list},
+                new_group.call_count,
+            )
+
+        run = launched(4, work, "gossip", "--carrier=torch", "--replica=2")
+        self.assertEqual(run.results[0], ({7200}, {7200}, 6))
+
+    def test_unequal_step_counts_are_named_under_either_carrier(self):
+        def work(rank, size):
+            return loop(rank, size, steps=4 if rank == 1 else 8)
+
+        for spec in (
+            "diloco:period=3",
+            "gossip:order=overlapped",
+            f"{EXAMPLES}/my_diloco.py:period=3",
+        ):
+            for carrier in "torch", "chorale":
+                with self.subTest(spec, carrier=carrier):
+                    output = launched(3, work, spec, f"--carrier={carrier}", code=1).output
+                    self.assertIn("give all workers the same number of batches and steps", output)
+                    self.assertNotIn("Traceback", output)
+
+    def test_the_peers_learn_of_a_value_that_is_not_finite_under_torch(self):
+        def poison(model):
+            if dist.get_rank() == 1:
+                model.module.weight.data.fill_(float("nan"))
+
+        work = functools.partial(loop, after=poison)
+        for spec in "diloco:period=3", "gossip":
+            output = launched(3, work, spec, "--carrier=torch", code=1).output
+            self.assertEqual(output.count("of rank 1 is not finite"), 3, output)
+
+    def test_a_late_mean_in_16_bits_stays_in_flight(self):
+        def work(rank, size):
+            model = scalar()
+            optimizer = Method(model, SGD(model.parameters()), "local:period=3,late=2")
+            with mock.patch.object(
+                _turns.Loop, "wait", autospec=True, side_effect=_turns.Loop.wait
+            ) as wait:
+                waits = []
+                for _ in range(5):
+                    model(torch.ones(1)).backward()
+                    optimizer.step()
+                    waits.append(wait.call_count)
+            return waits
+
+        self.assertEqual(Job(2, work, CHORALE_WIRE="bf16").results[0], [0, 0, 0, 0, 1])
+
+    def test_fine_tuning_in_16_bits_gains_what_it_gains_in_f32(self):
+        """The updates of AdamW are a tenth of the spacing of bf16."""
+
+        def gain(spec, wire, carrier):
+            _job.settings.wire = wire
+            torch.manual_seed(0)
+            model = nn.Linear(24, 24, bias=False)
+            nn.init.normal_(model.weight, std=0.1)
+            goal = model.weight.detach() + 0.004 * torch.randn(24, 24)
+            first = (model.weight - goal).square().mean().item()
+            rule = torch.optim.AdamW(model.parameters(), lr=5e-5, weight_decay=0)
+            optimizer = Method(model, rule, spec, carrier=carrier)
+            for _ in range(100):
+                inputs = torch.randn(64, 24)
+                (model(inputs) - inputs @ goal.T).square().mean().backward()
+                optimizer.step()
+            optimizer.finish()
+            return 1 - (model.weight - goal).square().mean().item() / first
+
+        def work(rank, size):
+            init("gloo")
+            for spec in "gossip", "sgp", "local":
+                exact = gain(spec, "f32", "chorale")
+                expect.assertGreater(exact, 0.5)
+                for wire, carrier in itertools.product(("bf16", "f16"), ("torch", "chorale")):
+                    expect.assertGreater(gain(spec, wire, carrier), 0.9 * exact, (spec, wire))
+            dist.barrier()
+
+        Job(3, work)
 
     def test_changed_weights_count_and_diloco_warns_once(self):
         def add(model):
@@ -312,82 +383,7 @@ class Checks(unittest.TestCase):
             optimizer.finish()
 
 
-class Watch(TorchDispatchMode):
-    """Notes the calls of one step.
-
-    Fake tensors have no values, so a read gets the answer of a healthy training.
-    """
-
-    def __init__(self):
-        super().__init__()
-        self.devices, self.reads, self.exchanges, self.finite = set(), 0, 0, None
-
-    def __torch_dispatch__(self, function, _, arguments=(), named=None):
-        if function is torch.ops.aten._local_scalar_dense.default:
-            self.reads += 1
-            return self.finite
-        if function in (torch.ops.aten.aminmax.default, torch.ops.aten.any.default):
-            self.finite = function is torch.ops.aten.aminmax.default
-        result = function(*arguments, **(named or {}))
-        self.exchanges += str(function).startswith("c10d")
-        self.devices |= {
-            each.device.type
-            for each in tree_flatten((arguments, named, result))[0]
-            if torch.is_tensor(each)
-        }
-        return result
-
-
 class Placement(unittest.TestCase):
-    @unittest.skipUnless(
-        importlib.util.find_spec("torch.distributed.tensor"), "this torch has no fake backend"
-    )
-    def test_a_billion_parameters_stay_on_their_device(self):
-        from torch._subclasses.fake_tensor import FakeTensorMode
-
-        # This import registers the backend.
-        from torch.testing._internal.distributed import fake_pg  # noqa: F401
-
-        def work(rank, size):
-            dist.init_process_group(
-                "fake",
-                store=dist.FileStore(f"{os.environ['FOLDER']}/store", size),
-                rank=rank,
-                world_size=size,
-            )
-            with FakeTensorMode(allow_non_fake_inputs=True), mock.patch(
-                "torch.cuda.get_device_capability", lambda _: (8, 0)
-            ):
-                model = nn.ParameterList(torch.empty(10**8, device="cuda") for _ in range(10))
-                # DDP itself needs a driver, so this stands in for its take-over.
-                _claims.models[model] = _claims.Claim(
-                    _job.settings.method, model, {id(p): p for p in model}, (0, 1), False
-                )
-                model._join_config = mock.Mock(enable=False)
-                optimizer, steps = SGD(model.parameters()), []
-                for _ in range(5):
-                    for p in model:
-                        p.grad = torch.ones_like(p)
-                    with Watch() as watch:
-                        optimizer.step()
-                    steps.append((watch.devices, watch.exchanges > 0, watch.reads > 0))
-            for training in list(_training.unfinished):
-                training.leave()
-            return steps
-
-        for spec, exchanges in (
-            ("diloco:period=3", [3]),
-            ("gossip", [1, 2, 3, 4, 5]),
-            (f"{EXAMPLES}/my_diloco.py:period=3", [3]),
-        ):
-            for step, (devices, exchanged, read) in enumerate(
-                launched(2, work, spec).results[1], 1
-            ):
-                self.assertEqual(
-                    (devices, exchanged), ({"cuda"}, step == 1 or step in exchanges), (spec, step)
-                )
-                self.assertTrue(step in exchanges or not read, (spec, step))
-
     def test_diloco_holds_two_vectors_and_keeps_a_third_to_extend_its_run(self):
         def work(rank, size):
             disable_huge_pages()

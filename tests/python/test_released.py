@@ -1,5 +1,6 @@
 """Reads the optimizer states and the CSV file that releases wrote with torch_script.py."""
 
+import copy
 import csv
 import os
 import runpy
@@ -78,6 +79,26 @@ class Released(unittest.TestCase):
             entry["vectors"][64:64] = live + stored["vectors"][76:80]
             del stored["vectors"][:16], entry["vectors"][:16]
             self.assertEqual({key: entry[key] for key in stored}, stored)
+
+    def test_a_run_of_0_4_0_in_16_bits_keeps_its_rounding_and_says_so(self):
+        folder = SCRIPT.parent / "0.4.0/torch-bf16"
+
+        def work(rank, _):
+            script = runpy.run_path(str(SCRIPT))
+            state = torch.load(folder / f"optimizer-{rank}.pt")["optimizer"]
+            # The second resume starts from a state of this version.
+            for first, end in (script["SAVED"], 10), (10, script["STEPS"]):
+                model, optimizer = script["build"]()
+                optimizer.load_state_dict(state)
+                script["train"](model, optimizer, first, end)
+                optimizer.finish()
+                state = copy.deepcopy(optimizer.state_dict())
+            return model.weight.item()
+
+        job = Job(3, work, CHORALE_METHOD="local:period=3", CHORALE_WIRE="bf16")
+        finals = [torch.load(folder / f"optimizer-{rank}.pt")["final"] for rank in range(3)]
+        self.assertEqual(job.results, finals)
+        self.assertIn("continues with wire=bf16:weights=rounded", job.output)
 
     def test_rows_of_0_3_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.3.0/torch")

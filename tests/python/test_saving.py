@@ -292,6 +292,15 @@ def evaluate_other_weights(model, _, teacher):
     return seen
 
 
+def evaluate_twice_as_lightning(model, *_):
+    """It restores only the modes inside DDP's wrapper."""
+    for _ in range(2):
+        seen = values(model.eval())
+        for module in model.module.modules():
+            module.training = True
+    return seen
+
+
 def save_a_row(model, *_):
     model._register_state_dict_hook(lambda _, state, *__: {"row": next(iter(state.values()))[0]})
     return flat(model.state_dict().values())
@@ -302,6 +311,7 @@ ACTIONS = {
     "save": lambda model, *_: flat(model.module.state_dict().values()),
     "evaluate": evaluate,
     "as lightning": evaluate_as_lightning,
+    "twice as lightning": evaluate_twice_as_lightning,
     "save the average": lambda _, average, __: flat(average.state_dict().values())[1:],
     "save a copy": lambda _, average, __: flat(average.module.state_dict().values()),
     "evaluate the average": lambda _, average, __: evaluate(average),
@@ -338,6 +348,12 @@ def loss_of_ranks(step, ranks, model):
     return loss_of(model, step, *ranks)
 
 
+class Unreadable(nn.Parameter):
+    @classmethod
+    def __torch_function__(cls, function, *_arguments, **_named):
+        raise AssertionError(f"{function} has touched a tensor that the script never uses")
+
+
 class Outputs(unittest.TestCase):
     def test_the_first_use_of_differing_models_gets_one_warning(self):
         cases = {
@@ -368,6 +384,31 @@ class Outputs(unittest.TestCase):
                     # Only DiLoCo has a shared model, so only its warning offers the option.
                     self.assertEqual("--shared-model" in warnings[0], method == DILOCO)
 
+    def test_only_modules_that_the_script_uses_are_read(self):
+        """A student that reaches its teacher's weights looks like the source of an average."""
+
+        def distil(evaluates_early):
+            torch.manual_seed(0)
+            student, teacher, unused = (nn.Linear(8, 8, bias=False) for _ in range(3))
+            unused.weight.__class__ = Unreadable
+            if evaluates_early:
+                teacher.eval()
+            model, optimizer = DDP(student), torch.optim.SGD(student.parameters(), 0.2)
+            for _ in range(5):
+                inputs = torch.eye(8) * (1 + 0.1 * dist.get_rank())
+                optimizer.zero_grad()
+                (model(inputs) - teacher(inputs).detach()).square().sum().backward()
+                optimizer.step()
+            teacher.state_dict()
+
+        def work(rank, size, evaluates_early):
+            dist.init_process_group("gloo")
+            return len(heard(distil, evaluates_early)[1])
+
+        for evaluates_early, warnings in (True, 0), (False, 1):
+            body = functools.partial(work, evaluates_early=evaluates_early)
+            self.assertEqual(launched(2, body, DILOCO).results[0], warnings)
+
     def test_synchronous_training_gets_no_warning(self):
         found = launched(
             2,
@@ -383,6 +424,7 @@ class Outputs(unittest.TestCase):
             "save": anchors[6],
             "evaluate": anchors[6],
             "as lightning": anchors[6],
+            "twice as lightning": anchors[6],
             "save the average": numpy.mean(anchors[:7], 0),
             "other weights": values(network()),
         }
@@ -456,7 +498,7 @@ class Replicas(unittest.TestCase):
         assert_close(found[2::3], by_oracle([(0, 1, 2), (3, 4, 5)])[0], 1e-6)
 
     def test_simulated_time_has_both_exchanges(self):
-        """A ring of two sends the model's 200 bytes once. Two rings share the nodes' link."""
+        """The model has 200 bytes. Two rings of half of it share the nodes' link."""
         with tempfile.NamedTemporaryFile("w") as file:
             print(
                 "platform pairs\nnode workers=2\nreduce cost=0ns/B\n"
@@ -479,11 +521,10 @@ class Replicas(unittest.TestCase):
             for name in ("simulated_s", "bytes_per_worker")
         )
         assert_close(sent, [200, 200, 400], 8)
-        self.assertIn("sends 2 times the bytes", run.output)
         self.assertRegex(
             run.rows[0]["script"], "^'--replica=node --shared-model /"
         )  # Spreadsheets need the apostrophe.
-        assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.04], 1e-3)
+        assert_close(seconds, [0.01 + 0.002, 0.01 + 0.002, 0.01 + 0.002 + 0.02 + 0.001], 1e-3)
 
     def test_replicas_resume_from_each_rank_or_from_rank_0(self):
         # After an outer step, these workers have equal states.
@@ -500,6 +541,23 @@ class Replicas(unittest.TestCase):
                     right,
                 )
 
+    def test_a_resume_from_each_replicas_first_rank_is_exact_and_silent(self):
+        right = launched(4, script, DILOCO, "--replica=2").results
+        with tempfile.TemporaryDirectory() as folder:
+
+            def work(rank, size, **steps):
+                return script(rank, size, folder=folder, saver=rank - rank % 2, **steps)
+
+            launched(4, functools.partial(work, last=4), DILOCO, "--replica=2")
+            resumed = launched(4, functools.partial(work, first=4), DILOCO, "--replica=2")
+        self.assertEqual(resumed.results, right)
+        self.assertNotIn("checkpoint", resumed.output)
+
+    def test_one_replica_makes_the_outer_steps(self):
+        run = launched(3, plain_loop, DILOCO, "--replica=3")
+        assert_close(run.results[2:], by_oracle([(0, 1, 2)])[0], 1e-6)
+        self.assertIn("has one replica, and exchanges nothing", run.output)
+
     def test_synchronous_training_has_no_replicas(self):
         self.assertEqual(
             launched(2, plain_loop, "synchronous", "--replica=2").results,
@@ -508,10 +566,11 @@ class Replicas(unittest.TestCase):
 
     def test_wrong_replicas_are_refused(self):
         self.assertIn(
-            "do not form several replicas of 2",
+            "do not form replicas of 2",
             launched(3, plain_loop, DILOCO, "--replica=2", code=1).output,
         )
-        self.assertIn("at least 4", simulated(2, plain_loop, DILOCO, "--replica=2", code=2).output)
+        alone = simulated(2, plain_loop, GOSSIP, "--replica=2", code=1)
+        self.assertIn("would never take effect", alone.output)
         self.assertIn(
             "LOCAL_WORLD_SIZE is not set",
             launched(2, plain_loop, DILOCO, "--replica=node", code=1).output,

@@ -5,6 +5,7 @@ import contextlib
 import copy
 import functools
 import importlib.util
+import itertools
 import os
 import re
 import sys
@@ -185,6 +186,32 @@ class Equalities(unittest.TestCase):
         self.assertEqual((run.results, run.output.count("pass --steps=4")), ([-4, -8, -12], 1))
         self.assertEqual(launched(3, loop, "local:period=100", "--steps=4").results, [-8] * 3)
 
+    def test_slower_optimizers_end_with_the_fastest(self):
+        def work(rank, size, rounds, first):
+            """The actor steps in these `rounds` of 12, before the critic or after it."""
+            dist.init_process_group("gloo")
+            critic, actor = DDP(scalar()), DDP(scalar())
+            optimizers = {
+                model: torch.optim.SGD(model.parameters(), 1) for model in (critic, actor)
+            }
+            for step in range(12):
+                order = (actor, critic) if first else (critic, actor)
+                for model in order if step in rounds else (critic,):
+                    optimizers[model].zero_grad()
+                    model(torch.tensor([1.0 + rank])).backward()
+                    optimizers[model].step()
+            return critic.module.weight.item(), actor.module.weight.item()
+
+        regular = range(1, 12, 2), range(0, 12, 2), range(2, 12, 3), range(12)
+        for rounds, first in itertools.product(regular, (False, True)):
+            with self.subTest(rounds=rounds, first=first):
+                body = functools.partial(work, rounds=rounds, first=first)
+                run = launched(2, body, "local:period=5", "--steps=12")
+                self.assertEqual(run.results, [(-1.5 * 12, -1.5 * len(rounds))] * 2)
+                self.assertNotIn("warning", run.output)
+        irregular = functools.partial(work, rounds=(0, 1, 11), first=False)
+        self.assertIn("starts anew", launched(2, irregular, "local", "--steps=12").output)
+
     def test_a_method_outlives_optimizers_and_takes_in_unfrozen_layers(self):
         def work(rank, size, change):
             dist.init_process_group("gloo")
@@ -306,6 +333,32 @@ class Checkpoints(unittest.TestCase):
         assert_close(run.results, expected("diloco", plain), 1e-5)
         self.assertEqual(run.output.count("has only rank 0's state of diloco"), 1)
 
+    def test_another_period_or_worker_count_keeps_the_outer_state(self):
+        """With equal data on all workers, their number does not change the training."""
+
+        def work(rank, size, folder, resumes):
+            def before(model, optimizer):
+                if resumes:
+                    weights, state = torch.load(f"{folder}/saved")
+                    model.load_state_dict(weights)
+                    optimizer.load_state_dict(state)
+                kept.extend([model, optimizer])
+
+            kept = []
+            result = loop(0, size, before, steps=2 + resumes)
+            if rank == 0 and not resumes:
+                torch.save([each.state_dict() for each in kept], f"{folder}/saved")
+            return result
+
+        with tempfile.TemporaryDirectory() as folder:
+            first = functools.partial(work, folder=folder, resumes=False)
+            launched(3, first, "diloco:period=2,rate=1,momentum=0.5")
+            second = functools.partial(work, folder=folder, resumes=True)
+            run = launched(2, second, "diloco:period=3,rate=1,momentum=0.5")
+        # Each update is -1. The outer gradients are 2 and 3, so the velocities are 2 and 4.
+        self.assertEqual(run.results, [-(2 + 0.5 * 2) - (3 + 0.5 * 4)] * 2)
+        self.assertIn("keeps its shared model and outer momentum", run.output)
+
     def test_a_resume_says_what_it_has_lost(self):
         for spec, then, saver, text in [
             ("gradient-tracking", None, 0, "lost, .* one state per rank"),
@@ -407,11 +460,37 @@ class Sharded(unittest.TestCase):
         assert_close(run.results[::2], self.expected("diloco"), 1e-5)
         self.assertNotRegex(run.output, "checkpoint|lost")
 
-    def test_one_replica_is_refused(self):
-        self.assertIn(
-            "has one replica",
-            launched(2, functools.partial(sharded, replicas=1), "diloco", code=1).output,
+    def test_one_replica_makes_the_outer_steps_but_cannot_gossip(self):
+        work = functools.partial(sharded, replicas=1)
+        losses = [lambda model, step=step: loss_of(model, step, 0, 1) for step in range(STEPS)]
+        right = oracle.train("diloco", network(), functools.partial(SGD, momentum=0), [losses])
+        assert_close(launched(2, work, oracle.SPECS["diloco"]).results[:1], right, 1e-5)
+        self.assertIn("has one replica", launched(2, work, "gossip", code=1).output)
+
+    def test_the_ranks_of_replicate_are_replicas(self):
+        try:
+            from torch.distributed._composable.replicate_with_fsdp import replicate
+        except ImportError:
+            self.skipTest("this torch has no such replicate()")
+
+        def work(rank, size, wrap):
+            dist.init_process_group("gloo")
+            model = wrap(network())
+            optimizer = SGD(model.parameters())
+            for step in range(STEPS):
+                optimizer.zero_grad()
+                loss_of(model, step, rank).backward()
+                optimizer.step()
+            return [getattr(p, "_local_tensor", p).flatten().tolist() for p in model.parameters()]
+
+        def on_mesh(model):
+            return replicate(model, mesh=dist.init_device_mesh("cpu", (3,), mesh_dim_names=("a",)))
+
+        by_ddp, by_replicate = (
+            launched(3, functools.partial(work, wrap=wrap), oracle.SPECS["diloco"]).results
+            for wrap in (DDP, on_mesh)
         )
+        assert_close([sum(own, []) for own in by_replicate], [sum(own, []) for own in by_ddp], 1e-6)
 
 
 class InPython(unittest.TestCase):
@@ -586,6 +665,15 @@ class Refusals(unittest.TestCase):
         with mock.patch("chorale._simulate._processes.DEADLOCK_SECONDS", 1):
             output = simulated(2, work, "local:period=1", code=1).output
         self.assertRegex(output, "worker . waits in the method, and worker . in a collective")
+
+    def test_a_step_in_a_cuda_graph_is_refused(self):
+        def capturing(*_):
+            return mock.patch.multiple(
+                torch.cuda, is_initialized=lambda: True, is_current_stream_capturing=lambda: True
+            )
+
+        run = launched(2, functools.partial(loop, before=capturing), "gossip", code=1)
+        self.assertIn("a CUDA graph would repeat this step", run.output)
 
     def test_a_variable_that_nothing_applies_is_refused(self):
         def work(rank, size):

@@ -311,13 +311,10 @@ def write_sweeps(program, work, target):
     shutil.copy(next(work.glob("slurm/jobs/1-*/job.json")), target)
 
 
-def write_torch(program, work, target):
+def write_torch(program, work, target, method="--method=diloco:period=3"):
     work.mkdir()
     shutil.copy(HERE / "torch_script.py", work)
-    line = (
-        "-B -m chorale.simulate -n3 --method=diloco:period=3 --platform=fitted.txt "
-        "--pass=10ms torch_script.py"
-    )
+    line = f"-B -m chorale.simulate -n3 {method} --platform=fitted.txt --pass=10ms torch_script.py"
     shutil.copy(work.parent / "runs/fitted.txt", work)
     run(sys.executable, work, line, CHORALE_LIBRARY=str(Path(program).with_name("libchorale.so.0")))
     copy(work, target, "*.pt", "fitted.txt", "simulated.csv")
@@ -356,6 +353,8 @@ def main():
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)
             write_weights(program, work)
+            half = "--method=local:period=3 --wire=bf16"
+            write_torch(program, Path(folder, "torch-bf16"), target / "torch-bf16", half)
             write_study(program, Path(folder, "study"), target)
         pack(work, target / "runs.tar.gz", "w:gz")
 

@@ -20,6 +20,8 @@ COMMON = (
 MORE = [
     "--allreduce=gossip --nodes=2x2",
     "--allreduce=gossip --wire=int8 --bucket=64K",
+    "--allreduce=gossip --wire=bf16 --nodes=2x2",
+    "--allreduce=local:period=2 --wire=f16",
     "--allreduce=auto --nodes=2x2",
     "--allreduce=auto --bucket=tensor",
     "--allreduce=double-buffered:inner=rhd",

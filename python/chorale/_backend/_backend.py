@@ -9,9 +9,11 @@ before_creation: list = []  # Each new group first calls these functions, which 
 def _create(group, options):
     for function in before_creation:
         function()
-    from . import _torch_backend
-    from ._memory import print_once
-    from ._process_group import ProcessGroup
+    from .._patches import private_imports
+    with private_imports():
+        from . import _torch_backend
+        from ._memory import print_once
+        from ._process_group import ProcessGroup
     arguments = group.store, group.group_rank, group.group_size, group.timeout, options
     if _torch_backend.AVAILABLE:
         return _torch_backend.Backend(*arguments)

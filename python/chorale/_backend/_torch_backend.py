@@ -18,6 +18,7 @@ from torch.utils import _pytree
 
 import chorale
 
+from .. import _patches
 from ._callers import is_reducer
 from ._calls import NO_SCHEDULE, Calls
 from ._work import TORCH, GlooWork, Work, complete_wrapper, never_compiled
@@ -201,7 +202,7 @@ def _add_group_attributes() -> None:
     }
     for name, read in readers.items():
         if not hasattr(dist.ProcessGroup, name):
-            setattr(dist.ProcessGroup, name, _Attribute(name, read))
+            _patches.replace(f"ProcessGroup.{name}", _Attribute(name, read))
 
 
 # Each of these operators writes to its first argument. One that is missing here would silently lose
@@ -238,20 +239,13 @@ def _on_negated_views(operator: Any, *arguments: Any, **named: Any) -> Any:
     return result
 
 
-def _add_kernels_for_negated_views() -> Any:
-    kernels = torch.library.Library("c10d", "IMPL")
-    for name in _WRITING_OPERATORS:
-        operator = getattr(torch.ops.c10d, name).default
-        kernels.impl(name, functools.partial(_on_negated_views, operator), "Negative")
-    return kernels
-
-
 @functools.lru_cache(maxsize=None)
 def _extend_torch() -> Any:
     """Patch torch's classes, once. Scripts hold torch's objects, which accept no attributes.
 
     The cache also holds the returned kernels, which stay registered only while they are alive.
     """
-    complete_wrapper()
+    with _patches.private_imports():
+        complete_wrapper()
     _add_group_attributes()
-    return _add_kernels_for_negated_views()
+    return _patches.add_kernels(_WRITING_OPERATORS, _on_negated_views, "Negative")

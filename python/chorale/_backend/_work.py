@@ -17,9 +17,10 @@ from torch._C import _distributed_c10d as _c10d
 
 import chorale
 
+from .. import _patches
 from ._memory import remove_leftovers
 
-TORCH = tuple(map(int, torch.__version__.split(".")[:2]))  # the major and the minor version
+TORCH = _patches.torch_version()
 
 _NO_TIMEOUT = timedelta(0)  # as torch's works understand it
 _Marked = TypeVar("_Marked")
@@ -230,7 +231,7 @@ def _forward(name: str) -> None:
     method.__code__ = method.__code__.replace(co_name=name)
     method.__name__ = name
     method.__doc__ = original.__doc__
-    setattr(_c10d.Work, name, never_compiled(method))
+    _patches.replace(f"Work.{name}", never_compiled(method))
 
 
 def complete_wrapper() -> None:

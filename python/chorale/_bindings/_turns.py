@@ -4,7 +4,7 @@ import functools
 import itertools
 import types
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint, c_uint64, c_void_p
-from typing import Any, List, Optional, Sequence, Tuple
+from typing import Any, Iterator, List, Optional, Sequence, Tuple
 
 import chorale
 from . import _library
@@ -14,6 +14,7 @@ PARAMETERS, GRADIENT, MOMENTUM, SQUARES, OWN = range(5)
 ACT_UPDATE, ACT_COMBINE, ACT_EXCHANGE = range(1, 4)
 BY_LIBRARY, BY_ALLREDUCE, BY_MESSAGES = range(3)
 STATE_VECTORS = 64
+_AGAIN = 1
 
 
 def _named(kind: Any, names: str) -> list:
@@ -32,7 +33,7 @@ class Facts(ctypes.Structure):
                 *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd"),
                 *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p),
                 *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum"),
-                ("platform_note", c_char_p)]
+                ("platform_note", c_char_p), ("fragments", c_size_t), ("fragment_start", POINTER(c_size_t))]
 
 
 class Turn(ctypes.Structure):
@@ -54,11 +55,6 @@ class Act(ctypes.Structure):
         return self.term[:self.terms]
 
 
-class Message(ctypes.Structure):
-    _fields_ = [*_named(c_int, "round sends peer"), *_named(c_size_t, "offset count"), *_named(c_float, "own weight divisor")]
-
-
-_OnMessage = ctypes.CFUNCTYPE(None, c_void_p, POINTER(Message))
 _FUNCTIONS = {  # The result comes first, then the arguments.
     "method_name": (c_char_p, c_size_t),
     "platform_name": (c_char_p, c_size_t),
@@ -66,9 +62,12 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "method_open_acts": (c_int, c_void_p, POINTER(Options), POINTER(c_void_p)),
     "method_acts": (c_int, c_void_p, POINTER(POINTER(Act)), POINTER(c_size_t)),
     "method_exchange": (c_int, c_void_p, c_size_t, c_void_p, c_void_p, POINTER(c_void_p)),
-    "method_messages": (c_int, c_void_p, c_size_t, _OnMessage, c_void_p),
+    "method_preview": (c_int, c_void_p, c_size_t, POINTER(POINTER(Act)), POINTER(c_size_t), POINTER(c_int)),
+    "method_slice": (c_int, c_void_p, c_int, c_int),
+    "method_program": (c_int, c_void_p, c_size_t, c_size_t, c_void_p),
+    "program_create": (c_int, c_void_p, c_int, c_char_p, c_uint64, c_size_t, c_int, c_int, c_size_t, c_void_p),
+    "program_release": (None, c_void_p),
     "method_is_alive": (c_int, c_void_p, c_int),
-    "messages": (c_int, c_void_p, c_char_p, c_uint64, c_size_t, _OnMessage, c_void_p),
     "wait": (c_int, c_void_p, c_double),
     "method_close": (None, c_void_p),
     "method_describe": (POINTER(Facts), c_void_p),
@@ -101,16 +100,6 @@ def place(group: chorale.Group, node_workers: int) -> None:
     chorale._check(_function("place")(group._handle, node_workers))
 
 
-def _messages(function: Any, *arguments: Any) -> List[Message]:
-    found: List[Message] = []
-    chorale._check(function(*arguments, _OnMessage(lambda _, each: found.append(Message.from_buffer_copy(each[0]))), None))
-    return found
-
-
-def messages(group: chorale.Group, graph: Optional[str], step: int, count: int) -> List[Message]:
-    return _messages(_function("messages"), group._handle, chorale._encode(graph), step, count)
-
-
 class Loop:
     """An open chorale_method. `options` are fields of chorale_method_options. Vectors are passed as addresses."""
 
@@ -128,6 +117,7 @@ class Loop:
         facts, self.facts = self._call("describe").contents, types.SimpleNamespace()
         for name, kind in Facts._fields_:
             setattr(self.facts, name, getattr(facts, name).decode() if kind is c_char_p else getattr(facts, name))
+        self.facts.fragment_start = facts.fragment_start[:facts.fragments]
 
     def __enter__(self) -> "Loop":
         return self
@@ -158,8 +148,18 @@ class Loop:
         chorale._check(self._call("acts", first, count))
         return [Act.from_buffer_copy(act) for act in first[:count.value]]
 
-    def messages(self, index: int) -> List[Message]:
-        return _messages(self._call, "messages", index)
+    def previews(self) -> Iterator[Tuple[List[Act], bool]]:
+        """Yield the acts of each kind of step, and whether they are final acts. Call acts() again afterwards."""
+        first, count, final = POINTER(Act)(), c_size_t(), c_int()
+        for kind in itertools.count():
+            code = self._call("preview", kind, first, count, final)
+            chorale._check(code)
+            if code == _AGAIN:
+                return
+            yield [Act.from_buffer_copy(act) for act in first[:count.value]], bool(final.value)
+
+    def slice(self, index: int, slices: int) -> None:
+        chorale._check(self._call("slice", index, slices))
 
     def exchange(self, index: int, vector: Any, sent: Any) -> Optional[int]:
         """Start an exchange of tensors, which stay alive until the result has gone to wait()."""

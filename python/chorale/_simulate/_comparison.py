@@ -77,6 +77,7 @@ class _Comparison:
             replica=options.replica,
             shared_model=options.shared_model,
             carrier=options.carrier,
+            offload=options.offload,
             node_workers=platform_facts(platform).node_workers,
             platform=platform,
             length=self._loop_length,

@@ -31,6 +31,7 @@ class Options:
     replica: str  # a number of ranks, or "node"
     shared_model: bool
     carrier: Optional[str]
+    offload: bool
     csv: Path
     figure: Optional[Path]
     profile_out: Optional[Path]
@@ -97,6 +98,7 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
         replica=arguments.replica,
         shared_model=arguments.shared_model,
         carrier=arguments.carrier,
+        offload=arguments.offload,
         csv=_csv_path(arguments.csv, arguments.figure),
         figure=arguments.figure,
         profile_out=arguments.profile_out,

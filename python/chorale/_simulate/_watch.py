@@ -14,8 +14,8 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from .. import Group
-from .._training._patch import around
+from .. import Group, _patches
+from .._training import _scalers, _sharded
 from .._training._replica import Replica
 from ..results._record import Purpose, Record
 
@@ -39,9 +39,9 @@ def _fsdp_workers(module: Any) -> Optional[int]:
 
     This reads FSDP2's private state. Newer torch has a list of groups there, and older torch one.
     """
-    state = module._get_fsdp_state()
+    state = _patches.private(module, "_get_fsdp_state")()
     groups = getattr(state, "_fsdp_param_groups", None)
-    group = groups[-1] if groups else state._fsdp_param_group
+    group = groups[-1] if groups else _patches.private(state, "_fsdp_param_group")
     return group.mesh_info.mesh.size() if group else None
 
 
@@ -55,13 +55,12 @@ class Losses:
         self._weight = 1.0
 
     def install(self) -> None:
-        fsdp_module = getattr(sys.modules.get("torch.distributed.fsdp"), "FSDPModule", None)
+        has_fsdp2 = _sharded.parameter_groups() is not None
         for name in _FSDP_FACTOR_SETTERS:
-            if hasattr(fsdp_module, name):
-                around(fsdp_module, name)(self._set_divide_factor)
-        scaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
-        around(scaler, "scale")(self._scale)
-        around(Tensor, "backward")(self._backward)
+            if has_fsdp2 and _patches.is_present(f"FSDPModule.{name}"):
+                _patches.around(f"FSDPModule.{name}", self._set_divide_factor)
+        _patches.around("GradScaler.scale", self._scale, _scalers.scaler_class())
+        _patches.around("Tensor.backward", self._backward)
 
     def _set_divide_factor(self, original: Callable, module: Any, factor: float) -> None:
         original(module, factor)
@@ -89,13 +88,19 @@ class Losses:
         return original(loss, *arguments, **named)
 
 
+def _wrap_own(owner: type, name: str, function: Callable) -> None:
+    """Wrap a method of one of chorale's own classes."""
+    setattr(owner, name, _patches.wrapped(getattr(owner, name), function))
+
+
 def time_updates(record: Record) -> None:
     """Count the optimizer's updates as a part of the pass, although the method calls them."""
 
-    @around(Replica, "step")
     def update(original: Callable, *arguments: Any, **named: Any) -> Any:
         with record.updating():
             return original(*arguments, **named)
+
+    _wrap_own(Replica, "step", update)
 
 
 def _world_size(init_method: Any = None, timeout: Any = None, world_size: int = 1, *_: Any) -> int:
@@ -131,10 +136,10 @@ class Groups:
         self._left_at: Optional[float] = None  # Since then, the worker has left for good.
 
     def install(self) -> None:
-        around(dist, "init_process_group")(self._init)
-        around(dist, "destroy_process_group")(self._destroy)
-        around(Group, "abort")(self._abort)
-        around(Group, "close")(self._close)
+        _patches.around("distributed.init_process_group", self._init)
+        _patches.around("distributed.destroy_process_group", self._destroy)
+        _wrap_own(Group, "abort", self._abort)
+        _wrap_own(Group, "close", self._close)
 
     def time_of_failure(self, error: BaseException) -> float:
         """Date the exception that ends this worker, so that it precedes the errors that it causes.

@@ -12,7 +12,10 @@ Both create a Training (_training), which passes each step to one of three engin
     _plugin_engine   The user's own method in Python follows the optimizer's step.
 
 An engine calls the script's optimizer through _update. _checkpoint stores an engine's state, and
-_resume restores it. _patch lists every change that chorale makes to torch.
+_resume restores it. chorale._patches lists every change that chorale makes to torch.
+
+_exchanges runs a method's exchanges. The library sends them, or else _carrier does, with _batches
+for schedules and _background for overlap.
 
 The modules share these words:
 
@@ -23,6 +26,7 @@ The modules share these words:
     replica      One copy of the model with its optimizer. It can span several ranks.
     statistics   The model's floating-point buffers, such as the running means of a norm layer.
     carrier      What sends a method's exchanges: the library, or the script's backend of torch.
+    slice        The part of a vector that one rank of a DDP replica exchanges (_slices).
     claim        The note that a method has taken over a DDP model (_claims).
     final acts   What a method does after the last step, such as applying an exchange in flight.
 

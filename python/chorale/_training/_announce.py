@@ -5,47 +5,44 @@ from __future__ import annotations
 import sys
 
 from ..results import _record
-from . import _carrier, _claims, _job
+from . import _claims, _job
 from ._engines import Engine
 
 
 def announce(engine: Engine, replicas: int) -> None:
     """Print on rank 0. The simulator names its methods itself, so there only warnings appear."""
-    trained = engine.replica.trained
-    replica_size = _job.replica_size()
-    if replica_size > 1 and _claims.covering(trained):
-        _job.warn(
-            f"--replica: all {replica_size} ranks of a replica exchange the whole model, so "
-            f"{engine.name} sends {replica_size} times the bytes that it needs: "
-            "to send each part once, use FSDP2 with a mesh of replicas x shards"
-        )
-    if any(parameter.is_cuda for parameter in trained):
+    if any(parameter.is_cuda for parameter in engine.replica.trained):
         _job.warn(_cuda_warning(engine))
     if _job.rank() == 0 and not _record.current.simulates:
-        sys.stderr.write(f"chorale: {_summary(engine, replicas, replica_size)}\n")
+        sys.stderr.write(f"chorale: {_summary(engine, replicas)}\n")
 
 
-def _is_carried_by_torch(engine: Engine) -> bool:
-    return _carrier.if_open(engine.backend) is not None
+def _carriers(engine: Engine) -> frozenset[str]:
+    """Return what sends the exchanges. Without a claim on DDP, a plain engine follows FSDP2."""
+    if not engine.is_plain:
+        return engine.carriers
+    claims = _claims.covering(engine.replica.trained)
+    named = ["torch" if claim.hook else claim.carrier for claim in claims]
+    return frozenset(named or ["torch"])
 
 
 def _cuda_warning(engine: Engine) -> str:
     text = "methods have never been tested with CUDA parameters: "
-    if not engine.is_plain and not _is_carried_by_torch(engine):
-        text += "each exchange copies them through host memory: "
+    if "chorale" in _carriers(engine):
+        text += "libchorale sends them through host memory: "
     text += "compare a short run with the CPU"
     if _record.current.simulates:
         text += ", and give --pass"
     return text
 
 
-def _summary(engine: Engine, replicas: int, replica_size: int) -> str:
+def _summary(engine: Engine, replicas: int) -> str:
     workers = f"workers={replicas}"
-    if replica_size > 1:
-        workers += f" replicas of {replica_size}"
+    if _job.replica_size() > 1:
+        workers += f" replicas of {_job.replica_size()}"
     parts = [f"method={engine.name}", f"wire={engine.wire}", workers]
-    if _is_carried_by_torch(engine):
-        parts.append("carrier=torch")
     if engine.group is not None:
         parts.append(engine.group.description)
+    if _job.world_size() > 1:
+        parts.append(f"carrier={' and '.join(sorted(_carriers(engine)))}")
     return ", ".join(parts)

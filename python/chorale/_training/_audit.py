@@ -12,7 +12,7 @@ import zlib
 import torch
 from torch import Tensor
 
-from .. import Error
+from .. import Error, _patches
 from .._bindings import _library
 from ..results import _record
 from . import _host, _job
@@ -68,7 +68,7 @@ class Audit:
         if not _job.allreduce_of(self._spec):
             return []
         # No pass of the training reads the running statistics of a norm layer.
-        norm_layer = torch.nn.modules.batchnorm._NormBase
+        norm_layer = _patches.private(torch.nn.modules.batchnorm, "_NormBase")
         saved = self._replica.saved_buffers()
         return [buffer for module, buffer in saved if not isinstance(module, norm_layer)]
 

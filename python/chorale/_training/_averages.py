@@ -1,27 +1,30 @@
 """Recognises a script's moving average of its model, or any other copy that follows the model.
 
-Such a copy has parameters of the same shapes as the model, and so has a frozen teacher. But a
-teacher keeps its values. So the first step notes a checksum of every parameter in the process that
-is shaped like the model's last one, and a module is a changing copy if its checksum differs later.
+Such a copy has parameters of the same shapes as the model, and so has a frozen teacher. Only a
+module that the script saves, loads or puts into eval mode is read, and only a sample of the
+parameters that are shaped like one of the model's, which is called the probe.
+
+- If the module was read before, it follows the model if its sample has changed since.
+- Otherwise it does if its sample is nearer to the model than the model's own start is.
 """
 
 from __future__ import annotations
 
-import gc
+import weakref
 from collections import Counter
-from typing import NamedTuple
 
+import torch
 from torch import Tensor
-from torch.nn import Module, Parameter
+from torch.nn import Module
 from torch.nn.parameter import is_lazy
 from torch.optim.swa_utils import AveragedModel
 
-from ._replica import Replica, checksum
+from ._replica import Replica
+from ._sharded import local
+from ._tensors import SAMPLE_SIZE, has_memory, sample_one
 
-
-class _Candidate(NamedTuple):
-    parameter: Parameter
-    first_checksum: int
+# The script has used these modules in one of those ways, perhaps before any training began.
+used_modules: weakref.WeakSet[Module] = weakref.WeakSet()
 
 
 def is_torch_average(module: Module) -> bool:
@@ -29,11 +32,8 @@ def is_torch_average(module: Module) -> bool:
     return isinstance(module, AveragedModel) and bool(module.n_averaged)
 
 
-def _all_parameters() -> list[Parameter]:
-    """Return all parameters of this process, because nothing links a model to its copies."""
-    # isinstance() alone would read __class__, which runs code in proxies and in lazy modules.
-    tensors = [found for found in gc.get_objects() if issubclass(type(found), Tensor)]
-    return [tensor for tensor in tensors if isinstance(tensor, Parameter)]
+def _distance(one: Tensor, other: Tensor) -> float:
+    return float((one.double() - other.double()).norm())
 
 
 class AverageFinder:
@@ -41,21 +41,24 @@ class AverageFinder:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._has_scanned = False
-        self._candidates: list[_Candidate] = []
+        self._start: Tensor | None = None  # the probe's sample before the first update
+        # The samples of each module when it was first read.
+        self._first_samples: weakref.WeakKeyDictionary[Module, list[Tensor]]
+        self._first_samples = weakref.WeakKeyDictionary()
 
-    def scan_once(self) -> None:
-        """Note the first checksums. Call this before the first update."""
-        if self._has_scanned:
+    def _probe(self) -> Tensor:
+        """Return the last tensor that fills a sample. A short one could match by chance."""
+        return max(reversed(self._replica.values), key=lambda each: min(each.numel(), SAMPLE_SIZE))
+
+    def begin_once(self) -> None:
+        """Note where the model and the used modules start. Call this before the first update."""
+        if self._start is not None:
             return
-        shape = self._replica.trained[-1].shape
+        self._start = sample_one(self._probe())
         trained = {id(parameter) for parameter in self._replica.trained}
-        for parameter in _all_parameters():
-            if id(parameter) in trained or is_lazy(parameter) or parameter.is_meta:
-                continue
-            if parameter.shape == shape:
-                self._candidates.append(_Candidate(parameter, checksum(parameter)))
-        self._has_scanned = True
+        for module in list(used_modules):
+            if self.has_all_shapes(module):
+                self._first_samples[module] = self._samples(module, trained)
 
     def has_all_shapes(self, module: Module) -> bool:
         """Return whether the module has a parameter of the same shape for each trained one."""
@@ -64,13 +67,29 @@ class AverageFinder:
         missing = needed - present
         return not missing
 
-    def has_changed(self, module: Module, trained: set[int]) -> bool:
-        """Return whether the module has changed since the scan, apart from `trained` parameters.
+    def _samples(self, module: Module, trained: set[int]) -> list[Tensor]:
+        shape = self._probe().shape
+        others = [local(p) for p in module.parameters() if id(p) not in trained and not is_lazy(p)]
+        return [
+            sample_one(each).cpu() for each in others if each.shape == shape and has_memory(each)
+        ]
+
+    def follows_model(self, module: Module, trained: set[int]) -> bool:
+        """Return whether the module follows the model, apart from its `trained` parameters.
 
         That set has the id() of the parameters of all trainings.
         """
-        untrained = {id(parameter) for parameter in module.parameters()} - trained
-        for parameter, first_checksum in self._candidates:
-            if id(parameter) in untrained and checksum(parameter) != first_checksum:
-                return True
-        return False
+        samples = self._samples(module, trained)
+        first_samples = self._first_samples.get(module)
+        if first_samples is not None and len(first_samples) == len(samples):
+            pairs = zip(samples, first_samples)
+            return not all(torch.equal(now, first.to(now.dtype)) for now, first in pairs)
+        self._first_samples[module] = samples
+        return any(map(self._has_left_start_towards_model, samples))
+
+    def _has_left_start_towards_model(self, sample: Tensor) -> bool:
+        if self._start is None:
+            return False
+        start = self._start.cpu().to(sample.dtype)
+        model = sample_one(self._probe()).cpu()
+        return _distance(sample, model) < _distance(start, model)

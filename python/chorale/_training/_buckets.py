@@ -1,7 +1,10 @@
 """The communication hook that averages DDP's buckets by one of the library's schedules.
 
 Each bucket starts an allreduce in the background. The last bucket waits for all of them, and only
-then completes their futures. A failure therefore reaches the script as a chorale.Error.
+then completes their futures. A failure therefore reaches the script as an exception.
+
+The library sends a bucket from host memory. If the user has named the carrier torch, DDP's own
+process group runs the schedule instead, on the bucket's device.
 """
 
 from __future__ import annotations
@@ -13,24 +16,20 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from .._bindings import _library
+from .._bindings import _library, _programs
 from ..results import _record
-from . import _host, _job
+from . import _background, _batches, _host, _job
+from ._background import End
+from ._batches import DTYPES
 from ._claims import Claim
 
-_DTYPES = {
-    torch.float32: _library.F32,
-    torch.float64: _library.F64,
-    torch.float16: _library.F16,
-    torch.bfloat16: _library.BF16,
-}
+_LEAST_ROOM = 1 << 18  # elements; a small bucket need not be cut
 
 
 class _Pending(NamedTuple):
     """A bucket whose future is not complete yet."""
 
-    call: Any  # the library's running call, or None if it has been waited for
-    host: Tensor  # the memory of that call
+    end: End
     gradients: Tensor
     future: torch.futures.Future
 
@@ -41,12 +40,20 @@ class BucketHook:
     Creating it is collective.
     """
 
-    def __init__(self, model: DDP, claim: Claim, schedule: str | None) -> None:
+    def __init__(
+        self, model: DDP, claim: Claim, schedule: str | None, by_torch: bool = False
+    ) -> None:
         self._claim = claim
         self._schedule = schedule
         self._process_group = model.process_group
         self._group = _job.group(claim.ranks)
         self._pending: list[_Pending] = []
+        self._runners: dict[torch.device, _batches.Runner] = {}
+        self._programs: dict[tuple[int, torch.dtype], _programs.Program | None] = {}
+        first_parameter = next(iter(claim.parameters.values()))
+        self._by_torch = by_torch and self._program(1, first_parameter.dtype) is not None
+        if schedule is not None and not self._by_torch:
+            claim.carrier = "chorale"
         # Error feedback follows the address, so each bucket on a GPU keeps its host memory.
         self._staging: dict[int, Tensor] = {}
         # If DDP skips the buckets of unused parameters, the last bucket may never come.
@@ -65,13 +72,12 @@ class BucketHook:
         devices = [gradients.device] if gradients.is_cuda else []
         future: torch.futures.Future = torch.futures.Future(devices=devices)
         waits = is_last or not self._overlaps
-        if gradients.is_sparse or gradients.dtype not in _DTYPES:
+        if gradients.is_sparse or gradients.dtype not in DTYPES:
             dist.all_reduce(gradients, group=self._process_group)
             future.set_result(gradients)
         else:
-            host = self._on_host(bucket.index(), gradients)
-            call = self._allreduce(host, waits)
-            self._pending.append(_Pending(call, host, gradients, future))
+            end = self._start(bucket.index(), gradients, waits)
+            self._pending.append(_Pending(end, gradients, future))
         if is_last and self._reduces_usage_flags:
             self._record_allreduce(None, _library.I32, len(self._claim.parameters))
         if waits:
@@ -88,15 +94,46 @@ class BucketHook:
             self._staging[index] = host
         return host.copy_(gradients)
 
-    def _allreduce(self, host: Tensor, waits: bool) -> Any:
-        """Sum a bucket over all workers. Return the running call, or None if it `waits`."""
-        assert self._schedule
-        dtype = _DTYPES[host.dtype]
+    def _program(self, count: int, dtype: torch.dtype) -> _programs.Program | None:
+        """Return None if only the library can run the schedule. Messages get a bucket's room."""
+        if (count, dtype) not in self._programs:
+            self._programs[count, dtype] = _programs.of_call(
+                self._group,
+                _record.ALLREDUCE,
+                self._schedule,
+                count,
+                room=max(count, _LEAST_ROOM),
+                dtype=DTYPES.get(dtype, _library.F32),
+            )
+        return self._programs[count, dtype]
+
+    def _start(self, index: int, gradients: Tensor, waits: bool) -> End:
+        """Begin to sum a bucket over all workers."""
         with _record.current.bucket(waits):
-            self._record_allreduce(self._schedule, dtype, host.numel())
+            self._record_allreduce(self._schedule, DTYPES[gradients.dtype], gradients.numel())
+        program = self._program(gradients.numel(), gradients.dtype) if self._by_torch else None
+        if program is None:
+            return self._start_by_library(self._on_host(index, gradients), gradients, waits)
+        device = gradients.device
+        if device not in self._runners:
+            self._runners[device] = _batches.Runner(self._process_group, self._claim.ranks, device)
+        job = self._runners[device].job(program, gradients)
+        with _record.current.waiting(_record.IN_METHOD):
+            return _background.of(self._process_group, device).start(job)
+
+    def _start_by_library(self, host: Tensor, gradients: Tensor, waits: bool) -> End:
+        assert self._schedule
+        dtype = DTYPES[host.dtype]
         with _record.current.waiting(_record.IN_METHOD):
             call = _host.allreduce(self._group, self._schedule, host, dtype, "sum", wait=waits)
-        return None if waits else call
+
+        def end() -> None:
+            if not waits:
+                call.result()
+            if host is not gradients:
+                gradients.copy_(host)
+
+        return end
 
     def _record_allreduce(self, schedule: str | None, dtype: int, length: int) -> None:
         call = _record.Call(
@@ -113,9 +150,6 @@ class BucketHook:
     def _complete_pending(self) -> None:
         while self._pending:
             pending = self._pending.pop(0)
-            if pending.call is not None:
-                # Calls end in order, so this blocks only if the last bucket went to torch.
-                pending.call.result()
-            if pending.host is not pending.gradients:
-                pending.gradients.copy_(pending.host)
+            with _record.current.waiting(_record.IN_METHOD):
+                pending.end()
             pending.future.set_result(pending.gradients)

@@ -1,29 +1,43 @@
 """Carries a method's exchanges by the script's own backend of torch.distributed.
 
-The tensors stay on their device. A mean is one allreduce. For any other exchange the library lists
-point-to-point messages in rounds, and this module sends them and combines what it receives.
+The tensors stay on their device. A plain mean is one allreduce, and any other exchange is a program
+of the library (_batches.py). A tensor in host memory passes through the device in pieces.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
-import itertools
-from typing import Any, Callable, NamedTuple
+from typing import Any, Callable, Iterator, Sequence
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
 from .. import Error
-from .._bindings import _turns
+from .._bindings._programs import Program
 from ..results import _record
-from . import _host, _job
-
-End = Callable[[], None]  # waits for an exchange, and completes its result
-WIRES = {"f32": torch.float32, "bf16": torch.bfloat16}  # the wire formats that torch can carry
+from . import _background, _batches, _host, _job, _process_groups
+from ._background import End, Job
+from ._roll_call import RollCall
+from ._slices import Slices
 
 # These backends would send a device's tensors through the host too, or not at all.
 _HOST_BACKENDS = ("gloo", "chorale")
+
+# An exchange has room for an eighth of the model, but at least 1 MiB and at most 64 MiB.
+_PIECES = 8
+_LEAST_ROOM = 1 << 18  # elements
+_MOST_ROOM = 1 << 24
+
+# NCCL's timeout runs from the moment when a call is enqueued. So an exchange also gets the time in
+# which a link of 100 Mbit/s carries the model twice.
+_ELEMENTS_PER_MINUTE = 60 * 10**8 // (2 * 32)
+
+
+def is_named(default: str | None) -> bool:
+    """Return whether the user has asked for torch. Only then does it run named schedules too."""
+    return _job.chosen_carrier(default) == "torch"
 
 
 def is_torch(device: torch.device, default: str | None) -> bool:
@@ -47,137 +61,140 @@ def is_torch(device: torch.device, default: str | None) -> bool:
     return True
 
 
-def _timeout_option(world: Any, device: torch.device) -> dict[str, Any]:
-    """Return the keyword for new_group() that passes the script's timeout on.
-
-    The script may have raised its timeout for long evaluations. A new group would get the default.
-    """
-    try:
-        backend = world._get_backend(device) if hasattr(world, "_get_backend") else world
-        return {"timeout": backend.options._timeout}
-    except (AttributeError, RuntimeError):  # Not all backends have options.
-        return {}
-
-
-@functools.lru_cache(maxsize=None)
-def _process_group(world: Any, ranks: _job.Ranks, device: torch.device) -> Any:
-    """Give the exchanges a group of their own, so they do not queue behind the script's calls.
-
-    The first call with these arguments is collective among all workers, not only among `ranks`.
-    """
-    # A group's leader is its first rank.
-    if len(ranks) < world.size():
-        leaders = list(_host.gather_one(_job.group(), ranks[0]))
-    else:
-        leaders = [0] * world.size()
-    # torch requires that all workers create all groups, in the same order.
-    groups = {}
-    for leader in sorted(set(leaders)):
-        members = [rank for rank, its_leader in enumerate(leaders) if its_leader == leader]
-        groups[leader] = dist.new_group(members, **_timeout_option(world, device))
-    own = groups[ranks[0]]
-    # NCCL's first call needs all members, and an exchange may involve only some.
-    dist.all_reduce(torch.zeros(1, device=device), group=own)
-    return own
-
-
-class _Arrival(NamedTuple):
-    """A message that changes `part` of the vector once its `payload` has been received."""
-
-    message: _turns.Message
-    part: Tensor
-    payload: Tensor
-
-    def combine(self) -> None:
-        """Compute part = (own * part + weight * payload) / divisor.
-
-        Separate products and sums give the library's bits.
-        """
-        message, part, payload = self
-        if not _has_peer(message):
-            part.mul_(message.own)
-        elif message.own == 0:
-            part.copy_(payload).mul_(message.weight)
-        else:
-            part.mul_(message.own).add_(payload.float().mul_(message.weight))
-        if message.divisor != 1:
-            part.div_(message.divisor)
-
-
-def _has_peer(message: _turns.Message) -> bool:
-    """A message without a peer only scales the worker's own part."""
-    return message.peer >= 0
-
-
-def _end_nothing() -> None:
-    """The End of an exchange that has no round yet."""
-
-
 class Backend:
-    """Exchanges flat float32 tensors in place among `ranks`. Creating it is collective."""
+    """Exchanges flat float32 tensors of up to `elements` among `ranks`. Creating it is collective.
 
-    def __init__(self, ranks: _job.Ranks, device: torch.device) -> None:
+    The methods that return a Job only prepare it. start() runs it, and returns its End.
+    """
+
+    def __init__(
+        self,
+        ranks: _job.Ranks,
+        device: torch.device,
+        elements: int,
+        slices: Slices,
+        roll_call: RollCall,
+        is_named: bool,
+    ) -> None:
+        self.is_named = is_named
+        self.room = min(max(elements // _PIECES, _LEAST_ROOM), _MOST_ROOM)
         self._ranks = ranks
+        self._slices = slices
+        self._roll_call = roll_call
         self._world = dist.group.WORLD
+        minutes = _agreed_minutes(elements)
         with _record.current.waiting(_record.IN_METHOD):
-            self._group = _process_group(self._world, ranks, device)
+            open_group = functools.partial(_process_groups.for_exchanges, self._world)
+            self._group = open_group(ranks, device, minutes)
+            if slices.count > 1:
+                self._replica_group = open_group(slices.ranks, device, minutes)
+        self._runner = _batches.Runner(self._group, ranks, device)
+        self._piece_size = min(self.room, elements)
+        self._runner.mail.view(self._piece_size, torch.float32)
+        self._background = _background.of(self._group, device)
 
     def is_open(self) -> bool:
         """Return False once the script has destroyed its process groups."""
         return dist.is_initialized() and dist.group.WORLD is self._world
 
-    def broadcast(self, flat: Tensor) -> None:
-        dist.broadcast(flat, self._ranks[0], self._group)
+    def reserve(self, program: Program) -> None:
+        self._runner.reserve(program, torch.float32)
 
-    def gather(self, own: Tensor, stacked: Tensor) -> None:
+    # ---- jobs ----
+
+    def program(self, program: Program, flat: Tensor) -> Job:
+        """The tensor must be on the device."""
+        return self._runner.job(program, flat)
+
+    def mean(self, part: Tensor, on_host: bool = False) -> Job:
+
+        def average(piece: Tensor) -> None:
+            dist.all_reduce(piece, group=self._group)
+            piece.div_(len(self._ranks))
+
+        return self._in_place(average, part, on_host)
+
+    def broadcast(self, part: Tensor, on_host: bool = False) -> Job:
+        """Get the first replica's values."""
+        send = functools.partial(_broadcast, self._group, self._ranks[0])
+        return self._in_place(send, part, on_host)
+
+    def gather(self, own: Tensor, stacked: Tensor) -> Job:
         """Fill row r of `stacked` with rank r's tensor. It travels as bytes, so any type works."""
-        dist.all_gather(list(stacked.view(torch.uint8)), own.view(torch.uint8), self._group)
+        rows = list(stacked.view(torch.uint8))
+        return lambda: dist.all_gather(rows, own.view(torch.uint8), self._group)
 
-    def start_mean(self, flat: Tensor) -> End:
-        work = dist.all_reduce(flat, group=self._group, async_op=True)
+    def _spreads(self, parts: Sequence[Tensor], on_host: bool) -> list[Job]:
+        """Return the jobs by which the ranks of a replica pass their slices to each other."""
+        jobs = []
+        for part in parts if self._slices.count > 1 else ():
+            for owner, piece in zip(self._slices.ranks, self._slices.cut(part)):
+                send = functools.partial(_broadcast, self._replica_group, owner)
+                jobs.append(self._in_place(send, piece, on_host))
+        return jobs
 
-        def end() -> None:
-            work.wait()
-            flat.div_(len(self._ranks))
+    def _in_place(self, call: Callable[[Tensor], None], part: Tensor, on_host: bool) -> Job:
+        """Return the job that makes an in-place call on a flat tensor."""
+        if len(part) == 0:
+            return lambda: None
+        if not on_host:
+            return functools.partial(call, part)
+        buffer = self._runner.mail.view(self._piece_size, torch.float32)
 
-        return end
+        def through_buffer() -> None:
+            for piece in part.split(len(buffer)):
+                staged = buffer[: len(piece)].copy_(piece, non_blocking=True)
+                call(staged)
+                piece.copy_(staged, non_blocking=True)
 
-    def start_messages(self, flat: Tensor, messages: list[_turns.Message], wire: str) -> End:
-        """Complete all rounds but the last, which stays in flight.
+        return through_buffer
 
-        A worker can then end the exchange alone, as it must to save a state.
+    # ---- running ----
+
+    def start(
+        self, job: Job, sliced: Sequence[Tensor] = (), on_host: bool = False, by_all: bool = False
+    ) -> End:
+        """Run the job, and then complete the parts of which it has exchanged only a slice.
+
+        With `by_all`, its result needs every worker anyway, so its End also awaits the roll call.
         """
-        end: End = _end_nothing
-        # The library lists the messages in the order of their rounds.
-        for _, one_round in itertools.groupby(messages, lambda message: message.round):
-            end()
-            end = self._start_round(flat, list(one_round), wire)
-        return end
+        jobs = [job, *self._spreads(sliced, on_host)]
 
-    def _start_round(self, flat: Tensor, messages: list[_turns.Message], wire: str) -> End:
-        operations = []
-        arrivals = []
-        for message in messages:
-            part = flat[message.offset : message.offset + message.count]
-            if message.sends:
-                payload = part.to(WIRES[wire])
-                part.copy_(payload)  # The sender keeps the rounded values that its peers get.
-            else:
-                payload = torch.empty_like(part, dtype=WIRES[wire])
-                arrivals.append(_Arrival(message, part, payload))
-            if _has_peer(message):
-                transfer = dist.isend if message.sends else dist.irecv
-                peer = self._ranks[message.peer]
-                operations.append(dist.P2POp(transfer, payload, peer, self._group))
-        works = dist.batch_isend_irecv(operations) if operations else []
+        def run_all() -> None:
+            for each in jobs:
+                each()
+
+        wait_for_all_workers = self._roll_call.announce()
+        with self._explained():
+            wait = self._background.start(run_all, writes_host=on_host)
 
         def end() -> None:
-            for work in works:
-                work.wait()
-            for arrival in arrivals:
-                arrival.combine()
+            if by_all:
+                wait_for_all_workers()
+            with self._explained():
+                wait()
 
         return end
+
+    @contextlib.contextmanager
+    def _explained(self) -> Iterator[None]:
+        """The backend says only that a connection has closed. The library may know the cause."""
+        try:
+            yield
+        except RuntimeError as error:
+            cause = self._roll_call.cause_of_failure()
+            if cause is None:
+                raise
+            raise cause from error
+
+
+def _agreed_minutes(elements: int) -> int:
+    """The shards of FSDP2 differ in size, but all workers must create their groups together."""
+    return max(_host.gather_one(_job.group(), elements // _ELEMENTS_PER_MINUTE))
+
+
+def _broadcast(group: Any, source: int, piece: Tensor) -> None:
+    dist.broadcast(piece, source, group)
 
 
 def if_open(backend: Backend | None) -> Backend | None:

@@ -31,7 +31,8 @@ from ..results import _record
 from . import _carrier, _catalogue_state, _collectives, _host, _job
 from ._engines import Engine
 from ._exchanges import Exchanges
-from ._replica import Replica, flatten
+from ._replica import Replica, checksum, flatten
+from ._slices import Slices
 from ._stability import StabilityCheck
 from ._vectors import Vectors, members
 from ._weight_watch import WeightWatch
@@ -91,7 +92,9 @@ class Catalogue(Engine):
         spec: str,
         length: int | None,
         step_ended: Callable[[int], None],
-        backend: _carrier.Backend | None = None,
+        backend: _carrier.Backend | None,
+        slices: Slices,
+        offloads: bool,
     ) -> None:
         super().__init__(replica, group)
         self._rank = group.rank
@@ -113,9 +116,9 @@ class Catalogue(Engine):
         facts = self._loop.facts
         self._turn: _turns.Turn | None = None  # the library's current turn
 
-        self.backend = None if self.asynchronous else backend
-        self._vectors = Vectors(replica, facts)
-        self._exchanges = Exchanges(self._loop, group, self.backend, self._vectors)
+        self._vectors = Vectors(replica, facts, offloads)
+        backend = None if self.asynchronous else backend
+        self._exchanges = Exchanges(self._loop, group, backend, slices, self._vectors)
         self._weight_watch = WeightWatch(replica, facts)
         self._stability = StabilityCheck(replica, self._loop)
 
@@ -123,14 +126,12 @@ class Catalogue(Engine):
         self._equal = set(members(facts.saved_vectors))
         # A loaded state has these vectors for the model and the optimizer, until the next step.
         self._loaded: dict[int, Tensor] = {}
-        # The result of save_last() shares the memory of these vectors, until an act writes them.
-        self._copy_on_write: set[int] = set()
+        self._resumed_vectors: set[int] = set()  # These need no broadcast at the beginning.
+        self._has_begun = False
+        self._is_finishing = False
+        self._has_saved_last = False
 
         self._read_facts()
-        with _record.current.waiting(_record.IN_METHOD):
-            for vector in members(facts.model_vectors):
-                if vector != PARAMETERS:
-                    self._exchanges.broadcast(vector)
         # An asynchronous run can have acts before its first pass, so its first step starts it.
         if not self.asynchronous:
             self._turn = self._loop.next()
@@ -143,7 +144,46 @@ class Catalogue(Engine):
         self.exact = bool(facts.exact)
         self.replicated = bool(facts.replicated)
         self.keeps_state = bool(facts.keeps_vectors)
+        self.has_residuals = _catalogue_state.has_residuals(facts)
+        self.has_shared_model = facts.shared_vector >= 0
         self.agrees = self.exact or PARAMETERS in self._equal
+
+    # ---- the beginning ----
+
+    def _lasting_vectors(self) -> list[int]:
+        """Return those of the method's own vectors that a later step reads."""
+        facts = self._loop.facts
+        lasting = members(facts.saved_vectors & ~facts.scratch_vectors)
+        return [vector for vector in lasting if vector >= OWN]
+
+    def begin(self) -> None:
+        if self._has_begun:
+            return
+        self._has_begun = True
+        facts = self._loop.facts
+        with _record.current.waiting(_record.IN_METHOD):
+            self._apply_loaded_moments()
+            self._vectors.fetch_parked()
+            self._vectors.reserve(len(self._lasting_vectors()) + self._prepare_steps())
+            for vector in members(facts.model_vectors & facts.saved_vectors):
+                if vector != PARAMETERS and vector not in self._resumed_vectors:
+                    self._exchanges.broadcast(vector)
+        self.carriers = frozenset(self._exchanges.carriers or ["chorale"])
+
+    def _prepare_steps(self) -> int:
+        """Return the most flat tensors that a step needs besides the lasting vectors.
+
+        The final acts take the memory of the lasting vectors that they do not write.
+        """
+        if self.asynchronous:
+            scratch = members(self._loop.facts.scratch_vectors)
+            return sum(vector >= OWN for vector in scratch)
+        most = 0
+        for acts, are_final in self._loop.previews():
+            needed = self._exchanges.prepare(acts) + self._vectors.scratch_needed(acts)
+            if not are_final:
+                most = max(most, needed)
+        return most
 
     # ---- steps ----
 
@@ -187,9 +227,12 @@ class Catalogue(Engine):
         self._settle()
         self._exchanges.drop_early()
         self._loop.finish()
+        self._is_finishing = True
         with self.replica.rates_of_last_pass():
             self._run_to_next_pass()
         self._exchanges.wait_for_all()
+        if self._has_saved_last:
+            self._vectors.free_all()
         self._weight_watch.forget()
 
     def close(self) -> None:
@@ -243,9 +286,10 @@ class Catalogue(Engine):
             _collectives.refuse_during(self.name)
         else:
             _collectives.allow()
-        self._vectors.drop_scratch()
         self._equal.discard(GRADIENT)
         with _record.current.waiting(_record.IN_METHOD):
+            self._exchanges.wait(self._vectors.scratch_in_use())
+            self._vectors.drop(self._vectors.scratch_in_use())
             if next_acts and next_acts[0].early:
                 self._exchanges.start_early(next_acts[0], turn.step)
 
@@ -262,38 +306,58 @@ class Catalogue(Engine):
             state = bytearray(length)
         state = self.group.broadcast(state, turn.donor)
         if turn.rank == self._rank:
-            self._vectors.own.clear()
+            self._vectors.drop(self._vectors.own)
             self._vectors.put(self.replica.adopt(bytes(state)))
 
     # ---- acts ----
 
     def _perform(self, acts: list[Act], step: int) -> Any:
         """Perform the acts of one turn, and return the optimizer's result."""
-        if self._copy_on_write:
-            self._copy_before_writing(acts)
+        if self._is_finishing and acts:
+            self._park_unused(acts)
         result = None
+        is_deferred = False
         for index, act in enumerate(acts):
             later = acts[index + 1 :]
             if act.kind == _turns.ACT_UPDATE:
                 result = self._update(act, later)
-            elif act.kind == _turns.ACT_COMBINE:
-                with _record.current.waiting(_record.IN_METHOD):
-                    self._combine(act, later)
-            else:
+            elif act.kind == _turns.ACT_EXCHANGE:
                 with _record.current.waiting(_record.IN_METHOD):
                     self._weight_watch.report()
                     self._exchanges.start(index, act, step)
+                    is_deferred = self._defer_if_possible(act, later)
+            elif not is_deferred:
+                with _record.current.waiting(_record.IN_METHOD):
+                    self._combine(act, later)
             self._track_equal_vectors(act)
         with _record.current.waiting(_record.IN_METHOD):
             self._exchanges.wait(_SCRIPT_VECTORS)  # The script's pass comes next.
         return result
 
-    def _copy_before_writing(self, acts: list[Act]) -> None:
-        """Keep the final acts from changing the state that save_last() has returned."""
-        own = self._vectors.own
-        for vector in self._copy_on_write:
-            if any(vector in (act.vector, act.sent) for act in acts):
-                own[vector] = own[vector].clone()
+    def _park_unused(self, acts: list[Act]) -> None:
+        """Make room for the final acts."""
+        written = {vector for act in acts for vector in (act.vector, act.sent)}
+        for vector in set(self._vectors.own) - written:
+            self._vectors.park(vector)
+
+    def _defer_if_possible(self, exchange: Act, later: list[Act]) -> bool:
+        """Let the rest of a step wait for an exchange, if the next pass needs nothing of it."""
+        elements = (exchange.offset, exchange.count)
+        are_sums_of_its_elements = all(
+            act.kind == _turns.ACT_COMBINE and (act.offset, act.count) == elements for act in later
+        )
+        if not later or not are_sums_of_its_elements:
+            return False
+        used = {vector for act in (exchange, *later) for vector in (act.vector, *act.reads)}
+        if not used.issubset(self._lasting_vectors()):
+            return False
+
+        def combine_all() -> None:
+            for act in later:
+                self._vectors.combine(act, swaps=False)
+
+        self._exchanges.after_last(used, combine_all)
+        return True
 
     def _update(self, act: Act, later: list[Act]) -> Any:
         with _record.current.waiting(_record.IN_METHOD):
@@ -341,45 +405,37 @@ class Catalogue(Engine):
         return self._loop.is_alive(self._rank)
 
     def shared(self) -> list[Tensor] | None:
-        vector = self._loop.facts.shared_vector
-        has_shared_model = vector >= 0
-        return self._vectors.parts(vector) if has_shared_model else None
+        return self._vectors.read(self._loop.facts.shared_vector) if self.has_shared_model else None
 
     def average(self) -> Tensor:
-        backend = _carrier.if_open(self.backend)
-        device = "cpu" if backend is None else self.replica.device
-        flat = flatten(self.replica.values, torch.float32, device)
-        with _record.current.waiting(_record.IN_METHOD):
-            if backend is None:
-                self._loop.average(flat.data_ptr())
-            elif not self.exact:
-                end = backend.start_mean(flat)
-                end()
+        flat = self._vectors.copy_to_host(PARAMETERS)
+        if not self.exact:  # The mean of equal numbers can differ from them by rounding.
+            with _record.current.waiting(_record.IN_METHOD):
+                self._exchanges.average(flat)
         return flat
 
     # ---- states ----
 
     def save(self) -> dict[str, Any]:
-        return self._save(shares_memory=False)
+        return self._save(self._vectors.copy_to_host)
 
     def save_last(self) -> dict[str, Any]:
-        return self._save(shares_memory=True)
+        self._has_saved_last = not self.asynchronous
+        return self._save(self._vectors.park)
 
-    def _save(self, shares_memory: bool) -> dict[str, Any]:
+    def _save(self, own_on_host: Callable[[int], Tensor]) -> dict[str, Any]:
         if self.asynchronous:  # Such a run cannot resume.
             return {}
         self._settle()
         facts = self._loop.facts
-        own = self._vectors.own
-        needed = set(members(facts.saved_vectors & ~facts.scratch_vectors))
-        self._copy_on_write = needed & set(own) if shares_memory else set()
         live = {}
-        for vector in sorted(needed - {PARAMETERS}):
-            is_still_zero = vector >= OWN and vector not in own
-            if vector in self._copy_on_write:
-                live[vector] = own[vector]
-            elif not is_still_zero:
+        for vector in members(facts.saved_vectors & ~facts.scratch_vectors):
+            starts_as_zeros = vector not in members(facts.model_vectors)
+            is_still_zero = starts_as_zeros and not self._vectors.exists(vector)
+            if vector in (MOMENTUM, SQUARES):
                 live[vector] = self._vectors.copy_to_host(vector)
+            elif vector >= OWN and not is_still_zero:
+                live[vector] = own_on_host(vector)
         if self._holds_shared_model():
             live[PARAMETERS] = live[facts.shared_vector]  # torch.save() stores the two only once.
         else:
@@ -411,17 +467,46 @@ class Catalogue(Engine):
         saved = _catalogue_state.saved_vectors(entry, state, facts)
         self._loaded = {vector: flat for vector, flat in saved.items() if vector < OWN}
         own = {vector: flat for vector, flat in saved.items() if vector >= OWN}
-        scratch = members(facts.scratch_vectors)
-        self._vectors.put({vector: flat for vector, flat in own.items() if vector not in scratch})
+        self._resume_vectors({vector: own[vector] for vector in self._lasting_vectors()})
         if as_copy:
             self._equal = set(saved)
         elif "equal" in entry:
             self._equal = set(entry["equal"])
         else:
             # An older entry does not list them. A method with a shared model shares all its own.
-            self._equal = set(own) if self.shared() else set()
+            self._equal = set(own) if self.has_shared_model else set()
         self._weight_watch.forget()
+        if facts.wire != self.wire:
+            _job.warn(
+                f"the checkpoint is of an earlier release, so the run continues with "
+                f"wire={facts.wire}, which loses small updates: start a new run to avoid that"
+            )
         self._read_facts()
+
+    def _resume_vectors(self, flats: dict[int, Tensor]) -> None:
+        self._vectors.put_parked(flats)
+        self._resumed_vectors = set(flats)
+        if self._has_begun:
+            self._vectors.fetch_parked()
+
+    def inherit(self, entry: dict[str, Any]) -> bool:
+        facts = self._loop.facts
+        if not self.has_shared_model:
+            return False
+        lasting = self._lasting_vectors()
+        offered = _catalogue_state.vectors_of_same_method(entry, facts)
+        # A checksum is never negative.
+        checksums = [checksum(offered[each]) if each in offered else -1 for each in lasting]
+        common = {}
+        for vector, found in zip(lasting, _host.gather(self.group, *checksums)):
+            if vector in offered and not _host.differ(found):
+                common[vector] = offered[vector]
+        if facts.shared_vector not in common:
+            return False
+        self._resume_vectors(common)
+        self._equal.discard(PARAMETERS)
+        self._read_facts()
+        return True
 
     def restore_model(self) -> None:
         self._vectors.put(self._loaded)

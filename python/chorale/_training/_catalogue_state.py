@@ -21,6 +21,7 @@ from torch import Tensor
 
 from .. import Error
 from .._bindings import _turns
+from .._common import spec
 from ._replica import checksum
 from ._vectors import members
 
@@ -32,9 +33,9 @@ def _zero_bytes(size: int) -> Tensor:
     return torch.frombuffer(mmap.mmap(-1, size, mmap.MAP_PRIVATE), dtype=torch.uint8)
 
 
-def _vector_bytes(facts: Any) -> slice:
-    """Return the place of the vectors in the library's state."""
-    size = _FLOAT_BYTES * facts.count * len(members(facts.saved_vectors))
+def _vector_bytes(facts: Any, absent: int = 0) -> slice:
+    """Return the place of the vectors in the library's state, if so many of them are absent."""
+    size = _FLOAT_BYTES * facts.count * (len(members(facts.saved_vectors)) - absent)
     return slice(_turns.STATE_VECTORS, _turns.STATE_VECTORS + size)
 
 
@@ -63,7 +64,9 @@ def library_state(entry: dict[str, Any], facts: Any) -> Tensor:
     live = entry.get("live")
     if not live:
         return stored
-    gap = _vector_bytes(facts)
+    # A vector that starts as the model is always live, unless the release lacked it.
+    lasting_models = members(facts.saved_vectors & facts.model_vectors & ~facts.scratch_vectors)
+    gap = _vector_bytes(facts, absent=len(set(lasting_models) - set(live)))
     if len(stored) < gap.start or _checksum_of(live) != entry["live_sum"]:
         raise Error("load: the state is truncated or damaged: use another checkpoint")
     state = _zero_bytes(len(stored) + gap.stop - gap.start)
@@ -78,3 +81,18 @@ def saved_vectors(entry: dict[str, Any], state: Tensor, facts: Any) -> dict[int,
     vectors = dict(zip(members(facts.saved_vectors), flats))
     vectors.update(entry.get("live", {}))
     return vectors
+
+
+def has_residuals(facts: Any) -> bool:
+    """Return whether the library's state has the residuals of a wire format."""
+    return facts.state_bytes - _vector_bytes(facts).stop >= _FLOAT_BYTES * facts.count
+
+
+def vectors_of_same_method(entry: dict[str, Any], facts: Any) -> dict[int, Tensor]:
+    """Return the live vectors if only the method's options or the workers differ, or else none."""
+    live = entry.get("live", {})
+    has_same_name = spec.parse(entry.get("method", ""))[0] == spec.parse(facts.method)[0]
+    has_same_size = all(len(flat) == facts.count for flat in live.values())
+    if not (live and has_same_name and has_same_size):
+        return {}
+    return live if _checksum_of(live) == entry["live_sum"] else {}

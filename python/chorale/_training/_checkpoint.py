@@ -36,7 +36,7 @@ from torch.optim import Optimizer
 
 from .. import Error
 from . import _job
-from ._replica import checksum, clones
+from ._replica import checksum, host_copies
 from ._sharded import local
 from ._training import Training
 
@@ -111,7 +111,7 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         optimizer=moments_checksum(moments),
         moments=[] if engine.replicated else moments,
         weights=weights,
-        statistics=clones(replica.statistics()),
+        statistics=host_copies(replica.statistics()),
         shared=[
             checksum(part.to(value.dtype)) for part, value in zip(shared_model, replica.values)
         ],
@@ -157,3 +157,20 @@ def extract(groups: list[dict]) -> Entry | None:
             "update it"
         )
     return entry
+
+
+def split(state: dict) -> tuple[dict, Entry | None]:
+    """Return an optimizer's state_dict() without entries, and this rank's entry as extract() does.
+
+    The caller's dictionaries keep theirs. The entry's vectors move to the host, so that a file that
+    the script has loaded onto the device can be freed before the training allocates its own.
+    """
+    groups = [dict(group) for group in state["param_groups"]]
+    entry = extract(groups)
+    if not entry:  # Layout 1 has only this key, and so has a Method without a method.
+        entry = state.get("chorale")
+    plain_state = {**state, "param_groups": groups}
+    plain_state.pop("chorale", None)
+    if entry and "live" in entry:
+        entry = {**entry, "live": {vector: flat.cpu() for vector, flat in entry["live"].items()}}
+    return plain_state, entry

@@ -30,6 +30,7 @@ class Claim:
     ranks: _job.Ranks  # The method runs between these workers.
     syncs_gradients: bool  # DDP still averages: among all workers, or within a replica.
     hook: CommHook | None = None  # If set, chorale's hook only passes each bucket on to this one.
+    carrier: str = "torch"  # what sends the buckets
     is_left_to_ddp: bool = False  # DDP averages by its own backend, without chorale's hook.
 
 

@@ -23,12 +23,11 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
 
-from .. import Error
+from .. import Error, _patches
 from .._backend._process_group import ProcessGroup
 from .._backend._work import Work
 from ..results import _record
-from . import _call_timings, _job
-from ._patch import around
+from . import _background, _call_timings, _job
 
 # ---- refusing ----
 
@@ -133,6 +132,8 @@ def _watch_method(owner: type, name: str, is_collective: bool) -> None:
     original = getattr(owner, name)
 
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
+        if _background.is_inside():  # The record belongs to the script's thread.
+            return original(self, *arguments, **named)
         if is_collective and not _is_accounted_for():
             _note_torch_call(name, self, arguments, named)
         with _record.current.waiting(_record.IN_SCRIPT):
@@ -141,7 +142,8 @@ def _watch_method(owner: type, name: str, is_collective: bool) -> None:
     # pybind11 recognises a call of the base class by the frame's name. Without that name,
     # subclasses would recurse.
     call.__code__ = call.__code__.replace(co_name=name)
-    setattr(owner, name, functools.wraps(original)(call))
+    label = f"ProcessGroup.{name}" if is_collective else f"Work.{name}"
+    _patches.replace(label, functools.wraps(original)(call), owner)
 
 
 def _broadcast_buffers(
@@ -157,6 +159,8 @@ def _call_library(
     original: Callable, group: chorale.Group, name: str, arguments: tuple, *rest: Any, **named: Any
 ) -> Any:
     """All collectives of a chorale.Group pass through its _call()."""
+    if _background.is_inside():
+        return original(group, name, arguments, *rest, **named)
     if not _is_accounted_for() and not _job.is_ours(group):
         _check_allowed(name)
         _record.current.call(_call_timings.of_library(name, group.size, arguments))
@@ -175,5 +179,8 @@ def watch() -> None:
     for work_class in (c10d.Work, Work):
         if "wait" in vars(work_class):
             _watch_method(work_class, "wait", is_collective=False)
-    around(chorale.Group, "_call")(_call_library)
-    around(DDP, "_distributed_broadcast_coalesced")(_broadcast_buffers)
+    watched_call = _patches.wrapped(chorale.Group._call, _call_library)
+    chorale.Group._call = watched_call  # type: ignore[method-assign]
+    _patches.around_if_present(
+        "DistributedDataParallel._distributed_broadcast_coalesced", _broadcast_buffers
+    )

@@ -33,11 +33,10 @@ def _replica_option(text: str) -> str:
 def replica_size(replica: str, node_workers: int, workers: int) -> int:
     """Return the ranks of one replica under --replica. Raises Error if the workers do not fit."""
     size = node_workers if replica == "node" else int(replica)
-    forms_several_replicas = 0 < size < workers and workers % size == 0
-    if size != 1 and not forms_several_replicas:
+    if size < 1 or workers % size != 0:
         raise Error(
-            f"--replica={replica}: {workers} workers do not form several replicas of {size}: "
-            f"use a multiple of {size} workers, at least {2 * size}"
+            f"--replica={replica}: {workers} workers do not form replicas of {size}: "
+            f"use a multiple of {size} workers"
         )
     return size
 
@@ -101,7 +100,13 @@ class Parser(argparse.ArgumentParser):
             "--carrier",
             choices=CARRIERS,
             help="what sends a method's exchanges: libchorale, or the script's backend on the "
-            "model's device (default: CHORALE_CARRIER, or auto, which is torch off the CPU)",
+            "model's device; torch also runs named schedules "
+            "(default: CHORALE_CARRIER, or auto, which is torch off the CPU)",
+        )
+        self.add_argument(
+            "--offload",
+            action="store_true",
+            help="keep the method's own vectors, such as DiLoCo's outer state, in host memory",
         )
         self.add_argument(
             "-m", "--module", action="store_true", help="SCRIPT is the name of a module"

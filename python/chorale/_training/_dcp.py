@@ -17,7 +17,10 @@ from typing import Any, Callable
 
 from torch.optim import Optimizer
 
-from ._patch import around
+from .. import _patches
+from . import _job
+
+_INITIALISER = "_init_optim_state"  # This private function creates the state of an optimizer.
 
 # In a flattened state, the key of an entry from _checkpoint.py follows its group's path.
 _FLAT_ENTRY_KEY = re.compile(r"(?P<path>.*)\.(?P<key>chorale \d+)")
@@ -40,7 +43,7 @@ def only_initialises(optimizer: Optimizer) -> bool:
     if any(group.get("lr") for group in optimizer.param_groups):
         return False
     stack = traceback.walk_stack(sys._getframe())
-    return any(frame.f_code.co_name == "_init_optim_state" for frame, _ in stack)
+    return any(frame.f_code.co_name == _INITIALISER for frame, _ in stack)
 
 
 # ---- one replica ----
@@ -129,25 +132,21 @@ def _unflatten(original: Callable, optimizer: Any, flat: dict, *arguments: Any) 
     return state
 
 
-def _patch_if_present(owner: Any, name: str, function: Callable) -> None:
-    """Older versions of torch lack the name, or even its owner, which then is None."""
-    if hasattr(owner, name):
-        around(owner, name)(function)
+_FUNCTIONS: dict[str, Callable] = {
+    "_DistWrapper.reduce_scatter": _reduce_scatter,
+    "default_planner.dedup_save_plans": _dedup_save_plans,
+    "_ProcessBasedAsyncCheckpointExecutor.execute_save": _execute_save,
+    "default_planner.create_default_local_load_plan": _create_load_plan,
+    "state_dict._flatten_optim_state_dict": _flatten,
+    "state_dict._unflatten_optim_state_dict": _unflatten,
+}
 
 
 @functools.lru_cache(maxsize=None)
 def install() -> None:
     """Install the patches. Further calls do nothing."""
-    default_planner = module("default_planner")
-    state_dict = module("state_dict")
-    if default_planner is None:
-        return
-    around(module("utils")._DistWrapper, "reduce_scatter")(_reduce_scatter)
-    _patch_if_present(default_planner, "dedup_save_plans", _dedup_save_plans)
-    executors = module("_async_process_executor")
-    executor = getattr(executors, "_ProcessBasedAsyncCheckpointExecutor", None)
-    _patch_if_present(executor, "execute_save", _execute_save)
-
-    around(default_planner, "create_default_local_load_plan")(_create_load_plan)
-    _patch_if_present(state_dict, "_flatten_optim_state_dict", _flatten)
-    _patch_if_present(state_dict, "_unflatten_optim_state_dict", _unflatten)
+    for label, function in _FUNCTIONS.items():
+        _patches.around_if_present(label, function)
+    is_newest = _patches.torch_version() >= _patches.NEWEST_TESTED
+    if is_newest and not hasattr(module("state_dict"), _INITIALISER):
+        _job.warn(f"a resume may count as a step: {_patches.lack(f'state_dict.{_INITIALISER}')}")

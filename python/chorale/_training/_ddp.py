@@ -13,17 +13,17 @@ from __future__ import annotations
 import os
 from typing import Any, Callable
 
+import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from .. import Error
+from .. import Error, _patches
 from ..results import _record
-from . import _carrier, _claims, _host, _job
+from . import _carrier, _claims, _host, _job, _process_groups
 from ._buckets import BucketHook
 from ._claims import Claim, CommHook
-from ._patch import around
 
 # These functions get each new model. _takeover.py and _method.py add one each, in either order. The
 # first to call take_over() makes the claim.
@@ -44,7 +44,7 @@ def take_over(model: DDP, spec: str, carrier: str | None = None) -> None:
         syncs_gradients=schedule is not None,
     )
     # Only DDP's private logging data show that a hook has been registered.
-    has_own_hook = bool(model._get_ddp_logging_data().get("comm_hook"))
+    has_own_hook = bool(_patches.private(model, "_get_ddp_logging_data")().get("comm_hook"))
     if has_own_hook and not _job.allows_own_exchange(spec):
         raise _own_hook_error(spec)
 
@@ -58,7 +58,8 @@ def take_over(model: DDP, spec: str, carrier: str | None = None) -> None:
         if _can_leave_to_ddp(claim, carrier):
             claim.is_left_to_ddp = True
         else:
-            dist._register_comm_hook(model.reducer, None, BucketHook(model, claim, schedule))
+            by_torch = _carrier.is_named(carrier) and _carrier.is_torch(_device_of(claim), carrier)
+            _register(model, BucketHook(model, claim, schedule, by_torch))
     _claims.models[model] = claim
 
 
@@ -67,7 +68,7 @@ def check_no_join() -> None:
     for model, claim in _claims.models.items():
         if claim is None or _job.allreduce_of(claim.spec):
             continue
-        if model._join_config.enable:
+        if _patches.private(model, "_join_config").enable:
             raise Error(
                 f"{claim.spec}: DDP's join() lets workers make different numbers of steps: "
                 "give all the same number"
@@ -100,8 +101,16 @@ def _can_leave_to_ddp(claim: Claim, carrier: str | None) -> bool:
     """With the carrier torch, DDP needs no hook. The simulator needs one, to see the buckets."""
     if not _job.allows_own_exchange(claim.spec) or _record.current.simulates:
         return False
-    first_parameter = next(iter(claim.parameters.values()))
-    return _carrier.is_torch(first_parameter.device, carrier)
+    return _carrier.is_torch(_device_of(claim), carrier)
+
+
+def _device_of(claim: Claim) -> torch.device:
+    return next(iter(claim.parameters.values())).device
+
+
+def _register(model: DDP, hook: BucketHook) -> None:
+    """DDP's own method would log the hook as the script's, and accepts only plain functions."""
+    _patches.private(dist, "_register_comm_hook")(model.reducer, None, hook)
 
 
 def _get_sync(model: DDP) -> bool:
@@ -117,7 +126,8 @@ def _set_sync(model: DDP, value: bool) -> None:
 
 def _stop_averaging(model: DDP) -> None:
     # Scripts and trainers assign this attribute themselves, so only a property keeps it off.
-    DDP.require_backward_grad_sync = property(_get_sync, _set_sync)
+    sync = property(_get_sync, _set_sync)
+    _patches.replace("DistributedDataParallel.require_backward_grad_sync", sync)
     model.broadcast_buffers = False
     model.static_graph = False  # Its first backward would average in spite of no_sync().
 
@@ -137,17 +147,17 @@ def _form_replicas(model: DDP, claim: Claim, size: int) -> None:
         raise Error(
             "--replica: the replicas differ in size: start the same number of workers on each node"
         )
-    # torch requires that all workers create all groups.
-    groups = [dist.new_group(list(range(first, first + size))) for first in range(0, workers, size)]
-    replica, place_in_replica = divmod(_job.rank(), size)
-    model.process_group = groups[replica]
+    place_in_replica = _job.rank() % size
+    first = _job.rank() - place_in_replica
+    replica = tuple(range(first, first + size))
+    model.process_group = _process_groups.create(replica, _device_of(claim))
     # An older reducer lacks this method, and looks for unused parameters among all workers.
     if hasattr(model, "_update_process_group"):
         model._update_process_group(model.process_group)
     claim.ranks = claim.ranks[place_in_replica::size]
     claim.syncs_gradients = True
     claim.hook = CommHook(model.process_group, allreduce_hook)
-    dist._register_comm_hook(model.reducer, None, BucketHook(model, claim, schedule=None))
+    _register(model, BucketHook(model, claim, schedule=None))
 
 
 def _refuse_unused_variable(model: DDP, spec: str) -> None:
@@ -165,7 +175,6 @@ def _refuse_unused_variable(model: DDP, spec: str) -> None:
     handle = first_parameter.register_hook(check)
 
 
-@around(DDP, "__init__")
 def _create(original: Callable, model: DDP, *arguments: Any, **named: Any) -> None:
     with _record.current.waiting():
         original(model, *arguments, **named)
@@ -178,7 +187,6 @@ def _create(original: Callable, model: DDP, *arguments: Any, **named: Any) -> No
         _refuse_unused_variable(model, spec)
 
 
-@around(DDP, "register_comm_hook")
 def _register_comm_hook(original: Callable, model: DDP, state: Any, hook: Callable) -> None:
     claim = _claims.models.get(model)
     if claim is None or claim.is_left_to_ddp:
@@ -190,3 +198,7 @@ def _register_comm_hook(original: Callable, model: DDP, state: Any, hook: Callab
         claim.hook = CommHook(state, hook)
     else:
         original(model, state, hook)  # torch refuses a second hook in its own words.
+
+
+_patches.around("DistributedDataParallel.__init__", _create)
+_patches.around("DistributedDataParallel.register_comm_hook", _register_comm_hook)

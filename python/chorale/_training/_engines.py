@@ -12,7 +12,6 @@ from torch import Tensor
 
 import chorale
 
-from ._carrier import Backend
 from ._replica import Replica, flatten
 
 
@@ -33,15 +32,23 @@ class Engine:
     replicated = True  # Their updates are equal too.
     agrees = True  # All workers have the same model at this moment.
     keeps_state = False  # The method has state besides the model and the optimizer's.
+    has_residuals = False  # The wire format keeps errors for later exchanges.
+    has_shared_model = False  # shared() returns a model.
     asynchronous = False  # Partners meet by time, so workers make different numbers of steps.
     over = False  # The final acts are complete.
     meetings: str | None = None  # the meetings of a simulated asynchronous run
-    backend: Backend | None = None  # Without one, the library carries all exchanges.
+    carriers: frozenset[str] = frozenset()  # what sends its exchanges, once it has begun
 
     def __init__(self, replica: Replica, group: chorale.Group | None = None) -> None:
         self.replica = replica
         self.group = group
         self.is_plain = group is None
+
+    def begin(self) -> None:
+        """Allocate what the steps will need, and bring all workers to the same start.
+
+        This is collective. It precedes the first step and finish(), and further calls do nothing.
+        """
 
     def step(self, steps: int, skips: bool) -> Any:
         """Make the step after `steps` steps, and return the optimizer's result.
@@ -73,7 +80,7 @@ class Engine:
         return True
 
     def average(self) -> Tensor:
-        """Return the flat mean of the workers' models. Unless it is plain, this is collective."""
+        """Return the models' flat mean in host memory. Unless it is plain, this is collective."""
         return flatten(self.replica.values, torch.float32)
 
     def save(self) -> dict[str, Any]:
@@ -89,6 +96,10 @@ class Engine:
 
         The model stays as it is until restore_model().
         """
+
+    def inherit(self, entry: dict[str, Any]) -> bool:
+        """Take the outer state from an entry of other settings, if possible. This is collective."""
+        return False
 
     def restore_model(self) -> None:
         """Put the parameters of the loaded state into the model."""

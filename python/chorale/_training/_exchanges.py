@@ -13,7 +13,7 @@ import contextlib
 import dataclasses
 import functools
 import multiprocessing.util
-from typing import NamedTuple, Sequence
+from typing import Callable, NamedTuple, Sequence
 
 import torch
 from torch import Tensor
@@ -22,17 +22,28 @@ import chorale
 
 from .. import Error
 from .._backend._memory import is_direct
-from .._bindings import _exit, _turns
+from .._bindings import _exit, _library, _programs, _turns
+from .._bindings._programs import Program
 from .._bindings._turns import PARAMETERS, Act
 from . import _carrier, _host
-from ._carrier import WIRES, Backend, End
+from ._background import End
+from ._batches import TORCH_DTYPES
+from ._carrier import Backend
 from ._replica import assign
+from ._slices import Slices
 from ._vectors import Vectors
 
 # At exit, higher priorities run first. A loop must close before its group does, and
 # _bindings/_exit.py closes the groups at priority 100.
 EXIT_PRIORITY = 101
 _NO_VECTOR = -1  # Act.sent has this value if the method does not need what was sent.
+
+
+class _Route(NamedTuple):
+    """How an exchange travels."""
+
+    backend: Backend | None = None  # Without one, the library carries it.
+    program: Program | None = None  # Without one, the backend makes an allreduce.
 
 
 class _CopyBack(NamedTuple):
@@ -46,28 +57,38 @@ class _Running:
     vectors: set[int]  # those that must wait for it
     end: End
     copies: list[_CopyBack]
+    borrowed: list[Tensor]  # its buffers from the pool of the vectors
+    then: Callable[[], None] | None = None  # the acts that have waited for its end
 
 
 class _Early(NamedTuple):
     end: End
     result: Tensor  # the buffer of the exchange
     sent_model: Tensor
+    borrowed: list[Tensor]
 
 
 def _elements(act: Act) -> slice:
     return slice(act.offset, act.offset + act.count)
 
 
+def _written(act: Act) -> set[int]:
+    return {act.vector, act.sent} - {_NO_VECTOR}
+
+
 def _overlap(one: Act, other: Act) -> bool:
     return one.offset < other.offset + other.count and other.offset < one.offset + one.count
 
 
-def _close(loop: _turns.Loop, group: chorale.Group, staging: dict[int, memoryview]) -> None:
+def _close(
+    loop: _turns.Loop, group: chorale.Group, slices: Slices, staging: dict[int, memoryview]
+) -> None:
     if multiprocessing.util.is_exiting():
         # Closing waits for running exchanges, so the other workers need a failure's cause first.
         cause = _exit.closer()._cause()
         if cause:
             group.abort(cause)
+    slices.drain()
     loop.close()
     with contextlib.suppress(Error):  # The group may be closed already.
         for memory in staging.values():
@@ -81,33 +102,84 @@ class Exchanges:
     """
 
     def __init__(
-        self, loop: _turns.Loop, group: chorale.Group, backend: Backend | None, vectors: Vectors
+        self,
+        loop: _turns.Loop,
+        group: chorale.Group,
+        backend: Backend | None,
+        slices: Slices,
+        vectors: Vectors,
     ) -> None:
         self._loop = loop
         self._group = group
         self._backend = backend
+        self._slices = slices
         self._vectors = vectors
         self._running: list[_Running] = []
         self._early: _Early | None = None
-        self._sent_model: Tensor | None = None  # Its memory serves all early exchanges.
+        self._sent_on_host: Tensor | None = None  # It serves all early exchanges of the library.
+        self.carriers: set[str] = set()  # those of the acts that prepare() has seen
         # The library's buffers, by vector. The finalizer frees those in this very dictionary.
         self._staging: dict[int, memoryview] = {}
         self._finalizer = multiprocessing.util.Finalize(
-            self, _close, (loop, group, self._staging), exitpriority=EXIT_PRIORITY
+            self, _close, (loop, group, slices, self._staging), exitpriority=EXIT_PRIORITY
         )
+        if slices.count > 1:
+            loop.slice(slices.index, slices.count)
 
     def close(self) -> None:
         self._finalizer()
+
+    def prepare(self, acts: list[Act]) -> int:
+        """Allocate what the current acts need. Return the flat tensors that they borrow."""
+        borrowed = 0
+        for index, act in enumerate(acts):
+            if act.kind != _turns.ACT_EXCHANGE:
+                continue
+            backend, program = self._route(index, act)
+            self.carriers.add("chorale" if backend is None else "torch")
+            if backend is None:
+                continue
+            if program is not None:
+                backend.reserve(program)
+            borrowed += sum(map(self._vectors.is_held_by_script, _written(act))) + bool(act.early)
+        return borrowed
+
+    # ---- whole vectors ----
+
+    def _fragments(self, flat: Tensor, act: Act | None = None) -> list[Tensor]:
+        """Return the parts of a flat tensor that a replica slices: all, or those of an act."""
+        starts = self._loop.facts.fragment_start
+        fragments = zip(starts, flat.tensor_split(starts[1:]))
+        if act is None:
+            return [fragment for _, fragment in fragments]
+        return [part for start, part in fragments if 0 <= start - act.offset < act.count]
 
     def broadcast(self, vector: int) -> None:
         """Give all workers the first worker's vector, which must be a flat one."""
         flat = self._vectors.flat(vector)
         assert flat is not None
         backend = _carrier.if_open(self._backend)
-        if backend is None:
-            _host.broadcast(self._group, flat)
-        else:
-            backend.broadcast(flat)
+        if backend is not None:
+            on_host = self._vectors.offloads
+            job = backend.broadcast(self._slices.own(flat), on_host)
+            backend.start(job, [flat], on_host, by_all=True)()
+            return
+        host = flat.cpu()
+        own = self._slices.own(host)
+        call = self._group.broadcast(_host.memory(own), wait=False)
+        self._slices.then_spread(call.result, [host])()
+        if host is not flat:
+            flat.copy_(host)
+
+    def average(self, host: Tensor) -> None:
+        """Replace a flat tensor in host memory by its exact mean."""
+        backend = _carrier.if_open(self._backend)
+        if backend is not None:
+            job = backend.mean(self._slices.own(host), on_host=True)
+            backend.start(job, [host], on_host=True, by_all=True)()
+            return
+        self._loop.average(host.data_ptr())
+        self._slices.then_spread(lambda: None, self._fragments(host))()
 
     def check_finite(self, tensors: Sequence[Tensor], name: str, step: int) -> None:
         """End the run of all workers if a value is not finite. This waits for the device once."""
@@ -127,44 +199,63 @@ class Exchanges:
 
     def start(self, index: int, act: Act, step: int) -> None:
         """Start the exchange that has this index in the turn's acts, or end it if it was early."""
+        self._slices.report(act.count * len(_written(act)))
         # An early exchange is its step's first act, so the next start() is always its own.
         if self._early is not None:
             self._end_early()
             return
-        written = {act.vector, act.sent} - {_NO_VECTOR}
-        self.wait(written, act)
-        buffers = {act.vector: self._filled_buffer(act, step)}
+        self.wait(_written(act), act)
+        route = self._route(index, act)
+        buffers = {act.vector: self._filled_buffer(act, route, step)}
         if act.sent not in (_NO_VECTOR, act.vector):
-            buffers[act.sent] = self._buffer(act.sent, act)
+            buffers[act.sent] = self._buffer(act.sent, route)
         copies = []
+        borrowed = []
         for vector, buffer in buffers.items():
-            if buffer is not self._vectors.flat(vector):
-                targets = self._vectors.parts(vector, act)
-                copies.append(_CopyBack(targets, self._vectors.split(buffer, act)))
-        end = self._send(index, act, buffers[act.vector], buffers.get(act.sent))
-        self._running.append(_Running(act, written, end, copies))
+            if buffer is self._vectors.flat(vector):
+                continue
+            targets = self._vectors.parts(vector, act)
+            copies.append(_CopyBack(targets, self._vectors.split(buffer, act)))
+            if route.backend is not None:
+                borrowed.append(buffer)
+        end = self._send(index, act, route, buffers[act.vector], buffers.get(act.sent))
+        self._running.append(_Running(act, _written(act), end, copies, borrowed))
 
     def start_early(self, act: Act, step: int) -> None:
         """Before the pass, start the exchange of the model that is the step's first act."""
-        buffer = self._filled_buffer(act, step)
-        if self._sent_model is None:
-            self._sent_model = buffer.clone()
+        route = self._route(0, act)
+        buffer = self._filled_buffer(act, route, step)
+        if route.backend is not None:
+            sent_model = self._vectors.new()
+            borrowed = [buffer, sent_model]
         else:
-            # The buffer's device changes if the library takes over from the backend.
-            self._sent_model = self._sent_model.to(buffer).copy_(buffer)
-        end = self._send(index=0, act=act, buffer=buffer, sent=None)
-        self._early = _Early(end, buffer, self._sent_model)
+            if self._sent_on_host is None:
+                self._sent_on_host = torch.empty_like(buffer)
+            sent_model = self._sent_on_host
+            borrowed = []
+        sent_model.copy_(buffer)
+        end = self._send(0, act, route, buffer, sent=None)
+        self._early = _Early(end, buffer, sent_model, borrowed)
 
-    def _backend_for(self, act: Act) -> Backend | None:
-        """Return None if the library carries this exchange."""
-        if act.carrier == _turns.BY_LIBRARY:
-            return None
-        return _carrier.if_open(self._backend)
+    def _route(self, index: int, act: Act) -> _Route:
+        backend = _carrier.if_open(self._backend)
+        if backend is None:
+            return _Route()
+        if act.carrier == _turns.BY_ALLREDUCE:
+            return _Route(backend)
+        if self._vectors.offloads:  # The vector is on the host already, where the library works.
+            return _Route()
+        program = _programs.of_act(self._loop, index, backend.room)
+        if program is None:
+            return _Route()
+        is_gossip_in_bf16 = program.mixes and program.mail_type == _library.BF16
+        is_torch_by_default = act.carrier == _turns.BY_MESSAGES or is_gossip_in_bf16
+        return _Route(backend, program) if backend.is_named or is_torch_by_default else _Route()
 
-    def _buffer(self, vector: int, act: Act) -> Tensor:
-        """Return a flat tensor that the act's carrier can use: the vector itself, if possible."""
+    def _buffer(self, vector: int, route: _Route) -> Tensor:
+        """Return a flat tensor that the route's carrier can use: the vector itself, if possible."""
         flat = self._vectors.flat(vector)
-        if self._backend_for(act) is not None:
+        if route.backend is not None:
             return self._vectors.new() if flat is None else flat
         if flat is not None and is_direct(flat):
             return flat
@@ -172,27 +263,44 @@ class Exchanges:
             self._staging[vector] = self._group.alloc(self._loop.facts.count)
         return torch.frombuffer(self._staging[vector], dtype=torch.float32)
 
-    def _filled_buffer(self, act: Act, step: int) -> Tensor:
+    def _filled_buffer(self, act: Act, route: _Route, step: int) -> Tensor:
         """Return the buffer with the act's input. An input that is not finite is never sent."""
-        buffer = self._buffer(act.vector, act)
+        buffer = self._buffer(act.vector, route)
         if buffer is not self._vectors.flat(act.vector):
             assign(self._vectors.split(buffer, act), self._vectors.parts(act.vector, act))
         self.check_finite([buffer[_elements(act)]], act.name.decode(), step)
         return buffer
 
-    def _send(self, index: int, act: Act, buffer: Tensor, sent: Tensor | None) -> End:
+    def _send(
+        self, index: int, act: Act, route: _Route, buffer: Tensor, sent: Tensor | None
+    ) -> End:
         """Hand the buffer to its carrier. `sent` gets the input as the other workers decode it."""
-        backend = self._backend_for(act)
+        backend, program = route
         if backend is None:
+            sliced = self._fragments(buffer, act)
+            if sent is not None:
+                sliced += self._fragments(sent, act)
             work = self._loop.exchange(index, buffer, sent)
-            return functools.partial(self._loop.wait, work)
-        wire = self._loop.facts.wire
-        elements = _elements(act)
+            return self._slices.then_spread(functools.partial(self._loop.wait, work), sliced)
+        covered = buffer[_elements(act)]
         if sent is not None:
-            sent[elements] = buffer[elements].to(WIRES[wire])
-        if act.carrier == _turns.BY_ALLREDUCE:
-            return backend.start_mean(buffer[elements])
-        return backend.start_messages(buffer, self._loop.messages(index), wire)
+            wire = torch.float32 if program is None else TORCH_DTYPES[program.mail_type]
+            for piece in covered.split(backend.room):
+                piece.copy_(piece.to(wire))
+            sent[_elements(act)] = covered
+        if program is None:
+            on_host = self._vectors.offloads
+            job = backend.mean(self._slices.own(covered), on_host)
+            return backend.start(job, [covered], on_host, by_all=True)
+        job = backend.program(program, buffer)
+        return backend.start(job, self._fragments(buffer, act), by_all=not program.mixes)
+
+    def after_last(self, vectors: set[int], function: Callable[[], None]) -> None:
+        """Call a function on these vectors when the exchange that has just started ends."""
+        last = self._running[-1]
+        self.wait(vectors - last.vectors)
+        last.vectors |= vectors
+        last.then = function
 
     def rename(self, source: int, target: int) -> None:
         """Let the source's exchanges go on under the target's number. Call this before renaming."""
@@ -214,6 +322,13 @@ class Exchanges:
             running.end()
             for copy in running.copies:
                 assign(copy.targets, copy.sources)
+            self._release(running.borrowed)
+            if running.then is not None:
+                running.then()
+
+    def _release(self, borrowed: list[Tensor]) -> None:
+        for flat in borrowed:
+            self._vectors.release(flat)
 
     def wait_for_all(self) -> None:
         """End all exchanges but the early one."""
@@ -225,6 +340,7 @@ class Exchanges:
         self._early = None
         if early is not None:
             early.end()
+            self._release(early.borrowed)
 
     def _end_early(self) -> None:
         """Compute model = model - sent + result, which keeps the script's own changes."""
@@ -238,3 +354,4 @@ class Exchanges:
         for value, result, sent in zip(model, results, sent_model):
             value.sub_(sent.to(value.device))
             value.add_(result.to(value.device))
+        self._release(early.borrowed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import functools
 import os
 import re
@@ -10,11 +11,12 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple, Sequence, Tuple
 
+import torch
 import torch.distributed as dist
 
 import chorale
 
-from .. import Error
+from .. import Error, _patches
 from .._backend._calls import Options, Store
 from .._bindings import _turns
 from . import _command
@@ -22,7 +24,8 @@ from . import _command
 Ranks = Tuple[int, ...]
 
 SYNCHRONOUS_NAMES = ("synchronous", "sync")  # These specs leave the choice of a schedule open.
-_DEADLINE_S = 1800  # This is torch's default. The workers wait while rank 0 evaluates or saves.
+# This is torch's default timeout. The workers wait while rank 0 evaluates or saves.
+_LEAST_DEADLINE_S = 1800
 _PYTHON_SPEC = re.compile(r"(?P<path>[^:]+\.py)(?::(?P<options>.*))?", re.S)
 _TRIAL_SIZES = [1] * 64  # the tensors of a model that serves only to check a spec
 
@@ -39,6 +42,7 @@ class Settings:
     replica: str = "1"  # the consecutive ranks that DDP keeps equal, or "node"
     shared_model: bool = False  # The script saves and evaluates the method's shared model.
     carrier: str | None = None
+    offload: bool = False  # The method's own vectors are in host memory.
 
     # The rest is for simulated workers.
     folder: str | None = None  # The workers meet here.
@@ -219,9 +223,31 @@ def _rendezvous(ranks: Ranks | None) -> tuple:
     if settings.folder:
         return chorale._Folder(f"{settings.folder}/{name}."), own_rank, size
     if dist.is_initialized():
-        torch_store = dist.PrefixStore(name, dist.distributed_c10d._get_default_store())
+        default_store = _patches.private(dist.distributed_c10d, "_get_default_store")()
+        torch_store = dist.PrefixStore(name, default_store)
         return Store(torch_store, own_rank, size), own_rank, size
     return ()
+
+
+def script_timeout(device: torch.device) -> datetime.timedelta | None:
+    """Return the timeout of the script's process group, or None if its backend does not tell.
+
+    The script may have raised it for long evaluations, and a new group would get the default.
+    """
+    world = dist.group.WORLD
+    try:
+        backend = world._get_backend(device) if hasattr(world, "_get_backend") else world
+        return backend.options._timeout
+    except (AttributeError, RuntimeError):  # Not all backends have options.
+        return None
+
+
+def _deadline_s() -> float:
+    """With a deadline of 0, the library reads the variable."""
+    if os.environ.get("CHORALE_DEADLINE"):
+        return 0
+    timeouts = [script_timeout(torch.device(kind)) for kind in ("cpu", "cuda")]
+    return max([_LEAST_DEADLINE_S, *(timeout.total_seconds() for timeout in timeouts if timeout)])
 
 
 def _open(ranks: Ranks | None) -> chorale.Group:
@@ -229,14 +255,12 @@ def _open(ranks: Ranks | None) -> chorale.Group:
     if settings.platform:
         os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
     options = Options()
-    # With a deadline of 0, the library reads the variable.
-    deadline_s = 0 if os.environ.get("CHORALE_DEADLINE") else _DEADLINE_S
     opened = chorale.open(
         *rendezvous,
         transport=options.transport,
         interface=options.interface,
         wire=chosen_wire(),
-        deadline=deadline_s,
+        deadline=_deadline_s(),
     )
     if settings.node_workers:
         stride = 1 if ranks is None else spacing(ranks)

@@ -69,6 +69,7 @@ class Method(torch.optim.Optimizer):
     carrier   "torch" sends by the script's backend on the model's device, "chorale" by the library;
               default: "auto", which is torch off the CPU; CHORALE_CARRIER and the launchers
               override it
+    offload   keep the method's own vectors, such as DiLoCo's outer state, in host memory
 
     `rank` and `size` identify the worker. On all ranks, `evaluations` maps steps to the results of
     `evaluate`. Real workers also read CHORALE_WIRE, CHORALE_MEETINGS, CHORALE_TRANSPORT,
@@ -97,6 +98,7 @@ class Method(torch.optim.Optimizer):
         every: int = 50,
         steps: Optional[int] = None,
         carrier: Optional[str] = None,
+        offload: bool = False,
     ) -> None:
         _check_types(model, optimizer)
         _check_at_least("clip", clip or 0, 0)
@@ -114,6 +116,7 @@ class Method(torch.optim.Optimizer):
         length = steps or _job.settings.steps
         self._training = Training(replica, spec, ranks, length, evaluate, every)
         self._training.carrier = _job.chosen_carrier(carrier)
+        self._training.offloads |= offload
         self.evaluations: Dict[int, float] = self._training.evaluations
         self._loaded_statistics: List[Tensor] = []
 
@@ -241,13 +244,7 @@ class Method(torch.optim.Optimizer):
 
         A state from plain or asynchronous training restores only the wrapped optimizer.
         """
-        # The caller's dictionaries must keep their entries, so copies lose them.
-        groups = [dict(group) for group in state_dict["param_groups"]]
-        entry = _checkpoint.extract(groups)
-        if not entry:  # Layout 1 has only this key, and so has a Method without a method.
-            entry = state_dict.get("chorale")
-        optimizer_state = {**state_dict, "param_groups": groups}
-        optimizer_state.pop("chorale", None)
+        optimizer_state, entry = _checkpoint.split(state_dict)
         self.optimizer.load_state_dict(optimizer_state)
         if entry:
             self._load_entry(entry, strict=True)

@@ -7,20 +7,25 @@ its state_dict() carries the method's state. Any other optimizer works as usual.
 from __future__ import annotations
 
 import functools
+import weakref
 from typing import Any, Callable
 
 import torch
 from torch.optim import Optimizer
 
-from .. import Error
+from .. import Error, _patches
 from .._bindings import _turns
 from . import _checkpoint, _claims, _dcp, _job, _sharded, _taken, _training
-from ._patch import around
 from ._replica import optimized
 from ._update import Closure
 
 _PATCHED_MARK = "chorale_watches"  # A patched step() has this attribute, and so do its wrappers.
 _TRIAL_SIZES = [64]  # the tensors of a model that serves only to learn the facts of a wire format
+_HAS_STATE_HOOKS = hasattr(Optimizer, "register_load_state_dict_post_hook")
+
+# The entry of each optimizer that is within its load_state_dict().
+_being_loaded: weakref.WeakKeyDictionary[Optimizer, _checkpoint.Entry | None]
+_being_loaded = weakref.WeakKeyDictionary()
 
 
 def _is_synchronous() -> bool:
@@ -94,7 +99,7 @@ def _patch_step(optimizer_class: Any) -> None:
     step = _step
     if hasattr(torch, "_disable_dynamo"):
         step = torch._disable_dynamo(_step)  # torch.compile cannot trace the library.
-    patched = around(optimizer_class, "step")(step)
+    patched = _patches.around("Optimizer.step", step, optimizer_class)
     setattr(patched, _PATCHED_MARK, True)
 
 
@@ -102,13 +107,16 @@ def _create(original: Callable, optimizer: Optimizer, *arguments: Any, **named: 
     original(optimizer, *arguments, **named)
     _taken.optimizers.add(optimizer)
     _patch_step(type(optimizer))
+    if _HAS_STATE_HOOKS:
+        optimizer.register_state_dict_post_hook(_after_save)
+        optimizer.register_load_state_dict_pre_hook(_before_load)
+        optimizer.register_load_state_dict_post_hook(_after_load)
 
 
 # ---- states ----
 
 
-def _state_dict(original: Callable, optimizer: Optimizer) -> dict:
-    state = original(optimizer)
+def _after_save(optimizer: Optimizer, state: dict) -> dict:
     if _is_synchronous() or _taken.is_wrapped_by_method(optimizer):
         return state
     # A loaded entry that no training has taken yet is still the method's latest state.
@@ -132,15 +140,24 @@ def _warn_of_lost_residuals() -> None:
         )
 
 
-def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict) -> None:
-    original(optimizer, state_dict)
-    if _taken.is_wrapped_by_method(optimizer) or optimizer not in _taken.optimizers:
+def _is_left_alone(optimizer: Optimizer) -> bool:
+    return _taken.is_wrapped_by_method(optimizer) or optimizer not in _taken.optimizers
+
+
+def _before_load(optimizer: Optimizer, state_dict: dict) -> dict:
+    """Take the entry out. torch would copy it with the parameter groups, on the model's device."""
+    if _is_left_alone(optimizer):
+        return state_dict
+    plain_state, _being_loaded[optimizer] = _checkpoint.split(state_dict)
+    return plain_state
+
+
+def _after_load(optimizer: Optimizer) -> None:
+    if _is_left_alone(optimizer):
         return
-    entry = _checkpoint.extract(optimizer.param_groups)
-    if not entry:  # Layout 1 has only this key.
-        entry = state_dict.get("chorale")
+    entry = _being_loaded.pop(optimizer)
     if _is_synchronous():
-        if state_dict.get("state"):
+        if optimizer.state:
             _warn_of_lost_residuals()
         return
     # A state from before the first step has nothing to resume, and has lost nothing.
@@ -150,8 +167,18 @@ def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict)
     _taken.attach(optimizer)  # This resumes from the entry, unless the DDP model is still to come.
 
 
+def _state_dict(original: Callable, optimizer: Optimizer) -> dict:
+    return _after_save(optimizer, original(optimizer))
+
+
+def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict) -> None:
+    original(optimizer, _before_load(optimizer, state_dict))
+    _after_load(optimizer)
+
+
 def install() -> None:
     """Install the patches. Call this once."""
-    around(Optimizer, "__init__")(_create)
-    around(Optimizer, "state_dict")(_state_dict)
-    around(Optimizer, "load_state_dict")(_load_state_dict)
+    _patches.around("Optimizer.__init__", _create)
+    if not _HAS_STATE_HOOKS:
+        _patches.around("Optimizer.state_dict", _state_dict)
+        _patches.around("Optimizer.load_state_dict", _load_state_dict)

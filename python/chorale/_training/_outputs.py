@@ -16,24 +16,25 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
-from typing import Any, Callable, Iterator, Protocol
+from typing import Any, Callable, Iterator, List, Protocol, Sequence
 
 import torch
 from torch import Tensor
 from torch.nn import Module, Parameter
 from torch.optim.swa_utils import AveragedModel
 
-from .. import Error
+from .. import Error, _patches
 from . import _claims, _job
-from ._averages import AverageFinder, is_torch_average
+from ._averages import AverageFinder, is_torch_average, used_modules
 from ._engines import Engine
-from ._patch import around
-from ._replica import Replica, assign, clones
+from ._replica import Replica, assign, clones, host_copies
 from ._sharded import local
 from ._tensors import leaves, sample_one
 
 # A script that reads the shared model's state_dict() this often is taken to average that model.
 _STEPS_PER_AVERAGED_READ = 2
+
+Keep = Callable[[Sequence[Tensor]], List[Tensor]]
 
 _all_outputs: weakref.WeakSet[Outputs] = weakref.WeakSet()
 _open_pauses: list[object] = []  # It has an element for each unwatched() that has not ended.
@@ -110,7 +111,7 @@ class Outputs:
                 "--shared-model: the script trains in eval mode, so its pass has used the shared "
                 "model: call model.train() after each evaluation"
             )
-        self._averages.scan_once()
+        self._averages.begin_once()
 
     def end_step(self) -> None:
         self._steps += 1
@@ -149,16 +150,16 @@ class Outputs:
             return None
         if self._script_has_replaced_weights():
             return None
-        return self._shared_of_engine()
+        return self._training.open().shared()
 
-    def _shared_of_engine(self) -> list[Tensor] | None:
+    def _has_shared_model(self) -> bool:
         """This never opens an engine. That is collective, and a worker may save alone."""
         engine = self._training.engine
-        return None if engine is None else engine.shared()
+        return engine is not None and engine.has_shared_model
 
     def _averages_shared_model(self, module: Module) -> bool:
         """Return whether a moving average gets its values from the shared model."""
-        if not _job.settings.shared_model or not self._shared_of_engine():
+        if not _job.settings.shared_model or not self._has_shared_model():
             return False
         reads_regularly = self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
         return is_torch_average(module) or reads_regularly
@@ -169,14 +170,14 @@ class Outputs:
             return False
         if not self._averages.has_all_shapes(module) or self._averages_shared_model(module):
             return False
-        return is_torch_average(module) or self._averages.has_changed(module, _all_trained_ids())
+        return is_torch_average(module) or self._averages.follows_model(module, _all_trained_ids())
 
     def _warn_once(self, action: str) -> None:
         if self._has_warned:
             return
         self._has_warned = True
         training = self._training
-        if self._shared_of_engine():
+        if self._has_shared_model():
             cure = "use --shared-model, with state_dict() and eval()"
         else:
             cure = "use the model after the last step, with --steps=N or finish()"
@@ -239,13 +240,18 @@ class Outputs:
         """Return whether the model holds the shared model's weights for an evaluation."""
         return self._evaluated is not None
 
-    def on_eval(self, module: Module) -> None:
-        """The script is about to put a module into eval mode. It may be any module."""
+    def on_eval(self, module: Module, keep: Keep = host_copies) -> None:
+        """The script is about to put a module into eval mode. It may be any module.
+
+        keep() copies the worker's own weights for the time of an evaluation.
+        """
         if _job.settings.shared_model:
             _reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
-        begins_evaluation = module.training and not self.is_evaluating()
+        # After an evaluation, Lightning restores only the modes inside DDP's wrapper.
+        was_training = any(part.training for part in module.modules())
+        begins_evaluation = was_training and not self.is_evaluating()
         if begins_evaluation and self._models_differ() and self._is_whole_model(module):
-            self._begin_evaluation(module)
+            self._begin_evaluation(module, keep)
         elif self._needs_warning_as_average(module):
             self._warn_once("evaluates a copy or moving average")
 
@@ -265,12 +271,12 @@ class Outputs:
             return True
         return any(present.issuperset(claim.parameters) for claim in _claims.covering(trained))
 
-    def _begin_evaluation(self, module: Module) -> None:
+    def _begin_evaluation(self, module: Module, keep: Keep) -> None:
         shared = self.shared()
         if not shared:
             self._warn_once("evaluates the weights")
             return
-        self._own_weights = clones(self.replica.values)
+        self._own_weights = keep(self.replica.values)
         self._evaluated = module
         assign(self.replica.values, shared)
 
@@ -292,7 +298,7 @@ class Outputs:
         if not self.is_evaluating():
             yield
             return
-        evaluated_weights = clones(self.replica.values)
+        evaluated_weights = host_copies(self.replica.values)
         assign(self.replica.values, self._own_weights)
         yield
         assign(self.replica.values, evaluated_weights)
@@ -307,7 +313,13 @@ def _watching() -> list[Outputs]:
     return [outputs for outputs in _all_outputs if outputs.models_can_differ()]
 
 
+def _note_use(module: Module) -> None:
+    if not _open_pauses:
+        used_modules.add(module)
+
+
 def _state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
+    _note_use(module)
     with unwatched():
         state = original(module, *arguments, **named)
     for outputs in _watching():
@@ -325,8 +337,9 @@ def _save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
     return original(obj, *arguments, **named)
 
 
-def _load_state_dict(original: Callable, *arguments: Any, **named: Any) -> Any:
-    result = original(*arguments, **named)
+def _load_state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
+    _note_use(module)
+    result = original(module, *arguments, **named)
     for outputs in _watching():
         if outputs.after_load is not None:
             outputs.after_load()
@@ -336,6 +349,7 @@ def _load_state_dict(original: Callable, *arguments: Any, **named: Any) -> Any:
 def _train(original: Callable, module: Module, mode: bool = True) -> Module:
     """Module.eval() calls this with the mode False."""
     if not mode:
+        _note_use(module)
         for outputs in _watching():
             outputs.on_eval(module)
     with unwatched():
@@ -354,7 +368,7 @@ def _update_average(original: Callable, averaged: AveragedModel, model: Module) 
     """Let torch's moving average read the shared model, as an evaluation would."""
     replacing = [each for each in _watching() if not each.is_evaluating() and each.shared()]
     for outputs in replacing:
-        outputs.on_eval(model)
+        outputs.on_eval(model, keep=clones)  # This happens in every step, so it must be fast.
     original(averaged, model)
     for outputs in replacing:
         outputs.end_evaluation()
@@ -363,10 +377,10 @@ def _update_average(original: Callable, averaged: AveragedModel, model: Module) 
 @functools.lru_cache(maxsize=None)
 def install() -> None:
     """Install the patches. Further calls do nothing."""
-    around(Module, "state_dict")(_state_dict)
-    around(torch, "save")(_save)
-    around(Module, "load_state_dict")(_load_state_dict)
-    around(Module, "train")(_train)
+    _patches.around("Module.state_dict", _state_dict)
+    _patches.around("torch.save", _save)
+    _patches.around("Module.load_state_dict", _load_state_dict)
+    _patches.around("Module.train", _train)
     if _job.settings.shared_model:
-        around(Module, "__setattr__")(_set_attribute)
-        around(AveragedModel, "update_parameters")(_update_average)
+        _patches.around("Module.__setattr__", _set_attribute)
+        _patches.around("AveragedModel.update_parameters", _update_average)

@@ -15,12 +15,16 @@ from torch import Tensor
 import chorale
 
 from .. import Error
-from .._bindings import _library, _turns
+from .._bindings import _library, _programs
+from .._common import spec as specs
 from ..results import _record
 from . import _carrier, _host, _job, _plugin
-from ._carrier import WIRES, Backend
+from ._carrier import Backend
 from ._engines import Engine
 from ._replica import Replica, assign, flatten, unflatten
+from ._slices import Slices
+
+_HALF_WIRES = ("f16", "bf16")
 
 
 class Worker:
@@ -44,6 +48,7 @@ class Worker:
         "_group",
         "_spacing",
         "_backend",
+        "_slices",
         "_device",
         "_flat",
         "_means",
@@ -51,7 +56,12 @@ class Worker:
     )
 
     def __init__(
-        self, replica: Replica, group: chorale.Group, spacing: int, backend: Backend | None
+        self,
+        replica: Replica,
+        group: chorale.Group,
+        spacing: int,
+        backend: Backend | None,
+        slices: Slices,
     ) -> None:
         self.rank = group.rank
         self.size = group.size
@@ -62,6 +72,7 @@ class Worker:
         self._group = group
         self._spacing = spacing
         self._backend = backend
+        self._slices = slices
         self._device = torch.device("cpu") if backend is None else replica.device
         self._flat: Tensor | None = None  # the model, if the running function has used it
         self._means = 0  # the calls of mean() by the running function
@@ -94,25 +105,22 @@ class Worker:
         The library's default schedule is a ring.
         """
         self._means += 1
-        wire = _job.chosen_wire() or "f32"
         schedule = allreduce or "ring"
-        torch_can_carry = allreduce is None and wire in WIRES
-        backend = _carrier.if_open(self._backend) if torch_can_carry else None
+        backend = _backend_of_mean(self._backend, allreduce)
         flat = self._flat_copy(tensor, torch.float32, backend)
-        if wire not in WIRES:
+        if _wire_name() not in ("f32", *_HALF_WIRES):
             # Error feedback follows the address, so the k-th mean of each step keeps its buffer.
             buffer = self._mean_buffers.setdefault((self._means, len(flat)), flat)
             flat = buffer.copy_(flat)
-        with self._exchange(_record.ALLREDUCE, schedule, len(flat), compressed=True):
+        own, sliced = self._own_part(flat)
+        with self._exchange(_record.ALLREDUCE, schedule, len(own), compressed=True):
             if backend is None:
-                _host.allreduce(self._group, schedule, flat, _library.F32, "avg")
-            elif wire == "f32":
-                end = backend.start_mean(flat)
-                end()
+                _host.allreduce(self._group, schedule, own, _library.F32, "avg")
+                self._slices.then_spread(lambda: None, sliced)()
+            elif allreduce is None and _wire_name() == "f32":
+                backend.start(backend.mean(own), sliced, by_all=True)()
             else:
-                ring = _turns.messages(self._group, graph=None, step=0, count=len(flat))
-                end = backend.start_messages(flat, ring, wire)
-                end()
+                self._run(backend, _record.ALLREDUCE, schedule, own, sliced, op="avg")
         return flat.view(tensor.shape).to(tensor, copy=True)
 
     def mix(self, tensor: Tensor, turn: int, graph: str | None = None) -> Tensor:
@@ -123,15 +131,13 @@ class Worker:
         _refuse_wire_format("mix")
         backend = _carrier.if_open(self._backend)
         flat = self._flat_copy(tensor, torch.float32, backend)
-        with self._exchange(_record.MIX, graph, len(flat), turn=turn):
+        own, sliced = self._own_part(flat)
+        with self._exchange(_record.MIX, graph, len(own), turn=turn):
             if backend is None:
-                floats = _host.memory(flat).cast("B").cast("f")
-                self._group.mix(floats, turn, graph)
+                self._group.mix(_host.memory(own).cast("B").cast("f"), turn, graph)
+                self._slices.then_spread(lambda: None, sliced)()
             else:
-                graph = graph or "one-peer-exponential"
-                messages = _turns.messages(self._group, graph, turn, len(flat))
-                end = backend.start_messages(flat, messages, "f32")
-                end()
+                self._run(backend, _record.MIX, graph, own, sliced, turn=turn)
         return flat.view(tensor.shape).to(tensor)
 
     def gather(self, tensor: Tensor) -> Tensor:
@@ -144,8 +150,32 @@ class Worker:
             if backend is None:
                 self._group.allgather(_host.memory(own), _host.memory(stacked))
             else:
-                backend.gather(own, stacked)
+                backend.start(backend.gather(own, stacked), by_all=True)()
         return stacked.view(self.size, *tensor.shape).to(tensor.device)
+
+    def _own_part(self, flat: Tensor) -> tuple[Tensor, list[Tensor]]:
+        """Return what this rank exchanges, and a list with the tensor if that is only a slice.
+
+        The ranks of a replica have equal vectors of the model's size. Other tensors may differ.
+        """
+        if self._slices.count == 1 or len(flat) != sum(self._replica.sizes):
+            return flat, []
+        self._slices.report(len(flat))
+        return self._slices.own(flat), [flat]
+
+    def _run(
+        self,
+        backend: Backend,
+        collective: int,
+        spec: str | None,
+        own: Tensor,
+        sliced: list[Tensor],
+        **fields: Any,
+    ) -> None:
+        program = _programs.of_call(self._group, collective, spec, len(own), backend.room, **fields)
+        if program is None:  # The wire format suits torch, so the schedule refuses these workers.
+            raise Error(f"{spec}: it cannot run on {self.size} workers: use another", "refused")
+        backend.start(backend.program(program, own), sliced, by_all=not program.mixes)()
 
     def _flat_copy(self, tensor: Tensor, dtype: torch.dtype, backend: Backend | None) -> Tensor:
         """Copy a tensor to where its carrier needs it. Without a backend, that is the host."""
@@ -173,6 +203,20 @@ class Worker:
         self._flat = None
 
 
+def _wire_name() -> str:
+    return specs.parse(_job.chosen_wire() or "f32")[0]
+
+
+def _backend_of_mean(backend: Backend | None, allreduce: str | None) -> Backend | None:
+    """Return None if the library sends this mean."""
+    backend = _carrier.if_open(backend)
+    if backend is None:
+        return None
+    if backend.is_named:
+        return backend if _wire_name() in ("f32", *_HALF_WIRES) else None
+    return backend if allreduce is None and _wire_name() in ("f32", "bf16") else None
+
+
 def _refuse_wire_format(name: str) -> None:
     wire = _job.chosen_wire()
     if wire not in (None, "f32"):
@@ -192,16 +236,18 @@ class Plugin(Engine):
         group: chorale.Group,
         spec: str,
         spacing: int,
-        backend: Backend | None = None,
+        backend: Backend | None,
+        slices: Slices,
     ) -> None:
         super().__init__(replica, group)
         method = _plugin.read(spec)
         self.name = method.name
         self.wire = _job.chosen_wire() or "f32"
         self.keeps_state = "start" in method.functions
-        self.backend = backend
+        self.carriers = frozenset(["torch" if _backend_of_mean(backend, None) else "chorale"])
+        self._slices = slices
         self._functions = method.functions
-        self._worker = Worker(replica, group, spacing, backend)
+        self._worker = Worker(replica, group, spacing, backend, slices)
         self._has_started = False
         self._loaded_model: Tensor | None = None
 
@@ -220,7 +266,9 @@ class Plugin(Engine):
     def average(self) -> Tensor:
         assert self.group
         flat = flatten(self.replica.values, torch.float64)  # No wire format changes this type.
-        return _host.allreduce(self.group, "ring", flat, _library.F64, "avg").float()
+        _host.allreduce(self.group, "ring", self._slices.own(flat), _library.F64, "avg")
+        self._slices.then_spread(lambda: None, [flat])()
+        return flat.float()
 
     def save(self) -> dict[str, Any]:
         return {

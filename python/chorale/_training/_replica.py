@@ -12,6 +12,7 @@ import torch
 from torch import Tensor
 
 from .. import Error
+from .._patches import private
 from ._sharded import local
 
 _DTYPES = torch.float32, torch.bfloat16, torch.float16  # The vectors hold all their values.
@@ -41,6 +42,10 @@ def assign(targets: Sequence[Tensor], sources: Sequence[Tensor]) -> None:
 
 def clones(tensors: Sequence[Tensor]) -> List[Tensor]:
     return [tensor.detach().clone() for tensor in tensors]
+
+
+def host_copies(tensors: Sequence[Tensor]) -> List[Tensor]:
+    return [tensor.detach().to("cpu", copy=True) for tensor in tensors]
 
 
 def flatten(tensors: Sequence[Tensor], dtype: torch.dtype, device: Any = "cpu") -> Tensor:
@@ -119,8 +124,8 @@ class Replica:
     def saved_buffers(self) -> List[Tuple[torch.nn.Module, Tensor]]:
         """Return the buffers of the model's state, each with its module."""
         found = {id(buffer): (module, buffer) for module in self.model.modules()
-                 for name, buffer in module._buffers.items()
-                 if buffer is not None and name not in module._non_persistent_buffers_set}
+                 for name, buffer in private(module, "_buffers").items()
+                 if buffer is not None and name not in private(module, "_non_persistent_buffers_set")}
         return list(found.values())
 
     def check_step(self) -> None:
@@ -185,7 +190,7 @@ class Replica:
     @torch.no_grad()
     def evaluate(self, function: Callable[[], Any], average: List[Tensor]) -> float:
         """Leave the parameters, statistics, modes and random states as they were."""
-        own, state = clones(self.values + self.statistics()), random_state()
+        own, state = host_copies(self.values + self.statistics()), random_state()
         modes = [(module, module.training) for module in self.model.modules()]
         try:
             self.become(average)

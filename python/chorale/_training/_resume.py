@@ -3,7 +3,8 @@
 All workers take these steps together:
 
 1. Each loads its entry into the engine. If any worker has another rank's entry, all load theirs
-   as copies. If any load fails, the method starts anew on all.
+   as copies. If any load fails, the method starts anew on all, but keeps an outer state that the
+   workers share.
 2. Each gets its own optimizer state back, in case a checkpoint library has merged the workers'.
 3. If the script has loaded weights that belong to the entry, each worker gets its own model back.
    The script may load them later, so the last check comes at the next step.
@@ -17,7 +18,7 @@ from typing import Sequence
 from torch import Tensor
 
 from .. import Error
-from . import _claims, _host, _job
+from . import _host, _job, _slices
 from ._checkpoint import Entry, Moments, has_vectors, moments_checksum, moments_of
 from ._engines import Engine
 from ._replica import assign, checksum
@@ -59,7 +60,10 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
         return
     engine = training.open()
     writer = _writer_of(entry)
-    steps, has_foreign_entry = _host.gather(_job.group(), entry["steps"], writer != _job.rank())
+    replica_ranks = _slices.replica_ranks(training.replica.trained)
+    steps, has_foreign_entry, has_neighbours_entry = _host.gather(
+        _job.group(), entry["steps"], writer not in replica_ranks, writer != _job.rank()
+    )
     if _host.differ(steps):
         raise Error(
             f"load: the workers' states are of steps {min(steps)} to {max(steps)}: "
@@ -78,7 +82,8 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             training.close()
             raise own_error or Error(f"load: {cause}")
         training.steps = entry["steps"]
-        _start_anew(training, cause)
+        if not _keep_outer_state(training, entry):
+            _start_anew(training, cause)
         return
 
     training.steps = entry["steps"]
@@ -91,6 +96,11 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
         )
     elif "optimizer" in entry:
         _restore_moments(training, entry)
+    if not as_copies and any(has_neighbours_entry) and engine.has_residuals:
+        _job.warn(
+            f"each rank keeps the residuals of {engine.wire} for its own slice, and the checkpoint "
+            "has only one rank's of each replica: save one state per rank to keep them all"
+        )
     _restore_model_if_it_fits(training, entry, strict)
 
 
@@ -120,8 +130,7 @@ def _is_of_another_shard(training: Training, entry: Entry) -> bool:
     if saved_ranks[0] == training.ranks[0]:
         return False
     # The ranks of a DDP replica belong to different groups, but each holds the whole model.
-    is_ddp_replica = _job.replica_size() > 1 and _claims.covering(training.replica.trained)
-    return not is_ddp_replica
+    return len(_slices.replica_ranks(training.replica.trained)) == 1
 
 
 def _try_to_load(training: Training, entry: Entry, as_copy: bool) -> Error | None:
@@ -136,6 +145,26 @@ def _try_to_load(training: Training, entry: Entry, as_copy: bool) -> Error | Non
             raise
         return error
     return None
+
+
+def _keep_outer_state(training: Training, entry: Entry) -> bool:
+    """Start the method anew, but with the entry's shared model, if all workers can take it.
+
+    That serves another period or worker count. This is collective.
+    """
+    if not training.open().has_shared_model:
+        return False
+    training.close()
+    engine = training.open()
+    offer = {} if _is_of_another_shard(training, entry) else entry
+    if not all(_host.gather_one(_job.group(), engine.inherit(offer))):
+        return False
+    _job.warn(
+        f"the checkpoint is of {entry['method']} on {len(entry['ranks'])} workers: "
+        f"{engine.name} keeps its shared model and outer momentum, and begins a new round"
+    )
+    _restore_model_if_it_fits(training, entry, strict=False)
+    return True
 
 
 def _start_anew(training: Training, cause: str) -> None:

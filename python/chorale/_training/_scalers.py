@@ -18,9 +18,9 @@ from typing import Any, Callable
 
 import torch
 
+from .. import _patches
 from ..results import _record
 from . import _host
-from ._patch import around
 from ._training import Training
 
 # Each function knows one kind of optimizer, and returns its training, or None for any other kind.
@@ -35,7 +35,7 @@ class _ScalerState:
     """
 
     def __init__(self, scaler: Any, optimizer: Any) -> None:
-        self._state = scaler._per_optimizer_states[id(optimizer)]
+        self._state = _patches.private(scaler, "_per_optimizer_states")[id(optimizer)]
         # The module of this enum depends on torch's version, so the current member provides it.
         self._stages = type(self._state["stage"])
 
@@ -106,11 +106,12 @@ def _step(original: Callable, scaler: Any, optimizer: Any, *arguments: Any, **na
     return None
 
 
+def scaler_class() -> type:
+    """Older releases of torch have only the class for CUDA."""
+    return getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
+
+
 @functools.lru_cache(maxsize=None)
 def install() -> None:
     """Install the patch. Further calls do nothing."""
-    if hasattr(torch.amp, "GradScaler"):
-        scaler_class = torch.amp.GradScaler
-    else:
-        scaler_class = torch.cuda.amp.GradScaler
-    around(scaler_class, "step")(_step)
+    _patches.around("GradScaler.step", _step, scaler_class())

@@ -6,14 +6,16 @@ FSDP2 goes on averaging within a replica, but not between replicas.
 
 from __future__ import annotations
 
-import importlib
 from typing import Any, Sequence
 
 from torch import Tensor
 
-from .. import Error
+from .. import Error, _patches
 from .._backend._work import TORCH
 from . import _host, _job
+
+_FIRST_TORCH_WITH_FSDP2 = (2, 6)
+_REPLICA_GROUP = "FSDPParamGroup._all_reduce_process_group"
 
 
 def is_sharded(tensor: Tensor) -> bool:
@@ -28,10 +30,7 @@ def local(tensor: Any) -> Tensor:
 
 def parameter_groups() -> Any:
     """Import FSDP2, and return its class of parameter groups, or None."""
-    if TORCH < (2, 6):
-        return None
-    module = importlib.import_module("torch.distributed.fsdp._fully_shard._fsdp_param_group")
-    return module.FSDPParamGroup
+    return _patches.owner_of(_REPLICA_GROUP) if TORCH >= _FIRST_TORCH_WITH_FSDP2 else None
 
 
 def _get_divisor(group: Any) -> float | None:
@@ -48,15 +47,21 @@ def _set_divisor(group: Any, divisor: float | None) -> None:
 
 
 def can_separate_replicas() -> bool:
-    return hasattr(parameter_groups(), "_all_reduce_process_group")
+    return parameter_groups() is not None and _patches.is_present(_REPLICA_GROUP)
 
 
 def separate_replicas() -> None:
     """Stop all FSDP2 models from averaging between replicas. Ask can_separate_replicas() first."""
-    group_class = parameter_groups()
-    # Without this group, FSDP divides by the number of shards alone.
-    group_class._all_reduce_process_group = None
-    group_class.gradient_divide_factor = property(_get_divisor, _set_divisor)
+    _patches.replace(_REPLICA_GROUP, None)  # FSDP then divides by the number of shards alone.
+    divisor = property(_get_divisor, _set_divisor)
+    _patches.replace("FSDPParamGroup.gradient_divide_factor", divisor)
+
+
+def check_recognised(parameters: Sequence[Tensor]) -> None:
+    """Raise Error if a DTensor lacks the private attribute by which chorale finds its shard."""
+    for parameter in parameters:
+        if hasattr(parameter, "device_mesh"):
+            _patches.private(parameter, "_local_tensor")
 
 
 def _ranks_in_mesh(parameter: Any) -> _job.Ranks:
@@ -64,7 +69,7 @@ def _ranks_in_mesh(parameter: Any) -> _job.Ranks:
     if not is_sharded(parameter):
         return ()
     mesh = parameter.device_mesh
-    if mesh.ndim > 1 and parameter.placements[0].is_replicate():
+    if parameter.placements[0].is_replicate():
         return _job.ranks_of(mesh.get_group(0))
     return ()
 
@@ -90,9 +95,9 @@ def _check_synchronous(spec: str, parameter: Any, any_mesh: bool) -> None:
 
 
 def _check_replicas(spec: str, ranks: _job.Ranks) -> None:
-    if len(ranks) < 2:
+    if not ranks:
         raise Error(
-            f"{spec}: the sharded model has one replica, so the method would never take effect: "
+            f"{spec}: the sharded model's mesh has neither replicas nor all workers: "
             "give fully_shard() a mesh of replicas x shards"
         )
     size = _job.replica_size()
@@ -123,10 +128,14 @@ def join(spec: str, parameters: Sequence[Any], any_mesh: bool) -> _job.Ranks:
         return (_job.rank(),) if is_only_replica else ranks
     if any_mesh and not ranks:
         ranks = _ranks_across_meshes(first)
+    if not ranks and first.device_mesh.size() == _job.world_size():
+        ranks = (_job.rank(),)
     _check_replicas(spec, ranks)
-    if not can_separate_replicas():
+    if TORCH < _FIRST_TORCH_WITH_FSDP2:
         raise Error(
             f"{spec}: this torch's FSDP always averages between replicas: use torch 2.6 or later"
         )
+    if not can_separate_replicas():
+        raise Error(f"{spec}: {_patches.lack(_REPLICA_GROUP)}", "refused")
     separate_replicas()
     return ranks

@@ -140,6 +140,7 @@ def _shared_ids(optimizer: Optimizer) -> ParameterIds:
         return by_ddp
     if _job.world_size() == 1:  # A single worker needs neither DDP nor FSDP.
         return ids
+    _sharded.check_recognised(parameters[:1])
     return frozenset(id(parameter) for parameter in parameters if _sharded.is_sharded(parameter))
 
 

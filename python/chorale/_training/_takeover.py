@@ -16,11 +16,11 @@ import runpy
 import sys
 from typing import Any, NoReturn, Sequence
 
-import torch
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from .. import Error, PeerLost, Timeout, _backend
+from .. import Error, PeerLost, Timeout, _backend, _patches
 from . import (
+    _background,
     _checkpoint,
     _claims,
     _ddp,
@@ -31,7 +31,6 @@ from . import (
     _taken,
     _training,
 )
-from ._patch import around
 from ._replica import optimized
 
 
@@ -66,7 +65,11 @@ def install() -> None:
         if _sharded.can_separate_replicas():
             _sharded.separate_replicas()
         _training.watch_script()
-    around(torch.multiprocessing, "spawn")(_refuse_spawn)
+        # An exchange can be in flight while the script uses other groups. With this variable,
+        # NCCL 2.26 and later start the calls of all groups in the host's order.
+        os.environ.setdefault("NCCL_LAUNCH_ORDER_IMPLICIT", "1")
+    _background.install()  # The script may import the patched function by its name.
+    _patches.around("multiprocessing.spawn", _refuse_spawn)
 
 
 def _run_script(command: Sequence[str], module: bool) -> None:
@@ -95,20 +98,15 @@ def _finish(training: _training.Training) -> bool:
     if not models_differed:
         return False
     assert training.engine  # Only an open engine finds that models differ.
-    has_saved_shared_model = _job.settings.shared_model and training.engine.shared()
+    has_saved_shared_model = _job.settings.shared_model and training.engine.has_shared_model
     return not has_saved_shared_model
 
 
 def _finish_all() -> None:
-    steps_of_differing = []
-    for training in list(_training.unfinished):
-        if training.failed:
-            continue
-        needs_warning = _finish(training)
-        if needs_warning:
-            steps_of_differing.append(training.steps)
-    if steps_of_differing:
-        steps = max(steps_of_differing)
+    trainings = [training for training in _training.unfinished if not training.failed]
+    needs_warning = [_finish(training) for training in trainings]
+    if any(needs_warning):
+        steps = max(training.steps for training in trainings)
         _job.warn(
             f"the workers' models differed after step {steps}, so a saved model is one worker's "
             f"own: pass --steps={steps} to end with their average"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Sequence
 
+import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
@@ -13,6 +14,15 @@ SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
 # This reaches the tensors of a checkpoint such as {"models": [state_dict]}. Without a limit, a
 # container that holds itself would never end.
 _DEEPEST_NESTING = 3
+
+
+def has_memory(tensor: Tensor) -> bool:
+    """Return False for a tensor without values, such as a weight that FSDP2 has freed."""
+    if tensor.is_meta or tensor.layout != torch.strided:
+        return False
+    if hasattr(tensor, "untyped_storage"):
+        return tensor.untyped_storage().nbytes() > 0
+    return tensor.storage().size() > 0
 
 
 def sample_one(tensor: Tensor) -> Tensor:

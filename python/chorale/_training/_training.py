@@ -29,12 +29,25 @@ import chorale
 from .. import Error, Mismatch, Timeout
 from .._bindings import _exit, _library, _turns
 from ..results import _record
-from . import _audit, _carrier, _claims, _collectives, _dcp, _exchanges, _host, _job, _outputs
+from . import (
+    _audit,
+    _carrier,
+    _claims,
+    _collectives,
+    _dcp,
+    _exchanges,
+    _host,
+    _job,
+    _outputs,
+    _pace,
+    _slices,
+)
 from ._announce import announce
 from ._catalogue import Catalogue
 from ._engines import Engine
 from ._plugin_engine import Plugin
 from ._replica import Replica, checksum, clones, flatten, unflatten
+from ._roll_call import RollCall
 from ._sharded import is_sharded
 from ._update import Closure, Update
 
@@ -90,12 +103,17 @@ class Training:
         self.ranks = ranks
         self.length = length
         self.carrier: str | None = None  # the script's own choice
+        self.offloads = _job.settings.offload
         self.engine: Engine | None = None
+        self._slices = _slices.Slices((_job.rank(),))
+        self._roll_call: RollCall | None = None
 
         self.steps = 0  # A resume sets it too.
         self.began = False  # It has begun a step in this process.
         self.finished = False
         self.failed = False
+        self._pace = _pace.Pace()
+        self._has_finished_with_another = False
         self.at_next_step: list[Callable[[], None]] = []  # Each runs once, before the step.
         self.after_next_pass: list[Callable[[], None]] = []  # Each runs once, with the gradients.
         self.last_state: dict[str, Any] | None = None  # the engine's state before the final acts
@@ -156,17 +174,44 @@ class Training:
             return Engine(self.replica)
         self.replica.check(self.spec)
         group = self.group
-        backend = self._create_backend()
+        if len(self.ranks) > 1:
+            self._slices = _slices.Slices(_slices.replica_ranks(self.replica.trained))
+        self._roll_call = RollCall(group)
+        backend = self._create_backend(self._roll_call)
         if _job.python_file(self.spec):
-            return Plugin(self.replica, group, self.spec, _job.spacing(self.ranks), backend)
+            spacing = _job.spacing(self.ranks)
+            return Plugin(self.replica, group, self.spec, spacing, backend, self._slices)
         length = self.length or _job.settings.length
-        return Catalogue(self.replica, group, self.spec, length, self._step_ended, backend)
+        return Catalogue(
+            self.replica,
+            group,
+            self.spec,
+            length,
+            self._step_ended,
+            backend,
+            self._slices,
+            self.offloads,
+        )
 
-    def _create_backend(self) -> _carrier.Backend | None:
+    def _create_backend(self, roll_call: RollCall) -> _carrier.Backend | None:
         device = self.replica.device
-        if len(self.ranks) > 1 and _carrier.is_torch(device, self.carrier):
-            return _carrier.Backend(self.ranks, device)
-        return None
+        if len(self.ranks) == 1 or not _carrier.is_torch(device, self.carrier):
+            return None
+        elements = sum(self.replica.sizes)
+        is_named = _carrier.is_named(self.carrier)
+        return _carrier.Backend(self.ranks, device, elements, self._slices, roll_call, is_named)
+
+    def _check_has_effect(self, engine: Engine) -> None:
+        """One replica of several ranks exchanges nothing, but an outer step still changes it."""
+        if engine.is_plain or len(self.ranks) > 1 or _job.world_size() == 1:
+            return
+        cure = "use a smaller --replica, or give fully_shard() a mesh of replicas x shards"
+        if not engine.keeps_state:
+            raise Error(
+                f"{self.spec}: the model has one replica, so the method would never take effect: "
+                f"{cure}"
+            )
+        _job.warn(f"{self.spec} has one replica, and exchanges nothing: to change that, {cure}")
 
     def _begin(self) -> None:
         global any_began
@@ -175,6 +220,8 @@ class Training:
         if self.is_averaged():
             self.close()  # A checkpoint may have opened the method before DDP came.
         engine = self.open()
+        self._check_has_effect(engine)
+        engine.begin()
         others = [other.engine for other in unfinished if other.engine is not None]
         if others and any(each.asynchronous for each in (engine, *others)):
             raise Error(
@@ -211,7 +258,7 @@ class Training:
             wire=engine.wire,
             clock=engine.clock,
             start=start,
-            sizes=self.replica.sizes,
+            sizes=self._slices.sizes(self.replica.sizes),
             replicas=replicas,
             spacing=_job.spacing(self.ranks),
             meetings=engine.meetings,
@@ -259,12 +306,16 @@ class Training:
         If it `skips`, the worker takes part in the exchanges, but makes no update of its own.
         `call` is the script's call of the optimizer. It takes a closure if the script passed one.
         """
+        self._check_not_captured()
         self._check_not_finished()
         with self._guarded():
             _run_and_clear(self.at_next_step)
             if not self.began:
                 self._begin()
             engine = self.open()
+            if self._roll_call is not None:
+                self._roll_call.step = self.steps + 1
+            engine.begin()  # A resume may have replaced the engine.
             with _record.current.stepping():
                 if not engine.exact:
                     self.outputs.begin_step()
@@ -274,12 +325,39 @@ class Training:
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._become_final_average()
                 self.outputs.end_step()
-        if self.steps == _job.settings.steps and not engine.asynchronous:
-            self.finish(extensible=True)
+        self._pace.note(max((other.steps for other in unfinished if other is not self), default=0))
+        if not engine.asynchronous:
+            self._finish_if_due()
         return result
+
+    def _finish_if_due(self) -> None:
+        """--steps counts the steps of the fastest optimizer, and the others end with it."""
+        length = _job.settings.steps
+        if self._pace.is_last_step or self.steps == length:
+            self.finish(extensible=True)
+        if self.steps != length:
+            return
+        for other in list(unfinished):
+            if other.is_averaged() or other.steps == self.steps - 1:
+                continue
+            other._pace.is_last_step = other._pace.expects_step_after(self.steps)
+            if not other._pace.is_last_step:
+                other.finish(extensible=True)
+                other._has_finished_with_another = True
+
+    def _check_not_captured(self) -> None:
+        is_capturing = torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+        if is_capturing and not self.is_averaged():
+            raise Error(
+                f"{self.spec}: a CUDA graph would repeat this step without the method: "
+                "capture only the forward and backward pass"
+            )
 
     def _check_not_finished(self) -> None:
         if not self.finished:
+            return
+        if self._has_finished_with_another:
+            self._go_on_after_all()
             return
         if self.steps == _job.settings.steps:
             raise Error(
@@ -287,6 +365,18 @@ class Training:
                 "pass the exact length of its loop"
             )
         raise Error("step: finish() has ended the training: call finish() after the last step")
+
+    def _go_on_after_all(self) -> None:
+        _job.warn(
+            f"an optimizer steps after another has reached --steps={_job.settings.steps}: "
+            f"{self.spec} starts anew from the average model"
+        )
+        self.close()
+        self.inherited_steps = self.steps
+        self.last_state = None
+        self.began = False
+        self.finished = False
+        self._has_finished_with_another = False
 
     def _step_engine(
         self, engine: Engine, skips: bool, call: Callable[..., Any] | None, closure: Closure | None
@@ -379,6 +469,7 @@ class Training:
         if not engine.is_plain and not engine.asynchronous:
             differed = self._compare_workers()
         with self._guarded():
+            engine.begin()
             if engine.replicated and not engine.is_plain:
                 self._audit.keep_equal(engine, compares=True)
             self.last_state = engine.save_last() if extensible else None
@@ -399,12 +490,9 @@ class Training:
         """Check that all workers have made the same steps. Return whether their models differ."""
         own_model = checksum(*self.replica.values)
         with self._guarded(), _record.current.waiting(_record.IN_METHOD):
-            steps, models = _host.gather(self.group, self.steps, own_model)
-            if _host.differ(steps):
-                raise Mismatch(
-                    f"the workers left their loops after {min(steps)} to {max(steps)} steps",
-                    "mismatch",
-                )
+            assert self._roll_call
+            self._roll_call.end(self.steps)
+            models = _host.gather_one(self.group, own_model)
         return _host.differ(models)
 
     def _become_final_average(self) -> None:

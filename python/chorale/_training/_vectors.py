@@ -2,7 +2,11 @@
 
 The model is the vector PARAMETERS, and the optimizer's state is MOMENTUM and SQUARES. The script's
 gradients are GRADIENT until an act other than an update needs it. All other vectors are flat
-float32 tensors, which get their memory on first use.
+float32 tensors. They take their memory from a pool, which the first step fills, so that no later
+step needs more. With --offload, the pool is in host memory.
+
+A vector can be parked in host memory, where it is read but never written. A loaded vector is parked
+until the first step, and a vector that a finished run has saved is parked from then on.
 
 Two shortcuts save memory and time:
 
@@ -17,7 +21,7 @@ Renaming. If a step ends by copying a scratch vector, the target takes over that
 from __future__ import annotations
 
 import itertools
-from typing import Any, NamedTuple, Sequence
+from typing import Any, Iterable, NamedTuple, Sequence
 
 import torch
 from torch import Tensor
@@ -33,6 +37,7 @@ from .._bindings._turns import (
     SQUARES,
     Act,
 )
+from .._patches import private
 from ._replica import Replica, assign, clones, unflatten
 from ._sharded import local
 
@@ -67,9 +72,8 @@ def members(vectors: int) -> list[int]:
 
 def _storage_id(tensor: Any) -> int:
     """Return the address of torch's C++ storage object, which all views of a tensor share."""
-    if hasattr(tensor, "untyped_storage"):
-        return tensor.untyped_storage()._cdata
-    return tensor.storage()._cdata
+    storage = tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage()
+    return private(storage, "_cdata")
 
 
 def _is_copy(act: Act) -> bool:
@@ -102,13 +106,16 @@ class Vectors:
     The caller first ends any exchange of a vector that it uses here.
     """
 
-    def __init__(self, replica: Replica, facts: Any) -> None:
+    def __init__(self, replica: Replica, facts: Any, offloads: bool) -> None:
         self._replica = replica
         self._facts = facts
+        self.offloads = offloads
         self._scratch_vectors = members(facts.scratch_vectors)
         self._model_vectors = members(facts.model_vectors)
         self._saved_moments = [each for each in _MOMENTS if each in members(facts.saved_vectors)]
         self.own: dict[int, Tensor] = {}  # the flat tensors that exist
+        self._pool: list[Tensor] = []
+        self._parked: dict[int, Tensor] = {}
         self.swapped: Swap | None = None
         offsets = [0, *itertools.accumulate(replica.sizes)]
         # The library's acts begin and end only at the borders between parameters.
@@ -117,11 +124,78 @@ class Vectors:
         # the parameter's position.
         self._placeholders: dict[tuple[int, int], Tensor] = {}
 
-    # ---- access ----
+    # ---- memory ----
+
+    def _allocate(self) -> Tensor:
+        count = self._facts.count
+        device = self._replica.device
+        if self.offloads:
+            pins = device.type == "cuda"
+            return torch.empty(count, dtype=torch.float32, device="cpu", pin_memory=pins)
+        return torch.empty(count, dtype=torch.float32, device=device)
+
+    def reserve(self, flats: int) -> None:
+        """Make sure that so many flat tensors exist, including those that are in use."""
+        while len(self._pool) + len(self.own) < flats:
+            self._pool.append(self._allocate())
 
     def new(self) -> Tensor:
         """Return an uninitialised flat tensor."""
-        return torch.empty(self._facts.count, dtype=torch.float32, device=self._replica.device)
+        return self._pool.pop() if self._pool else self._allocate()
+
+    def release(self, flat: Tensor) -> None:
+        """Take a result of new() back."""
+        self._pool.append(flat)
+
+    def drop(self, vectors: Iterable[int]) -> None:
+        for vector in set(vectors).intersection(self.own):
+            self.release(self.own.pop(vector))
+
+    def free_all(self) -> None:
+        self.own.clear()
+        self._pool.clear()
+        self._parked.clear()
+
+    def scratch_in_use(self) -> set[int]:
+        """Return the vectors that have a flat tensor, but that no later step reads."""
+        return set(self._scratch_vectors).intersection(self.own)
+
+    def scratch_needed(self, acts: list[Act]) -> int:
+        """Return the number of flat tensors that a step's scratch vectors take."""
+        used: set[int] = set()
+        for act in acts:
+            if act.kind != ACT_UPDATE:
+                used.update((act.vector, act.sent, *act.reads))
+        swaps = any(self.can_swap(act, acts[index + 1 :]) for index, act in enumerate(acts))
+        return len(used.intersection(self._scratch_vectors)) - swaps
+
+    def exists(self, vector: int) -> bool:
+        return vector in self.own or vector in self._parked
+
+    def park(self, vector: int) -> Tensor:
+        """Move one of the method's own vectors to the host. The result never changes."""
+        if vector not in self._parked:
+            flat = self.flat(vector)
+            assert flat is not None
+            del self.own[vector]
+            self._parked[vector] = flat.cpu()
+            if self._parked[vector] is not flat:
+                self.release(flat)
+        return self._parked[vector]
+
+    def put_parked(self, flats: dict[int, Tensor]) -> None:
+        """Let these vectors have the values of tensors on the host, which stay as they are."""
+        self.drop(flats)
+        self._parked.update(flats)
+
+    def fetch_parked(self) -> None:
+        for vector in list(self._parked):
+            self.flat(vector)
+
+    # ---- access ----
+
+    def is_held_by_script(self, vector: int) -> bool:
+        return vector == PARAMETERS or vector in _MOMENTS
 
     def flat(self, vector: int) -> Tensor | None:
         """Return a vector's flat tensor, or None if the model or the optimizer holds the vector.
@@ -135,7 +209,9 @@ class Vectors:
             return None
         flat = self.new()
         self.own[vector] = flat
-        if vector == GRADIENT:
+        if vector in self._parked:
+            flat.copy_(self._parked.pop(vector))
+        elif vector == GRADIENT:
             self._take_gradients(flat)
         elif vector in self._model_vectors:
             assign(self.split(flat), self._replica.values)
@@ -155,6 +231,12 @@ class Vectors:
         tensors = self._replica.values if self._is_in_model(vector) else self._moments(vector)
         return [tensor.detach() for tensor in self._covered(tensors, act)]
 
+    def read(self, vector: int, act: Act | None = None) -> list[Tensor]:
+        """Like parts(), but the caller does not write to the tensors."""
+        if vector in self._parked:
+            return self.split(self._parked[vector], act)
+        return self.parts(vector, act)
+
     def put(self, flats: dict[int, Tensor]) -> None:
         """Copy flat tensors into the vectors with these numbers."""
         for vector, flat in flats.items():
@@ -162,13 +244,8 @@ class Vectors:
 
     def copy_to_host(self, vector: int) -> Tensor:
         flat = torch.empty(self._facts.count, dtype=torch.float32, device="cpu")
-        assign(self.split(flat), self.parts(vector))
+        assign(self.split(flat), self.read(vector))
         return flat
-
-    def drop_scratch(self) -> None:
-        """Free the vectors that no later step reads."""
-        for vector in self._scratch_vectors:
-            self.own.pop(vector, None)
 
     def _is_in_model(self, vector: int) -> bool:
         if self.swapped is not None and vector == self.swapped.shared_model:
@@ -213,7 +290,7 @@ class Vectors:
     def combine(self, act: Act, swaps: bool) -> None:
         """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
         # These views must be taken before a swap, which gives their tensors other meanings.
-        terms = [self.parts(vector, act) for vector in act.reads]
+        terms = [self.read(vector, act) for vector in act.reads]
         if _is_copy(act):
             assign(self.parts(act.vector, act), terms[0])
             return
@@ -224,7 +301,7 @@ class Vectors:
         piece_size = max(_SMALLEST_PIECE, self._facts.count // _PIECES_PER_VECTOR)
         for tensors in zip(self.parts(act.vector, act), *terms):
             for target, *sources in _split_alike(tensors, piece_size):
-                total = _weighted_sum(sources, factors, target.device)
+                total = _weighted_sum(sources, factors, self._replica.device)
                 if swaps:
                     # The target still holds this piece of the shared model.
                     model_piece = sources[act.reads.index(PARAMETERS)]
@@ -233,7 +310,7 @@ class Vectors:
 
     def can_swap(self, act: Act, later: list[Act]) -> bool:
         """Return whether the act begins an outer step, which the `later` acts complete."""
-        if not later or not self._makes_outer_gradient(act):
+        if act.kind != ACT_COMBINE or not later or not self._makes_outer_gradient(act):
             return False
         *between, last = later
         return (
@@ -293,6 +370,9 @@ class Vectors:
 
     def rename(self, source: int, target: int) -> None:
         """Give the source's flat tensor to the target."""
+        self.flat(source)
+        self.drop([target])
+        self._parked.pop(target, None)
         self.own[target] = self.own.pop(source)
 
     # ---- updates ----

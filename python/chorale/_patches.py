@@ -1,0 +1,262 @@
+"""All of chorale's patches of torch. Nothing else in the package changes an attribute of torch.
+
+A patch lasts until the process ends. PATCHES lists them, and the manual's table is generated from
+that list. Where torch has a public hook, chorale uses the hook instead.
+
+This module also reads torch's private names. If a release of torch lacks one, the user gets one
+line that names it. Importing this module does not import torch.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import os
+import sys
+from typing import Any, Callable, Iterator, NamedTuple
+
+from . import Error
+
+NEWEST_TESTED = (2, 16)  # This torch has every name that chorale uses.
+
+
+class Patch(NamedTuple):
+    """Some attributes of one class or module."""
+
+    owner: str  # as in "torch.nn:Module", or a module alone
+    names: tuple[str, ...]  # "*" stands for several that the purpose describes
+    purpose: str
+    condition: str
+
+
+_IMPORT = "`chorale.torch` is imported"
+_LAUNCHER = "under both launchers"
+_ANY_METHOD = "under both launchers, and `Method`"
+_DIFFERING = "any method but `synchronous`"
+_SHARED_MODEL = "`--shared-model`"
+_WATCHED = "any method but `synchronous`, and simulated workers"
+_SIMULATED = "simulated workers"
+_BACKEND = 'the backend "chorale", from torch 2.14 on'
+
+_DDP = "torch.nn.parallel:DistributedDataParallel"
+_DCP = "torch.distributed.checkpoint"
+_FSDP = "torch.distributed.fsdp"
+
+PATCHES = (
+    Patch(_DDP, ("__init__",), "find each DDP model", _IMPORT),
+    Patch(_DDP, ("register_comm_hook",), "run or refuse the script's hook", _IMPORT),
+    Patch(
+        "torch.optim:Optimizer",
+        ("__init__", "step"),
+        "find each optimizer, and let the method make its step",
+        _LAUNCHER,
+    ),
+    Patch(
+        "torch.optim:Optimizer",
+        ("state_dict", "load_state_dict"),
+        "save and resume the method",
+        "under both launchers, if torch lacks the hooks of release 2.1",
+    ),
+    Patch("torch.multiprocessing", ("spawn",), "refuse workers without the method", _LAUNCHER),
+    Patch("torch.amp:GradScaler", ("step",), "exchange in a step that overflows", _ANY_METHOD),
+    Patch(
+        "torch.distributed",
+        ("destroy_process_group",),
+        "end the exchanges in flight first; find the simulated worker that failed first",
+        _ANY_METHOD,
+    ),
+    Patch(_DDP, ("require_backward_grad_sync",), "keep DDP from averaging", _DIFFERING),
+    Patch(
+        f"{_FSDP}._fully_shard._fsdp_param_group:FSDPParamGroup",
+        ("_all_reduce_process_group", "gradient_divide_factor"),
+        "keep FSDP2's replicas apart, and adapt the script's divisor",
+        _DIFFERING,
+    ),
+    Patch(
+        "torch.nn:Module",
+        ("state_dict", "load_state_dict", "train"),
+        "notice a save, a resume or an evaluation",
+        _DIFFERING,
+    ),
+    Patch("torch", ("save",), "notice a save", _DIFFERING),
+    Patch(f"{_DCP}.utils:_DistWrapper", ("reduce_scatter",), "store one replica", _DIFFERING),
+    Patch(
+        f"{_DCP}._async_process_executor:_ProcessBasedAsyncCheckpointExecutor",
+        ("execute_save",),
+        "store one replica from a saving process",
+        _DIFFERING,
+    ),
+    Patch(
+        f"{_DCP}.default_planner",
+        ("dedup_save_plans", "create_default_local_load_plan"),
+        "store one replica with cached plans; load a checkpoint without the method's state",
+        _DIFFERING,
+    ),
+    Patch(
+        f"{_DCP}.state_dict",
+        ("_flatten_optim_state_dict", "_unflatten_optim_state_dict"),
+        "keep the method's state in a flattened checkpoint",
+        _DIFFERING,
+    ),
+    Patch("torch.nn:Module", ("__setattr__",), "notice the end of an evaluation", _SHARED_MODEL),
+    Patch(
+        "torch.optim.swa_utils:AveragedModel",
+        ("update_parameters",),
+        "average the shared model",
+        _SHARED_MODEL,
+    ),
+    Patch(
+        "torch.distributed:ProcessGroup",
+        ("*",),
+        "time, list or refuse the script's collectives",
+        _WATCHED,
+    ),
+    Patch(
+        "torch._C._distributed_c10d:Work", ("wait",), "keep waiting out of a pass's time", _WATCHED
+    ),
+    Patch(_DDP, ("_distributed_broadcast_coalesced",), "time or refuse sending buffers", _WATCHED),
+    Patch("torch:Tensor", ("backward",), "read the loss", _SIMULATED),
+    Patch("torch.amp:GradScaler", ("scale",), "read the loss before it is scaled", _SIMULATED),
+    Patch(
+        f"{_FSDP}:FSDPModule",
+        ("set_gradient_divide_factor", "set_reduce_scatter_divide_factor"),
+        "weight each worker's loss",
+        _SIMULATED,
+    ),
+    Patch("torch.distributed", ("init_process_group",), "replace NCCL by gloo", _SIMULATED),
+    Patch(
+        "torch._C._distributed_c10d:Work",
+        ("*",),
+        "forward the methods that torch's wrapper of a work drops",
+        _BACKEND,
+    ),
+    Patch(
+        "torch.distributed:ProcessGroup",
+        ("group", "options", "getBackendName", "getGroupName"),
+        "add the attributes of chorale's own groups",
+        _BACKEND,
+    ),
+    Patch("torch.ops:c10d", ("*",), "add kernels that copy results into negated views", _BACKEND),
+)
+
+
+def short_name(owner: str) -> str:
+    """Return the last part of an owner, by which callers name it."""
+    return owner.replace(":", ".").rpartition(".")[2]
+
+
+def _listed(label: str) -> Patch:
+    owner, _, name = label.rpartition(".")
+    candidates = [patch for patch in PATCHES if short_name(patch.owner) == owner]
+    for wanted in name, "*":
+        for patch in candidates:
+            if wanted in patch.names:
+                return patch
+    raise LookupError(f"{label} is missing from chorale._patches.PATCHES")
+
+
+def torch_version() -> tuple[int, ...]:
+    """Return the major and the minor version."""
+    return tuple(map(int, importlib.import_module("torch").__version__.split(".")[:2]))
+
+
+def lack(name: str) -> str:
+    """Return the line that tells the user of a name that this torch does not have."""
+    version = importlib.import_module("torch").__version__
+    newest = ".".join(map(str, NEWEST_TESTED))
+    return (
+        f"torch {version} lacks {name}, which chorale needs: use torch {newest}, or update chorale"
+    )
+
+
+# ---- private names ----
+
+
+def private(owner: Any, name: str) -> Any:
+    """Return a private attribute of one of torch's objects. Raises Error if it is gone."""
+    try:
+        return getattr(owner, name)
+    except AttributeError:
+        owner_name = getattr(owner, "__name__", type(owner).__name__)
+        raise Error(lack(f"{owner_name}.{name}"), "refused") from None
+
+
+@contextlib.contextmanager
+def private_imports() -> Iterator[None]:
+    """Surround code that takes many private names from torch, and does nothing else."""
+    try:
+        yield
+    except (AttributeError, ImportError) as error:
+        raise Error(lack(f"a private name ({error})"), "refused") from None
+
+
+# ---- patching ----
+
+
+def owner_of(label: str) -> Any:
+    """Return the class or module of a label such as "Module.train", or None if torch lacks it."""
+    module, _, name = _listed(label).owner.partition(":")
+    try:
+        found = importlib.import_module(module)
+    except ImportError:
+        return None
+    return getattr(found, name, None) if name else found
+
+
+def is_present(label: str) -> bool:
+    return hasattr(owner_of(label), label.rpartition(".")[2])
+
+
+def replace(label: str, value: Any, owner: Any = None) -> None:
+    """Set a listed attribute. `owner` may name a subclass, or an older torch's class."""
+    listed_owner = owner_of(label)
+    if owner is None and listed_owner is None:
+        raise Error(lack(label), "refused")
+    setattr(listed_owner if owner is None else owner, label.rpartition(".")[2], value)
+
+
+def wrapped(original: Callable, function: Callable) -> Callable:
+    """Return a stand-in for `original` that calls function(original, ...)."""
+
+    @functools.wraps(original)
+    def wrapper(*arguments: Any, **named: Any) -> Any:
+        return function(original, *arguments, **named)
+
+    return wrapper
+
+
+def around(label: str, function: Callable, owner: Any = None) -> Callable:
+    """Make a listed function call `function`, with the original as its first argument.
+
+    `function` must keep the original's parameter names, because callers may pass keywords. Returns
+    the new attribute. Raises Error if torch lacks the name.
+    """
+    original = getattr(owner_of(label) if owner is None else owner, label.rpartition(".")[2], None)
+    if original is None:
+        raise Error(lack(label), "refused")
+    wrapper = wrapped(original, function)
+    replace(label, wrapper, owner)
+    return wrapper
+
+
+def around_if_present(label: str, function: Callable) -> None:
+    """Patch a feature that older releases of torch lack, and that few scripts use.
+
+    If a newer torch lacks the name, the first worker warns, and the scripts run without the patch.
+    """
+    if is_present(label):
+        around(label, function)
+    elif torch_version() >= NEWEST_TESTED and os.environ.get("RANK", "0") == "0":
+        purpose = _listed(label).purpose
+        sys.stderr.write(f"chorale: warning: cannot {purpose}: {lack(label)}\n")
+
+
+def add_kernels(names: tuple[str, ...], kernel: Callable, key: str) -> Any:
+    """Register kernel(operator, ...) for operators of c10d. They last as long as the result."""
+    torch = importlib.import_module("torch")
+    kernels = torch.library.Library("c10d", "IMPL")
+    for name in names:
+        operator = private(torch.ops.c10d, name).default
+        kernels.impl(name, functools.partial(kernel, operator), key)
+    return kernels

@@ -1,0 +1,158 @@
+"""DDP and FSDP2 under the methods on a strict device, and the manual's table of their memory."""
+
+import functools
+import re
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import strict
+import torch
+import torch.distributed as dist
+from launchers import launched
+from strict import needs_strict_device
+from support import expect
+from test_carrier import CATALOGUE, VARIANTS
+from test_saving import wrap
+from test_takeover import EXAMPLES, needs_fsdp2
+from torch import nn
+
+from chorale._training import _carrier, _job, _vectors
+
+MANUAL = Path(__file__).resolve().parents[2] / "docs/pytorch.md"
+LAYERS, WIDTH = 32, 64
+VECTOR = 4 * LAYERS * WIDTH**2
+PIECES = 0.05  # the vectors by which temporary pieces may differ between two phases
+
+
+def train(rank, steps, replicas=None, path=None, resumes=False, rule=torch.optim.AdamW):
+    """Return the last weights, and the device's peak in vectors in each phase of the run."""
+    with strict.device() as device:
+        torch.manual_seed(0)
+        inner = nn.Sequential(*(nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(LAYERS)))
+        model = wrap(inner, replicas)
+        optimizer = rule(model.parameters(), lr=1e-3)
+        if resumes:
+            with device.making_for_host():
+                weights, state = torch.load(f"{path}{rank}")
+            inner.load_state_dict(weights)
+            optimizer.load_state_dict(state)
+            del weights, state
+        peaks = []
+        for step in steps:
+            model(torch.arange(WIDTH).add(step + 9 * rank).sin()).square().sum().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            model.eval()
+            model.train()
+            peaks.append(device.take_peak() / VECTOR)
+        state = [inner.state_dict(), optimizer.state_dict()]
+        if path and not resumes:
+            torch.save(state, f"{path}{rank}")
+        del state
+        saving = device.take_peak() / VECTOR
+        weights = [getattr(p, "_local_tensor", p).flatten().tolist() for p in model.parameters()]
+    return weights, peaks, saving
+
+
+def like_a_large_model():
+    """The pieces have the share that they have of a billion parameters."""
+    mock.patch.object(_carrier, "_LEAST_ROOM", 1).start()
+    mock.patch.object(_carrier, "_MOST_ROOM", VECTOR // 4 // 60).start()
+    mock.patch.object(_vectors, "_SMALLEST_PIECE", 1).start()
+
+
+def measure(rank, size):
+    """Run 7 steps, of which the last finishes the run, and then extend it to 10."""
+    dist.init_process_group("gloo")
+    like_a_large_model()
+    with tempfile.TemporaryDirectory() as folder:
+        _, peaks, saving = train(rank, range(7), path=f"{folder}/")
+        _job.settings.steps = 10
+        _, resumed, _ = train(rank, range(7, 10), path=f"{folder}/", resumes=True)
+    return {
+        "first": max(peaks[:2]),
+        "later": max(peaks[2:]),
+        "save": saving,
+        "resume": max(resumed),
+    }
+
+
+def table_of_manual():
+    """Return the options and the vectors of each row."""
+    section = MANUAL.read_text().partition("### Memory")[2].partition("\n#")[0]
+    return re.findall(r"^\| `(.+?)` \| (\d+) \|", section, re.M)
+
+
+@needs_strict_device
+class Strictness(unittest.TestCase):
+    def test_the_device_refuses_what_a_gpu_would(self):
+        with strict.device() as device:
+            ones = torch.ones(1000)
+            self.assertEqual(
+                (device.now(), ones.cpu().data_ptr() == ones.data_ptr()), (4000, False)
+            )
+            with self.assertRaisesRegex(AssertionError, "mixes host and device"):
+                ones + ones.cpu()
+            self.assertEqual((ones + ones.cpu().to(ones.device)).sum(), 2000)
+            self.assertGreaterEqual(device.take_peak(), 12000)
+            ones.untyped_storage().resize_(0)
+            with self.assertRaisesRegex(AssertionError, "reads a freed tensor"):
+                ones.cpu()
+
+
+@needs_strict_device
+class Memory(unittest.TestCase):
+    def peaks(self, options):
+        method, *others = options.replace("diloco", "diloco:period=4").split()
+        if not method.startswith(("diloco", "streaming")):
+            method = re.sub("^(local|slowmo|noloco)", r"\1:period=4", method)
+        return launched(3, measure, method, "--carrier=torch", "--steps=7", *others).results[0]
+
+    def test_the_manuals_table_holds_from_the_first_steps_to_the_end(self):
+        plain = self.peaks("synchronous")["later"]
+        rows = table_of_manual()
+        self.assertGreater(len(rows), 8)
+        for options, vectors in rows:
+            with self.subTest(options):
+                peaks = self.peaks(options)
+                self.assertEqual(round(peaks["later"] - plain), int(vectors))
+                for phase in "later", "save", "resume":
+                    self.assertLess(peaks[phase], peaks["first"] + PIECES, (phase, peaks))
+
+
+def every_method(rank, size, cases, replicas):
+    """Expect the same weights from both carriers, and with the vectors on the host."""
+    dist.init_process_group("gloo")
+    rule = functools.partial(torch.optim.SGD, momentum=0.5)
+    for spec, wire in cases:
+        found = []
+        for carrier, offloads in ("torch", False), ("chorale", False), ("torch", True):
+            settings = _job.settings
+            settings.method, settings.wire = spec, wire
+            settings.carrier, settings.offload = carrier, offloads
+            with mock.patch.multiple(__name__, LAYERS=4, WIDTH=6):
+                found.append(train(rank, range(5), replicas, rule=rule)[0])
+        expect.assertEqual(found[1:], found[:-1], spec)
+    dist.barrier()
+
+
+@needs_strict_device
+class Methods(unittest.TestCase):
+    def run_all(self, workers, replicas, *options, specs=CATALOGUE + VARIANTS):
+        specs = [spec for spec in specs if spec != "synchronous"]
+        cases = [(spec, None) for spec in (*specs, f"{EXAMPLES}/my_diloco.py:period=2")]
+        cases += [("gossip", "bf16"), ("local:period=2,late=1", "bf16")]
+        work = functools.partial(every_method, cases=cases, replicas=replicas)
+        launched(workers, work, "local", "--steps=5", "--shared-model", *options)
+
+    def test_ddp(self):
+        self.run_all(2, None)
+
+    def test_ddp_within_replicas(self):
+        self.run_all(4, None, "--replica=2", specs=["diloco:period=2", "choco", *VARIANTS[::4]])
+
+    @needs_fsdp2
+    def test_fsdp2(self):
+        self.run_all(4, 2)
