@@ -71,7 +71,7 @@ class Notebook(unittest.TestCase):
             CHORALE_MODULES=str(BUILD / "fake"),
             CHORALE_FAKE="gpus=2 capability=75 clobber=0",
             SOURCE=str(source),
-            CARD="--small " + self.environment["CARD"],
+            CARD="--small --torch=false " + self.environment["CARD"],
             TRAINING=self.environment["TRAINING"] + SMALL_TRAINING,
         )
 
@@ -108,8 +108,9 @@ class Notebook(unittest.TestCase):
     def test_all_cells_run_and_write_one_report(self):
         install, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
         self.assertIn("-DCMAKE_CUDA_ARCHITECTURES=75-real", install)
-        # The two test suites need a real GPU.
-        self.assertIn("10 passed, 0 failed, 2 skipped", card)
+        # The two test suites need a real GPU. tests/system/torch.sh runs the five steps with torch.
+        self.assertIn("10 passed, 0 failed, 7 skipped", card)
+        self.assertIn("pytorch-fsdp2-diloco: skipped", card)
         with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
             files = {
                 member.name: report.extractfile(member).read()

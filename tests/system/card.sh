@@ -13,13 +13,16 @@
 #   workers     check parameter hashes for every exact algorithm, with 2 and 4 workers on one GPU
 #   bench       check every exact algorithm on device buffers over shm, pinned memory and tcp; NCCL needs two GPUs
 #   segments    time the ring with several values of --segment
+#   pytorch     run card_torch.py by chorale.launch: DDP and FSDP2, gossip, DiLoCo, a named schedule and a resume
 #   speed       compare ResNet-50 with PyTorch (experiments/peers/resnet50.sh), if that has CUDA and the GPU has bf16
 #
-#   tests/system/card.sh [--out=DIR] [--program=PATH] [--small] [PART...]
+#   tests/system/card.sh [--out=DIR] [--program=PATH] [--torch=PYTHON] [--small] [PART...]
 #
 #   --out=DIR       folder for logs and results (default results/card-DATE)
 #   --program=PATH  chorale in its build folder (default: build build/release/chorale)
-#   --small         use a tiny network, one short vector and the ring, which tests this script on the fake device
+#   --torch=PYTHON  the interpreter that has torch, for the part pytorch (default python3)
+#   --small         use a tiny network, one short vector and the ring, which tests this script on the fake device;
+#                   the part pytorch then runs on the CPU, and alone it needs no GPU
 #   PART            run only these parts
 #
 # GPU settings are not changed. Each part has a time limit. Exit codes: 0 passed, 1 failed, 77 no GPU.
@@ -27,10 +30,11 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cd "$root"
-all=(versions engines backend start graphs overflow sanitizer losses methods workers bench segments speed)
+all=(versions engines backend start graphs overflow sanitizer losses methods workers bench segments pytorch speed)
 parts=()
 out=results/card-$(date +%Y-%m-%dT%H%M%S)
 program=
+torch=python3 torch_device=cuda
 small_net="--model=cnn --image-size=32 --batch=16" large_net="--model=resnet50 --image-size=64 --batch=16" largest=64M
 less_bench= # options that shorten each benchmark
 passed=0 failed=0 skipped=0
@@ -44,7 +48,9 @@ for argument in "$@"; do
     case $argument in
     --out=?*) out=${argument#*=} ;;
     --program=?*) program=${argument#*=} ;;
+    --torch=?*) torch=${argument#*=} ;;
     --small)
+        torch_device=cpu
         small_net="--model=cnn --image-size=8 --batch=2" large_net=$small_net largest=32K
         less_bench="--iters=1 -w 0 --sizes=32K"
         ;;
@@ -61,7 +67,10 @@ for argument in "$@"; do
 done
 [[ ${#parts[@]} -gt 0 ]] || parts=("${all[@]}")
 
-if ! command -v nvidia-smi >/dev/null || ! nvidia-smi -L 2>/dev/null | grep -q '^GPU'; then
+needs_gpu=true
+[[ $torch_device == cuda || ${parts[*]} != pytorch ]] || needs_gpu=false
+gpus=$(nvidia-smi -L 2>/dev/null | grep -c '^GPU') || true
+if $needs_gpu && [[ $gpus -eq 0 ]]; then
     echo "card.sh: skipped: nvidia-smi lists no GPU"
     exit 77
 fi
@@ -73,14 +82,13 @@ if [[ -z $program ]]; then
 fi
 [[ -x $program ]] || usage "$program: no such program"
 build=$(cd "$(dirname "$program")" && pwd)
-[[ -f $build/chorale-device-cuda.so ]] ||
+! $needs_gpu || [[ -f $build/chorale-device-cuda.so ]] ||
     usage "$build has no chorale-device-cuda.so: install nvcc, cuBLAS and cuDNN 9, then rebuild"
 program=$build/chorale
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
 export IPATH_NO_BACKTRACE=1 CHORALE_MODULES=$build CHORALE_DEADLINE=${CHORALE_DEADLINE:-120}
 unset CHORALE_CUDA_SYNC
-gpus=$(nvidia-smi -L | grep -c '^GPU')
 
 report() {
     printf 'card: %s\n' "$1"
@@ -237,9 +245,33 @@ speed() {
     experiments/peers/resnet50.sh --rounds=3 --program="$program"
 }
 
-export -f suite train field used_graphs versions graphs overflow compare_losses losses methods workers run_bench bench nccl segments \
+# Train on the device, and compare with the same training on the CPU, where libchorale sends. Then resume from step 5.
+# NCCL needs one GPU per worker. Two workers that share a GPU use gloo, and libchorale sends for them too.
+pytorch() { # NAME WRAPPER LAUNCH_OPTION...
+    local folder=$out/pytorch-$1 wrapper=$2 workers=2 carrier=torch backend=nccl
+    "$torch" -c 'import torch' 2>/dev/null || { echo "$torch has no torch: pass --torch=PYTHON"; return 77; }
+    [[ $torch_device == cpu ]] || "$torch" -c 'import sys, torch; sys.exit(not torch.cuda.is_available())' ||
+        { echo "the torch of $torch sees no GPU: pass --torch=PYTHON"; return 77; }
+    [[ $torch_device == cuda ]] || backend=gloo
+    [[ $torch_device == cpu || $gpus -gt 1 ]] || carrier=chorale backend=gloo
+    if [[ $wrapper == fsdp2 ]]; then
+        [[ $carrier == torch ]] || { echo "FSDP2 needs at least two GPUs"; return 77; }
+        "$torch" -c 'from torch.distributed.fsdp import fully_shard' 2>/dev/null || { echo "this torch has no FSDP2"; return 77; }
+        [[ $torch_device == cuda && $gpus -lt 4 ]] || workers=4
+    fi
+    rm -rf "$folder" && mkdir "$folder"
+    export PYTHONPATH=$root/python CHORALE_LIBRARY=$build/libchorale.so.0 OMP_NUM_THREADS=1
+    local launch=("$program" run -n "$workers" -- "$torch" -m chorale.launch --steps=12 "${@:3}")
+    local script=("$root/tests/system/card_torch.py" "$folder" "$wrapper")
+    "${launch[@]}" --carrier=chorale "${script[@]}" reference cpu gloo
+    "${launch[@]}" --carrier=$carrier "${script[@]}" whole "$torch_device" $backend
+    [[ $1 != *diloco ]] || "${launch[@]}" --carrier=$carrier "${script[@]}" resumed "$torch_device" $backend
+    rm "$folder"/*.pt
+}
+
+export -f pytorch suite train field used_graphs versions graphs overflow compare_losses losses methods workers run_bench bench nccl segments \
     sanitizer speed start
-export program build out gpus small_net large_net largest less_bench
+export root torch torch_device program build out gpus small_net large_net largest less_bench
 
 for name in "${parts[@]}"; do
     case $name in
@@ -260,6 +292,13 @@ for name in "${parts[@]}"; do
         for transport in shm tcp; do part "bench-$transport" 1800 bash -ec "bench $transport 4"; done
         part bench-pinned 1800 bash -ec 'CHORALE_CUDA_IPC=0 bench shm 2'
         part nccl 600 bash -ec nccl
+        ;;
+    pytorch)
+        part pytorch-ddp-rhd 600 bash -ec 'pytorch ddp-rhd ddp --method=rhd'
+        part pytorch-ddp-gossip 600 bash -ec 'pytorch ddp-gossip ddp --method=gossip:order=overlapped'
+        part pytorch-ddp-diloco 900 bash -ec 'pytorch ddp-diloco ddp --method=diloco:period=3,late=1 --offload'
+        part pytorch-fsdp2-gossip 600 bash -ec 'pytorch fsdp2-gossip fsdp2 --method=gossip'
+        part pytorch-fsdp2-diloco 900 bash -ec 'pytorch fsdp2-diloco fsdp2 --method=diloco:period=3,inner=rhd'
         ;;
     speed) part speed 3600 bash -ec speed ;;
     esac

@@ -26,5 +26,8 @@ if [[ -n ${2-} ]]; then
     CHORALE_PROGRAM=$build/chorale "$newest" "$root/tests/cli/weights_torch.py" "$2"
     exit
 fi
+shows '^5 passed, 0 failed, 0 skipped' \
+    "$root/tests/system/card.sh" --small --program="$build/chorale" --torch="$newest" --out="$PWD/card" pytorch
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState \
-    test_optimizers test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_carrier.Placement
+    test_optimizers test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_carrier.Checks test_fake_cuda \
+    test_memory test_patches test_schedules
