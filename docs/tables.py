@@ -16,6 +16,7 @@ from typing import Any, Sequence
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "python"))
 
+from chorale import _patches  # noqa: E402
 from chorale._common import program, spec  # noqa: E402
 from chorale._common.errors import Failure, Refused  # noqa: E402
 from chorale.lab import pages, recorded  # noqa: E402
@@ -113,12 +114,22 @@ def wire_formats_table(build: pathlib.Path, catalogue: Any) -> str:
     return text_table(["format", "bytes, relative to f32", "encoding", "source"], lines)
 
 
+def patches_table() -> str:
+    lines = []
+    for patch in _patches.PATCHES:
+        names = ["several" if name == "*" else f"`{name}`" for name in patch.names]
+        owner = f"`{_patches.short_name(patch.owner)}`"
+        lines.append([owner, ", ".join(names), patch.purpose, patch.condition])
+    return text_table(["class or module", "attributes", "purpose", "when"], lines)
+
+
 def catalogue_sections(build: pathlib.Path) -> dict[str, str]:
     catalogue = program.json_of(program.run([build / "chorale", "list", "--json"]))
     return {
         "algorithms": algorithms_table(build, catalogue),
         "methods": methods_table(build, catalogue),
         "wire-formats": wire_formats_table(build, catalogue),
+        "patches": patches_table(),
     }
 
 
