@@ -122,6 +122,7 @@ class Schedules(unittest.TestCase):
     def test_the_banner_names_the_sender(self):
         for options, carrier, senders in (
             (["synchronous"], "torch", (False, False)),
+            (["ring"], "torch", (False, True)),
             (["all-pairs", "--wire=top-k"], "chorale", (True, False)),
             (["choco"], "chorale", (True, False)),
             (["gossip:period=3", "--offload"], "chorale and torch", (True, False)),
@@ -129,6 +130,7 @@ class Schedules(unittest.TestCase):
             run = launched(2, counting_senders, *options, "--carrier=torch")
             self.assertEqual(re.findall("carrier=(.*)", run.output), [carrier])
             self.assertEqual(run.results[0][1:], senders, options)
+            self.assertEqual("DDP's own allreduce" in run.output, not any(senders), options)
 
     def test_gossip_of_a_model_that_exceeds_the_scratch_limit_has_the_librarys_bits(self):
         def work(rank, size):

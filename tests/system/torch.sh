@@ -18,6 +18,9 @@ timeout 1200 "$newest" -m pip install --quiet --no-compile --upgrade torch numpy
     torchvision timm safetensors tensorboard >output 2>&1 ||
     skip "pip cannot install the newest torch: $(tail -n 1 output)"
 export PYTHONPATH=$root/python
+# Without bytecode, each worker would compile torch for ten seconds.
+unset PYTHONDONTWRITEBYTECODE
+export PYTHONPYCACHEPREFIX=$PWD/bytecode
 if [[ ${2-} == suite ]]; then
     "$newest" "$root/tests/python/torch_suite.py" "$build"
     exit

@@ -26,6 +26,11 @@ def _carriers(engine: Engine) -> frozenset[str]:
     return frozenset(named or ["torch"])
 
 
+def _runs_ddps_allreduce(engine: Engine) -> bool:
+    """The default schedule has the same name, `synchronous`, so the banner tells them apart."""
+    return any(claim.is_left_to_ddp for claim in _claims.covering(engine.replica.trained))
+
+
 def _cuda_warning(engine: Engine) -> str:
     text = "methods have never been tested with CUDA parameters: "
     if "chorale" in _carriers(engine):
@@ -41,6 +46,8 @@ def _summary(engine: Engine, replicas: int) -> str:
     if _job.replica_size() > 1:
         workers += f" replicas of {_job.replica_size()}"
     parts = [f"method={engine.name}", f"wire={engine.wire}", workers]
+    if _runs_ddps_allreduce(engine):
+        parts.append("DDP's own allreduce")
     if engine.group is not None:
         parts.append(engine.group.description)
     if _job.world_size() > 1:
