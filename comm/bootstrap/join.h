@@ -3,7 +3,8 @@
  * With a key-value store (store.h), rank 0 publishes a free port and a random token there. Otherwise the address comes
  * from the environment, and several hosts require CHORALE_JOB_TOKEN. Rank 0 listens on:
  * - One host: loopback.
- * - With a store: the requested interface, else the address of the host name, else the first active interface.
+ * - With a store: the requested interface, else one of NCCL_SOCKET_IFNAME, else the address of the host name, else the
+ *   first active interface.
  * - Without a store: the given address, or all interfaces if rank 0 resolves that name to loopback or a NAT address.
  */
 #ifndef CHORALE_COMM_BOOTSTRAP_JOIN_H

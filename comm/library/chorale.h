@@ -394,9 +394,9 @@ int chorale_method_exchange(chorale_method *method, size_t index, float *vector,
  * early. `kind` counts from 0, and the last kinds are final acts. After them, the result is CHORALE_AGAIN. Until the next
  * chorale_method_acts(), these acts are the current ones for chorale_method_program(). */
 int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final);
-/* Let each exchange and average cover only slice `index` of the `slices` into which each fragment is cut. That is for several workers
- * with equal vectors, who each run the method in a group of their own, and then pass their slices to each other. Of n
- * elements, slice i starts at i (n / slices) + min(i, n % slices). Call this before the first exchange. */
+/* Cut each fragment into `slices`, and let each exchange and average cover only slice `index`. This serves several
+ * workers with equal vectors. Each runs the method in a group of its own, and then passes its slice to the others.
+ * Slice i of n elements starts at i (n / slices) + min(i, n % slices). Call this before the first exchange. */
 int chorale_method_slice(chorale_method *method, int index, int slices);
 int chorale_method_is_alive(const chorale_method *method, int rank); /* 0 for a dead worker or another process's */
 

@@ -11,7 +11,7 @@
 _Static_assert(CHORALE_STEP_ROUND == (int)BATCH_ROUND && CHORALE_IN_MAIL == (int)BATCH_MAIL,
                "chorale_step has the numbers of struct batch_step");
 
-/* What a program's schedules have in common. */
+/* The settings that all schedules of a program share. */
 struct setting {
     int rank;
     enum dtype dtype;
