@@ -15,8 +15,8 @@
 
 #include "algos/interpreter/progression.h"
 #include "algos/interpreter/routes.h"
+#include "base/event_queue.h"
 #include "base/memory.h"
-#include "sim/event_queue.h"
 
 #define NONE UINT32_MAX
 #define DESCRIBED_OPS 4

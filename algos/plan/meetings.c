@@ -1,4 +1,4 @@
-/* meetings.c - builds a list of meetings. The simulator and the file reader both add entries here, so both get the same
+/* meetings.c - builds a list of meetings. The event loop and the file reader both add entries here, so both get the same
  * checks and the same derived fields. */
 #include "algos/plan/meetings.h"
 
@@ -229,7 +229,7 @@ static enum status add_meeting(struct meetings *list, const struct method_plan *
 
 static enum status check_time(const struct meetings *list, double time_s)
 {
-    if (!isfinite(time_s) || time_s < (list->entries > 0 ? list->entry[list->entries - 1].time_s : 0))
+    if (!isfinite(time_s) || time_s < list->latest_s)
         return fail(STATUS_USAGE, "the time is infinite, or earlier than that of the previous entry");
     return STATUS_OK;
 }
@@ -278,14 +278,58 @@ enum status meetings_add(struct meetings *list, const struct method_plan *plan, 
     TRY(check_time(list, entry.time_s));
     TRY(check_members(list, &entry));
     TRY(GROW_IN(&list->memory, list->entry, list->capacity, list->entries + 1));
-    TRY(NEW_IN(&list->memory, member, (size_t)entry.members));
+    TRY(NEW(member, (size_t)entry.members));
     for (int i = 0; i < entry.members; i++)
         member[i] = (struct meeting_member){.rank = entry.member[i].rank, .visited = entry.member[i].visited};
-    entry.member = member;
+    entry.member = entry.owned_member = member;
     entry.rank = member[0].rank;
     entry.passes = list->passes;
-    TRY(apply(list, plan, &entry, member));
+    const enum status status = apply(list, plan, &entry, member);
+    if (status < 0) {
+        free(member);
+        return status;
+    }
     list->entry[list->entries++] = entry;
+    list->latest_s = entry.time_s;
+    return STATUS_OK;
+}
+
+void meetings_forget(struct meetings *list, size_t entries)
+{
+    if (entries == 0)
+        return;
+    for (size_t i = 0; i < entries; i++)
+        free(list->entry[i].owned_member);
+    list->entries -= entries;
+    list->finish_at -= list->finish_at < entries ? list->finish_at : entries;
+    memmove(list->entry, list->entry + entries, list->entries * sizeof *list->entry);
+}
+
+static enum status check_position(const struct meetings *list, const struct method_plan *plan, int rank)
+{
+    const struct meetings_worker *worker = &list->worker[rank];
+    struct script script = {.acts = 0};
+    if (plan->lockstep && worker->steps > list->steps)
+        return fail(STATUS_USAGE, "worker %d has already begun %llu steps: raise the length of the run", rank,
+                    (unsigned long long)worker->steps);
+    if (worker->steps > 0)
+        TRY(plan_script(plan, rank, (struct plan_step){.step = worker->steps - 1, .rate = 1}, &script));
+    const bool is_in_step = worker->acts == script.acts && worker->act >= 0 && worker->act <= worker->acts;
+    if (!is_in_step || worker->rate_step >= list->steps)
+        return fail(STATUS_USAGE, "worker %d is at a point that the method does not have", rank);
+    return STATUS_OK;
+}
+
+enum status meetings_continue(struct meetings *list, const struct method_plan *plan,
+                              const struct meetings_worker *worker, double time_s)
+{
+    TRY(check_time(list, time_s));
+    list->latest_s = time_s;
+    for (int rank = 0; rank < list->workers; rank++) {
+        list->worker[rank] = worker[rank];
+        list->passes += worker[rank].passes;
+        TRY(check_position(list, plan, rank));
+    }
     return STATUS_OK;
 }
 
@@ -339,7 +383,7 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
     if (plan->gathering == NULL || steps == 0)
         return fail(STATUS_USAGE, "a list of meetings needs at least one step of a method with a gathering");
     TRY(NEW(*list, 1));
-    **list = (struct meetings){.workers = plan->layout.workers, .steps = steps};
+    **list = (struct meetings){.workers = plan->layout.workers, .steps = steps, .threads = 1};
     spec_canonical(&plan->spec, &method);
     const enum status status = set_up(*list, &method);
     text_release(&method);
@@ -354,6 +398,7 @@ void meetings_destroy(struct meetings *list)
 {
     if (list == NULL)
         return;
+    meetings_forget(list, list->entries);
     region_release(&list->memory);
     free(list);
 }

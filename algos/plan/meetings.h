@@ -1,7 +1,7 @@
 /* meetings.h - the record of an asynchronous run: everything that time contributes to its result.
  *
- * A plan with a gathering (plan->gathering != NULL) runs from such a list, without an agenda. The simulator writes the
- * list. One process can perform all entries in order. Or each worker performs, in order, the entries that it is a
+ * A plan with a gathering (plan->gathering != NULL) runs from such a list, without an agenda. The loop of matching.h
+ * writes the list, for the simulator or during a live run. One process can perform all entries in order. Or each worker performs, in order, the entries that it is a
  * member of. That cannot deadlock, and gives the same bits. Every act of the run is in an entry and covers whole
  * vectors, so an executor keeps no position of its own.
  *
@@ -53,8 +53,10 @@ struct meetings_entry {
     uint64_t batch;     /* PASS: counts the worker's own passes 0, 1, 2, ...; can exceed `steps` */
 
     uint64_t passes; /* passes of all workers before this entry; "after step k" is before pass number k x workers */
-    double time_s;   /* the simulated time at which the entry begins; never falls */
+    double time_s;   /* the time at which the entry begins; never falls */
     uint64_t bytes;  /* MEETING, JOIN: the bytes of the timed model that all members send together */
+
+    struct meeting_member *owned_member; /* private */
 };
 
 /* A worker's position after the last entry of the list. */
@@ -75,8 +77,11 @@ struct meetings {
     struct meetings_worker *worker;
     bool finishing;   /* the final acts have begun, */
     size_t finish_at; /* with this entry; equals `entries` if the method has none */
-    double end_s;     /* the simulated time at which the run ends */
+    double end_s;     /* the time at which the run ends */
+    double latest_s;  /* the time of the latest entry */
     const char *method;
+    bool live;   /* the times were measured on real workers, and exclude their pauses; otherwise they are simulated */
+    int threads; /* of each worker, because the bits depend on them; 0 if the workers' numbers differ */
 
     struct region memory; /* private */
     size_t capacity;
@@ -100,6 +105,13 @@ enum status meetings_shape(int members, struct shape **shape) MUST_CHECK;
 
 /* Append a complete list in the format of meetings.txt, which docs/asynchronous.md describes. */
 void meetings_text(const struct meetings *list, struct text *text);
+/* Append the parts of that text: the first line, an entry, the line before the final acts, and the last line. */
+void meetings_text_head(const struct meetings *list, struct text *text);
+void meetings_text_entry(const struct meetings *list, const struct meetings_entry *entry, struct text *text);
+void meetings_text_finish(struct text *text);
+void meetings_text_end(const struct meetings *list, struct text *text);
+/* Return the `threads` of a file that begins with `line`. Returns 1 unless that is the first line of a live list. */
+int meetings_threads(const char *line);
 /* Parse the contents of file `name`. Returns STATUS_USAGE if the list is truncated or impossible, or if it was made for
  * another method, worker count or number of steps. steps = 0 accepts any number. */
 enum status meetings_parse(const char *text, const char *name, const struct method_plan *plan, uint64_t steps,
@@ -119,5 +131,13 @@ bool meetings_has_pass(const struct meetings *list, const struct method_plan *pl
 enum status meetings_finish(struct meetings *list,
                             const struct method_plan *plan) MUST_CHECK; /* begin the final acts */
 enum status meetings_end(struct meetings *list, double end_s) MUST_CHECK;
+
+/* A live run holds only the end of its list. Such a list can be continued, but not followed. */
+
+/* Drop the first `entries` entries. The indices of the others fall by that number. */
+void meetings_forget(struct meetings *list, size_t entries);
+/* Let a new list continue another one that ended at `time_s`, before its final acts. `worker` has its positions. */
+enum status meetings_continue(struct meetings *list, const struct method_plan *plan,
+                              const struct meetings_worker *worker, double time_s) MUST_CHECK;
 
 #endif

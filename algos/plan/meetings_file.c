@@ -7,9 +7,11 @@
 #include "base/lines.h"
 
 #define STEM "chorale-meetings-"
-#define MAGIC STEM "1"
+#define SIMULATED_MAGIC STEM "1"
+#define LIVE_MAGIC STEM "2"    /* its first line also has the threads */
 #define MOST_BYTES (1LL << 62) /* of a whole list */
 #define BLANKS " \t\r"
+enum { NEWEST_VERSION = 2, MOST_THREADS = 4096 };
 
 static const char *const kind_names[] = {[ENTRY_PASS] = "pass",
                                          [ENTRY_ACTS] = "acts",
@@ -24,10 +26,18 @@ static bool has_bytes(const struct meetings_entry *entry)
 
 /* ---- writing ---- */
 
-static void write_entry(const struct meetings_entry *entry, struct text *text)
+static void write_time(const struct meetings *list, double time_s, struct text *text)
+{
+    if (list->live)
+        text_add_fixed(text, time_s, 6);
+    else
+        text_add_real(text, time_s, 17);
+}
+
+void meetings_text_entry(const struct meetings *list, const struct meetings_entry *entry, struct text *text)
 {
     text_addf(text, "%s ", kind_names[entry->kind]);
-    text_add_real(text, entry->time_s, 17);
+    write_time(list, entry->time_s, text);
     if (entry->kind == ENTRY_ACTS)
         text_addf(text, " %d", entry->acts);
     if (has_bytes(entry))
@@ -39,17 +49,36 @@ static void write_entry(const struct meetings_entry *entry, struct text *text)
     text_add(text, "\n");
 }
 
+void meetings_text_head(const struct meetings *list, struct text *text)
+{
+    text_addf(text, "%s %s %d %llu", list->live ? LIVE_MAGIC : SIMULATED_MAGIC, list->method, list->workers,
+              (unsigned long long)list->steps);
+    if (list->live)
+        text_addf(text, " %d", list->threads);
+    text_add(text, "\n");
+}
+
+void meetings_text_finish(struct text *text)
+{
+    text_add(text, "finish\n");
+}
+
+void meetings_text_end(const struct meetings *list, struct text *text)
+{
+    text_add(text, "end ");
+    write_time(list, list->end_s, text);
+    text_add(text, "\n");
+}
+
 void meetings_text(const struct meetings *list, struct text *text)
 {
-    text_addf(text, MAGIC " %s %d %llu\n", list->method, list->workers, (unsigned long long)list->steps);
+    meetings_text_head(list, text);
     for (size_t i = 0; i < list->finish_at; i++)
-        write_entry(&list->entry[i], text);
-    text_add(text, "finish\n");
+        meetings_text_entry(list, &list->entry[i], text);
+    meetings_text_finish(text);
     for (size_t i = list->finish_at; i < list->entries; i++)
-        write_entry(&list->entry[i], text);
-    text_add(text, "end ");
-    text_add_real(text, list->end_s, 17);
-    text_add(text, "\n");
+        meetings_text_entry(list, &list->entry[i], text);
+    meetings_text_end(list, text);
 }
 
 /* ---- reading ---- */
@@ -139,23 +168,40 @@ static enum status read_line(struct list_reader *reader)
     return meetings_end(reader->list, end_s);
 }
 
+int meetings_threads(const char *line)
+{
+    const char *word = strstr(line, LIVE_MAGIC); /* a byte order mark can precede it */
+    for (int skipped = 0; word != NULL && skipped < 4; skipped++) {
+        word += strcspn(word, BLANKS);
+        word += strspn(word, BLANKS);
+    }
+    const long threads = word != NULL ? strtol(word, NULL, 10) : 1;
+    return threads >= 0 && threads <= MOST_THREADS ? (int)threads : 1;
+}
+
 static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
 {
-    long long workers = 0, steps = 0;
+    long long workers = 0, steps = 0, threads = 1;
     const char *magic = next_line(reader) ? next_word(reader) : "";
-    if (strncmp(magic, STEM, strlen(STEM)) == 0 && strtol(magic + strlen(STEM), NULL, 10) > 1)
+    const bool live = strcmp(magic, LIVE_MAGIC) == 0;
+    if (strncmp(magic, STEM, strlen(STEM)) == 0 && strtol(magic + strlen(STEM), NULL, 10) > NEWEST_VERSION)
         return fail(STATUS_USAGE,
-                    "the list was written by a newer chorale (%.40s, this one reads " MAGIC "): update chorale", magic);
-    if (strcmp(magic, MAGIC) != 0)
-        return fail(STATUS_USAGE,
-                    "the file is not a list of meetings: use the meetings.txt of chorale train --platform");
+                    "the list was written by a newer chorale (%.40s, this one reads up to " LIVE_MAGIC
+                    "): update chorale",
+                    magic);
+    if (!live && strcmp(magic, SIMULATED_MAGIC) != 0)
+        return fail(STATUS_USAGE, "the file is not a list of meetings: use the meetings.txt of an asynchronous run");
     const char *method = next_word(reader);
     TRY(read_count(next_word(reader), INT_MAX, &workers));
     TRY(read_count(next_word(reader), LLONG_MAX, &steps));
+    if (live)
+        TRY(read_count(next_word(reader), MOST_THREADS, &threads));
     if (reader->plan->gathering != NULL)
         TRY(meetings_create(reader->plan, (uint64_t)steps, &reader->list));
     if (reader->list == NULL || strcmp(method, reader->list->method) != 0)
         return fail(STATUS_USAGE, "the list was made for another method: use --allreduce=%s", method);
+    reader->list->live = live;
+    reader->list->threads = (int)threads;
     if (workers != reader->list->workers)
         return fail(STATUS_USAGE, "the list was made for %lld workers, not %d: use -n %lld", workers,
                     reader->list->workers, workers);
@@ -171,7 +217,8 @@ static enum status read_list(struct list_reader *reader, uint64_t steps)
     TRY(read_head(reader, steps));
     while (!reader->ended) {
         if (!next_line(reader))
-            return fail(STATUS_USAGE, "the list is truncated after line %zu: copy or simulate it again", reader->line);
+            return fail(STATUS_USAGE, "the list is truncated after line %zu: copy it again, or complete its run",
+                        reader->line);
         const enum status status = read_line(reader);
         if (status < 0)
             return fail_context(status == STATUS_FORMAT ? STATUS_USAGE : status, "line %zu", reader->line);

@@ -6,7 +6,7 @@
 
 #include <math.h>
 
-#include "sim/event_queue.h"
+#include "base/event_queue.h"
 #include "sim/route.h"
 
 #define TICK_S 1e-12     /* Times are whole ticks, so that equal sums are equal in any order. */

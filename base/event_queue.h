@@ -1,4 +1,4 @@
-/* event_queue.h - a deterministic priority queue of simulation events.
+/* event_queue.h - a deterministic priority queue of timed events.
  *
  * Events are ordered by time. Ties go to the earlier round of the algorithm, and then to the event pushed first. */
 #ifndef CHORALE_SIM_EVENT_QUEUE_H
@@ -29,6 +29,8 @@ enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t 
                              uint32_t record) MUST_CHECK;
 /* Returns false if the queue is empty. */
 bool event_queue_pop(struct event_queue *queue, struct event *event);
+/* Return the time of the event that would be popped next, or INFINITY. */
+double event_queue_next_s(struct event_queue *queue);
 void event_queue_release(struct event_queue *queue);
 
 #endif

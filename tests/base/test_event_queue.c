@@ -1,8 +1,8 @@
 /* test_event_queue.c - events come out by time, then round, then in the order of their pushes. */
 #include <math.h>
 
+#include "base/event_queue.h"
 #include "base/rng.h"
-#include "sim/event_queue.h"
 #include "tests/base/expect.h"
 
 Test(event_queue, pops_nothing_when_empty)

@@ -1,5 +1,5 @@
 /* event_queue.c - a 4-ary heap. It has half the levels of a binary heap, and siblings share cache lines. */
-#include "sim/event_queue.h"
+#include "base/event_queue.h"
 
 #include <math.h>
 #include <stdlib.h>
@@ -69,7 +69,7 @@ static enum status append(struct event_queue *queue, struct event event)
 enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t round, uint32_t kind, uint32_t record)
 {
     if (!(time_s >= 0))
-        return fail(STATUS_INTERNAL, "sim: an event has the invalid time %g s", time_s);
+        return fail(STATUS_INTERNAL, "an event has the invalid time %g s", time_s);
     const uint64_t major = round < ROUND_MAX ? round : ROUND_MAX;
     const struct event event = {.time_s = fabs(time_s), /* -0 would sort last */
                                 .order = major << PUSH_BITS | queue->pushed++,
@@ -81,7 +81,8 @@ enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t 
     return STATUS_OK;
 }
 
-bool event_queue_pop(struct event_queue *queue, struct event *event)
+/* Fill the slot of a popped root. Returns false if the queue is empty. */
+static inline bool settle(struct event_queue *queue)
 {
     if (queue->count == (size_t)queue->vacant)
         return false;
@@ -90,9 +91,21 @@ bool event_queue_pop(struct event_queue *queue, struct event *event)
         queue->heap[queue->count] = never;
         fill_root(queue, last);
     }
+    return true;
+}
+
+bool event_queue_pop(struct event_queue *queue, struct event *event)
+{
+    if (!settle(queue))
+        return false;
     *event = queue->heap[0];
     queue->vacant = true;
     return true;
+}
+
+double event_queue_next_s(struct event_queue *queue)
+{
+    return settle(queue) ? queue->heap[0].time_s : (double)INFINITY;
 }
 
 void event_queue_release(struct event_queue *queue)
