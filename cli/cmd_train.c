@@ -1,7 +1,10 @@
 /* cmd_train.c - chorale train. The options are in nn/train/settings.c, and the output is in train_print.c. */
+#include <stdio.h>
 #include <string.h>
 
+#include "algos/plan/meetings.h"
 #include "base/clock.h"
+#include "base/file.h"
 #include "cli/common/program.h"
 #include "cli/common/spelling.h"
 #include "cli/common/tensors.h"
@@ -83,6 +86,23 @@ static enum status complete_options(struct option_values *options, struct plan *
     return caps ? cap_recipe_rates(options, warmup_lr, lr_end) : STATUS_OK;
 }
 
+/* Other threads than those of the list's run would round differently. A pipe can be read only once, and counts as the
+ * list of a simulated run. */
+static enum status adopt_threads(struct option_values *options)
+{
+    const char *path = option_text(options, "meetings");
+    char line[4096] = "", number[16];
+    FILE *file = file_is_plain(path) ? fopen(path, "re") : NULL;
+    if (file != NULL) {
+        if (fgets(line, sizeof line, file) == NULL)
+            line[0] = '\0';
+        (void)fclose(file);
+    }
+    const int threads = meetings_threads(line);
+    (void)snprintf(number, sizeof number, "%d", threads);
+    return threads > 0 ? option_set(options, "threads", number) : STATUS_OK;
+}
+
 static enum status read_plan(struct option_values *options, struct plan *plan)
 {
     struct train_settings *settings = &plan->settings;
@@ -93,7 +113,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
         TRY(inject_parse(option_text(options, "inject"), &inject));
     TRY(train_simulated_check(options));
     if (option_given(options, "meetings") && !option_given(options, "platform") && !option_given(options, "threads"))
-        TRY(option_set(options, "threads", "1")); /* more threads would round differently than the simulated run */
+        TRY(adopt_threads(options));
     TRY(accelerator_parse(option_text(options, "device"), &plan->accelerator));
     settings->backend = plan->accelerator.backend;
     settings->profile = plan->accelerator.profile;

@@ -18,7 +18,7 @@ static const struct option quorum_options[] = {
      .type = OPTION_SECONDS,
      .default_text = "0.3",
      .max = 1e6,
-     .help = "simulated seconds that a complete quorum waits for further workers"},
+     .help = "seconds that a complete quorum waits for further workers"},
     {.key = NULL},
 };
 

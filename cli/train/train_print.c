@@ -84,8 +84,11 @@ static void print_exchange(const struct train_settings *settings, const struct c
         printf("exchanged tensor by tensor");
     else
         printf("exchanged in buckets of up to %zu B", settings->bucket);
-    printf(", overlap %s", settings->overlap ? "bucket" : "none");
-    if (settings->platform == NULL)
+    if (settings->live)
+        printf(", by a thread beside the passes");
+    else
+        printf(", overlap %s", settings->overlap ? "bucket" : "none");
+    if (settings->platform == NULL && !settings->live)
         printf(", progress %s", comm_has_thread(comm) ? "in a separate thread" : "between layers");
     print_wire(&settings->wire, comm);
     if (settings->bn == BN_SYNC)
@@ -187,6 +190,10 @@ void train_print_start(void *context, const struct train_start *start)
     if (settings->meetings != NULL && settings->platform == NULL)
         printf("repeating %s: workers wait for their listed partners, so the times do not show the method's speed\n",
                settings->meetings);
+    if (settings->live)
+        printf("rank 0 matches the workers as they arrive, and lists their meetings in meetings.txt; a step is %d "
+               "pass%s of any workers\n",
+               start->order->workers, start->order->workers == 1 ? "" : "es");
     if (start->decided[0] != '\0')
         printf("decided: %s\n", start->decided);
     if (start->steps < start->period)
@@ -226,7 +233,8 @@ void train_print_progress(void *context, const struct train_progress *progress)
         printer->printed_ns = now;
         printf("step %llu of %llu", (unsigned long long)progress->step, (unsigned long long)progress->steps);
         if (progress->loss > 0) /* --device=replay computes no loss */
-            printf(", loss %.4f on rank 0, lr %.4g for %zu images", progress->loss, progress->rate, progress->images);
+            printf(", loss %.4f%s, lr %.4g for %zu images", progress->loss, printer->settings->live ? "" : " on rank 0",
+                   progress->rate, progress->images);
         if (progress->images_per_s > 0)
             printf(", %.1f images/s, %.0f s left", progress->images_per_s, progress->left_s);
         printf("\n");
@@ -272,6 +280,28 @@ static void print_warnings(const json_t *summary)
                100 * waiting);
 }
 
+static void print_passes(const json_t *summary)
+{
+    enum { LISTED_MOST = 16 };
+    const json_t *passes = json_object_get(summary, "passes_of_workers");
+    const size_t workers = json_array_size(passes);
+    size_t slowest = 0, fastest = 0;
+    printf("%.4g passes/s of all workers; this counts work, not what is learnt\npasses of each worker:",
+           number(summary, "passes_per_s"));
+    for (size_t rank = 0; rank < workers; rank++) {
+        const json_int_t count = json_integer_value(json_array_get(passes, rank));
+        slowest = count < json_integer_value(json_array_get(passes, slowest)) ? rank : slowest;
+        fastest = count > json_integer_value(json_array_get(passes, fastest)) ? rank : fastest;
+        if (workers <= LISTED_MOST)
+            printf(" %lld", (long long)count);
+    }
+    if (workers > LISTED_MOST)
+        printf(" from %lld on rank %zu to %lld on rank %zu",
+               (long long)json_integer_value(json_array_get(passes, slowest)), slowest,
+               (long long)json_integer_value(json_array_get(passes, fastest)), fastest);
+    printf("\nsent in the whole run: %.0f bytes per worker\n", number(summary, "bytes_sent"));
+}
+
 static void print_times(const json_t *summary, bool replayed)
 {
     printf("\n%s; step times in ms, mean over workers:\n",
@@ -280,7 +310,9 @@ static void print_times(const json_t *summary, bool replayed)
     printf("%-12.2f %10.2f %10.2f %10.2f %10.2f %10.2f %10.2f\n", number(summary, "images_per_s"),
            number(summary, "step_ms"), number(summary, "step_ms_p50"), number(summary, "step_ms_p99"),
            number(summary, "compute_ms"), number(summary, "comm_ms"), number(summary, "exposed_ms"));
-    if (isfinite(number(summary, "bytes_sent_per_step")))
+    if (json_object_get(summary, "passes_of_workers") != NULL)
+        print_passes(summary);
+    else if (isfinite(number(summary, "bytes_sent_per_step")))
         printf("sent by the busiest worker: %.0f bytes per step\nsent in the whole run: %.0f bytes per worker\n",
                number(summary, "bytes_sent_per_step"), number(summary, "bytes_sent"));
     else

@@ -39,6 +39,7 @@ struct channel {
     bool hosted;
     bool tolerant; /* a lost worker does not trigger `failed` */
     double deadline;
+    unsigned char token[AUTH_TOKEN_BYTES];
     unsigned char welcome[AUTH_MAC_BYTES]; /* the HMAC expected in WELCOME */
     atomic_bool report;                    /* this worker prints the error if the server is lost */
     atomic_bool asked;                     /* the server has requested this worker's pending operations */
@@ -566,6 +567,11 @@ void channel_host(const struct channel *channel, bool other_end, char *text, siz
         (void)snprintf(text, bytes, "%s", host);
 }
 
+const unsigned char *channel_token(const struct channel *channel)
+{
+    return channel->token;
+}
+
 double channel_round_trip(const struct channel *channel)
 {
     return address_round_trip(channel->fd);
@@ -761,6 +767,7 @@ static enum status handshake(struct channel *channel, const struct channel_reque
                                    .process = {.pid = (uint32_t)getpid(), .memory = channel->memory},
                                    .deadline_ms = (uint32_t)ceil(request->deadline * 1e3)};
     unsigned char nonce[AUTH_NONCE_BYTES], hello[CONTROL_HELLO_BYTES];
+    memcpy(channel->token, request->token, sizeof channel->token);
     control_host_name(fields.host);
     TRY(auth_random(fields.nonce, sizeof fields.nonce));
     TRY(connect_until(request, &channel->fd, nonce));

@@ -40,6 +40,7 @@ enum status channel_collect(struct channel *channel, struct pattern pattern, con
 enum status channel_halts(struct channel *channel, uint64_t step, bool wanted, bool *halts) MUST_CHECK;
 /* Write the IP address of this end or the server's, unless the connection is lost. */
 void channel_host(const struct channel *channel, bool other_end, char *text, size_t bytes);
+const unsigned char *channel_token(const struct channel *channel);
 double channel_round_trip(const struct channel *channel); /* see address_round_trip() */
 enum status channel_goodbye(struct channel *channel) MUST_CHECK;
 /* Set whether this worker prints the error if rank 0's server is lost. Initially only rank 1 does. Thread-safe. */

@@ -448,6 +448,13 @@ void job_control_addresses(const struct job *job, char *own, char *server, size_
     channel_host(job->channel, true, server, bytes);
 }
 
+bool job_token(const struct job *job, unsigned char *token)
+{
+    if (job->channel != NULL)
+        memcpy(token, channel_token(job->channel), AUTH_TOKEN_BYTES);
+    return job->channel != NULL;
+}
+
 double job_round_trip(const struct job *job)
 {
     return job->channel != NULL ? channel_round_trip(job->channel) : (double)INFINITY;

@@ -105,6 +105,8 @@ double job_deadline(const struct job *job);  /* seconds */
 int job_universe(const struct job *job);
 /* The numeric IP addresses of this worker's end of the control connection and of the server's, or "" without one. */
 void job_control_addresses(const struct job *job, char *own, char *server, size_t bytes);
+/* Copy the 16 bytes of the job's token (control/auth.h). Returns false without a control connection. */
+bool job_token(const struct job *job, unsigned char *token);
 /* The shortest round trip of that connection so far, in seconds, or INFINITY without one. */
 double job_round_trip(const struct job *job);
 

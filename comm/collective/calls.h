@@ -70,7 +70,7 @@ struct collective {
     size_t count, size; /* elements; bytes per element */
     enum dtype dtype;
     enum reduce_op op;
-    bool mixes, on_device, compressed;
+    bool mixes, on_device, input_ready, compressed;
     struct wire_state *wire; /* compression state; NULL if messages are not compressed */
     /* Execution state for out-of-place ([0]) and in-place ([1]) runs, each created on first use. */
     struct slices *slices[2];

@@ -169,6 +169,7 @@ enum status collective_create(const struct collective_request *request, struct c
                              .dtype = copies ? DTYPE_F32 : request->dtype,
                              .op = copies ? REDUCE_SUM : request->op,
                              .on_device = request->on_device,
+                             .input_ready = request->input_ready,
                              .compressed = request->compressed,
                              .mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0,
                              .table_size = FIRST_TABLE_SIZE};

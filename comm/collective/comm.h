@@ -118,6 +118,9 @@ struct collective_request {
     /* The vectors of all workers are in device memory. This needs a comm with a device (else STATUS_USAGE). Wire
      * formats other than f16 and bf16 return STATUS_REFUSED. */
     bool on_device;
+    /* With on_device: the device has finished writing the input before each start. A run then does not wait for the
+     * compute queue, and any thread may start it. */
+    bool input_ready;
     /* The caller corrects compression errors and uses collective_start_compressed(). No residual is kept. On a device,
      * every wire format returns STATUS_REFUSED. */
     bool compressed;

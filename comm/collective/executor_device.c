@@ -423,6 +423,14 @@ bool device_orphan(struct collective *c)
     return any;
 }
 
+static enum status scale_input(struct collective *c)
+{
+    if (!collective_scales(c))
+        return STATUS_OK;
+    return ops_of(c)->scale(queue(c, SIDE_WORK), c->dtype, c->output, c->unscaled, mean_scale(c->shape->workers),
+                            c->count);
+}
+
 /* Let the collective begin if the device has computed its input. */
 static enum status try_gate(struct collective *c, bool *moved)
 {
@@ -431,16 +439,15 @@ static enum status try_gate(struct collective *c, bool *moved)
         return status < 0 ? status : STATUS_OK;
     *moved = true;
     drop_gate(c);
-    if (!collective_scales(c))
-        return STATUS_OK;
-    return ops_of(c)->scale(queue(c, SIDE_WORK), c->dtype, c->output, c->unscaled, mean_scale(c->shape->workers),
-                            c->count);
+    return scale_input(c);
 }
 
 enum status device_start(struct collective *c)
 {
     bool moved = false;
     c->closing = false;
+    if (c->input_ready)
+        return scale_input(c);
     TRY(device_mark_compute(c->link, &c->gate));
     c->link->gated++;
     return try_gate(c, &moved);

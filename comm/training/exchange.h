@@ -33,7 +33,9 @@ struct exchange_request {
     struct timeline *timeline;        /* may be NULL */
     bool emulated;                    /* true if the backend only sleeps to mimic a GPU (--device=replay) */
     bool residual_per_turn;           /* each turn of a graph has its own error feedback */
-    const bool *alive;                /* NULL, or one flag per worker; exchanges_mean() then leaves out the dead ones */
+    /* A second thread calls exchanges_meet() during the passes. The GPU must have completed the vector by then. */
+    bool meets_beside_passes;
+    const bool *alive; /* NULL, or one flag per worker; exchanges_mean() then leaves out the dead ones */
 };
 
 struct exchanges;

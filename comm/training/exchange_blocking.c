@@ -10,6 +10,7 @@ static enum status run_group(struct exchanges *exchanges, struct meeting meeting
 {
     meeting.comm = exchanges->request.comm;
     meeting.request.on_device = exchanges->request.device != NULL;
+    meeting.request.input_ready = exchanges->request.meets_beside_passes;
     meeting.member = exchanges->member;
     meeting.lost = &exchanges->lost;
     meeting.bytes = counted ? &exchanges->tally.bytes : NULL;
@@ -45,7 +46,8 @@ enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_en
     const uint64_t now = clock_ns();
     exchanges_count_flight(exchanges, before, now);
     exchanges->tally.blocked_ns += now - before;
-    timeline_add(exchanges->request.timeline, "meeting", TIMELINE_STEPS, entry->rate_step, before, now);
+    const size_t row = exchanges->request.meets_beside_passes ? TIMELINE_BUCKETS : TIMELINE_STEPS;
+    timeline_add(exchanges->request.timeline, "meeting", row, entry->rate_step, before, now);
     return STATUS_OK;
 }
 

@@ -9,7 +9,7 @@
 /* The caller owns all that the fields point to. */
 struct meeting {
     struct comm *comm;
-    struct collective_request request; /* only the name, operator, wire format and device are read */
+    struct collective_request request; /* meeting_run() sets the team, shape, count and type */
     const int *member;
     int members;
     bool copies; /* broadcast the first member's vector instead of reducing */

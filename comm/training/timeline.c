@@ -2,6 +2,7 @@
 #include "comm/training/timeline.h"
 
 #include <errno.h>
+#include <pthread.h>
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,6 +21,7 @@ struct event {
 struct timeline {
     int rank;
     struct text path;
+    pthread_mutex_t lock; /* guards the fields below in timeline_add() */
     struct event *event;
     size_t events, capacity;
     bool failed;
@@ -51,6 +53,7 @@ enum status timeline_create(const char *folder, int rank, int size, struct timel
     *out = NULL;
     TRY(NEW(timeline, 1));
     timeline->rank = rank;
+    pthread_mutex_init(&timeline->lock, NULL);
     text_addf(&timeline->path, "%s/trace.%d.json", folder, rank);
     TRY_TO(failed, text_check(&timeline->path));
     TRY_TO(failed, folder_create(folder));
@@ -68,6 +71,7 @@ void timeline_destroy(struct timeline *timeline)
     if (timeline == NULL)
         return;
     text_release(&timeline->path);
+    pthread_mutex_destroy(&timeline->lock);
     free(timeline->event);
     free(timeline);
 }
@@ -75,12 +79,14 @@ void timeline_destroy(struct timeline *timeline)
 void timeline_add(struct timeline *timeline, const char *name, size_t row, uint64_t step, uint64_t from_ns,
                   uint64_t to_ns)
 {
-    if (timeline == NULL || timeline->failed)
+    if (timeline == NULL)
         return;
-    timeline->failed = GROW(timeline->event, timeline->capacity, timeline->events + 1) < 0;
+    pthread_mutex_lock(&timeline->lock);
+    timeline->failed = timeline->failed || GROW(timeline->event, timeline->capacity, timeline->events + 1) < 0;
     if (!timeline->failed)
         timeline->event[timeline->events++] =
             (struct event){.name = name, .row = row, .step = step, .from_ns = from_ns, .to_ns = to_ns};
+    pthread_mutex_unlock(&timeline->lock);
 }
 
 static void add_name(struct text *text, const char *what, int rank, size_t row, const char *name, int number)

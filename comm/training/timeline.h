@@ -20,7 +20,7 @@ void timeline_destroy(struct timeline *timeline); /* accepts NULL */
 enum { TIMELINE_STEPS, TIMELINE_BUCKETS }; /* rows; bucket b uses row TIMELINE_BUCKETS + b */
 
 /* Record an interval of clock_ns() times. `name` is not copied. A NULL timeline is ignored. If memory runs out,
- * timeline_write() reports it. */
+ * timeline_write() reports it. Thread-safe. */
 void timeline_add(struct timeline *timeline, const char *name, size_t row, uint64_t step, uint64_t from_ns,
                   uint64_t to_ns);
 

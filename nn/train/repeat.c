@@ -31,6 +31,25 @@ static enum status read_list(struct trainer *trainer)
     return status;
 }
 
+static void warn_of_threads(const struct trainer *trainer)
+{
+    const struct train_settings *settings = trainer->settings;
+    const int theirs = trainer->meetings->threads;
+    const int ours = settings->platform != NULL ? 1 : settings->threads;
+    char line[160];
+    if (!trainer->meetings->live || settings->on_device || theirs == ours || job_rank(trainer->job) != 0)
+        return;
+    if (theirs > 0)
+        (void)snprintf(line, sizeof line,
+                       "--meetings: its workers had %d thread%s each, and these have %d: rounding may differ", theirs,
+                       plural((size_t)theirs), ours);
+    else
+        (void)snprintf(
+            line, sizeof line,
+            "--meetings: its workers had unequal --threads: rounding differs unless each has the same again");
+    trainer->request->note(trainer->request->context, line);
+}
+
 enum status repeat_read(struct trainer *trainer)
 {
     int rank;
@@ -45,6 +64,7 @@ enum status repeat_read(struct trainer *trainer)
     if (rank >= 0)
         return fail(STATUS_MISMATCH,
                     "--meetings: the files of rank 0 and rank %d differ: use the same list on all workers", rank);
+    warn_of_threads(trainer);
     return STATUS_OK;
 }
 

@@ -41,7 +41,7 @@ __attribute__((format(printf, 2, 3))) static void warn(const struct trainer *tra
         trainer->request->note(trainer->request->context, line);
 }
 
-static enum status bad_header(const struct resumed *resumed, const char *key)
+enum status resume_bad_header(const struct resumed *resumed, const char *key)
 {
     return fail(STATUS_FORMAT, "checkpoint %s: header field \"%s\" is missing or invalid", resumed->path, key);
 }
@@ -52,7 +52,7 @@ static enum status header_integer(const struct resumed *resumed, const json_t *o
     const json_t *number = json_object_get(object, key);
     const json_int_t integer = json_integer_value(number);
     if (!json_is_integer(number) || integer < 0 || (uint64_t)integer > max)
-        return bad_header(resumed, key);
+        return resume_bad_header(resumed, key);
     *value = (uint64_t)integer;
     return STATUS_OK;
 }
@@ -107,7 +107,7 @@ static enum status compare_options(const struct trainer *trainer, const struct r
     const json_t *theirs = json_object_get(resumed->header, "options");
     const char *key;
     if (!json_is_object(theirs))
-        return bad_header(resumed, "options");
+        return resume_bad_header(resumed, "options");
     json_t *value, *ours = save_options(trainer);
     enum status status = ours != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the options");
     json_object_foreach(ours, key, value)
@@ -130,7 +130,7 @@ static enum status compare_milestones(const struct trainer *trainer, const struc
     if (settings->change_workers && (settings->steps == 0 || settings->decay_epochs != NULL))
         return STATUS_OK;
     if (theirs == NULL)
-        return bad_header(resumed, "milestones");
+        return resume_bad_header(resumed, "milestones");
     save_milestones(&trainer->rate, &ours);
     enum status status = text_check(&ours);
     if (status >= 0 && strcmp(text_string(&ours), theirs) != 0)
@@ -199,7 +199,7 @@ static enum status open_worker_files(const struct trainer *trainer, struct resum
     if (json_array_size(entries) == 0 || (!same && resumed->shared))
         return STATUS_OK;
     if (json_array_size(entries) != (size_t)resumed->workers)
-        return bad_header(resumed, "worker_files");
+        return resume_bad_header(resumed, "worker_files");
     TRY(NEW_IN(&resumed->memory, resumed->file, (size_t)resumed->workers));
     resumed->files = resumed->workers;
     for (int rank = same ? job_rank(trainer->job) : 0; rank < (same ? worker_state_end(trainer) : resumed->files);
@@ -214,7 +214,7 @@ static enum status read_metrics(struct resumed *resumed, uint64_t step)
     if (!metrics_mark_parse(json_object_get(resumed->header, "metrics"), step, &resumed->metrics) ||
         !checkpoint_has(resumed->main, "step times", &bytes) ||
         (double)bytes > resumed->metrics.totals.timed * sizeof(double))
-        return bad_header(resumed, "metrics");
+        return resume_bad_header(resumed, "metrics");
     resumed->time_count = bytes / sizeof(double);
     TRY(NEW_IN(&resumed->memory, resumed->times, resumed->time_count + 1));
     TRY(checkpoint_read(resumed->main, "step times", resumed->times, resumed->time_count * sizeof(double)));
@@ -229,7 +229,7 @@ static enum status read_position(struct trainer *trainer, struct resumed *resume
     TRY(header_integer(resumed, header, "step", MAX_COUNT, &trainer->first));
     TRY(header_integer(resumed, header, "workers", INT_MAX, &workers));
     if (workers == 0)
-        return bad_header(resumed, "workers");
+        return resume_bad_header(resumed, "workers");
     resumed->workers = (int)workers;
     resumed->same = resumed->workers == trainer->order.workers;
     /* With --change-workers, the first batch of the new size begins where the saved run stopped in the data. */
@@ -359,13 +359,13 @@ static enum status check_plausible(const struct trainer *trainer, const struct r
     TRY(header_integer(resumed, resumed->header, "epoch", trainer->first, &epoch));
     TRY(header_integer(resumed, resumed->header, "position", order->samples, &position));
     if (order->origin.position > order->samples)
-        return bad_header(resumed, "origin");
+        return resume_bad_header(resumed, "origin");
     if (!trainer->settings->change_workers && (at.epoch != epoch || at.position != position))
-        return bad_header(resumed, "position");
+        return resume_bad_header(resumed, "position");
     const json_t *exact = json_object_get(resumed->header, "exact");
     if (exact != NULL && json_is_true(exact) != trainer->exact)
-        return bad_header(resumed, "exact");
-    return resumed->shared || resumed->files > 0 ? STATUS_OK : bad_header(resumed, "worker_files");
+        return resume_bad_header(resumed, "exact");
+    return resumed->shared || resumed->files > 0 ? STATUS_OK : resume_bad_header(resumed, "worker_files");
 }
 
 /* --init may be omitted. If it is given, it must name the weights that the run began with. */
@@ -389,7 +389,7 @@ static enum status restore_normalisation(struct trainer *trainer, const struct r
     const json_t *stored = json_object_get(resumed->header, "normalisation");
     struct normalisation normalisation;
     if (stored != NULL && !weights_parse_normalisation(stored, &normalisation))
-        return bad_header(resumed, "normalisation");
+        return resume_bad_header(resumed, "normalisation");
     data_set_normalisation(trainer->data, stored != NULL ? &normalisation : NULL);
     return STATUS_OK;
 }
@@ -501,7 +501,7 @@ static enum status restore_statistics(struct trainer *trainer, struct resumed *r
     size_t bytes = 0;
     float *state;
     if (resumed->shared && (!checkpoint_has(resumed->main, "statistics", &bytes) || bytes != all * sizeof(float)))
-        return bad_header(resumed, "statistics"); /* a bad worker count must not cause a huge allocation below */
+        return resume_bad_header(resumed, "statistics"); /* a bad worker count must not cause a huge allocation below */
     TRY(NEW_IN(&resumed->memory, state, all));
     if (resumed->shared)
         TRY(checkpoint_read(resumed->main, "statistics", state, bytes));
@@ -527,7 +527,7 @@ static enum status restore_feedback(struct trainer *trainer, struct resumed *res
     if (feedback.count == 0 || !resumed->same)
         return STATUS_OK;
     if (resumed->files == 0)
-        return bad_header(resumed, "worker_files");
+        return resume_bad_header(resumed, "worker_files");
     TRY(checkpoint_upgrade_residuals(resumed->file[rank], trainer->bucket, trainer->buckets));
     TRY(checkpoint_read(resumed->file[rank], "residuals", feedback.residuals, feedback.count * sizeof(float)));
     TRY(checkpoint_read(resumed->file[rank], "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t)));
@@ -542,9 +542,9 @@ static enum status restore_counters(struct trainer *trainer, const struct resume
     struct codec_statistics *wire = &trainer->counters.wire;
     uint64_t skipped = 0;
     if (!json_is_number(wait) || json_number_value(wait) < 0)
-        return bad_header(resumed, "wait_s");
+        return resume_bad_header(resumed, "wait_s");
     if (!json_is_number(error) || json_number_value(error) < 0)
-        return bad_header(resumed, "wire_error");
+        return resume_bad_header(resumed, "wire_error");
     if (trainer->order.origin.step < trainer->first) /* timings restart after --change-workers */
         trainer->counters.wait_s = json_number_value(wait);
     wire->worst = json_number_value(error);
@@ -566,7 +566,7 @@ enum status resume_restore(struct trainer *trainer, struct resumed *resumed, str
     TRY(restore_counters(trainer, resumed));
     if (trainer->settings->dynamic_scale &&
         !loss_scale_parse(json_object_get(resumed->header, "loss_scale"), &trainer->loss_scale))
-        return bad_header(resumed, "loss_scale");
+        return resume_bad_header(resumed, "loss_scale");
     warn_of_changes(trainer, resumed);
     metrics->saved = &resumed->metrics;
     metrics->saved_times = resumed->times;
@@ -588,4 +588,14 @@ enum status resume_open_metrics(struct trainer *trainer, const struct metrics_re
 bool resume_at_epoch_end(const struct resumed *resumed)
 {
     return json_integer_value(json_object_get(resumed->header, "position")) == 0;
+}
+
+const json_t *resume_header(const struct resumed *resumed)
+{
+    return resumed->header;
+}
+
+const char *resume_folder(const struct resumed *resumed)
+{
+    return text_string(&resumed->folder);
 }

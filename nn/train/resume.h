@@ -9,6 +9,9 @@
  *
  * State that differs between workers goes to FOLDER/checkpoint-STEP.worker-RANK: gossip models, and the residuals of a
  * lossy wire format. The learning rate and the data order are functions of the step and need no saving.
+ *
+ * The workers of a live run can be in the middle of a step. Their files also hold the gradient, and the main file's header
+ * holds their positions (live_point.h).
  */
 #ifndef CHORALE_NN_TRAIN_RESUME_H
 #define CHORALE_NN_TRAIN_RESUME_H
@@ -30,6 +33,10 @@ enum status resume_restore(struct trainer *trainer, struct resumed *resumed,
 /* Open trainer->metrics, also in a new run. Warn if the earlier lines of the log are lost. */
 enum status resume_open_metrics(struct trainer *trainer, const struct metrics_request *metrics) MUST_CHECK;
 bool resume_at_epoch_end(const struct resumed *resumed);
+/* The main file's header, its folder, and the error for an invalid field of that header. */
+const json_t *resume_header(const struct resumed *resumed);
+const char *resume_folder(const struct resumed *resumed);
+enum status resume_bad_header(const struct resumed *resumed, const char *key) MUST_CHECK;
 void resume_close(struct resumed *resumed); /* accepts NULL */
 
 /* Collective. Write a checkpoint after `steps` finished steps. If trainer_has_checkpoints(), remove all but the newest

@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
+#include "nn/train/live.h"
 #include "nn/train/repeat.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
@@ -83,7 +84,7 @@ static enum status open_vectors(struct trainer *trainer)
     struct acts_request acts = steps_acts_request(trainer);
     const bool ema = trainer->settings->ema > 0;
     const int snapshot = trainer->settings->tolerate > 0 && trainer->plan->facts.mixes ? 2 + acts.squares + ema : 0;
-    const int initial = trainer->settings->profile == NULL; /* initialise() needs one more vector for a moment */
+    const int initial = trainer->settings->profile == NULL; /* for initialise(), and then for a live run's passes */
     const int workers = job_local_size(trainer->job);
     TRY(trainer_check_memory(trainer, workers, workers, workers * (acts_arenas(&acts) + ema + snapshot + initial)));
     acts.screen = steps_screen(trainer);
@@ -107,6 +108,7 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .parameters = trainer->model->parameters,
                                               .sums = settings->bn == BN_SYNC,
                                               .emulated = settings->profile != NULL,
+                                              .meets_beside_passes = settings->live,
                                               .alive = trainer->alive,
                                               .wire = &settings->wire,
                                               .residual_per_turn = settings->residual_per_turn,
@@ -145,6 +147,7 @@ static enum status restore_and_open_metrics(struct trainer *trainer, struct run 
         run->averaged = resume_at_epoch_end(run->resumed);
     }
     TRY(resume_open_metrics(trainer, &metrics));
+    TRY(live_open(trainer, run->resumed));
     resume_close(run->resumed);
     run->resumed = NULL;
     job_enter(trainer->job, JOB_COMPUTES);
@@ -241,13 +244,29 @@ static enum status halt(const struct trainer *trainer, uint64_t steps, struct ru
     return STATUS_OK;
 }
 
+static enum status average_and_evaluate(struct trainer *trainer, struct run *run, uint64_t step)
+{
+    const bool epoch_ends = trainer_epoch_ends(trainer, step), tests = evaluate_due(trainer, step);
+    run->averaged = epoch_ends;
+    if (run->averaged)
+        TRY(average_statistics(trainer));
+    /* The last evaluation is left to finish() if the model can still change, or if only finish() would test it. */
+    const bool final = epoch_ends && !trainer->ending.has_acts && (tests || trainer->settings->eval == EVAL_NEVER);
+    run->evaluated = step + 1 == trainer->steps ? final : epoch_ends || tests;
+    return run->evaluated ? evaluate_model(trainer, step, tests) : STATUS_OK;
+}
+
+static enum status save_and_halt(struct trainer *trainer, struct run *run, uint64_t steps, bool saves, bool halts)
+{
+    if (saves || halts)
+        TRY(resume_save(trainer, steps));
+    return halts ? halt(trainer, steps, run) : STATUS_OK;
+}
+
 static enum status run_steps(struct trainer *trainer, struct run *run)
 {
     const uint64_t timed_from = first_timed_step(trainer);
     struct worker_time start = {NAN, NAN, NAN};
-    steps_restart_clock(trainer);
-    if (trainer->settings->saves_on_sigterm)
-        trainer->request->sigterm.watch();
     for (uint64_t step = trainer->first; step < trainer->steps && !run->halted; step++) {
         bool halts;
         const bool epoch_ends = trainer_epoch_ends(trainer, step), tests = evaluate_due(trainer, step);
@@ -256,19 +275,9 @@ static enum status run_steps(struct trainer *trainer, struct run *run)
             start = trainer_time_since((struct worker_time){0});
         TRY(steps_run(trainer, step,
                       epoch_ends || tests || last || saves || tolerance_snapshot_due(trainer, step + 1)));
-        run->averaged = epoch_ends;
-        if (run->averaged)
-            TRY(average_statistics(trainer));
-        /* The last evaluation is left to finish() if the model can still change, or if only finish() would test it. */
-        const bool final = epoch_ends && !trainer->ending.has_acts && (tests || trainer->settings->eval == EVAL_NEVER);
-        run->evaluated = last ? final : epoch_ends || tests;
-        if (run->evaluated)
-            TRY(evaluate_model(trainer, step, tests));
+        TRY(average_and_evaluate(trainer, run, step));
         TRY(check_sigterm(trainer, step, &halts));
-        if (saves || halts)
-            TRY(resume_save(trainer, step + 1));
-        if (halts)
-            TRY(halt(trainer, step + 1, run));
+        TRY(save_and_halt(trainer, run, step + 1, saves, halts));
         if (run->evaluated || saves)
             steps_restart_clock(trainer);
         if (!run->halted)
@@ -278,14 +287,64 @@ static enum status run_steps(struct trainer *trainer, struct run *run)
     return STATUS_OK;
 }
 
+/* Lower *end to the first multiple of `interval` after `steps`. An interval of 0 has none. */
+static void stop_at_multiple(uint64_t steps, uint64_t interval, uint64_t *end)
+{
+    if (interval > 0 && interval - steps % interval < *end - steps)
+        *end = steps + (interval - steps % interval);
+}
+
+/* All workers wait for the slowest one in a pause, so a live run pauses only if there is something to do. */
+static uint64_t next_pause(const struct trainer *trainer, uint64_t steps)
+{
+    const struct train_settings *settings = trainer->settings;
+    const bool can_test = trainer->data != NULL && data_test_count(trainer->data) > 0;
+    const bool averages = trainer_averages_statistics(trainer) && trainer->model->state > 0;
+    uint64_t end = trainer->steps;
+    if ((can_test && settings->eval == EVAL_EPOCH) || averages || strcmp(settings->checkpoint, "epoch") == 0)
+        stop_at_multiple(steps, data_order_batches(&trainer->order), &end);
+    stop_at_multiple(steps, settings->eval_steps, &end);
+    stop_at_multiple(steps, settings->checkpoint_steps, &end);
+    return end;
+}
+
+static enum status run_live(struct trainer *trainer, struct run *run)
+{
+    const struct worker_time start = trainer_time_since((struct worker_time){0});
+    struct matchmaker_pause pause = {.steps = trainer->first};
+    while (pause.steps < trainer->steps && !run->halted) {
+        TRY(live_run(trainer, next_pause(trainer, pause.steps), &pause));
+        const bool saves = checkpoint_due(trainer, pause.steps, trainer_epoch_ends(trainer, pause.steps - 1));
+        TRY(average_and_evaluate(trainer, run, pause.steps - 1));
+        TRY(save_and_halt(trainer, run, pause.steps, saves, pause.halts));
+    }
+    run->used = trainer_time_since(start);
+    return STATUS_OK;
+}
+
+static enum status train(struct trainer *trainer, struct run *run)
+{
+    steps_restart_clock(trainer);
+    if (trainer->settings->saves_on_sigterm)
+        trainer->request->sigterm.watch();
+    return trainer->live != NULL ? run_live(trainer, run) : run_steps(trainer, run);
+}
+
+static enum status run_final_acts(struct trainer *trainer)
+{
+    struct exchange_tally tally;
+    if (trainer->live != NULL)
+        return live_finish(trainer);
+    TRY(steps_finish(trainer));
+    TRY(exchanges_take(trainer->exchanges, clock_ns(), &tally));
+    return metrics_add_final(trainer->metrics, (double)tally.bytes);
+}
+
 /* Run the method's final acts, then evaluate. Call this after writing the last checkpoint, because a longer run would
  * not have run these acts here. */
 static enum status finish(struct trainer *trainer, const struct run *run)
 {
-    struct exchange_tally tally;
-    TRY(steps_finish(trainer));
-    TRY(exchanges_take(trainer->exchanges, clock_ns(), &tally));
-    TRY(metrics_add_final(trainer->metrics, (double)tally.bytes));
+    TRY(run_final_acts(trainer));
     if (!run->averaged)
         TRY(average_statistics(trainer));
     if (!run->evaluated)
@@ -315,7 +374,7 @@ enum status train_run(const struct train_request *request, json_t **summary, str
     TRY_TO(done, trainer_open(&trainer, &run));
     if (!tolerance_announce(&trainer))
         trainer_report_start(&trainer);
-    TRY_TO(done, run_steps(&trainer, &run));
+    TRY_TO(done, train(&trainer, &run));
     if (run.halted)
         goto done;
     TRY_TO(done, finish(&trainer, &run));

@@ -6,6 +6,8 @@
 
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/live.h"
+#include "nn/train/live_point.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/weights.h"
@@ -196,7 +198,13 @@ static enum status write_main_file(const struct trainer *trainer, struct saving 
         add_section(&contents, "push-sum weights", worker_state_weights(trainer),
                     (size_t)trainer->plan->vectors * (size_t)trainer->order.workers * sizeof(double));
     add_section(&contents, "step times", count > 0 ? times : &(double){0}, count * sizeof *times);
-    TRY(write_file(trainer, saving, MAIN_FILE, main_header(trainer, saving), &contents));
+    json_t *point = NULL;
+    if (trainer->live != NULL)
+        TRY(live_save(trainer->live, &point));
+    json_t *header = main_header(trainer, saving);
+    if (point != NULL)
+        header = JSON_EXTEND(header, {LIVE_POINT_KEY, point});
+    TRY(write_file(trainer, saving, MAIN_FILE, header, &contents));
     return saving->finite && trainer_has_checkpoints(trainer) ? remove_outdated(tolerance_folder(trainer), saving->step)
                                                               : STATUS_OK;
 }

@@ -253,7 +253,7 @@ static const struct setting table[] = {
         "loss scale for --precision=f16, a power of two (default 1024)"),
     ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(NULL, "fixed|dynamic"),
         "fixed = an overflow of f16 ends the run; dynamic = all workers skip that step and halve the loss scale "
-        "(default dynamic, but fixed with --loss-scale or --meetings)"),
+        "(default dynamic, but fixed with --loss-scale or an asynchronous method)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
     ROW("winograd", FIELD(narrow_winograd), SUMMARY, "device", CHOICE("auto", "auto|avx2"),
         "code for 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds differently"),
@@ -292,7 +292,7 @@ static const struct setting table[] = {
     ROW("eval-workers", FIELD(eval_workers), LOCAL, "simulated time", INT("8", 0, 1024),
         "number of evenly spaced workers whose own models the last evaluation tests"),
     ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(NULL),
-        "meetings.txt of an asynchronous run to repeat; without --platform, on real workers with one thread each"),
+        "meetings.txt of an asynchronous run to repeat; without --platform, on real workers with that run's --threads"),
     ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(NULL),
         "folder of a finished run; add the times of --platform and --inject to it without training"),
 
@@ -417,12 +417,13 @@ static enum status resolve_loss_scale(const struct option_values *options, struc
 {
     const bool f16 = settings->precision == PRECISION_F16, given = option_given(options, "loss-scale");
     int exponent;
+    const bool asynchronous = settings->meetings != NULL || settings->live;
     if (!option_given(options, "loss-scaling"))
-        settings->dynamic_scale = f16 && !given && settings->meetings == NULL;
+        settings->dynamic_scale = f16 && !given && !asynchronous;
     if (!f16 && (given || settings->dynamic_scale))
         return fail(STATUS_USAGE, "--%s: %s needs no loss scaling; remove the option, or use --precision=f16",
                     given ? "loss-scale" : "loss-scaling", precision_name(settings->precision));
-    if (settings->dynamic_scale && settings->meetings != NULL)
+    if (settings->dynamic_scale && asynchronous)
         return fail(STATUS_REFUSED, "--loss-scaling=dynamic: asynchronous workers share no steps to skip: use fixed");
     if (!given)
         settings->loss_scale = f16 ? 1024 : 1;
@@ -543,6 +544,24 @@ static enum status resolve_meetings(struct train_settings *settings)
     return STATUS_OK;
 }
 
+static enum status resolve_live(struct train_settings *settings)
+{
+    if (!settings->live)
+        return STATUS_OK;
+    settings->overlap = false; /* as in a repeat, and with its buckets */
+    if (settings->tolerate > 0)
+        return fail(STATUS_REFUSED,
+                    "--tolerate: a worker that dies in a meeting spoils its partners' models: remove the "
+                    "option, and restart with --resume after a failure");
+    if (settings->ema > 0)
+        return fail(STATUS_REFUSED, "--ema: asynchronous workers keep no moving average: remove the option");
+    if (settings->change_workers)
+        return fail(STATUS_REFUSED,
+                    "--change-workers: an asynchronous run resumes only with the same workers and batch: "
+                    "remove the option, or start a new run with --init=CHECKPOINT");
+    return STATUS_OK;
+}
+
 static enum status resolve_eval(const char *when, struct train_settings *settings)
 {
     const int word = choice_index("epoch|end|never", when);
@@ -560,6 +579,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
     for (const struct setting *row = table; row < table + ROWS; row++)
         if (row->type != NO_FIELD && option_text(options, row->option.key) != NULL)
             fill_field(options, row, (char *)settings + row->offset);
+    settings->live = spec_gathers(&settings->spec) && settings->platform == NULL && settings->meetings == NULL;
     TRY(data_shard_parse(option_text(options, "shard"), &settings->shard, &settings->shard_alpha));
     TRY(resolve_eval(option_text(options, "eval"), settings));
     TRY(resolve_optimizer(options, settings));
@@ -569,6 +589,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
     TRY(check_device(options, settings));
     TRY(check_tolerate(settings));
     TRY(resolve_meetings(settings));
+    TRY(resolve_live(settings));
     return resolve_checkpoint(settings);
 }
 

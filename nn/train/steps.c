@@ -12,6 +12,7 @@
 #include <math.h>
 
 #include "base/clock.h"
+#include "nn/train/live.h"
 #include "nn/train/repeat.h"
 
 struct stepper {
@@ -32,14 +33,20 @@ struct stepper {
     float *nan;   /* pinned source for copying a NaN to the GPU */
 };
 
+/* The most passes that this worker can still make. In a live run, it might make those of all workers. */
+static uint64_t passes_left(const struct trainer *trainer)
+{
+    if (trainer->repeat != NULL)
+        return trainer->meetings->worker[job_rank(trainer->job)].passes;
+    return (trainer->steps - trainer->first) * (uint64_t)(trainer->live != NULL ? job_size(trainer->job) : 1);
+}
+
 struct loader_request steps_loader_request(const struct trainer *trainer)
 {
-    const uint64_t passes = trainer->repeat != NULL ? trainer->meetings->worker[job_rank(trainer->job)].passes
-                                                    : trainer->steps - trainer->first;
     return (struct loader_request){.data = trainer->data,
                                    .batch = trainer->settings->batch,
-                                   .batches = passes * (uint64_t)trainer->settings->accumulate,
-                                   .first = trainer->first,
+                                   .batches = passes_left(trainer) * (uint64_t)trainer->settings->accumulate,
+                                   .first = trainer->live != NULL ? live_first_pass(trainer->live) : trainer->first,
                                    .order = &trainer->order,
                                    .rank = job_rank(trainer->job),
                                    .stored = trainer->settings->backend->stored,
@@ -148,25 +155,39 @@ static enum status poison(struct trainer *trainer, float *gradient)
     return STATUS_OK;
 }
 
-static enum status forward_backward(struct trainer *trainer, uint64_t step, const float *parameters, float *gradient,
-                                    const struct gradient_watch *watch)
+enum status steps_load(struct trainer *trainer, uint64_t step, const struct batch **batch)
 {
     struct stepper *stepper = trainer->stepper;
-    const struct train_settings *settings = trainer->settings;
-    const struct batch nothing = {.count = settings->batch};
-    const struct batch *batch = &nothing;
     const uint64_t before = clock_ns();
+    *batch = NULL;
     job_enter(trainer->job, JOB_DATA);
-    const enum status loaded = stepper->loader != NULL ? loader_next(stepper->loader, &batch) : STATUS_OK;
+    const enum status loaded = stepper->loader != NULL ? loader_next(stepper->loader, batch) : STATUS_OK;
     job_enter(trainer->job, JOB_COMPUTES);
     TRY(loaded);
     stepper->launch_ns = clock_ns();
     if (step >= steps_first_wait(trainer))
         trainer->counters.wait_s += (double)(stepper->launch_ns - before) * 1e-9;
     timeline_add(trainer->timeline, "images", TIMELINE_STEPS, step, before, stepper->launch_ns);
-    TRY(settings->backend->step(trainer->backend, parameters, trainer->state, batch, gradient, watch));
-    stepper->pending++;
     return STATUS_OK;
+}
+
+static enum status launch(struct trainer *trainer, const struct batch *batch, const float *parameters, float *gradient,
+                          const struct gradient_watch *watch)
+{
+    const struct train_settings *settings = trainer->settings;
+    const struct batch nothing = {.count = settings->batch};
+    TRY(settings->backend->step(trainer->backend, parameters, trainer->state, batch != NULL ? batch : &nothing,
+                                gradient, watch));
+    trainer->stepper->pending++;
+    return STATUS_OK;
+}
+
+static enum status forward_backward(struct trainer *trainer, uint64_t step, const float *parameters, float *gradient,
+                                    const struct gradient_watch *watch)
+{
+    const struct batch *batch;
+    TRY(steps_load(trainer, step, &batch));
+    return launch(trainer, batch, parameters, gradient, watch);
 }
 
 /* Add the forward and backward passes to the timeline. Skip this on a GPU, where their start times are unknown. */
@@ -222,7 +243,7 @@ static enum status collect(struct trainer *trainer, int left)
         note_failures(stepper, &result);
         stepper->loss += result.loss;
         stepper->compute_s += result.forward_s + result.backward_s;
-        if (++stepper->fetched == trainer->settings->accumulate && trainer->repeat == NULL)
+        if (++stepper->fetched == trainer->settings->accumulate && trainer->plan->gathering == NULL)
             close_row(trainer);
     }
     return STATUS_OK;
@@ -279,6 +300,16 @@ void steps_restart_clock(struct trainer *trainer)
     exchanges_mark(trainer->exchanges, trainer->stepper->start_ns);
 }
 
+static void count_time(struct trainer *trainer, uint64_t step, double step_s)
+{
+    struct stepper *stepper = trainer->stepper;
+    if (step == trainer->first && trainer->steps > 1) /* the first step is untypically slow */
+        return;
+    stepper->timed_s += step_s;
+    stepper->timed_steps++;
+    stepper->timed_images += data_order_all_images(&trainer->order, step);
+}
+
 static enum status measure_step(struct trainer *trainer, uint64_t step)
 {
     struct stepper *stepper = trainer->stepper;
@@ -296,11 +327,7 @@ static enum status measure_step(struct trainer *trainer, uint64_t step)
     row->rate = learning_rate_at(&trainer->rate, step);
     row->sigterm = trainer_got_sigterm(trainer);
     stepper->start_ns = now;
-    if (step > trainer->first || trainer->steps == 1) { /* the first step is untypically slow */
-        stepper->timed_s += row->step_s;
-        stepper->timed_steps++;
-        stepper->timed_images += data_order_all_images(&trainer->order, step);
-    }
+    count_time(trainer, step, row->step_s);
     return STATUS_OK;
 }
 
@@ -319,25 +346,44 @@ void steps_report(const struct trainer *trainer, const struct train_progress *pr
     job_enter(trainer->job, JOB_COMPUTES);
 }
 
-static enum status record(struct trainer *trainer)
+/* Report that step number stepper->recorded is complete, and count it. */
+static void report_step(struct trainer *trainer, double loss)
 {
     struct stepper *stepper = trainer->stepper;
+    const uint64_t step = stepper->recorded++;
     const double step_s = stepper->timed_steps > 0 ? stepper->timed_s / (double)stepper->timed_steps : 0;
+    const struct train_progress progress = {.event = PROGRESS_STEP,
+                                            .step = stepper->recorded,
+                                            .steps = trainer->steps,
+                                            .loss = loss,
+                                            .rate = learning_rate_at(&trainer->rate, step),
+                                            .images = data_order_all_images(&trainer->order, step),
+                                            .images_per_s = steps_images_per_s(trainer),
+                                            .left_s = (double)(trainer->steps - stepper->recorded) * step_s};
+    steps_report(trainer, &progress);
+}
+
+static enum status record(struct trainer *trainer)
+{
+    const struct stepper *stepper = trainer->stepper;
     while (stepper->recorded < stepper->collected) {
         const size_t images = data_order_all_images(&trainer->order, stepper->recorded);
-        const struct step_row *row = &stepper->row[stepper->recorded++ % 2];
-        const struct train_progress progress = {
-            .event = PROGRESS_STEP,
-            .step = stepper->recorded,
-            .steps = trainer->steps,
-            .loss = row->images > 0 ? row->loss * ((double)images / trainer->order.workers / row->images) : 0,
-            .rate = row->rate,
-            .images = images,
-            .images_per_s = steps_images_per_s(trainer),
-            .left_s = (double)(trainer->steps - stepper->recorded) * step_s};
+        const struct step_row *row = &stepper->row[stepper->recorded % 2];
         TRY(metrics_add(trainer->metrics, row));
-        steps_report(trainer, &progress);
+        report_step(trainer, row->images > 0 ? row->loss * ((double)images / trainer->order.workers / row->images) : 0);
     }
+    return STATUS_OK;
+}
+
+enum status steps_record(struct trainer *trainer, struct step_row row)
+{
+    const uint64_t step = trainer->stepper->recorded;
+    row.images = (double)data_order_all_images(&trainer->order, step);
+    row.epoch = (double)data_order_cursor(&trainer->order, step).epoch;
+    row.rate = learning_rate_at(&trainer->rate, step);
+    count_time(trainer, step, row.step_s);
+    TRY(metrics_add_combined(trainer->metrics, row, row.bytes));
+    report_step(trainer, row.loss);
     return STATUS_OK;
 }
 
@@ -381,6 +427,18 @@ static enum status repeat_pass(void *context, uint64_t step, const float *parame
     return steps_diverged(trainer) ? not_finite(trainer, step) : STATUS_OK;
 }
 
+enum status steps_compute(struct trainer *trainer, uint64_t step, const struct batch *batch, const float *parameters,
+                          float *gradient, struct batch_result *result)
+{
+    struct stepper *stepper = trainer->stepper;
+    stepper->collected = step;
+    TRY(launch(trainer, batch, parameters, gradient, NULL));
+    TRY(collect(trainer, 0));
+    *result = (struct batch_result){.loss = stepper->loss, .compute_s = stepper->compute_s};
+    stepper->loss = stepper->compute_s = stepper->fetched = 0;
+    return steps_diverged(trainer) ? not_finite(trainer, step) : STATUS_OK;
+}
+
 static enum status run_acts(struct trainer *trainer, struct plan_step when)
 {
     if (trainer->repeat == NULL)
@@ -399,6 +457,13 @@ static enum status were_finite(struct trainer *trainer, bool waits, bool *finite
     const bool has_failed = trainer->stepper->gpu_failed || (fails_alone && steps_diverged(trainer));
     *finite = acts_report(trainer->acts)->finite && !has_failed;
     return waits && trainer->optimizer != NULL ? optimizer_finite(trainer->optimizer, finite) : STATUS_OK;
+}
+
+enum status steps_check_finite(struct trainer *trainer, uint64_t step)
+{
+    bool finite;
+    TRY(were_finite(trainer, true, &finite));
+    return finite ? STATUS_OK : not_finite(trainer, step);
 }
 
 /* Add the model to the moving average. As in Adam, the weights are normalised, so the initial zeros have no effect. */

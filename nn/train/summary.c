@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "nn/train/files/summary_upgrade.h"
+#include "nn/train/live.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/weights.h"
 
@@ -144,7 +145,7 @@ static size_t device_memory_bytes(const struct trainer *trainer)
 {
     const struct backend_ops *ops = trainer->settings->backend;
     const struct acts_request acts = steps_acts_request(trainer);
-    const size_t vectors = (size_t)acts_arenas(&acts) + (trainer->ema != NULL);
+    const size_t vectors = (size_t)acts_arenas(&acts) + (trainer->ema != NULL) + (trainer->live != NULL);
     const size_t arenas = (vectors * trainer->model->parameters + trainer->state_count) * sizeof(float);
     return trainer->space.device == NULL ? 0 : arenas + (ops->memory != NULL ? ops->memory(trainer->backend) : 0);
 }
@@ -253,6 +254,8 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     json_t *object = add_run(summary_add_init(settings_for_summary(trainer->settings), trainer), trainer);
     object = add_exchange(object, trainer, &counters.wire);
     object = add_times(object, trainer);
+    if (trainer->live != NULL && job_rank(trainer->job) == 0)
+        object = live_add_summary(object, trainer);
     object = add_losses(object, trainer);
     object = add_evaluation(object, &trainer->results, trainer->order.workers);
     object = add_moved(add_machine(object, trainer, all), trainer);

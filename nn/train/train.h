@@ -33,7 +33,7 @@ struct train_progress {
     enum { PROGRESS_STEP, PROGRESS_EVALUATING, PROGRESS_EVALUATED } event;
     uint64_t step, steps; /* completed and total steps */
     double epoch, rate;
-    double loss;   /* rank 0's training loss */
+    double loss;   /* rank 0's training loss; in a live run, the mean of all workers */
     size_t images; /* size of the global batch, or of the test set when evaluating */
     double images_per_s;
     double left_s;                 /* estimated time to the end of the run, or of the evaluation */

@@ -17,6 +17,7 @@
 #include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
 #include "nn/train/files/checkpoint.h"
+#include "nn/train/live.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/weights.h"
 
@@ -325,9 +326,6 @@ static enum status open_plan(struct trainer *trainer)
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
     TRY(plan_use_wire(trainer->plan, &settings->wire));
     trainer->exact = trainer->plan->facts.exact;
-    if (trainer->plan->gathering != NULL && settings->platform == NULL && settings->meetings == NULL)
-        return fail(STATUS_REFUSED, "--allreduce: the partners of this method depend on time: simulate the run with "
-                                    "--platform, or repeat one with --meetings");
     if (trainer->plan->gathering != NULL && settings->keep_last)
         return fail(STATUS_REFUSED, "--last=keep: asynchronous workers share no last batch: use --last=drop");
     const enum update_rule rule = settings->optimizer.rule;
@@ -486,6 +484,7 @@ void trainer_close(struct trainer *trainer)
     if (!in_flight)
         arena_destroy(&trainer->space, trainer->state);
     arena_destroy(&trainer->space, trainer->ema);
+    live_close(trainer);
     plan_destroy(trainer->plan);
     meetings_destroy(trainer->meetings);
     steps_close(trainer);

@@ -75,6 +75,7 @@ struct trainer {
     uint64_t meetings_hash;
     struct repeat *repeat; /* private to repeat.c; NULL unless real workers follow that list */
     bool *alive;           /* one flag per worker; NULL if `repeat` is NULL */
+    struct live *live;     /* private to live.c; NULL unless settings->live is set */
 
     struct stepper *stepper; /* private to steps.c */
     struct metrics *metrics;
@@ -142,6 +143,21 @@ void steps_record_divergence(const struct trainer *trainer, uint64_t step);
 void steps_restart_clock(struct trainer *trainer);
 bool steps_diverged(const struct trainer *trainer);       /* true once this worker has seen a non-finite loss */
 double steps_images_per_s(const struct trainer *trainer); /* 0 until a step has been timed */
+
+/* A live run has no steps of its own, and uses these parts. `step` names the pass in errors and traces. */
+struct batch_result {
+    double loss, compute_s;
+};
+/* Wait for this worker's next batch. *batch is NULL with --device=replay. */
+enum status steps_load(struct trainer *trainer, uint64_t step, const struct batch **batch) MUST_CHECK;
+/* Compute that batch's gradient, and wait for the GPU. A loss that is not finite is an error. */
+enum status steps_compute(struct trainer *trainer, uint64_t step, const struct batch *batch, const float *parameters,
+                          float *gradient, struct batch_result *result) MUST_CHECK;
+/* Wait for the GPU, and fail unless all updates and sums were finite. */
+enum status steps_check_finite(struct trainer *trainer, uint64_t step) MUST_CHECK;
+/* On rank 0, log and report the next step. `row` has the loss, times and bytes as means over the workers. */
+enum status steps_record(struct trainer *trainer, struct step_row row) MUST_CHECK;
+
 struct loader_request steps_loader_request(const struct trainer *trainer);
 struct acts_request steps_acts_request(const struct trainer *trainer); /* without `screen` */
 struct acts_screen steps_screen(struct trainer *trainer);

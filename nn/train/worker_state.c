@@ -15,7 +15,7 @@ int worker_state_end(const struct trainer *trainer)
 const float *worker_state_vector(const struct trainer *trainer, int rank, int vector)
 {
     const bool squares = optimizer_needs_squares(&trainer->settings->optimizer) || trainer->plan->facts.uses_squares;
-    if (vector == GRADIENT || (vector == SQUARES && !squares))
+    if ((vector == GRADIENT && !trainer->settings->live) || (vector == SQUARES && !squares))
         return NULL;
     return trainer->ensemble != NULL ? ensemble_vector(trainer->ensemble, rank, vector)
                                      : acts_vector(trainer->acts, vector);

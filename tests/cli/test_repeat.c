@@ -139,7 +139,6 @@ Test(repeat, refuses_different_lists)
 Test(repeat, refuses_what_it_cannot_repeat)
 {
     json_decref(simulate("-n 2 " PAIRS, "vary=0.5"));
-    REFUSED(SMALL PAIRS, 2, "--platform", "--meetings");
     REFUSED(SMALL PAIRS LIST, 2, "use -n 2");
     REFUSED(SMALL PAIRS LIST "-n 2 --steps=13", 2, "use --steps=12");
     REFUSED(SMALL LIST, 2, "another method");

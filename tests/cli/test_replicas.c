@@ -327,7 +327,6 @@ Test(replicas, refuse_what_cannot_work)
     json_decref(run(TIMED "-n 8 --platform=ideal,fdr-4gpu")); /* a ring does not depend on the nodes */
     REFUSED(SMALL "-n 2 --allreduce=local --wire=int8", 2, "local:inner=one-shot");
     REFUSED(TIMED, 2, "add --platform");
-    REFUSED(SMALL "-n 2 --allreduce=ad-psgd", 2, "--platform", "--meetings");
     REFUSED(TIMED "--platform=ideal,ideal", 2, "two platforms");
     REFUSED(TIMED "-n 3 --platform=ideal --lr=1e6 --weight-decay=1", 1, "lower --lr");
 }

@@ -342,13 +342,18 @@ enum status metrics_add(struct metrics *metrics, const struct step_row *row)
     return STATUS_OK;
 }
 
-enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent)
+enum status metrics_add_combined(struct metrics *metrics, struct step_row row, double sent)
 {
-    row.step_s = row.compute_s = row.comm_s = row.exposed_s = NAN;
     row.accuracy = not_evaluated;
     TRY(add_to_totals(metrics, &row));
     metrics->totals.sent += sent;
     return STATUS_OK;
+}
+
+enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent)
+{
+    row.step_s = row.compute_s = row.comm_s = row.exposed_s = NAN;
+    return metrics_add_combined(metrics, row, sent);
 }
 
 enum status metrics_add_final(struct metrics *metrics, double bytes)

@@ -92,7 +92,9 @@ enum status metrics_open(const struct metrics_request *request, struct metrics *
 
 /* Record the metrics of one step. All workers must call this function, because it periodically gathers their rows. */
 enum status metrics_add(struct metrics *metrics, const struct step_row *row) MUST_CHECK;
-/* Record a step of replicas. `row` combines all workers, and `sent` is the mean of their bytes. */
+/* Record a step without a collective. `row` combines all workers, and `sent` is the mean of their bytes. */
+enum status metrics_add_combined(struct metrics *metrics, struct step_row row, double sent) MUST_CHECK;
+/* The same for a step of replicas, which has no times. */
 enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent) MUST_CHECK;
 /* Collective. Gather and log the pending rows. Hold back the last row, so that evaluation can add its accuracy. */
 enum status metrics_gather(struct metrics *metrics) MUST_CHECK;
@@ -101,7 +103,7 @@ enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *a
 /* Collective. Count the bytes that this worker sent after the last step. */
 enum status metrics_add_final(struct metrics *metrics, double bytes) MUST_CHECK;
 
-/* The totals cover the gathered rows and are equal on all workers. */
+/* The totals cover the gathered rows and are equal on all workers. In a live run, only rank 0 has rows. */
 const struct metrics_totals *metrics_totals(const struct metrics *metrics);
 bool metrics_saw_sigterm(const struct metrics *metrics); /* in any of the gathered rows */
 /* Return the durations of the timed steps in seconds, ascending. The array is valid until the next gather. */

@@ -147,7 +147,7 @@ enum status replicas_open(const struct train_request *request, struct replicas *
     TRY(trainer_prepare(request, trainer));
     trainer->state_count = trainer->model->state;
     if (trainer->settings->resume != NULL && trainer->plan->gathering != NULL)
-        return fail(STATUS_REFUSED, "--resume: asynchronous methods have no checkpoints: start a new run");
+        return fail(STATUS_REFUSED, "--resume: simulated asynchronous runs have no checkpoints: start a new run");
     if (trainer->settings->resume != NULL)
         TRY(resume_find(trainer, &replicas->resumed));
     TRY(trainer_plan_steps(trainer));

@@ -302,7 +302,7 @@ const struct acts_report *acts_report(const struct acts *acts)
 
 static bool is_needed(const struct acts_request *request, int arena)
 {
-    if (request->optimizer == NULL)
+    if (request->optimizer == NULL && request->plan->gathering == NULL) /* a meeting cannot create an arena */
         return arena != MOMENTUM && arena != SQUARES;
     return arena != SQUARES || request->squares || request->plan->facts.uses_squares;
 }

@@ -3,6 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
+#include "base/file.h"
 #include "base/memory.h"
 #include "nn/cuda/element.h"
 #include "tests/nn/toy/toy.h"
@@ -142,6 +144,11 @@ static enum status enqueue_pieces(struct backend *backend, float *gradients, con
     return STATUS_OK;
 }
 
+static bool is_held(uint64_t step)
+{
+    return (long long)step == toy_settings()->hold && toy_local_rank() == 1;
+}
+
 static enum status enqueue_step(struct backend *backend, const float *parameters, float *state,
                                 const struct batch *batch, float *gradients, const struct gradient_watch *watch)
 {
@@ -158,6 +165,8 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
                           .gradients = watch == NULL ? gradients : NULL,
                           .batch = *batch,
                           .loss_scale = backend->loss_scale};
+    if (is_held(backend->enqueued))
+        toy_hold(true);
     mock_launch(backend->device, &step->work);
     backend->enqueued++;
     return watch != NULL ? enqueue_pieces(backend, gradients, watch) : STATUS_OK;
@@ -167,6 +176,11 @@ static enum status collect(struct backend *backend, struct step_result *result)
 {
     if (backend->enqueued == backend->collected)
         return fail(STATUS_INTERNAL, "collect: no step is uncollected");
+    if (is_held(backend->collected)) {
+        while (file_exists("hold"))
+            clock_sleep_ns(1000000);
+        toy_hold(false);
+    }
     if (backend->done == backend->collected)
         mock_finish(backend->device);
     *result = backend->result[backend->collected++ % SLOTS];

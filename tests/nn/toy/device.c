@@ -21,7 +21,7 @@ static pthread_once_t configured = PTHREAD_ONCE_INIT;
 static void configure(void)
 {
     const char *words = getenv("CHORALE_TOY"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
-    settings = (struct toy_settings){.seed = 1, .gpus = 1, .end = -1, .nan = -1, .limit = -1};
+    settings = (struct toy_settings){.seed = 1, .gpus = 1, .end = -1, .nan = -1, .hold = -1, .limit = -1};
     for (const char *at = words != NULL ? words : ""; *at != '\0'; at += strcspn(at, " "), at += strspn(at, " ")) {
         const char *equals = strchr(at, '=');
         const long long value = equals != NULL ? (long long)strtoull(equals + 1, NULL, 10) : 0;
@@ -33,6 +33,8 @@ static void configure(void)
             settings.end = value;
         else if (strncmp(at, "nan=", 4) == 0)
             settings.nan = value;
+        else if (strncmp(at, "hold=", 5) == 0)
+            settings.hold = value;
         else if (strncmp(at, "limit=", 6) == 0)
             settings.limit = value;
         else
@@ -55,6 +57,11 @@ static int local_rank;
 int toy_local_rank(void)
 {
     return local_rank;
+}
+
+void toy_hold(bool hold)
+{
+    mock_gpu_hold(gpu, hold);
 }
 
 void *toy_touch(const void *memory, size_t bytes, bool host)

@@ -8,6 +8,7 @@
  *     gpus=N   number of GPUs (default 1)
  *     end=N    lose the device in step N
  *     nan=N    make rank 0's loss NaN in step N
+ *     hold=N   stall the compute queue of local rank 1 in its step N, for as long as the file `hold` exists
  *     limit=N  a loss scale above N makes an element of the gradient infinite, on the odd local ranks only
  */
 #ifndef CHORALE_TESTS_NN_TOY_TOY_H
@@ -22,7 +23,7 @@
 struct toy_settings {
     uint64_t seed;
     int gpus;
-    long long end, nan, limit; /* -1: never */
+    long long end, nan, hold, limit; /* -1: never */
 };
 const struct toy_settings *toy_settings(void);
 
@@ -32,6 +33,7 @@ _Noreturn void toy_fault(const char *what);
 /* A process has one open device at a time. */
 enum status toy_open(const struct device_request *request, struct device **device);
 int toy_local_rank(void);
+void toy_hold(bool hold);                                     /* mock_gpu_hold() on the open device */
 void *toy_touch(const void *memory, size_t bytes, bool host); /* mock_touch() on the open device */
 
 #endif

@@ -1,0 +1,261 @@
+/* follower.c - see follower.h. */
+#include "nn/train/follower.h"
+
+#include <math.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "base/clock.h"
+#include "comm/control/address.h"
+
+#define TICK_NS 100000000 /* the longest wait between two calls of check_on() */
+
+struct follower {
+    const struct trainer *trainer;
+    int socket;
+    pthread_t thread;
+    pthread_mutex_t send_lock; /* both threads send reports */
+
+    /* The main thread reads these only after the thread has ended. */
+    struct meeting_member *member; /* room for all workers */
+    struct matchmaker_pause pause;
+    size_t final_bytes;
+    enum status status;
+    char message[1024];
+
+    pthread_mutex_t lock; /* guards the fields below */
+    pthread_cond_t changed;
+    struct meetings_entry entry; /* for the main thread */
+    bool offers;                 /* the main thread has not released `entry` yet */
+    bool passes;                 /* the main thread is writing GRADIENT */
+    bool ended, stopped;
+    double computes_since_s; /* by clock_seconds(); NAN between computations */
+    double usual_s;          /* 0 until a pass has ended */
+};
+
+static void set_flag(struct follower *follower, bool *flag, bool value)
+{
+    pthread_mutex_lock(&follower->lock);
+    *flag = value;
+    pthread_mutex_unlock(&follower->lock);
+    pthread_cond_broadcast(&follower->changed);
+}
+
+static void note_pace(struct follower *follower, double pass_s)
+{
+    pthread_mutex_lock(&follower->lock);
+    follower->usual_s = fmax(follower->usual_s, pass_s);
+    pthread_mutex_unlock(&follower->lock);
+}
+
+static enum status send_report(struct follower *follower, struct matchmaker_report report)
+{
+    report.sigterm = trainer_got_sigterm(follower->trainer);
+    pthread_mutex_lock(&follower->send_lock);
+    const enum status status = matchmaker_report_send(follower->socket, job_deadline(follower->trainer->job), &report);
+    pthread_mutex_unlock(&follower->send_lock);
+    return status < 0 ? fail_context(status, "the matchmaker of rank 0") : STATUS_OK;
+}
+
+/* ---- the thread ---- */
+
+/* The main thread might never return, so the job's callback must end this process. */
+static enum status report_hang(struct job *job, double computing_s, double usual_s)
+{
+    fail(STATUS_TIMEOUT,
+         "rank %d on %s: its computation seems to hang: it has taken %.1f s, and a usual pass takes %.3g s: check that "
+         "worker, or raise --deadline",
+         job_rank(job), job_host(job), computing_s, usual_s);
+    return job_fail(job, STATUS_TIMEOUT, status_message());
+}
+
+/* Returns an error if there is no point in waiting any longer. */
+static enum status check_on(struct follower *follower)
+{
+    struct job *job = follower->trainer->job;
+    pthread_mutex_lock(&follower->lock);
+    const bool stopped = follower->stopped;
+    const double computing_s = clock_seconds() - follower->computes_since_s;
+    const double usual_s = follower->usual_s;
+    pthread_mutex_unlock(&follower->lock);
+    if (stopped)
+        return fail(STATUS_INTERRUPTED, "the follower was stopped");
+    if (job_size(job) > 1 && usual_s > 0 && computing_s > usual_s + job_deadline(job))
+        return report_hang(job, computing_s, usual_s);
+    return job_check(job);
+}
+
+/* Wait up to a tick for the main thread to clear the flag. Returns true if it is clear. */
+static bool is_cleared_soon(struct follower *follower, const bool *flag)
+{
+    const uint64_t due_ns = clock_ns() + TICK_NS;
+    const struct timespec due = {.tv_sec = (time_t)(due_ns / 1000000000), .tv_nsec = (long)(due_ns % 1000000000)};
+    int error = 0;
+    pthread_mutex_lock(&follower->lock);
+    while (*flag && !follower->stopped && error == 0)
+        error = pthread_cond_timedwait(&follower->changed, &follower->lock, &due);
+    const bool is_clear = !*flag;
+    pthread_mutex_unlock(&follower->lock);
+    return is_clear;
+}
+
+static enum status await_main_thread(struct follower *follower, const bool *flag)
+{
+    while (!is_cleared_soon(follower, flag))
+        TRY(check_on(follower));
+    return STATUS_OK;
+}
+
+static enum status hand_over(struct follower *follower, const struct meetings_entry *entry)
+{
+    pthread_mutex_lock(&follower->lock);
+    follower->entry = *entry;
+    follower->entry.member = NULL; /* the next order overwrites the members */
+    follower->passes = follower->passes || entry->kind == ENTRY_PASS;
+    pthread_mutex_unlock(&follower->lock);
+    set_flag(follower, &follower->offers, true);
+    return await_main_thread(follower, &follower->offers);
+}
+
+static enum status meet(struct follower *follower, const struct meetings_entry *entry)
+{
+    const struct trainer *trainer = follower->trainer;
+    struct exchange_tally tally;
+    struct script script;
+    TRY(meetings_script(trainer->plan, entry, learning_rate_at(&trainer->rate, entry->rate_step), &script));
+    for (const struct act *act = script.act; act < script.act + script.acts; act++) {
+        if (act->vector == GRADIENT)
+            TRY(await_main_thread(follower, &follower->passes));
+        TRY(exchanges_meet(trainer->exchanges, entry, act->latest, acts_vector(trainer->acts, act->vector)));
+    }
+    TRY(exchanges_take(trainer->exchanges, clock_ns(), &tally));
+    if (entry->finishes)
+        follower->final_bytes += tally.bytes;
+    return send_report(follower, (struct matchmaker_report){.kind = ENTRY_MEETING,
+                                                            .busy_s = (double)tally.flight_ns * 1e-9,
+                                                            .bytes = tally.bytes});
+}
+
+/* The wait has no deadline of its own: whoever holds the run up is found by its own watch, or by the heartbeats. */
+static enum status receive_order(struct follower *follower, struct matchmaker_order *order)
+{
+    struct job *job = follower->trainer->job;
+    do
+        TRY(check_on(follower));
+    while (!address_wait(follower->socket, POLLIN, clock_ns() + TICK_NS));
+    const enum status status =
+        matchmaker_order_receive(follower->socket, job_deadline(job), job_size(job), follower->member, order);
+    return status < 0 ? fail_context(status, "the matchmaker of rank 0") : STATUS_OK;
+}
+
+static enum status follow(struct follower *follower)
+{
+    struct matchmaker_order order;
+    for (;;) {
+        TRY(receive_order(follower, &order));
+        if (order.kind == ORDER_PAUSE)
+            break;
+        if (order.kind == ORDER_PACE)
+            note_pace(follower, order.pace_s);
+        else
+            TRY(order.entry.kind == ENTRY_MEETING ? meet(follower, &order.entry) : hand_over(follower, &order.entry));
+    }
+    follower->pause = order.pause;
+    return STATUS_OK;
+}
+
+static void *run_thread(void *context)
+{
+    struct follower *follower = context;
+    follower->status = follow(follower);
+    (void)snprintf(follower->message, sizeof follower->message, "%s", status_message());
+    set_flag(follower, &follower->ended, true);
+    return NULL;
+}
+
+/* ---- the main thread ---- */
+
+enum status follower_start(struct follower *follower)
+{
+    follower->ended = follower->stopped = false;
+    const int error = pthread_create(&follower->thread, NULL, run_thread, follower);
+    return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the meetings: %s", strerror(error));
+}
+
+bool follower_next(struct follower *follower, struct meetings_entry *entry)
+{
+    pthread_mutex_lock(&follower->lock);
+    while (!follower->offers && !follower->ended)
+        pthread_cond_wait(&follower->changed, &follower->lock);
+    const bool has_entry = !follower->ended;
+    *entry = follower->entry;
+    pthread_mutex_unlock(&follower->lock);
+    return has_entry;
+}
+
+void follower_release(struct follower *follower)
+{
+    set_flag(follower, &follower->offers, false);
+}
+
+enum status follower_end_pass(struct follower *follower, const struct matchmaker_report *report)
+{
+    note_pace(follower, report->busy_s);
+    set_flag(follower, &follower->passes, false);
+    return send_report(follower, *report);
+}
+
+void follower_watch(struct follower *follower, bool computes)
+{
+    pthread_mutex_lock(&follower->lock);
+    follower->computes_since_s = computes ? clock_seconds() : (double)NAN;
+    pthread_mutex_unlock(&follower->lock);
+}
+
+enum status follower_join(struct follower *follower, struct matchmaker_pause *pause)
+{
+    set_flag(follower, &follower->stopped, true);
+    pthread_join(follower->thread, NULL);
+    *pause = follower->pause;
+    return follower->status < 0 ? fail(follower->status, "%s", follower->message) : STATUS_OK;
+}
+
+size_t follower_final_bytes(const struct follower *follower)
+{
+    return follower->final_bytes;
+}
+
+enum status follower_create(const struct trainer *trainer, int socket, struct follower **out)
+{
+    pthread_condattr_t monotonic;
+    TRY(NEW(*out, 1));
+    struct follower *follower = *out;
+    follower->trainer = trainer;
+    follower->socket = socket;
+    follower->computes_since_s = NAN;
+    pthread_mutex_init(&follower->send_lock, NULL);
+    pthread_mutex_init(&follower->lock, NULL);
+    pthread_condattr_init(&monotonic);
+    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
+    pthread_cond_init(&follower->changed, &monotonic);
+    pthread_condattr_destroy(&monotonic);
+    const enum status status = NEW(follower->member, (size_t)job_size(trainer->job));
+    if (status < 0) {
+        follower_destroy(follower);
+        *out = NULL;
+    }
+    return status;
+}
+
+void follower_destroy(struct follower *follower)
+{
+    if (follower == NULL)
+        return;
+    pthread_cond_destroy(&follower->changed);
+    pthread_mutex_destroy(&follower->lock);
+    pthread_mutex_destroy(&follower->send_lock);
+    free(follower->member);
+    free(follower);
+}

@@ -1,0 +1,353 @@
+/* live.c - see live.h. */
+#include "nn/train/live.h"
+
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/clock.h"
+#include "comm/bootstrap/star.h"
+#include "comm/training/matchmaker.h"
+#include "nn/train/follower.h"
+#include "nn/train/live_point.h"
+#include "nn/train/resume.h"
+
+#define LIST_NAME "meetings.txt"
+
+struct live {
+    struct trainer *trainer;
+    struct star star;
+    struct follower *follower;
+    float *frozen; /* the parameters at the start of the present pass; NULL with --device=replay, which reads none */
+    uint64_t first_pass;
+    uint64_t injected_steps;       /* inject_step() has seen the steps before this one */
+    uint64_t batch;                /* the number of the present pass among this worker's own */
+    struct matchmaker_report pass; /* is added up during the pass */
+
+    /* Only rank 0 has these. */
+    struct meetings *list;
+    struct meetings_log *log;
+    struct matchmaker *matchmaker;
+};
+
+/* ---- opening ---- */
+
+/* Collective. Return the workers' number of threads, or 0 if it differs. */
+static enum status common_threads(const struct trainer *trainer, int *threads)
+{
+    int differing;
+    TRY(together_equal(trainer->job, &trainer->settings->threads, sizeof *threads, &differing));
+    *threads = differing < 0 ? trainer->settings->threads : 0;
+    return STATUS_OK;
+}
+
+static enum status open_log(struct live *live, const struct meetings_log_mark *saved, const char *saved_folder)
+{
+    const struct trainer *trainer = live->trainer;
+    struct text path = {0}, saved_path = {0};
+    uint64_t hash;
+    const struct meetings_log_request request = {.path =
+                                                     run_folder_file(text_string(&trainer->folder), LIST_NAME, &path),
+                                                 .list = live->list,
+                                                 .saved = saved,
+                                                 .saved_path = run_folder_file(saved_folder, LIST_NAME, &saved_path)};
+    enum status status;
+    TRY_TO(done, text_check(&path));
+    TRY_TO(done, meetings_log_open(&request, &live->log));
+    if (!meetings_log_hash(live->log, &hash))
+        trainer->request->note(trainer->request->context,
+                               "--resume: the checkpoint's " LIST_NAME " is missing or was changed: the run goes on "
+                               "without a list, so it cannot be repeated");
+done:
+    text_release(&path);
+    text_release(&saved_path);
+    return status;
+}
+
+/* `point` is NULL in a new run. */
+static enum status open_matchmaker(struct live *live, int threads, const struct live_point *point, const char *folder)
+{
+    const struct trainer *trainer = live->trainer;
+    TRY(meetings_create(trainer->plan, trainer->steps, &live->list));
+    live->list->live = true;
+    live->list->threads = threads;
+    const enum status status =
+        point != NULL ? meetings_continue(live->list, trainer->plan, point->worker, point->time_s) : STATUS_OK;
+    if (status < 0)
+        return fail_context(status, "--resume");
+    TRY(open_log(live, point != NULL ? &point->log : NULL, folder));
+    const struct matchmaker_request request = {.plan = trainer->plan,
+                                               .list = live->list,
+                                               .log = live->log,
+                                               .seed = trainer->settings->seed,
+                                               .socket = live->star.hub,
+                                               .deadline = job_deadline(trainer->job)};
+    return matchmaker_create(&request, &live->matchmaker);
+}
+
+static enum status read_point(struct trainer *trainer, const struct resumed *resumed, struct live_point *point)
+{
+    point->workers = job_size(trainer->job);
+    TRY(NEW_IN(&trainer->memory, point->worker, (size_t)point->workers));
+    if (!live_point_parse(json_object_get(resume_header(resumed), LIVE_POINT_KEY), trainer->first, point))
+        return resume_bad_header(resumed, LIVE_POINT_KEY);
+    trainer->live->first_pass = point->worker[job_rank(trainer->job)].passes;
+    return STATUS_OK;
+}
+
+enum status live_open(struct trainer *trainer, const struct resumed *resumed)
+{
+    struct live_point point;
+    int threads;
+    if (!trainer->settings->live)
+        return STATUS_OK;
+    TRY(NEW_IN(&trainer->memory, trainer->live, 1));
+    struct live *live = trainer->live;
+    *live = (struct live){.trainer = trainer, .star.own = -1, .injected_steps = trainer->first};
+    if (resumed != NULL)
+        TRY(read_point(trainer, resumed, &point));
+    if (trainer->optimizer != NULL)
+        TRY(arena_create(&trainer->space, trainer->model->parameters, &live->frozen));
+    TRY(common_threads(trainer, &threads)); /* All workers are here now, so they connect within the deadline. */
+    const enum status status = star_open(trainer->job, &live->star);
+    if (status < 0)
+        return fail_context(status, "the matchmaker of rank 0");
+    TRY(follower_create(trainer, live->star.own, &live->follower));
+    if (job_rank(trainer->job) != 0)
+        return STATUS_OK;
+    return open_matchmaker(live, threads, resumed != NULL ? &point : NULL,
+                           resumed != NULL ? resume_folder(resumed) : "");
+}
+
+void live_close(struct trainer *trainer)
+{
+    struct live *live = trainer->live;
+    if (live == NULL)
+        return;
+    matchmaker_destroy(live->matchmaker);
+    meetings_log_close(live->log);
+    meetings_destroy(live->list);
+    follower_destroy(live->follower);
+    star_close(&live->star);
+    arena_destroy(&trainer->space, live->frozen);
+}
+
+uint64_t live_first_pass(const struct live *live)
+{
+    return live->first_pass;
+}
+
+/* ---- the main thread's entries ---- */
+
+/* A slow worker has no pass in some steps, and dies in the first one that it reaches. */
+static void inject_up_to(struct live *live, uint64_t steps)
+{
+    const struct trainer *trainer = live->trainer;
+    for (; trainer->settings->inject != NULL && live->injected_steps < steps; live->injected_steps++)
+        inject_step(trainer->settings->inject, trainer->job, live->injected_steps);
+}
+
+static enum status compute_batch(void *context, uint64_t step, const float *parameters, float *gradient,
+                                 const struct gradient_watch *watch)
+{
+    struct live *live = context;
+    struct trainer *trainer = live->trainer;
+    const struct train_settings *settings = trainer->settings;
+    const struct batch *batch;
+    struct batch_result result;
+    (void)watch;
+    follower_watch(live->follower, false);
+    TRY(steps_load(trainer, step, &batch));
+    follower_watch(live->follower, true);
+    TRY(steps_compute(trainer, step, batch, live->frozen != NULL ? live->frozen : parameters, gradient, &result));
+    live->pass.loss += result.loss / settings->accumulate;
+    live->pass.busy_s += result.compute_s;
+    follower_watch(live->follower, false);
+    if (settings->inject != NULL)
+        inject_compute(settings->inject, settings->seed, job_rank(trainer->job), live->batch, result.compute_s);
+    follower_watch(live->follower, true);
+    return STATUS_OK;
+}
+
+/* Returns once the GPU has completed the acts too, because a meeting does not wait for its compute queue. */
+static enum status perform_acts(struct live *live, const struct meetings_entry *entry)
+{
+    struct trainer *trainer = live->trainer;
+    const struct plan_step when = {.step = entry->rate_step,
+                                   .rate = learning_rate_at(&trainer->rate, entry->rate_step)};
+    struct script script;
+    TRY(meetings_script(trainer->plan, entry, when.rate, &script));
+    for (const struct act *act = script.act; act < script.act + script.acts; act++)
+        TRY(acts_perform(trainer->acts, act, when, compute_batch, live));
+    return steps_check_finite(trainer, when.step);
+}
+
+static enum status perform_pass(struct live *live, const struct meetings_entry *entry)
+{
+    struct trainer *trainer = live->trainer;
+    inject_up_to(live, entry->rate_step + 1);
+    if (live->frozen != NULL)
+        TRY(arena_copy(&trainer->space, live->frozen, acts_vector(trainer->acts, PARAMETERS),
+                       trainer->model->parameters));
+    follower_release(live->follower);
+    live->batch = entry->batch;
+    TRY(perform_acts(live, entry));
+    live->pass.kind = ENTRY_PASS;
+    TRY(follower_end_pass(live->follower, &live->pass));
+    live->pass = (struct matchmaker_report){.loss = 0};
+    return STATUS_OK;
+}
+
+static enum status perform(struct live *live, const struct meetings_entry *entry)
+{
+    if (entry->kind == ENTRY_PASS)
+        return perform_pass(live, entry);
+    TRY(perform_acts(live, entry));
+    follower_release(live->follower);
+    return STATUS_OK;
+}
+
+static enum status record_rows(struct live *live)
+{
+    struct matchmaker_row row;
+    while (live->matchmaker != NULL && matchmaker_take_row(live->matchmaker, &row))
+        TRY(steps_record(live->trainer, (struct step_row){.loss = row.loss,
+                                                          .step_s = row.step_s,
+                                                          .compute_s = row.compute_s,
+                                                          .comm_s = row.meeting_s,
+                                                          .exposed_s = row.waited_s,
+                                                          .bytes = row.bytes}));
+    return STATUS_OK;
+}
+
+/* Rank 0 writes the metrics after a pass, while it waits for the matchmaker's answer anyway. */
+static enum status perform_entries(struct live *live)
+{
+    struct meetings_entry entry;
+    double idle_since_s = clock_seconds();
+    while (follower_next(live->follower, &entry)) {
+        live->pass.waited_s += clock_seconds() - idle_since_s;
+        follower_watch(live->follower, true);
+        const enum status status = perform(live, &entry);
+        follower_watch(live->follower, false);
+        TRY(status);
+        if (entry.kind == ENTRY_PASS)
+            TRY(record_rows(live));
+        idle_since_s = clock_seconds();
+    }
+    return STATUS_OK;
+}
+
+/* ---- from one pause to the next ---- */
+
+/* A thread's result, with its message. */
+struct outcome {
+    enum status status;
+    char message[1024];
+};
+
+static void keep(struct outcome *outcome, enum status status)
+{
+    outcome->status = status;
+    (void)snprintf(outcome->message, sizeof outcome->message, "%s", status_message());
+}
+
+static enum status restore(const struct outcome *outcome)
+{
+    return outcome->status < 0 ? fail(outcome->status, "%s", outcome->message) : STATUS_OK;
+}
+
+struct stretch {
+    struct live *live;
+    uint64_t steps; /* before the next pause; 0 for the final acts */
+    struct outcome matchmaker, worker;
+};
+
+static void *run_matchmaker(void *context)
+{
+    struct stretch *stretch = context;
+    const struct live *live = stretch->live;
+    keep(&stretch->matchmaker,
+         stretch->steps > 0 ? matchmaker_run(live->matchmaker, stretch->steps) : matchmaker_finish(live->matchmaker));
+    if (stretch->matchmaker.status < 0)
+        (void)shutdown(live->star.hub[0], SHUT_RDWR); /* This ends the follower of rank 0. */
+    return NULL;
+}
+
+static enum status run_worker(struct live *live, struct matchmaker_pause *pause)
+{
+    struct outcome own;
+    TRY(follower_start(live->follower));
+    keep(&own, perform_entries(live));
+    const enum status followed = follower_join(live->follower, pause);
+    return own.status < 0 ? restore(&own) : followed;
+}
+
+/* A lost connection is only a symptom. The worker at its other end, or the control server, will name the cause. */
+static enum status await_cause(struct job *job, const struct outcome *symptom)
+{
+    for (const uint64_t due = deadline_after(job_deadline(job)); !deadline_passed(due);)
+        TRY(job_await_cause(job));
+    return restore(symptom);
+}
+
+static enum status run_stretch(struct live *live, uint64_t steps, struct matchmaker_pause *pause)
+{
+    struct stretch stretch = {.live = live, .steps = steps};
+    struct job *job = live->trainer->job;
+    struct matchmaker *matchmaker = live->matchmaker;
+    pthread_t thread;
+    TRY(job_barrier(job)); /* The matchmaker's clock must not count a worker's files or evaluation. */
+    const int error = matchmaker != NULL ? pthread_create(&thread, NULL, run_matchmaker, &stretch) : 0;
+    if (error != 0)
+        return fail(STATUS_IO, "cannot start a thread for the matchmaker: %s", strerror(error));
+    keep(&stretch.worker, run_worker(live, pause));
+    if (matchmaker != NULL && stretch.worker.status < 0)
+        matchmaker_stop(matchmaker);
+    if (matchmaker != NULL)
+        pthread_join(thread, NULL);
+    const bool matchmaker_failed = stretch.matchmaker.status < 0 && stretch.matchmaker.status != STATUS_INTERRUPTED;
+    const bool worker_knows = stretch.worker.status < 0 && stretch.worker.status != STATUS_PEER_LOST;
+    const struct outcome *outcome = matchmaker_failed && !worker_knows ? &stretch.matchmaker : &stretch.worker;
+    return outcome->status == STATUS_PEER_LOST ? await_cause(job, outcome) : restore(outcome);
+}
+
+enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause)
+{
+    TRY(run_stretch(trainer->live, steps, pause));
+    inject_up_to(trainer->live, pause->steps);
+    return record_rows(trainer->live);
+}
+
+enum status live_finish(struct trainer *trainer)
+{
+    struct matchmaker_pause pause;
+    TRY(run_stretch(trainer->live, 0, &pause));
+    return metrics_add_final(trainer->metrics, (double)follower_final_bytes(trainer->live->follower));
+}
+
+/* ---- results ---- */
+
+enum status live_save(const struct live *live, json_t **saved)
+{
+    struct live_point point = {
+        .time_s = matchmaker_time_s(live->matchmaker), .worker = live->list->worker, .workers = live->list->workers};
+    TRY(meetings_log_save(live->log, &point.log));
+    *saved = live_point_json(&point);
+    return *saved != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the checkpoint's header");
+}
+
+json_t *live_add_summary(json_t *object, const struct trainer *trainer)
+{
+    const struct meetings *list = trainer->live->list;
+    const struct metrics_totals *totals = metrics_totals(trainer->metrics);
+    json_t *passes = json_array();
+    uint64_t hash;
+    const bool has_list = meetings_log_hash(trainer->live->log, &hash);
+    for (int rank = 0; rank < list->workers; rank++)
+        (void)json_array_append_new(passes, json_count(list->worker[rank].passes));
+    return JSON_EXTEND(object, {"passes_of_workers", passes},
+                       {"passes_per_s", json_number(totals->timed * list->workers / totals->step_s)},
+                       {"meetings_hash", has_list ? summary_hash(hash) : json_null()});
+}
