@@ -235,6 +235,9 @@ enum status task_submit(struct mail *mail, struct task *task)
 {
     struct task_list *list = task->kind == TASK_POOL ? &mail->pool : &mail->receives;
     bool moved = false;
+    /* A grant that followed the payload would wait for it on a slow link, so the two directions would take turns. */
+    if (task->kind == TASK_SEND && mail->outbox[task->peer].open != NULL)
+        TRY(mail_flush(mail));
     if (task->kind != TASK_POOL && task->kind != TASK_RECEIVE)
         return submit_send(mail, task);
     TAILQ_INSERT_TAIL(list, task, entry);
