@@ -17,7 +17,8 @@
 #define LARGEST_FACTOR 1000.0
 #define RANK_MOST 65535
 #define STEP_MOST (1LL << 53)
-#define KEYS "delay, jitter, bandwidth, node-bandwidth, straggler, vary, die, join, restart"
+#define KEYS "delay, jitter, bandwidth, node-bandwidth, straggler, vary, die, join, restart, report"
+#define USUAL_REPORT_S 200e-6 /* about the time in which a message wakes a thread, there and back */
 
 /* ---- parsing and printing ---- */
 
@@ -184,6 +185,14 @@ static enum status parse_restart(const char *entry, char *value, struct inject *
     return STATUS_OK;
 }
 
+static enum status parse_report(const char *entry, const char *value, struct inject *inject)
+{
+    if (!parse_time(value, &inject->report_s))
+        return wrong(entry, "expected microseconds, or a time up to an hour with its unit, as in 50us or 2ms");
+    inject->has_report = true;
+    return STATUS_OK;
+}
+
 static enum status parse_entry(const char *entry, char *copy, struct inject *inject)
 {
     char *value = split(copy, '=');
@@ -203,6 +212,8 @@ static enum status parse_entry(const char *entry, char *copy, struct inject *inj
         return parse_death_or_join(entry, name_same(copy, "join"), value, inject);
     if (name_same(copy, "restart"))
         return parse_restart(entry, value, inject);
+    if (name_same(copy, "report"))
+        return parse_report(entry, value, inject);
     if (name_same(copy, "drop"))
         return fail(
             STATUS_REFUSED,
@@ -268,6 +279,11 @@ static void describe_passes(const struct inject *inject, struct text *text)
     if (inject->vary > 0) {
         begin_entry(text, "vary");
         text_add_real(text, inject->vary, 9);
+    }
+    if (inject->has_report) {
+        begin_entry(text, "report");
+        text_add_real(text, inject->report_s * 1e6, 9);
+        text_add(text, "us");
     }
 }
 
@@ -337,6 +353,8 @@ enum status inject_check_real(const struct inject *inject, int workers)
     if (inject->events > 0 || inject->checkpoint_steps > 0)
         return fail(STATUS_USAGE, "--inject: die=RANK@TIME, join= and restart= need simulated time: use die=RANK@STEP, "
                                   "or chorale train --platform");
+    if (inject->has_report)
+        return fail(STATUS_USAGE, "--inject: report= needs simulated time: remove it, or use chorale train --platform");
     TRY(check_ranks(inject, workers));
     for (int i = 0; inject->crashes == workers && i < inject->crashes; i++)
         if (inject->crash[i].how == INJECT_STOP)
@@ -395,6 +413,11 @@ double inject_pass_factor(const struct inject *inject, uint64_t seed, int rank, 
     if (inject == NULL)
         return 1;
     return slowdown(inject, rank) * (1 + inject->vary * rng_uniform(rng_key(seed, "vary", (uint64_t)rank, 0), step));
+}
+
+double inject_report_s(const struct inject *inject)
+{
+    return inject != NULL && inject->has_report ? inject->report_s : USUAL_REPORT_S;
 }
 
 double inject_seconds_per_byte(const struct inject *inject, int from, int to)

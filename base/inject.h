@@ -17,6 +17,8 @@
  *   join=RANK@TIME              A dead worker returns.
  *   restart=TIME:STEPS          A restart takes TIME, and a checkpoint is written every STEPS steps. Only methods with
  *                               fixed partners restart after a death (sim/clock.h).
+ *   report=TIME                 The matchmaker of an asynchronous method hears of the end of each pass and meeting after
+ *                               a uniformly random time of up to TIME (default 200us). With 0, equal workers tie.
  *
  * straggler=, die= and join= may be repeated. @FROM-TO restricts an entry to one direction of one link, and the last
  * matching entry wins. drop= is refused, because a lost message would deadlock any schedule. */
@@ -69,6 +71,8 @@ struct inject {
     double node_bandwidth; /* bytes per second; 0 = unlimited */
     double restart_s;
     uint64_t checkpoint_steps; /* 0 without restart= */
+    bool has_report;
+    double report_s;
 
     /* The state of a real process. */
     uint64_t calls; /* number of calls that `chorale bench` has made; serves as the step number for die= */
@@ -91,6 +95,7 @@ bool inject_spares_nodes(const struct inject *inject);
 
 /* Return the factor (at least 1) by which straggler= and vary= lengthen a worker's pass. `inject` may be NULL. */
 double inject_pass_factor(const struct inject *inject, uint64_t seed, int rank, uint64_t step);
+double inject_report_s(const struct inject *inject); /* report= or its default; `inject` may be NULL */
 /* Return delay plus jitter in seconds for message `number` (from 0) on a link. */
 double inject_lateness(const struct inject *inject, uint64_t seed, int from, int to, uint64_t number);
 double inject_seconds_per_byte(const struct inject *inject, int from, int to);

@@ -61,7 +61,7 @@ static const struct option options_table[] = {
     {.key = "inject",
      .type = OPTION_STRING,
      .help = "faults for chorale sim train, separated by commas: straggler=RANK:FACTOR, vary=SHARE, die=RANK@TIME, "
-             "join=RANK@TIME, restart=TIME:STEPS"},
+             "join=RANK@TIME, restart=TIME:STEPS, report=TIME"},
     {.key = "bucket",
      .type = OPTION_STRING,
      .help = "gradient bucket size in bytes, tensor, or all " BUCKET_DEFAULT_TEXT},

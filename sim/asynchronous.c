@@ -89,6 +89,7 @@ enum status asynchronous_run(struct training *training, uint64_t steps, struct m
                                              .seed = training->request->seed,
                                              .inject = training->request->inject,
                                              .times = &times,
+                                             .report_s = inject_report_s(training->request->inject),
                                              .runs_out = measure,
                                              .context = &simulation};
     struct matching *loop;

@@ -58,6 +58,13 @@ static enum status wake_at(struct matching *loop, int rank, double end_s)
     return STATUS_OK;
 }
 
+/* Return when the loop hears that a worker has ended the newest entry. */
+static double heard_s(const struct matching *loop, int rank, double end_s)
+{
+    const uint64_t key = rng_key(loop->request.seed, "report", (uint64_t)rank, 0);
+    return end_s + loop->request.report_s * rng_uniform(key, loop->list->entries);
+}
+
 static enum status record(struct matching *loop, enum entry_kind kind, int rank, int acts)
 {
     const struct meeting_member member = {.rank = rank};
@@ -101,9 +108,9 @@ static enum status begin_pass(struct matching *loop, int rank)
     TRY(record(loop, ENTRY_PASS, rank, 1));
     if (times != NULL)
         TRY(times->pass(loop->request.context, last_entry(loop), &end_s));
-    loop->runner[rank].pass_end_s = end_s;
+    loop->runner[rank].pass_end_s = heard_s(loop, rank, end_s);
     TRY(schedule(loop, WAKE, loop->now_s, rank)); /* Its next acts may not need the gradient. */
-    return wake_at(loop, rank, end_s);
+    return wake_at(loop, rank, loop->runner[rank].pass_end_s);
 }
 
 static enum status try_pass(struct matching *loop, int rank)
@@ -189,7 +196,7 @@ static enum status meet(struct matching *loop, int members)
     for (int i = 0; i < members; i++) {
         if (!entry.member[i].visited)
             stop_waiting(loop, entry.member[i].rank);
-        TRY(hold(loop, entry.member[i].rank, vectors, end_s));
+        TRY(hold(loop, entry.member[i].rank, vectors, heard_s(loop, entry.member[i].rank, end_s)));
     }
     loop->progress.gather_s = loop->now_s;
     return STATUS_OK;

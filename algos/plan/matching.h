@@ -25,6 +25,7 @@ struct matching_request {
     /* NULL for real workers, whose times come from matching_report(). One thread of such a worker computes, so its updates and
      * sums wait for the end of its pass. */
     const struct matching_times *times;
+    double report_s; /* with `times`: each end of a pass or meeting is heard of after a random time of up to this */
     void (*runs_out)(void *context, double now_s); /* a worker is ready for a pass, but the run has none left for it */
     void *context;
 };

@@ -108,7 +108,10 @@ class Sites(unittest.TestCase):
             self.assertAlmostEqual(self.time_us(platform, spec, 13, "4M") / wanted, 1, 9, spec)
         for spec, wanted in [("gossip", 2619.23252834), ("ad-psgd", 2856.46470795)]:
             self.assertAlmostEqual(
-                self.step_ms(spec, "-n", "13", "--steps=12") / wanted, 1, 9, spec
+                self.step_ms(spec, "-n", "13", "--steps=12", "--inject=report=0") / wanted,
+                1,
+                9,
+                spec,
             )
 
     def test_gossip_sends_one_model_from_each_site(self):

@@ -279,9 +279,9 @@ Test(replicas, store_meetings_that_processes_repeat)
 /* Two workers make 1 + 1/3 passes a second, so 8 passes end after 6 s. */
 Test(replicas, time_asynchronous_steps_by_the_passes_of_all)
 {
-    json_decref(run(TIMED "-n 2 --allreduce=ad-psgd --platform=ideal --inject=straggler=1:3 --out=run"));
+    json_decref(run(TIMED "-n 2 --allreduce=ad-psgd --platform=ideal --inject=straggler=1:3,report=0 --out=run"));
     json_t *log = read_log("run/metrics.jsonl");
-    cr_expect_float_eq(seconds(json_array_get(log, 3), "ideal+straggler=1:3"), 6, 1e-9);
+    cr_expect_float_eq(seconds(json_array_get(log, 3), "ideal+straggler=1:3,report=0us"), 6, 1e-9);
     json_decref(log);
 }
 

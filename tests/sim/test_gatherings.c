@@ -19,6 +19,7 @@ struct job {
     const struct platform *platform;
     const struct profile *profile;
     uint64_t seed;
+    bool delays_reports; /* as by default; otherwise all times are exact */
 };
 
 /* Fills `result` if `clock` is NULL. */
@@ -29,6 +30,7 @@ static enum status run(struct job job, struct sim_clock *clock, struct sim_train
     OK(spec_parse(job.spec, &spec));
     if (job.inject != NULL)
         OK(inject_parse(job.inject, &inject));
+    inject.has_report = !job.delays_reports;
     const struct sim_train_request request = {
         .network = {.platform = job.platform != NULL ? job.platform : &quarter, .overlap_reduction = true},
         .spec = &spec,
@@ -120,6 +122,20 @@ Test(gatherings, equal_workers_without_a_network_take_steps_times_pass)
             sim_clock_release(&clock);
         }
     }
+}
+
+/* Two workers that arrive at the very same time share one meeting. Real ones never do: the first visits the second,
+ * which then needs a meeting of its own. */
+Test(gatherings, equal_workers_do_not_tie)
+{
+    const struct platform slow = {.node_workers = 1, .inter = {0, 0.75 / 4096}};
+    struct job job = {"ad-psgd", .workers = 2, .steps = 200, .platform = &slow};
+    struct sim_train_result result;
+    OK(run(job, NULL, &result));
+    cr_expect_float_eq(result.step_s, 1, 0.01);
+    job.delays_reports = true;
+    OK(run(job, NULL, &result));
+    cr_expect_float_eq(result.step_s, 2 * 0.75, 0.01);
 }
 
 Test(gatherings, workers_of_a_node_share_its_interface)
