@@ -24,8 +24,9 @@ from . import turns
 from . import twins
 from chorale.lab import emulated, machine, stats
 from chorale.results import released
+from chorale.results.cells import MEETINGS
 from chorale.results.runs import stored_text
-from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS, file_of
+from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS, MEETING_STEPS, file_of
 from .origin import stem
 from .rows import COLUMNS
 from .running import Local, check, result_of, run_query
@@ -251,6 +252,8 @@ def steps_of(settings, cell):
     start, period = cycle_of(settings, cell)
     if settings.options["steps"] is None and settings.options["defaults"] != FORMER:
         timed = max(timed, LEAST_ROUNDS * period)
+    if settings.options["steps"] is None and settings.forms.meets(cell.spec, cell.workers):
+        timed = max(timed, MEETING_STEPS)
     on_gpus = cell.mode == "measured" and settings.options["device"] != "cpu"
     if on_gpus and settings.options["timing-skip"] is None and settings.options["defaults"] != FORMER:
         skip = max(skip, start + CAPTURE_ROUNDS * period + 1)
@@ -351,7 +354,9 @@ def form_fields(settings, cell):
     if cell.workers == 1 or settings.kind(cell) != "method":
         return {}
     spec = settings.full_spec(cell)
-    return {"schedule": settings.forms.schedule(spec), **settings.forms.gossip(spec, settings.layout_words(cell))}
+    meets = settings.forms.meets(cell.spec, cell.workers)
+    partners = {"gossip_over": MEETINGS} if meets else settings.forms.gossip(spec, settings.layout_words(cell))
+    return {"schedule": settings.forms.schedule(spec), **partners}
 
 
 def profile_model(path):

@@ -71,6 +71,14 @@ class Forms:
         defaults = {option["key"]: option["default"] for option in self.entries[name]["options"]}
         return str(defaults["inner"])
 
+    def meets(self, spec: str, workers: int) -> bool:
+        """True for an asynchronous method, whose partners depend on when the workers arrive."""
+        try:
+            (explained,) = self.query(["explain", f"--allreduce={spec}", f"-n{workers}"])["rows"]
+        except Failure:
+            return False  # The cell's own run reports the cause.
+        return bool(explained.get("asynchronous"))
+
     def gossip(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
         """Return the columns `gossip_over` and `gossip_exact`, if the method has a gossip graph.
 

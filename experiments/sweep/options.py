@@ -19,6 +19,7 @@ DEFAULT_BATCH = {"measured": 16, "emulated": 128, "replayed": 32, "simulated": 3
 DEFAULT_STEPS = {"measured": (2, 10), "emulated": (1, 3), "replayed": (2, 10)}
 LINKED_STEPS = (2, 8)  # of training between emulated hosts
 GPU_STEPS = (20, 200)  # The first steps tune kernels and capture graphs, and a step lasts only milliseconds.
+MEETING_STEPS = 32  # The steps of an asynchronous method differ by chance, and a slow worker is in only some of them.
 LEAST_ROUNDS = 3  # A periodic method's interval comes from its rounds, so it needs several.
 # ResNet-50's gradients need over twice as long on this link as a core needs to compute them, so the exchange decides.
 MEASURED_LINK = 1e9
@@ -167,7 +168,7 @@ GROUPS = {
         Option("retry", None, "measure uncertain cells again", FLAG),
     ],
     "timing": [
-        Option("steps", None, "timed steps per run, rounded up to whole rounds of the method (default 10; 3 if emulated, 8 with --measured-link, 200 on GPUs)", whole(2, 1000000)),
+        Option("steps", None, "timed steps per run, rounded up to whole rounds of the method (default 10; 3 if emulated, 8 with --measured-link, 200 on GPUs; at least 32 for an asynchronous method)", whole(2, 1000000)),
         Option("timing-skip", None, "untimed first steps (default 2; 1 if emulated, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
         Option("repeats", "1", "minimum runs per cell", whole(1, 1000)),
         Option("cell-seconds", "30", "time limit for repeating a noisy cell", whole(0, 10**6, "time")),

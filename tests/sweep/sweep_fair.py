@@ -164,6 +164,25 @@ class Sweeps(unittest.TestCase):
         self.assertEqual(both, ["double-buffered:inner=ring", "double-buffered:inner=hierarchical"])
         self.assertEqual(specs("--allreduce=db", "--defaults=0.3.0"), ["double-buffered"])
 
+    def test_asynchronous_methods_are_measured_beside_a_slow_worker(self):
+        with open(os.path.join(self.folder, "quick.txt"), "w", encoding="ascii") as file:
+            file.write("model m parameters=5000\ndevice d\n")
+            file.write("step fixed=2ms per_image=0ms backward=0.5\n")
+        shared = ["--allreduce=ring ad-psgd diloco:period=2,inner=quorum", "--gpus=3"]
+        shared += ["--profile=quick.txt", "--inject=straggler=1:4", "--cell-seconds=0"]
+        cluster = f"--launcher={shlex.quote(str(PROGRAM))} run -n {{workers}} --"
+        for way in (["--modes=emulated", "--emulate=loopback"], ["--modes=replayed", cluster]):
+            shutil.rmtree(os.path.join(self.folder, "results"), ignore_errors=True)
+            said = " ".join(self.sweep(*shared, *way).stdout.split())
+            ring, *others = self.rows()[1:]
+            self.assertEqual((ring["status"], ring["gossip_over"]), ("ok", ""))
+            self.assertEqual(len(others), 2)
+            for row in others:
+                self.assertEqual((row["status"], row["gossip_over"]), ("ok", "meetings"))
+                self.assertEqual(row["steps"], "32")
+                self.assertGreater(float(row["efficiency"]), 0)
+            self.assertIn("its efficiency counts passes, and not what is learnt", said)
+
     def test_rows_and_ranking_say_how_methods_ran(self):
         with open(os.path.join(self.folder, "slow.txt"), "w", encoding="ascii") as file:
             file.write(emulated.PLATFORM.format(payload=0.125).replace("workers=1", "workers=2"))

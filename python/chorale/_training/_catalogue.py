@@ -49,8 +49,9 @@ def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
         raise Error(f"{facts.method}: {optimizer_name} has no SGD momentum: use torch.optim.SGD")
     if facts.asynchronous and not _job.settings.clock and not _job.stored_meetings():
         raise Error(
-            f"{facts.method}: its partners meet by time: simulate it, and repeat the stored "
-            "meetings with chorale.launch --meetings=FILE or CHORALE_MEETINGS"
+            f"{facts.method}: its partners meet by time, and only chorale train finds them on real "
+            "workers: simulate it, and repeat the stored meetings with "
+            "chorale.launch --meetings=FILE or CHORALE_MEETINGS"
         )
     return facts
 

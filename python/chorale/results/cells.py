@@ -12,6 +12,7 @@ from chorale.results import runs
 Row = Dict[str, str]
 
 CONTROL = "none"  # This algorithm exchanges nothing.
+MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 # The relative error of a simulated time of communication, for rows that do not record it.
 # sim/advice/trust.c has the same value.
 UNFITTED_ERROR = 0.5
@@ -85,6 +86,10 @@ class Cell:
         return is_other_method or skips_a_level or has_lossy_wire
 
     @property
+    def asynchronous(self) -> bool:
+        return self.row["gossip_over"] == MEETINGS
+
+    @property
     def label(self) -> str:
         if self.control:
             return f"{self.spec} (control)"
@@ -95,6 +100,8 @@ class Cell:
     @property
     def exchange_facts(self) -> list[str]:
         """Phrases that say how a method exchanged, where its spec does not."""
+        if self.asynchronous:
+            return ["asynchronous, so its efficiency counts passes, and not what is learnt"]
         facts = []
         if self.row["schedule"] and "inner=" not in self.spec:
             facts.append(f"allreduce by {self.row['schedule']}")
