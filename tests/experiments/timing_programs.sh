@@ -4,6 +4,7 @@
 source "$(dirname "$0")/../base/scratch.sh"
 
 shows '^ring  *4 workers .* [1-9][0-9]* ns median' "$build/experiments/bench_progression" ring 4
+shows '"passes": 35,' "$build/experiments/bench_matchmaker" ad-psgd 5 7 meetings.txt
 
 export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_rmaps_base_oversubscribe=1
 for mpi in openmpi mpich; do

@@ -1,0 +1,169 @@
+#!/usr/bin/env python3
+"""Measures the passes per second of asynchronous methods on emulated hosts, beside the simulator's.
+
+Each host has one worker. A pass sleeps for 100 ms, and the model has 1 MB. It needs namespaces."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import tempfile
+from statistics import median
+from typing import Iterator, NamedTuple
+
+from chorale.lab import emulated
+from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.options import Option, whole
+from chorale.lab.stats import spread
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
+
+PROFILE = """model sleeper parameters=250000
+device sleep
+step fixed=100ms per_image=0ms backward=0.667
+"""
+RING = "ring"
+PAIRS = "ad-psgd"
+QUORUM = "diloco:period=8,inner=[quorum:grace=20ms]"
+SLOW_RANK = 1
+UNTIMED_STEPS = 8
+RING_SHARE = 4  # Its steps are all alike, so it times only a quarter of them.
+
+
+class Cell(NamedTuple):
+    method: str
+    hosts: int
+    mbit_per_s: int
+    slowdown: float = 1  # of one worker
+
+
+# Asynchronous methods are compared with ring at this rate and these slowdowns.
+MAIN_MBIT_PER_S = 1000
+MAIN_HOSTS = (4, 8)
+MAIN_SLOWDOWN = 4
+MAIN = [
+    Cell(method, hosts, MAIN_MBIT_PER_S, slowdown)
+    for hosts in MAIN_HOSTS
+    for slowdown in (1, MAIN_SLOWDOWN)
+    for method in (RING, PAIRS, QUORUM)
+]
+WITHOUT_SLOW_WORKER = [Cell(RING, hosts - 1, MAIN_MBIT_PER_S) for hosts in MAIN_HOSTS]
+# The simulator was mended with these and the main cells in view.
+SEEN = [Cell(PAIRS, 2, 100), Cell(PAIRS, 4, 80)]
+# These were first run after the last change to the simulator.
+HELD_OUT = [
+    Cell(PAIRS, 3, 120),
+    Cell(PAIRS, 5, 60, 2),
+    Cell(PAIRS, 7, 150, 3),
+    Cell("gossip:graph=pair", 6, 200),
+    Cell("local:period=4,inner=pair", 5, 50, 3),
+    Cell("async-diloco:period=4", 6, 200, 2),
+    Cell("async-diloco:period=8", 3, 50),
+    Cell("diloco:period=4,inner=[quorum:grace=50ms]", 7, 100, 3),
+    Cell("diloco:period=4,inner=[quorum:grace=0]", 5, 500),
+    Cell("noloco:period=4,graph=[quorum:count=2,grace=10ms]", 6, 100, 2),
+]
+
+
+def runs_of(rows: Rows, cell: Cell) -> Rows:
+    return where(rows, **cell._asdict())
+
+
+def ratios(rows: Rows, cell: Cell, other: Cell) -> list[float]:
+    """Divide the cell's rate by the other one's in each round."""
+    theirs = {row["round"]: row["measured"] for row in runs_of(rows, other)}
+    return [row["measured"] / theirs[row["round"]] for row in runs_of(rows, cell)]
+
+
+def error(rows: Rows, cell: Cell) -> float:
+    runs = runs_of(rows, cell)
+    return float(runs[0]["simulated"] / median(column(runs, "measured")) - 1)
+
+
+def errors_text(rows: Rows, cells: list[Cell]) -> str:
+    sizes = [abs(error(rows, cell)) for cell in cells]
+    return f"{100 * median(sizes):.1f} % in the median and {100 * max(sizes):.1f} % at worst"
+
+
+def asynchronous_cells() -> list[Cell]:
+    return [cell for cell in [*MAIN, *SEEN, *HELD_OUT] if cell.method != RING]
+
+
+def line_of(rows: Rows, cell: Cell) -> list[str]:
+    runs = runs_of(rows, cell)
+    is_compared = cell in MAIN and cell.method != RING
+    return [
+        f"`{cell.method}`" + (" †" if cell in HELD_OUT else ""),
+        str(cell.hosts),
+        str(cell.mbit_per_s),
+        f"{cell.slowdown:g}" if cell.slowdown > 1 else "-",
+        spread(column(runs, "measured"), ".1f"),
+        f"{median(ratios(rows, cell, cell._replace(method=RING))):.2f}" if is_compared else "",
+        f"{runs[0]['simulated']:.1f}",
+        f"{100 * error(rows, cell):+.0f} %",
+    ]
+
+
+class Live(Experiment):
+    options = (
+        Option("rounds", "3", "repetitions", whole(1)),
+        Option("steps", "48", "timed steps of an asynchronous run", whole(RING_SHARE)),
+    )
+    kind = "Emulated"
+
+    def cases(self) -> Iterator[Row]:
+        cells = [*MAIN, *WITHOUT_SLOW_WORKER, *SEEN, *HELD_OUT]
+        for number, cell in alternate(self.args.rounds, cells):
+            yield {"round": number, **cell._asdict()}
+
+    def measure(self, round: int, method: str, hosts: int, mbit_per_s: int, slowdown: float) -> Row:
+        network = emulated.Namespaces(1e6 * mbit_per_s, per_host=1)
+        timed = self.args.steps // (RING_SHARE if method == RING else 1)
+        shared = [f"--allreduce={method}", "--batch=1"]  # One image is one pass.
+        if slowdown > 1:
+            shared.append(f"--inject=straggler={SLOW_RANK}:{slowdown}")
+        with tempfile.TemporaryDirectory() as folder:
+            profile = pathlib.Path(folder, "profile.txt")
+            profile.write_text(PROFILE)
+            train = ["train", *shared, f"--device=replay:{profile}", f"--seed={round}"]
+            train += [f"--steps={UNTIMED_STEPS + timed}", f"--timing-skip={UNTIMED_STEPS}"]
+            train += [f"--out={folder}/run", "--json"]
+            measured = json.loads(self.output(*network.command(str(self.program), train, hosts)))
+            files = [f"--profile={profile}", f"--platform={network.write_platform(folder)}"]
+            simulated = self.chorale("sim", "train", *shared, f"-n{hosts}", *files)
+        return {"measured": measured["images_per_s"], "simulated": simulated["images_per_s"]}
+
+    @staticmethod
+    def table(rows: Rows) -> str:
+        head = ["method", "hosts", "Mbit/s", "slowdown of one worker", "measured", "÷ `ring`"]
+        lines = [line_of(rows, cell) for cell in [*MAIN, *WITHOUT_SLOW_WORKER, *SEEN, *HELD_OUT]]
+        cells = asynchronous_cells()
+        return (
+            "Passes per second of all workers. "
+            f"Medians of {len(groups(rows, 'round'))} rounds (smallest..largest).\n"
+            "† marks the cells that were first run after the last change to the simulator.\n\n"
+            f"{markdown([*head, 'simulated', 'error'], lines)}\n"
+            f"On the {len(cells)} asynchronous cells, the simulator errs by "
+            f"{errors_text(rows, cells)}. On the {len(HELD_OUT)} with †, it errs by "
+            f"{errors_text(rows, HELD_OUT)}.\n"
+        )
+
+    @staticmethod
+    def headline(rows: Rows) -> list[tuple[str, str, str]]:
+        gains = []
+        gains_over_fewer = []
+        for hosts, fewer in zip(MAIN_HOSTS, WITHOUT_SLOW_WORKER):
+            cell = Cell(PAIRS, hosts, MAIN_MBIT_PER_S, MAIN_SLOWDOWN)
+            gains.append(median(ratios(rows, cell, cell._replace(method=RING))))
+            gains_over_fewer.append(median(ratios(rows, cell, fewer)))
+        return [
+            (
+                f"AD-PSGD beside a worker that is {MAIN_SLOWDOWN} times slower, emulated",
+                f"{min(gains):.1f} to {max(gains):.1f} times the passes of a ring",
+                f"at most {max(gains_over_fewer):.1f} times a ring without that worker; "
+                f"the simulator errs by {errors_text(rows, asynchronous_cells())}",
+            )
+        ]
+
+
+if __name__ == "__main__":
+    Live.main()
