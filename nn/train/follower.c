@@ -32,6 +32,7 @@ struct follower {
     bool passes;                 /* the main thread is writing GRADIENT */
     bool ended, stopped;
     double computes_since_s; /* by clock_seconds(); NAN between computations */
+    double checked_s;        /* the latest call of computing_seconds() */
     double usual_s;          /* 0 until a pass has ended */
 };
 
@@ -71,13 +72,24 @@ static enum status report_hang(struct job *job, double computing_s, double usual
     return job_fail(job, STATUS_TIMEOUT, status_message());
 }
 
+/* A scheduler can suspend the whole job. So at most half a deadline of the time between two checks counts. */
+static double computing_seconds(struct follower *follower)
+{
+    const double now_s = clock_seconds();
+    const double excess_s = now_s - follower->checked_s - job_deadline(follower->trainer->job) / 2;
+    follower->checked_s = now_s;
+    if (excess_s > 0 && !isnan(follower->computes_since_s))
+        follower->computes_since_s = fmin(now_s, follower->computes_since_s + excess_s);
+    return now_s - follower->computes_since_s;
+}
+
 /* Returns an error if there is no point in waiting any longer. */
 static enum status check_on(struct follower *follower)
 {
     struct job *job = follower->trainer->job;
     pthread_mutex_lock(&follower->lock);
     const bool stopped = follower->stopped;
-    const double computing_s = clock_seconds() - follower->computes_since_s;
+    const double computing_s = computing_seconds(follower);
     const double usual_s = follower->usual_s;
     pthread_mutex_unlock(&follower->lock);
     if (stopped)

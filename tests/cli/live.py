@@ -4,6 +4,7 @@
 No case depends on timing. A case that needs a worker to be late holds its pass with a file.
 """
 
+import contextlib
 import json
 import os
 import random
@@ -13,6 +14,7 @@ import signal
 import socket
 import struct
 import subprocess
+import time
 import unittest
 from pathlib import Path
 
@@ -29,6 +31,12 @@ ENDLESS = " --steps=1000000000 --eval=never"
 def workers_of(launcher):
     children = Path(f"/proc/{launcher.pid}/task/{launcher.pid}/children").read_text()
     return [int(pid) for pid in children.split()]
+
+
+def signal_all(pids, number):
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 def passes_of(rank, entries):
@@ -266,6 +274,25 @@ class Failures(LiveRuns):
             if done.returncode == 0:
                 break
         self.assertEqual(done.returncode, 0, done.stderr)
+
+    def test_a_suspended_job_goes_on(self):
+        """Rank 1 is within a pass while all processes stand still for longer than the deadline."""
+        for deadline in (2, 8, 32):
+            Path("hold").touch()
+            words = f"{PAIRS}--steps=9 --eval=never{TOY} --deadline={deadline} --out=run-{deadline}"
+            launcher = self.start(words, CHORALE_TOY="hold=0")
+            while launcher.poll() is None and len(entries_of(f"run-{deadline}")) < 20:
+                time.sleep(0.01)
+            if launcher.poll() is None:
+                processes = [launcher.pid, *workers_of(launcher)]
+                signal_all(processes, signal.SIGSTOP)
+                time.sleep(1.5 * deadline)
+                signal_all(processes, signal.SIGCONT)
+                time.sleep(0.1 * deadline)
+            Path("hold").unlink()
+            if launcher.wait(PATIENCE) == 0:
+                break
+        self.assertEqual(launcher.returncode, 0, Path("errors").read_text())
 
     def test_divergence_is_named(self):
         words = f"{PAIRS}--lr=1e6 --weight-decay=1{ENDLESS} --json"
