@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that one file and one catalogue line add an algorithm, a training method or a graph to all commands.
-# The test adds two algorithms, DES-LOC and a tree graph to a copy of the sources. Wrong entries follow.
+# The test adds two algorithms, DES-LOC, a tree graph and a gathering to a copy of the sources. Wrong entries follow.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -140,6 +140,28 @@ const struct graph graph_heap = {
 C
 sed -i 's/^GRAPH(random_matching)$/&\nGRAPH(heap)/' algos/catalogue.def
 
+cat >algos/gatherings/next.c <<'C'
+/* next.c - a worker visits the one with the next rank. */
+#include "algos/gathering.h"
+
+static double next_gather(const struct gathering_input *now, enum attendance *attends)
+{
+    for (int k = 0; k < now->arrivals; k++) {
+        const int rank = now->arrived[k].rank, next = (rank + 1) % now->workers;
+        if (now->worker[next].free) {
+            attends[next] = ATTENDS_VISITED;
+            attends[rank] = ATTENDS_ARRIVED;
+            break;
+        }
+    }
+    return 0;
+}
+
+const struct gathering gathering_next = {
+    .name = "next", .summary = "the next rank", .source = "this test", .style = GATHERS_VISITED, .gather = next_gather};
+C
+sed -i 's/^GATHERING(pair)$/&\nGATHERING(next)/' algos/catalogue.def
+
 # With the flags of the tree's own build, ccache has most objects already.
 werror=$(sed -n 's/^CHORALE_WERROR:BOOL=//p' "$root/build/release/CMakeCache.txt" 2>/dev/null) || true
 cmake --preset release -DCHORALE_CUDA=OFF -DCHORALE_WERROR="${werror:-OFF}" >/dev/null
@@ -169,6 +191,9 @@ for spec in des-loc gossip:graph=heap; do
     shows sim "$spec" "$chorale" sim train --allreduce="$spec" -n 16 "${shared[@]}"
     shows train "\"allreduce\": *\"$spec\"" "$chorale" "${train[@]}" --allreduce="$spec" --out="build/${spec%:*}"
 done
+shows "a live run" '"passes_per_s"' "$chorale" "${train[@]}" --allreduce=gossip:graph=next --out=build/live
+shows "its repeat" "$(grep -A1 parameter_hash build/live/summary.json | grep -oE '"[0-9a-f]{16}"')" \
+    "$chorale" "${train[@]}" --allreduce=gossip:graph=next --meetings=build/live/meetings.txt --out=build/repeat
 cmake --build build/release --target algos_test_verify_method algos_test_graphs >/dev/null
 suites=build/release/tests
 shows "the suite of methods" 'checking des-loc' "$suites/algos_test_verify_method" --verbose --filter='*/every_method*'
