@@ -99,7 +99,7 @@ def line_of(rows: Rows, cell: Cell) -> list[str]:
         spread(column(runs, "measured"), ".1f"),
         f"{median(ratios(rows, cell, cell._replace(method=RING))):.2f}" if is_compared else "",
         f"{runs[0]['simulated']:.1f}",
-        f"{100 * error(rows, cell):+.0f} %",
+        f"{100 * error(rows, cell):+.1f} %",
     ]
 
 

@@ -6,12 +6,13 @@
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
-#include <sys/resource.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/file.h"
 #include "comm/bootstrap/star.h"
 #include "comm/control/control.h"
 #include "comm/training/matchmaker.h"
@@ -46,6 +47,19 @@ static double thread_seconds(void)
     struct timespec time;
     (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
     return (double)time.tv_sec + (double)time.tv_nsec * 1e-9;
+}
+
+/* getrusage() would also count the process that started this one. */
+static long peak_kib(void)
+{
+    static const char field[] = "VmHWM:";
+    char *text;
+    size_t bytes;
+    must(file_read("/proc/self/status", 1 << 16, &text, &bytes));
+    const char *line = strstr(text, field);
+    const long kib = line != NULL ? strtol(line + strlen(field), NULL, 10) : 0;
+    free(text);
+    return kib;
 }
 
 static void *run_matchmaker(void *context)
@@ -122,7 +136,6 @@ static enum status set_up(char **argv, struct bench *bench)
 int main(int argc, char **argv)
 {
     static struct bench bench;
-    struct rusage usage;
     pthread_t thread;
     must(argc == 5 ? set_up(argv, &bench) : fail(STATUS_USAGE, "usage: bench_matchmaker METHOD WORKERS STEPS LIST"));
     (void)pthread_barrier_init(&bench.connected, NULL, 2);
@@ -130,9 +143,8 @@ int main(int argc, char **argv)
         must(fail(STATUS_IO, "cannot start a thread"));
     play_workers(&bench);
     pthread_join(thread, NULL);
-    (void)getrusage(RUSAGE_SELF, &usage);
     const double passes = (double)bench.list->passes;
     printf("{\"passes\": %.0f, \"passes_per_s\": %.0f, \"processor_us\": %.2f, \"peak_kib\": %ld}\n", passes,
-           passes / bench.wall_s, bench.processor_s / passes * 1e6, usage.ru_maxrss);
+           passes / bench.wall_s, bench.processor_s / passes * 1e6, peak_kib());
     return 0;
 }
