@@ -124,7 +124,8 @@ static enum status greet(struct reception *reception, int listener)
         return fail(STATUS_IO, "accept: %s: raise ulimit -n", strerror(errno));
     if (socket < 0)
         return STATUS_OK;
-    const size_t slot = reception->next++ % reception->slots;
+    const size_t slot = reception->next;
+    reception->next = slot + 1 < reception->slots ? slot + 1 : 0;
     struct caller *caller = &reception->caller[slot];
     drop(reception, slot);
     reception->watch[slot].fd = socket;
