@@ -245,16 +245,24 @@ static enum status change_team(struct soak *soak, uint64_t iteration)
 
 /* ---- the soak ---- */
 
-static long resident_bytes(void)
+/* Our share of the resident memory, without code. A neighbour's buffer is mapped at its first use, which can be late.
+ * The plain resident size would count those pages again in every worker that maps them. */
+static enum status resident_bytes(long *bytes)
 {
-    long pages = 0, all = 0;
-    FILE *file = fopen("/proc/self/statm", "re");
+    static const char share[] = "Pss:", files[] = "Pss_File:";
+    char line[256];
+    FILE *file = fopen("/proc/self/smaps_rollup", "re");
     if (file == NULL)
-        return 0;
-    if (fscanf(file, "%ld %ld", &all, &pages) != 2) /* NOLINT(cert-err34-c): the kernel's own numbers */
-        pages = 0;
+        return fail(STATUS_UNAVAILABLE, "soak: cannot read /proc/self/smaps_rollup");
+    *bytes = 0;
+    while (fgets(line, sizeof line, file) != NULL) {
+        if (strncmp(line, share, strlen(share)) == 0)
+            *bytes += 1024 * strtol(line + strlen(share), NULL, 10);
+        if (strncmp(line, files, strlen(files)) == 0)
+            *bytes -= 1024 * strtol(line + strlen(files), NULL, 10);
+    }
     (void)fclose(file);
-    return pages * sysconf(_SC_PAGESIZE);
+    return STATUS_OK;
 }
 
 static enum status soak_open(struct soak *soak, const char *transport_name)
@@ -288,15 +296,16 @@ static enum status soak_open(struct soak *soak, const char *transport_name)
 
 static enum status soak_run(struct soak *soak, uint64_t count)
 {
-    long warm = 0;
+    long warm = 0, last = 0;
     for (uint64_t i = 0; i < count; i++) {
         if (i % TEAM_LIFE == 0)
             TRY(change_team(soak, i));
         if (i == count / 5)
-            warm = resident_bytes();
+            TRY(resident_bytes(&warm));
         TRY(iterate(soak, i));
     }
-    const long grown = resident_bytes() - warm;
+    TRY(resident_bytes(&last));
+    const long grown = last - warm;
     if (job_rank(soak->job) == 0)
         printf("soak: %llu iterations on %d workers over %s: memory %+ld KiB\n", (unsigned long long)count,
                job_size(soak->job), comm_transport(soak->comm), grown / 1024);
