@@ -30,7 +30,7 @@ TRAINING = (
     "--bn=averaged",
     "--checkpoint=never",
 )
-RATES = (0.01, 0.025, 0.06, 0.15)
+RATES = (0.025, 0.06, 0.15, 0.4, 1.0)
 WARMUP_SHARE = 0.1
 HELD_OUT_IMAGES = 5000
 TUNING_SEED = 100
