@@ -94,20 +94,36 @@ failed:
     return status;
 }
 
+enum status file_log_input(const char *path)
+{
+    const char *log = getenv("CHORALE_INPUT_LOG");
+    if (log == NULL || log[0] == '\0')
+        return STATUS_OK;
+    const int fd = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NONBLOCK, 0666);
+    if (fd < 0)
+        return fail(STATUS_IO, "CHORALE_INPUT_LOG=%s: %s: name a file that can be written", log, strerror(errno));
+    /* A single write keeps the entries of several writers apart. */
+    const size_t bytes = strlen(path) + 1;
+    const bool written = write(fd, path, bytes) == (ssize_t)bytes;
+    const bool closed = close(fd) == 0;
+    if (!written || !closed)
+        return fail(STATUS_IO, "CHORALE_INPUT_LOG=%s: cannot append to it: free some space", log);
+    return STATUS_OK;
+}
+
 /* Without O_NONBLOCK, opening a pipe that has no writer could block forever. */
-static int open_to_read(const char *path, struct stat *about)
+static enum status open_to_read(const char *path, struct stat *about, int *fd)
 {
     struct text expanded = {0};
     path_expand(&expanded, path);
-    const int fd = open(expanded.failed ? path : text_string(&expanded), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-    const int error = errno;
+    const char *opened = expanded.failed ? path : text_string(&expanded);
+    *fd = open(opened, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    const bool usable = *fd >= 0 && fstat(*fd, about) == 0 && fcntl(*fd, F_SETFL, 0) == 0;
+    const enum status status = usable ? file_log_input(opened) : fail_errno("open", path);
     text_release(&expanded);
-    errno = error;
-    if (fd >= 0 && (fstat(fd, about) != 0 || fcntl(fd, F_SETFL, 0) != 0)) {
-        (void)close(fd);
-        return -1;
-    }
-    return fd;
+    if (status < 0 && *fd >= 0)
+        (void)close(*fd);
+    return status;
 }
 
 /* Remove a leading UTF-8 byte order mark. */
@@ -154,10 +170,9 @@ enum status file_read(const char *path, size_t limit, char **data, size_t *lengt
 {
     *data = NULL;
     *length = 0;
-    struct stat about;
-    struct source source = {.path = path, .fd = open_to_read(path, &about)};
-    if (source.fd < 0)
-        return fail_errno("open", path);
+    struct stat about = {.st_size = 0};
+    struct source source = {.path = path};
+    TRY(open_to_read(path, &about, &source.fd));
     bool sized = S_ISREG(about.st_mode) && about.st_size > 0;
     const size_t hint = sized ? (size_t)about.st_size : FIRST_BLOCK;
     /* Files in /sys report one page as their size, whatever they hold. */
@@ -185,9 +200,8 @@ enum status file_read_gzip(const char *path, size_t limit, unsigned char **data,
     *data = NULL;
     *length = 0;
     struct stat about;
-    const int fd = open_to_read(path, &about);
-    if (fd < 0)
-        return fail_errno("open", path);
+    int fd;
+    TRY(open_to_read(path, &about, &fd));
     struct source source = {.path = path, .fd = -1, .gzip = gzdopen(fd, "rb")}; /* takes ownership of fd */
     if (source.gzip == NULL) {
         (void)close(fd);

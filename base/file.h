@@ -23,6 +23,10 @@ enum status file_read_gzip(const char *path, size_t limit, unsigned char **data,
 enum status file_write_atomic(const char *path, const void *data, size_t length) MUST_CHECK;
 /* Check that file_write_atomic() could write `path`. This catches a bad output path before a long run begins. */
 enum status file_writable(const char *path) MUST_CHECK;
+/* Append `path` and a NUL byte to the file that CHORALE_INPUT_LOG names, if that variable is set. A reader calls this
+ * for each file or folder that it has opened and on which a result may depend; the functions above do so themselves.
+ * Threads and processes may share the log. Returns STATUS_IO if the log cannot be written. */
+enum status file_log_input(const char *path) MUST_CHECK;
 bool file_exists(const char *path);
 bool file_is_plain(const char *path); /* true for a regular file */
 bool file_is_folder(const char *path);

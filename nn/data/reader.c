@@ -195,6 +195,7 @@ enum status folder_names(struct region *region, const char *path, bool (*want)(c
                     file_is_plain(path) ? "a file" : "a pipe or a device");
     if (folder == NULL)
         return fail(STATUS_IO, "data %s: %s", path, strerror(errno));
+    TRY_TO(done, file_log_input(path));
     for (errno = 0; (entry = readdir(folder)) != NULL; errno = 0) {
         if (want != NULL ? !want(entry->d_name) : entry->d_name[0] == '.')
             continue;
@@ -327,7 +328,7 @@ enum status set_open_file(struct data_set *set, const char *path, struct data_fi
         return fail(STATUS_FORMAT, "data %s: %s", path, S_ISREG(about.st_mode) ? "it is empty" : "not a regular file");
     file->length = (uint64_t)about.st_size;
     file->changed = about.st_mtim;
-    return STATUS_OK;
+    return file_log_input(path);
 }
 
 enum status data_file_read(const struct data_file *file, uint64_t offset, void *to, size_t length)

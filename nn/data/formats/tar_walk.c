@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/file.h"
 #include "base/memory.h"
 #include "nn/data/reader.h"
 
@@ -34,7 +35,7 @@ enum status tar_source_open(const char *path, struct tar_source *source)
     if (!S_ISREG(about.st_mode))
         return fail(STATUS_FORMAT, "data %s: not a regular file", path);
     source->size = (uint64_t)about.st_size;
-    return STATUS_OK;
+    return file_log_input(path);
 }
 
 void tar_source_close(const struct tar_source *source)

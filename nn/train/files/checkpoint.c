@@ -347,6 +347,8 @@ enum status checkpoint_open(const char *path, struct checkpoint **out)
     enum status status = checkpoint->fd >= 0 ? memory_string(&checkpoint->path, path)
                                              : fail(STATUS_IO, "open checkpoint %s: %s", path, strerror(errno));
     if (status >= 0)
+        status = file_log_input(path);
+    if (status >= 0)
         status = read_header(checkpoint);
     if (status < 0)
         checkpoint_close(checkpoint);

@@ -158,6 +158,7 @@ enum status safetensors_open(const char *path, struct safetensors *file)
         return fail(STATUS_IO, "%s: check the path", strerror(errno));
     if (!S_ISREG(about.st_mode))
         return fail(STATUS_IO, "not a regular file: save it to one first");
+    TRY(file_log_input(path));
     TRY(read_length(file, (uint64_t)about.st_size, &bytes));
     TRY_TO(done, NEW(text, bytes + 1));
     TRY_TO(done, parse_header(file, text, bytes));
