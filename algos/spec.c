@@ -95,6 +95,12 @@ static enum status unknown_name(const char *name, bool outermost)
     const char **candidates = NULL;
     size_t count = 0;
     char *rest = NULL;
+    const char *ending = strrchr(name, '.');
+    if (ending != NULL && strcmp(ending, ".py") == 0)
+        return fail(STATUS_USAGE,
+                    "%s: a method in Python needs a PyTorch script: run one with chorale.launch or "
+                    "chorale.simulate, or write the method in C",
+                    name);
     add_names(&known, outermost);
     add_names(&words, outermost);
     add_other_names(&words, outermost);

@@ -156,7 +156,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
                                           .fallbacks = &worker->fallbacks,
                                           .sigterm = {termination_catch, termination_received, termination_obey},
                                           .note = program_note,
-                                          .started = settings->json ? NULL : train_print_start,
+                                          .started = settings->json ? train_note_start : train_print_start,
                                           .progress = settings->json ? NULL : train_print_progress,
                                           .context = &printer};
     json_t *summary;

@@ -98,7 +98,10 @@ def import_pyplot() -> Any:
     try:
         import matplotlib
     except ImportError as error:
-        raise Failure(f"{error}: install python3-matplotlib (experiments/setup.sh does)") from None
+        raise Failure(
+            f"{error}: run `{sys.executable} -m pip install matplotlib`, "
+            "or set PYTHON to an interpreter that has it"
+        ) from None
     matplotlib.use("Agg")
     # The font manager warns if its cache takes long to build.
     logging.getLogger("matplotlib.font_manager").setLevel(logging.ERROR)

@@ -96,7 +96,7 @@ static enum status try_momentum(const struct method_plan *plan, struct sgd_setti
         TRY(test(plan, (struct sgd_setting){2 * sgd.rate, tenths / 10.0, sgd.nesterov}, &stable));
         if (stable) {
             begin_cure(cures);
-            text_add(cures, "a momentum of ");
+            text_add(cures, "--momentum=");
             text_add_real(cures, tenths / 10.0, 2);
         }
     }

@@ -167,6 +167,18 @@ static void print_rate(const struct train_settings *settings, const struct train
            settings->recipe != NULL ? settings->recipe : "");
 }
 
+#define SHORT_RUN "warning: the run is shorter than the method's first round of %llu steps; lower its period"
+
+void train_note_start(void *context, const struct train_start *start)
+{
+    char warning[sizeof SHORT_RUN + 20];
+    (void)context;
+    if (start->steps >= start->period)
+        return;
+    (void)snprintf(warning, sizeof warning, SHORT_RUN, (unsigned long long)start->period);
+    program_note(NULL, warning);
+}
+
 void train_print_start(void *context, const struct train_start *start)
 {
     const struct train_printer *printer = context;
@@ -197,8 +209,7 @@ void train_print_start(void *context, const struct train_start *start)
     if (start->decided[0] != '\0')
         printf("decided: %s\n", start->decided);
     if (start->steps < start->period)
-        printf("warning: the run is shorter than the method's first round of %llu steps; lower its period\n",
-               (unsigned long long)start->period);
+        printf(SHORT_RUN "\n", (unsigned long long)start->period);
     if (start->unused_steps > 0)
         printf("the run ends within a round: all or part of the final model will omit the last %llu step%s\n",
                (unsigned long long)start->unused_steps, plural((size_t)start->unused_steps));

@@ -13,6 +13,7 @@ struct train_printer {
 
 /* Callbacks for struct train_request. The context is a struct train_printer. */
 void train_print_start(void *context, const struct train_start *start);
+void train_note_start(void *context, const struct train_start *start); /* only its warning, on stderr, for --json */
 void train_print_progress(void *context, const struct train_progress *progress);
 
 enum status train_print_summary(const struct train_settings *settings, const json_t *summary,

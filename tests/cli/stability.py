@@ -57,9 +57,7 @@ class Stability(unittest.TestCase):
             text = warning(method, workers, 0.1)
             self.assertFalse(converges(method, workers, 0.1, 0.9))
             self.assertTrue(
-                converges(
-                    method, workers, 0.1, float(re.search(r"a momentum of ([\d.]+)", text)[1])
-                ),
+                converges(method, workers, 0.1, float(re.search(r"--momentum=([\d.]+)", text)[1])),
                 text,
             )
             self.assertTrue(
