@@ -29,8 +29,8 @@ from chorale.lab import peers
 from chorale.lab.experiment import alternate
 from chorale.lab.machine import CORES
 from chorale.lab.options import COUNTS, FILE, FLAG, SIZES, Option, choice, whole
+from chorale.lab.report import joined
 from chorale.lab.tables import Row, Rows, markdown, size_name, where
-from chorale.lab.verdicts import joined
 
 K = 1 << 10
 M = 1 << 20

@@ -36,7 +36,7 @@ class Event(NamedTuple):
 
 
 SHARED_OPTIONS = (
-    "--platform=ethernet-100g --tune=none -- "
+    "--platform=ethernet-100g --tune=none --no-controls -- "
     "--batch=16 --lr=0.03 --warmup-steps=20 --eval=end --bucket=4M"
 )
 # The study knows a cell only by its name, so the name joins the table, the row and the column.

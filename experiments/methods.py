@@ -12,7 +12,7 @@ from __future__ import annotations
 from statistics import mean
 from typing import Any, Iterator, NamedTuple
 
-from chorale.lab import verdicts
+from chorale.lab import report, verdicts
 from chorale.lab.grid import Cell
 from chorale.lab.study import Described, accuracies, options_of
 from chorale.lab.subjects import Outcome
@@ -73,17 +73,17 @@ def result_cells(summary: Row, seeds: Rows) -> list[str]:
     mean_worker = mean(column(seeds, "mean"))
     worst_worker = mean(column(seeds, "worst"))
     tuned = f"{seeds[0]['lr']:g}, {seeds[0]['momentum']:g}"
-    return [verdicts.mean_and_range(summary), f"{mean_worker:.1f} / {worst_worker:.1f}", tuned]
+    return [report.mean_and_range(summary), f"{mean_worker:.1f} / {worst_worker:.1f}", tuned]
 
 
 def results_table(results: Rows) -> str:
     """Tabulate a line for each method. Each panel of the study is one kind of data."""
     head = ["method", "MB sent"]
     lines = {name: [name, f"{megabytes(results, name):.1f}"] for name in groups(results, "method")}
-    for panel, summaries in verdicts.panels(results).items():
-        runs = where(results, panel=panel)
+    for title, panel in verdicts.panels(results).items():
+        runs = where(results, panel=title)
         head += [f"{runs[0]['data']}: averaged model", "mean / worst worker", "rate, momentum"]
-        for summary in summaries:
+        for summary in panel.methods:
             name = summary["allreduce"]  # In a summary, this is the method's name and not its spec.
             lines[name] += result_cells(summary, where(runs, method=name))
     return markdown(head, lines.values())
@@ -124,6 +124,7 @@ class Methods(Described):
                 f"--allreduce={method.spec}",
                 f"-n {workers}",
                 "--platform=ideal",
+                "--defaults=0.4.0",  # The table ranks nothing, and has a single worker of its own.
                 f"--steps={steps}",
                 f"--vary=shard={','.join(DATA)}",
                 f"--tune=lr={method.first_rate():.3g},momentum={method.momentum}",

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Compares training methods fairly: each gets the same simulated time, its fastest schedule and
-bucket, the same wire format and as many tuning runs as any other. The same command resumes.
+bucket, and as many tuning runs as any other. Two controls compete too: one worker alone, and
+synchronous training with its best wire format. The same command resumes.
 After -- come options of chorale train, or a PyTorch script and its options (docs/study.md):
 
   chorale study --allreduce=synchronous,gossip,diloco -n 16 --platform=ethernet-1g,ethernet-10g \\
@@ -21,8 +22,8 @@ from chorale.lab import grid
 from chorale.lab.experiment import digest
 from chorale.lab.options import Option, Values
 from chorale.lab.study import Study
+from chorale.lab.study.folder import COMMANDS_FILE, CURVES_FILE, JSON_FILE
 from chorale.lab.study.keys import run_of
-from chorale.lab.study.runner import COMMANDS_FILE, CURVES_FILE, JSON_FILE
 from chorale.lab.subjects.store import RUNS
 from chorale.lab.tables import Row, Rows, markdown
 from chorale.lab.tuning import first_setting
@@ -36,7 +37,9 @@ def plan_table(rows: Rows) -> str:
     """Format the rows of a dry run."""
     lines = []
     for row in rows:
-        runs_as = "refused" if row["refused"] else f"{row['spec']} {row['bucket']}"
+        runs_as = " ".join(filter(None, [row["spec"], row["bucket"], row["wire"]]))
+        if row["refused"]:
+            runs_as = "refused"
         tuned = ", ".join(row["tuned"])
         lines.append([row["panel"], row["allreduce"], runs_as, tuned, row["steps"] or "-"])
     head = ["conditions", "method", "runs as", "tuned", "steps"]
@@ -80,15 +83,17 @@ class Command(Study):
 
     def planned_row(self, cell: grid.Cell) -> Row:
         """Describe how a cell would run with its first setting."""
+        run = self.plan.first_runs.get(cell) or run_of(cell, first_setting(cell.search.axes))
         return {
             "allreduce": cell.name,
             "platform": cell.platform,
             "budget_s": cell.budget_s,
             "vary": cell.varied,
             "panel": cell.panel,
-            "steps": self.plan.steps.get(cell),
-            "spec": run_of(cell, first_setting(cell.search.axes)).spec,
-            "bucket": cell.bucket,
+            "steps": run.steps or None,
+            "spec": run.spec,
+            "bucket": run.bucket,
+            "wire": run.values.get("wire"),
             "tuned": [axis.key for axis in cell.search.axes],
             "refused": cell.refused or None,
         }
@@ -96,13 +101,17 @@ class Command(Study):
     def dry_run(self) -> None:
         """Print the plan and its cost."""
         self.prepare()
-        rows = [self.planned_row(cell) for cell in self.cells]
         if self.args.json:
             cost = self.plan.cost()
-            plan = {"trainings": cost.trainings, "processor_s": cost.processor_s, "rows": rows}
+            plan = {
+                "trainings": cost.trainings,
+                "processor_s": cost.processor_s,
+                "rows": [self.planned_row(cell) for cell in self.cells if not cell.control],
+                "controls": [self.planned_row(cell) for cell in self.cells if cell.control],
+            }
             print(json.dumps(plan, indent=2))
             return
-        print(plan_table(rows))
+        print(plan_table([self.planned_row(cell) for cell in self.cells]))
         for reason in dict.fromkeys(cell.refused for cell in self.cells if cell.refused):
             print(f"Refused: {reason}.")
         print(f"The study needs {self.plan.describe_cost()}.")

@@ -15,8 +15,9 @@ import math
 from statistics import mean
 from typing import Collection, Iterator, NamedTuple
 
-from chorale.lab import verdicts
+from chorale.lab import report, verdicts
 from chorale.lab.grid import Cell
+from chorale.lab.grid.options import RELEASED
 from chorale.lab.options import Option, choice
 from chorale.lab.study import Described, accuracies, options_of
 from chorale.lab.subjects import Outcome
@@ -114,8 +115,8 @@ def budget_text(row: Row) -> str:
 
 
 def score_cell(summary: Row) -> str:
-    text = verdicts.mean_and_range(summary)
-    if summary["verdict"] in ("best", "no difference"):
+    text = report.mean_and_range(summary)
+    if summary["verdict"] in (verdicts.BEST, verdicts.NO_DIFFERENCE, verdicts.AHEAD):
         return f"**{text}**"
     if not verdicts.is_ranked(summary):
         return f"{text}, {summary['verdict']}"
@@ -134,32 +135,13 @@ def steps_cell(summary: Row) -> str:
     return f"{summary['steps']}, period {' or '.join(periods)}"
 
 
-def ahead_of_baseline(summaries: Rows) -> set[str]:
-    ranked = [summary for summary in summaries if verdicts.is_ranked(summary)]
-    baselines = where(ranked, allreduce=BASELINE)
-    if not baselines:
-        return set()
-    return {summary["allreduce"] for summary in ranked if verdicts.ahead(summary, baselines[0])}
-
-
-def finding_for_all_budgets(panels: list[Rows]) -> str:
-    """State what holds in each of these panels, which have one network."""
-    leaders = [verdicts.leaders(panel) for panel in panels]
-    same_leaders = all(names == leaders[0] for names in leaders)
-    if same_leaders and len(leaders[0]) == 1:
-        return f"{leaders[0][0]} ends highest"
-    always_ahead = set.intersection(*(ahead_of_baseline(panel) for panel in panels))
-    subject = verdicts.joined(sorted(always_ahead)) if always_ahead else "no method"
-    return f"{subject} stays ahead of {BASELINE}"
-
-
 class TimeToAccuracy(Described):
     options = [
         *options_of(METHODS, workers=16, steps=None),
         Option("wire", "f16", "wire format of all methods", choice("f16", "f32")),
+        Option("defaults", None, "tune and judge as that release did", choice(RELEASED)),
     ]
     folder = "time"
-    pictures = {"time.png": "plots/time.png", "time-short.png": "plots/time-short.png"}
 
     def shown_methods(self) -> Collection[str]:
         return self.args.only or DEFAULT_METHODS
@@ -174,6 +156,10 @@ class TimeToAccuracy(Described):
             words.append(f"--steps={self.args.steps}")
         else:
             words += [f"--budget={scenario.budgets}", "--recheck"]
+        if self.args.defaults:
+            words.append(f"--defaults={self.args.defaults}")
+        if name != BASELINE:  # A panel needs the controls only once.
+            words.append("--no-controls")
         if scenario.inject:
             words.append(f"--vary=inject={scenario.inject}")
         words += [f"--wire={self.args.wire}", f"--tune={method.tuning_start()}"]
@@ -203,8 +189,9 @@ class TimeToAccuracy(Described):
         }
 
     def measure_all(self) -> Rows:
-        """Return the reported runs of the shown methods, with their costs for the two targets."""
-        results = where(super().measure_all(), purpose="result")
+        """Return the reported runs. Those of the methods have their costs for the two targets."""
+        rows = super().measure_all()
+        results = where(rows, purpose=verdicts.RESULT)
         for panel, runs in groups(results, "panel").items():
             baseline_accuracy = mean(column(runs, "averaged", method=BASELINE)) / 100
             # The call of measure_all() above has filled self.points with the points of all curves.
@@ -212,15 +199,19 @@ class TimeToAccuracy(Described):
             for run in runs:
                 curve = where(points, method=run["method"], seed=run["seed"])
                 run.update(costs_of_targets(curve, baseline_accuracy - CLOSE_MARGIN))
-        return [row for row in results if row["method"] in self.shown_methods()]
+        shown = [row for row in results if row["method"] in self.shown_methods()]
+        return [*shown, *where(rows, purpose=verdicts.CONTROL)]
 
     @staticmethod
     def table(rows: Rows) -> str:
         names = list(groups(rows, "method"))
         score_lines = []
         step_lines = []
-        for panel in verdicts.panels(rows).values():
-            summaries = [where(panel, allreduce=name)[0] for name in names]
+        conclusions = []
+        for title, panel in verdicts.panels(rows).items():
+            conclusions += [f"{title}: {report.conclusion(panel)}.", *report.remarks(panel)]
+            everyone = [*panel.methods, *panel.controls]
+            summaries = [where(everyone, allreduce=name)[0] for name in names]
             first = summaries[0]
             labels = [network_text(first), budget_text(first)]
             score_lines.append([*labels, *map(score_cell, summaries)])
@@ -229,31 +220,10 @@ class TimeToAccuracy(Described):
         steps = markdown(["steps made", "budget", *names, "tuning runs"], step_lines, texts=2)
         workers = max(column(rows, "workers"))
         return (
-            f"{workers} workers with {BATCH} images each. {verdicts.method_of(rows)}"
-            f"Bold methods are not behind any other.\n\n{scores}\n{steps}"
+            f"{workers} workers with {BATCH} images each. {report.method_of(rows)}"
+            f"Bold methods are not behind any other.\n\n{scores}\n{steps}\n"
+            + "\n".join([*conclusions, report.limits(rows), ""])
         )
-
-    @staticmethod
-    def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        without_straggler = where(rows, vary="")
-        panels_by_network: dict[str, list[Rows]] = {}
-        for panel in verdicts.panels(without_straggler).values():
-            panels_by_network.setdefault(network_text(panel[0]), []).append(panel)
-        networks_by_finding: dict[str, list[str]] = {}
-        for network, panels in panels_by_network.items():
-            networks_by_finding.setdefault(finding_for_all_budgets(panels), []).append(network)
-        findings = [
-            f"at {verdicts.joined(networks)}, {finding}"
-            for finding, networks in networks_by_finding.items()
-        ]
-        workers = max(column(rows, "workers"))
-        return [
-            (
-                "accuracy of lenet in equal simulated time",
-                "; ".join(findings),
-                f"ResNet-50's times; {workers} workers; no straggler; short trainings; two budgets",
-            )
-        ]
 
     def draw(self, rows: Rows, picture: str) -> None:
         """Draw the curves of these rows' methods, in their panels and in their order."""

@@ -7,6 +7,7 @@ shows the runs that chorale.simulate has just made. Both describe their tiles as
 from __future__ import annotations
 
 import functools
+import itertools
 import math
 from typing import Any, Callable, NamedTuple, Sequence
 
@@ -29,6 +30,7 @@ AXES = {
 }
 PERCENTAGES = ("top1", "top5")  # These quantities are stored as fractions.
 MARKER_INTERVALS = 4  # on one line
+CONTROL_DASHES = (":", "--")
 BAND_OPACITY = 0.16
 Y_PADDING = 0.06  # This share of a linear y axis' range stays free at both ends.
 # A logarithmic axis that spans less than this factor has too few major ticks, and labels all.
@@ -133,6 +135,22 @@ def _line_of_seeds(label: str, style: Style, seeds: Sequence[Trace], axis: Axis)
     return Line(label, style, xs, [list(values) for values in zip(*values_by_seed)])
 
 
+def _styles_of_panels(panels: dict[Panel, SeedsByLabel]) -> dict[str, Style]:
+    """Give the methods colours, and the controls broken grey lines."""
+    methods = []
+    controls = []
+    for seeds_by_label in panels.values():
+        for label, seeds in seeds_by_label.items():
+            if seeds[0].is_control:
+                controls.append(label)
+            else:
+                methods.append(label)
+    styles = _styles(methods)
+    for (label, style), dashes in zip(_styles(controls).items(), itertools.cycle(CONTROL_DASHES)):
+        styles[label] = {**style, "color": canvas.QUIET, "linestyle": dashes}
+    return styles
+
+
 def _lines_of_panel(panel: SeedsByLabel, styles: dict[str, Style], axis: Axis) -> list[Line]:
     lines = []
     for label, seeds in panel.items():
@@ -196,16 +214,20 @@ def figure(
 ) -> Any:
     """Draw one chart per panel. `x` is a key of AXES, and `log` is "", "x", "y" or "xy"."""
     panels = merged(traces)
-    styles = _styles([label for seeds_by_label in panels.values() for label in seeds_by_label])
+    styles = _styles_of_panels(panels)
     quantities = dict.fromkeys(_with_unit(panel.quantity) for panel in panels)
+    lines = {panel: _lines_of_panel(seeds, styles, AXES[x]) for panel, seeds in panels.items()}
+    # The charts of one quantity share their y axis, so that equal gaps look alike.
+    y_ranges: dict[str, list[float]] = {panel.quantity: [] for panel in panels}
+    for panel in panels:
+        y_ranges[panel.quantity] += _late_values(lines[panel])
     charts = []
-    for panel, seeds_by_label in panels.items():
+    for panel in panels:
         title = panel.name
         if len(quantities) > 1:
             title += f": {_with_unit(panel.quantity)}"
-        lines = _lines_of_panel(seeds_by_label, styles, AXES[x])
-        y_range = _late_values(lines)
-        charts.append(Chart(title, AXES[x].label, lines, y_range, "x" in log, "y" in log))
+        y_range = y_ranges[panel.quantity]
+        charts.append(Chart(title, AXES[x].label, lines[panel], y_range, "x" in log, "y" in log))
 
     page = Page(canvas.import_pyplot(), width)
     top = page.heading(f"Training by method: {', '.join(quantities)}", _shared_settings(traces))

@@ -9,6 +9,8 @@ Users' own experiments import this module, so its public names and keywords must
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import functools
 import hashlib
 import inspect
@@ -76,6 +78,23 @@ def _with_plain_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
+@contextlib.contextmanager
+def _naming(path: pathlib.Path) -> Iterator[None]:
+    """Add this path to an OSError that has none, such as that of a write to a full disk."""
+    try:
+        yield
+    except OSError as error:
+        error.filename = error.filename or str(path)
+        raise
+
+
+def _failure_of(error: OSError) -> Failure:
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        place = f"{error.filename}: " if error.filename else ""
+        return Failure(f"{place}{error.strerror}: free some space; the same command resumes")
+    return Failure(str(error))
+
+
 def _build_program() -> None:
     """Build this checkout, or exit. The script prints its progress and its errors."""
     if commands.run_on_terminal([EXPERIMENTS / "setup.sh"]) != 0:
@@ -133,6 +152,13 @@ class Experiment:
         if INSTALLED:
             return self._default_folder()
         return ROOT / self._default_folder()
+
+    def claim(self) -> None:
+        """Raise Failure if `out` must stay as it is. Nothing has been written into it so far."""
+
+    def write_rows(self, rows: Rows) -> None:
+        """Store the rows in the output folder."""
+        tables.write(self.out / self.rows_file, tables.to_csv(rows))
 
     def show(self, rows: Rows, table: str) -> None:
         """Print the result."""
@@ -274,6 +300,7 @@ class Experiment:
 
         self.out = self.place().resolve()
         self.out.mkdir(parents=True, exist_ok=True)
+        self.claim()
         self.log = self.out / f"{self.path.stem}.log"
         self.log.write_text("")
 
@@ -361,11 +388,11 @@ class Experiment:
             self._warn_of_load()
 
         # The table must see exactly the values that it will later read from a recorded file.
-        text = tables.to_csv(self.measure_all())
-        rows = tables.from_csv(text)
+        measured = self.measure_all()
+        rows = tables.from_csv(tables.to_csv(measured))
         if not rows:
             raise Failure("nothing was measured: see --help")
-        tables.write(self.out / self.rows_file, text)
+        self.write_rows(measured)
         table = self.table(rows)
         tables.write(self.out / self.table_file, table)
 
@@ -407,12 +434,14 @@ class Experiment:
         after an interruption.
         """
         try:
-            cls(sys.argv[1:]).run()
+            experiment = cls(sys.argv[1:])
+            with _naming(experiment.out):
+                experiment.run()
             return
         except Failure as error:
             failure = error
         except OSError as error:
-            failure = Failure(str(error))
+            failure = _failure_of(error)
         except KeyboardInterrupt:
             failure = Failure("interrupted: the same command resumes", _INTERRUPTED)
         print(f"{cls.name or cls.source().name}: {failure}", file=sys.stderr)

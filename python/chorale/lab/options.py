@@ -21,6 +21,8 @@ from chorale._common import program
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._places import PROGRAM as _DEFAULT_PROGRAM
 
+from . import inputs
+
 # The program that reads the values. use_program() replaces it, so another module must look up
 # `options.PROGRAM` at each use, and must not import the name.
 PROGRAM = _DEFAULT_PROGRAM
@@ -48,12 +50,11 @@ def names_table(platform: str) -> bool:
 
     `plain("network", platform)` writes these figures out.
     """
-    with open(platform, "rb") as file:
-        for line in file:
-            words = line.lower().split()
-            if words and words[0] == b"table":
-                return True
-    return False
+    words = [PROGRAM, "parse", "network", platform]
+    _, paths = inputs.logged(
+        lambda variables: program.run(words, environment={**os.environ, **variables})
+    )
+    return len(paths) > 1
 
 
 def _program_can_parse() -> bool:

@@ -32,6 +32,7 @@ FINALISTS = 3  # So many further schedules get one, chosen by the time of a sing
 # `hierarchical` is tried with these schedules between the nodes.
 TREES_BETWEEN_NODES = ("recursive-halving-doubling", "recursive-doubling", "double-binary-tree")
 BETWEEN_NODES = (*TREES_BETWEEN_NODES, "all-pairs", "bucket")
+FOR_ANY_WIRE = "all-pairs"  # Unlike all usual schedules, it accepts a format with error feedback.
 
 # A larger allreduce takes long to simulate, and ranks the schedules alike.
 MOST_SCREENED_BYTES = 4 << 20
@@ -193,7 +194,11 @@ class _Candidates:
         tried = [
             specs.with_option(unchanged["allreduce"], "inner", f"[{name}]") for name in finalists
         ]
-        return [unchanged, *_simulate(self.query, "train", tried, words).rows]
+        steps = [unchanged, *_simulate(self.query, "train", tried, words).rows]
+        if all(step["refused"] for step in steps):
+            last_resort = specs.with_option(unchanged["allreduce"], "inner", FOR_ANY_WIRE)
+            steps += _simulate(self.query, "train", [last_resort], words).rows
+        return steps
 
     def best_of_all_buckets(self, default: Row) -> Row:
         """Return the step with the best bucket, or `default` if that is nearly as fast."""

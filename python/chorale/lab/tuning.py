@@ -1,10 +1,12 @@
 """The search for a method's best settings: hill climbing on a logarithmic grid, in two phases.
 
 1. Widening tries the neighbours of the best setting on each axis, until it has tried them all.
-   So the grid widens while the optimum is at its edge.
+   So the grid widens while the optimum is at its edge. On an axis of names, the last name climbs
+   by itself too: the sparsest wire format often needs another rate and momentum than the rest.
 2. Refining spends any spare trials on points between and beyond those, the nearest ones first.
 
-The caller asks wanted() for settings, trains with them, and stores the results in `scores`.
+The caller asks wanted() for settings, trains with them, and stores the results in `scores`. It then
+does the same with finalists(), another seed and `second_scores`.
 
 A point has a whole position on each axis, and the origin is the start. Neighbours lie STEP
 positions apart, which leaves room for refining. A setting has the values at a point. They are
@@ -15,21 +17,23 @@ from __future__ import annotations
 
 import itertools
 import math
-from typing import Iterable, NamedTuple, Sequence, Tuple
+from typing import Any, Iterable, Mapping, NamedTuple, Sequence, Tuple
 
 from .search import Point, moved
 
-Setting = Tuple[Tuple[str, float], ...]  # a value for each tuned key
+Setting = Tuple[Tuple[str, Any], ...]  # a number or a name for each tuned key
 
 STEP = 4  # The distance of two neighbours. Without a list of values, it is a factor of 2.
 FAR = 3 * STEP  # the first distance on an axis whose start is only a guess
 MOST_TRIALS = 40  # The grid stops widening here, unless the caller asks for more trials.
+FINALISTS = 3  # So many settings are confirmed on a second seed.
 DIVERGED = -math.inf  # the score of a training that has diverged
 # Scores that differ by this share count as equal. It is about one standard error of an accuracy
 # of 87 % on 5,000 images.
 TIE = 0.005
 # The values of these keys lie below 1. Their axis doubles the horizon, 1 / (1 - value).
 DECAYS = ("momentum", "beta1", "beta2")
+WITHOUT_EFFECT_ON_TIME = {"lr", *DECAYS}  # These keys leave the time of a step as it is.
 
 # Refining tries the distances with the lowest rank first. Only these distances are also combined
 # on two axes, and such a move has the sum of both ranks.
@@ -68,9 +72,14 @@ class Axis(NamedTuple):
     values: Sequence[float]  # The first grid, in rising order. The search starts in its middle.
     whole: bool = False  # The values are whole numbers, and at least 1.
     guessed: bool = False  # The start may be far from the optimum.
+    # These replace `values` on an axis without an order. The search starts with the first name, and
+    # all others are its neighbours.
+    names: Sequence[str] = ()
 
-    def at(self, position: int) -> float:
+    def at(self, position: int) -> Any:
         """Return the value at a position. A decay has two significant digits of 1 - value."""
+        if self.names:
+            return self.names[min(max(position // STEP, 0), len(self.names) - 1)]
         magnitude = math.exp(self._logarithm_at(position))
         if self.key in DECAYS:
             gap = float(f"{1 / magnitude:.2g}")
@@ -81,6 +90,8 @@ class Axis(NamedTuple):
 
     def listed(self) -> range:
         """Return the positions of the first grid."""
+        if self.names:
+            return range(0, STEP * len(self.names), STEP)
         return range(-STEP * self._middle(), STEP * (len(self.values) - self._middle()), STEP)
 
     def _middle(self) -> int:
@@ -121,7 +132,17 @@ def _refining_routes(axes: int) -> list[Sequence[Move]]:
 
 def _learning_rate(setting: Setting) -> float:
     """Return a setting's learning rate. If that is not tuned, all settings have the same, 0."""
-    return dict(setting).get("lr", 0)
+    return float(dict(setting).get("lr", 0))
+
+
+def _cautious(scores: Mapping[Setting, float]) -> Setting:
+    """Return the setting with the lowest rate among those that tie with the best.
+
+    The very best is often so near a divergence that another seed fails.
+    """
+    top = max(scores.values())
+    tied = [setting for setting, score in scores.items() if score >= top - TIE * abs(top)]
+    return min(tied, key=lambda setting: (_learning_rate(setting), -scores[setting]))
 
 
 def setting_at(axes: Sequence[Axis], point: Point) -> Setting:
@@ -135,8 +156,8 @@ def setting_at(axes: Sequence[Axis], point: Point) -> Setting:
         if axis.key == "momentum" and "lr" in values:
             values["lr"] *= (1 - values["momentum"]) / (1 - axis.at(0))
     for axis in axes:
-        is_rounded = axis.whole or axis.key in DECAYS
-        if not is_rounded:
+        is_final = axis.names or axis.whole or axis.key in DECAYS
+        if not is_final:
             values[axis.key] = float(f"{values[axis.key]:.3g}")
     return tuple(values.items())
 
@@ -144,6 +165,20 @@ def setting_at(axes: Sequence[Axis], point: Point) -> Setting:
 def first_setting(axes: Sequence[Axis]) -> Setting:
     """Return the setting at the origin, with which a search starts."""
     return setting_at(axes, (0,) * len(axes))
+
+
+def starts(axes: Sequence[Axis]) -> list[Setting]:
+    """Return the first setting, and the same with each other name of an axis."""
+    first = dict(first_setting(axes))
+    others = [{**first, axis.key: name} for axis in axes for name in axis.names[1:]]
+    return [tuple(values.items()) for values in [first, *others]]
+
+
+def _highest(scores: Mapping[Setting, float]) -> Setting:
+    """The earliest trial wins a tie. If all have diverged, the lowest rate wins."""
+    if max(scores.values()) == DIVERGED:
+        return min(scores, key=_learning_rate)
+    return max(scores, key=lambda setting: scores[setting])
 
 
 class Search:
@@ -154,6 +189,7 @@ class Search:
         self.origin: Point = (0,) * len(axes)
         # The highest score is the best. It is None for a setting that cannot run.
         self.scores: dict[Setting, float | None] = {}
+        self.second_scores: dict[Setting, float] = {}  # of the finalists
         self._points: dict[Setting, Point] = {}  # of all settings that wanted() has returned
         # Widening moves this far on the guessed axes, until the first stride finds nothing new.
         self._strides = [FAR, STEP] if any(axis.guessed for axis in axes) else [STEP]
@@ -169,29 +205,43 @@ class Search:
 
     @property
     def best(self) -> Setting:
-        """The setting with the highest score, or the start before the first trial.
-
-        The earliest trial wins a tie. If all have diverged, the lowest rate wins.
-        """
+        """The setting with the highest score, or the start before the first trial."""
         scores = self._scored()
-        if not scores:
-            return first_setting(self.axes)
-        if max(scores.values()) == DIVERGED:
-            return min(scores, key=_learning_rate)
-        return max(scores, key=lambda setting: scores[setting])
+        return _highest(scores) if scores else first_setting(self.axes)
+
+    def _mean_scores(self) -> dict[Setting, float]:
+        """Return the mean of both seeds for each finalist that has not diverged."""
+        first = self._scored()
+        return {
+            setting: (first[setting] + second) / 2
+            for setting, second in self.second_scores.items()
+            if second != DIVERGED
+        }
 
     @property
     def chosen(self) -> Setting:
-        """The setting with the lowest rate among those that tie with the best.
+        """The setting to report. It is a confirmed one, if there is any."""
+        scores = self._mean_scores() or self._scored()
+        return _cautious(scores) if scores else self.best
 
-        The very best is often so near a divergence that another seed fails.
+    def finalists(self) -> list[Setting]:
+        """Return the next settings for the second seed. The caller must store their scores.
+
+        They are the best few, and the cautious choice. If the second seed brings down the mean of
+        all these, the next ones follow, until no other setting has scored above the best mean.
         """
-        scores = self._scored()
-        if not scores:
-            return self.best
-        top = max(scores.values())
-        tied = [setting for setting, score in scores.items() if score >= top - TIE * abs(top)]
-        return min(tied, key=lambda setting: (_learning_rate(setting), -scores[setting]))
+        scores = {key: score for key, score in self._scored().items() if score != DIVERGED}
+        if len(scores) < 2:
+            return []
+        ranked = sorted(scores, key=lambda setting: -scores[setting])
+        first_round = dict.fromkeys([*ranked[:FINALISTS], _cautious(scores)])
+        missing = [setting for setting in first_round if setting not in self.second_scores]
+        if missing:
+            return missing
+        best_mean = max(self._mean_scores().values(), default=DIVERGED)
+        rivals = [setting for setting in ranked if setting not in self.second_scores]
+        margin = TIE * abs(best_mean) if best_mean != DIVERGED else 0
+        return [setting for setting in rivals if scores[setting] > best_mean + margin][:FINALISTS]
 
     def wanted(self, trials: int) -> list[Setting]:
         """Hand out the next settings to try. No setting is handed out twice.
@@ -217,6 +267,8 @@ class Search:
         best = self._best_point()
         neighbours = []
         for index, position in enumerate(best):
+            if self.axes[index].names:
+                continue
             tried = [point[index] for point in self._points.values()]
             if not any(other < position for other in tried):
                 neighbours.append(moved(best, index, -STEP))
@@ -246,8 +298,24 @@ class Search:
     def _neighbours(self, point: Point, stride: int) -> list[Point]:
         points = []
         for index, axis in enumerate(self.axes):
-            distance = stride if axis.guessed else STEP
-            points += [moved(point, index, -distance), moved(point, index, distance)]
+            if axis.names:
+                distances = [position - point[index] for position in axis.listed()]
+            else:
+                distances = [-stride, stride] if axis.guessed else [-STEP, STEP]
+            points += [moved(point, index, distance) for distance in distances]
+        return points
+
+    def _around_last_names(self, stride: int) -> list[Point]:
+        """Return the neighbours of the best point with an axis' last name, which keep that name."""
+        points = []
+        for index, axis in enumerate(self.axes):
+            last = [(axis.key, name) for name in axis.names[-1:]]
+            scores = {key: score for key, score in self._scored().items() if key[index] in last}
+            if scores:
+                best = self._points[_highest(scores)]
+                points += [
+                    near for near in self._neighbours(best, stride) if near[index] == best[index]
+                ]
         return points
 
     def _widening(self) -> dict[Setting, Point]:
@@ -258,6 +326,7 @@ class Search:
         best = self._best_point()
         while self._strides:
             neighbours = self._neighbours(best, self._strides[0])
+            neighbours += self._around_last_names(self._strides[0])
             found = self._untried([best, *self._first_grid(), *neighbours])
             if found:
                 return found

@@ -1,53 +1,63 @@
-"""The ranking and the table of a study. They depend on nothing but the rows of runs.csv.
+"""The ranking of a study. It depends on nothing but the rows of runs.csv and controls.csv.
 
-A method is ahead of another only if its worst seed is better than the other's best one.
+A method is ahead of another if the interval of their paired differences lies above 0. Under the
+rules of release 0.4.0, its worst seed must be better than the other's best one instead.
 
-Two kinds of rows occur here. A run is a row of runs.csv, and describes one training. A summary
-describes one method's reported runs, and becomes a row of study.json. A panel has the summaries
-of all methods under equal conditions.
+Two kinds of rows occur here. A run is a row of those files, and describes one training. A summary
+describes the reported runs of one method or control, and becomes a row of study.json.
 """
 
 from __future__ import annotations
 
 from statistics import mean
-from typing import Any, Sequence
+from typing import Any, Mapping, Sequence
 
-from chorale._common.text import plural
+from . import paired
+from .tables import Row, Rows, column, groups, where
 
-from . import stats
-from .tables import Row, Rows, column, groups, markdown, where
-
-PERCENT = ("top1", "top5")  # The table shows these scores in percent.
-TEXT_COLUMNS = 4  # of a panel's table
+# The values of a run's `purpose`. The last two are those of controls.csv.
+RESULT = "result"
+TUNING = "tuning"
+CONTROL = "control"
+CONTROL_TUNING = "control-tuning"
 
 # The values of a run's `status`. After `refused` come a colon and the reason.
 OK = "ok"
 DIVERGED = "diverged"
 REFUSED = "refused"
 
-# The values of a ranked summary's `verdict`.
+# The values of a run's `judged_by`. The rows of release 0.4.0 lack the column.
+PAIRED = "paired"
+RANGES = "ranges"
+
+# The values of a ranked summary's `verdict`. Only a control can be AHEAD, and it is never BEST.
 BEST = "best"
 NO_DIFFERENCE = "no difference"
 BEHIND = "behind"
+AHEAD = "ahead"
+
+_SEPARATOR = "; "  # of the pairs in a run's `vary`
+_SEPARATOR_IN_VALUE = ";\\ "
 
 
-def joined(names: Sequence[str]) -> str:
-    """Return a list such as "a, b and c"."""
-    if len(names) == 1:
-        return names[0]
-    return f"{', '.join(names[:-1])} and {names[-1]}"
+def vary_text(varied: Mapping[str, str]) -> str:
+    """Return a run's `vary`, such as "shard=label; wire=f16"."""
+    pairs = [f"{key}={value}" for key, value in varied.items()]
+    return _SEPARATOR.join(pair.replace(_SEPARATOR, _SEPARATOR_IN_VALUE) for pair in pairs)
 
 
-def _distinct(runs: Rows, key: str) -> list[Any]:
-    """Return each value of a column once, without the empty one."""
-    return [value for value in dict.fromkeys(column(runs, key)) if value != ""]
+def _varied_in(text: str) -> dict[str, str]:
+    pairs = [pair.replace(_SEPARATOR_IN_VALUE, _SEPARATOR) for pair in text.split(_SEPARATOR)]
+    return dict(pair.split("=", 1) for pair in pairs if pair)
+
+
+def distinct(runs: Rows, key: str) -> list[Any]:
+    """Return each value of a column once, without the empty one. Old rows may lack the column."""
+    return [value for value in dict.fromkeys(run.get(key, "") for run in runs) if value != ""]
 
 
 def _mean_or_none(values: Sequence[float]) -> float | None:
     return mean(values) if values else None
-
-
-# ---- ranking ----
 
 
 def _summary(runs: Rows) -> Row:
@@ -57,12 +67,12 @@ def _summary(runs: Rows) -> Row:
     values = column(finished, "value")
     status, _, refusal = first["status"].partition(": ")
     is_refused = status == REFUSED
-    varied = [pair for pair in first["vary"].split("; ") if pair]  # as in "shard=label; wire=f16"
+    warnings = [line for text in distinct(runs, "warnings") for line in str(text).splitlines()]
     return {
         "allreduce": str(first["method"]),
         "platform": str(first["platform"]),
         "budget_s": first["budget_s"] or None,
-        "vary": dict(pair.split("=", 1) for pair in varied),
+        "vary": _varied_in(first["vary"]),
         "panel": first["panel"],
         "workers": first["workers"],
         "steps": None if is_refused else round(mean(column(finished or runs, "steps"))),
@@ -78,31 +88,43 @@ def _summary(runs: Rows) -> Row:
         "refused": refusal if is_refused else None,
         "spec": first["spec"],
         "bucket": str(first["bucket"]),
-        "wire": "/".join(_distinct(runs, "wire")),
-        "tuned": _distinct(runs, "tuned"),
+        "wire": "/".join(distinct(runs, "wire")),
+        "tuned": distinct(runs, "tuned"),
         "trials": max(column(runs, "trials")),
         "at_edge": "yes" in column(runs, "at_edge"),
+        "seeds": column(finished, "seed"),
+        "warnings": list(dict.fromkeys(warnings)),
+        "place": None,
+        "verdict": "",
+        "lead": None,
+        "lead_interval": None,
+        "lead_over": None,
     }
 
 
+def _is_complete(summary: Row) -> bool:
+    return bool(summary["values"]) and not summary["diverged"]
+
+
 def is_ranked(summary: Row) -> bool:
-    """True if a method has a range to compare: several seeds, of which none has diverged."""
+    """True if a method can be compared: it has several seeds, of which none has diverged."""
     return len(summary["values"]) > 1 and not summary["diverged"]
 
 
-def ahead(one: Row, other: Row) -> bool:
-    """True if the worst seed of one summary is better than the best seed of the other."""
-    if one["better"] == "higher":
-        return bool(one["least"] > other["most"])
-    return bool(one["most"] < other["least"])
+def _sign(summary: Row) -> int:
+    return 1 if summary["better"] == "higher" else -1
 
 
 def _table_order(summary: Row) -> tuple[bool, int, float]:
     """Sort the best mean first. Methods with divergences follow, and then those without a mean."""
     if summary["mean"] is None:
         return True, summary["diverged"], 0
-    sign = -1 if summary["better"] == "higher" else 1
-    return False, summary["diverged"], sign * summary["mean"]
+    return False, summary["diverged"], -_sign(summary) * summary["mean"]
+
+
+def _summaries(runs: Rows, purpose: str) -> Rows:
+    by_method = groups(where(runs, purpose=purpose), "method")
+    return sorted(map(_summary, by_method.values()), key=_table_order)
 
 
 def _why_not_ranked(summary: Row) -> str:
@@ -113,168 +135,103 @@ def _why_not_ranked(summary: Row) -> str:
         return f"diverged in {summary['diverged']} of {seeds} seeds"
     if not is_ranked(summary):
         return "one seed: not ranked"
-    return "not ranked"  # No other method has a range.
+    return "not ranked"  # No other method can be compared.
 
 
-def _place(summary: Row, ranked: Rows) -> str:
-    """Return a place such as "1", or the possible places such as "2-3" if ranges overlap."""
-    best = 1 + sum(ahead(other, summary) for other in ranked)
-    worst = len(ranked) - sum(ahead(summary, other) for other in ranked)
-    return str(best) if best == worst else f"{best}-{worst}"
+class Panel:
+    """The judged summaries of all methods and controls under equal conditions, the best first."""
+
+    def __init__(self, runs: Rows) -> None:
+        self.methods = _summaries(runs, RESULT)
+        self.controls = _summaries(runs, CONTROL)
+        self.is_paired = runs[0].get("judged_by") == PAIRED
+        self._ranked = list(filter(is_ranked, self.methods))
+        # Any method may turn out to be the first, with which the controls are compared.
+        count = len(self._ranked)
+        with_controls = count * len(list(filter(is_ranked, self.controls)))
+        self.comparisons = max(1, count * (count - 1) // 2 + with_controls)
+
+        self._judge_methods()
+        self._judge_controls()
+        self._add_leads()
+
+    def lead(self, one: Row, other: Row) -> paired.Lead:
+        """Return by how much `one` is better. Both summaries must have the same finished seeds."""
+        others = dict(zip(other["seeds"], other["values"]))
+        differences = [
+            _sign(one) * (value - others[seed]) for seed, value in zip(one["seeds"], one["values"])
+        ]
+        return paired.lead(differences, self.comparisons)
+
+    def is_ahead(self, one: Row, other: Row) -> bool:
+        """True if one ranked summary is better than another beyond chance."""
+        if self.is_paired:
+            return self.lead(one, other).is_certain
+        if one["better"] == "higher":
+            return bool(one["least"] > other["most"])
+        return bool(one["most"] < other["least"])
+
+    def leaders(self) -> Rows:
+        """Return the ranked methods that are behind no other."""
+        return [method for method in self.methods if method["verdict"] in (BEST, NO_DIFFERENCE)]
+
+    def _better_ones(self) -> list[set[int]]:
+        """For each ranked method, return the indices of those that are known to be better.
+
+        All intervals hold together, so a method that is ahead of a better one is better too.
+        """
+        better: list[set[int]] = []
+        for method in self._ranked:
+            known: set[int] = set()
+            for index, ahead_of_earlier in enumerate(better):
+                if self.is_ahead(self._ranked[index], method):
+                    known |= {index, *ahead_of_earlier}
+            better.append(known)
+        return better
+
+    def _judge_methods(self) -> None:
+        for method in self.methods:
+            method["verdict"] = _why_not_ranked(method)
+        if len(self._ranked) < 2:
+            return
+        better = self._better_ones()
+        leading = BEST if better.count(set()) == 1 else NO_DIFFERENCE
+        for index, method in enumerate(self._ranked):
+            first = 1 + len(better[index])
+            last = len(better) - sum(index in known for known in better)
+            method["place"] = str(first) if first == last else f"{first}-{last}"
+            method["verdict"] = BEHIND if better[index] else leading
+
+    def _judge_controls(self) -> None:
+        """A control's verdict compares it with the first method."""
+        for control in self.controls:
+            if not is_ranked(control) or not self._ranked:
+                control["verdict"] = _why_not_ranked(control)
+            elif self.is_ahead(control, self._ranked[0]):
+                control["verdict"] = AHEAD
+            elif self.is_ahead(self._ranked[0], control):
+                control["verdict"] = BEHIND
+            else:
+                control["verdict"] = NO_DIFFERENCE
+
+    def _add_leads(self) -> None:
+        """The first method is compared with the second, and all others with the first."""
+        complete = list(filter(_is_complete, self.methods))
+        if not complete or not self.is_paired:
+            return
+        first, *others = complete
+        pairs = [(first, second) for second in others[:1]]
+        pairs += [(other, first) for other in [*others, *filter(_is_complete, self.controls)]]
+        for one, other in pairs:
+            lead = self.lead(one, other)
+            one.update(lead=lead.mean, lead_interval=lead.interval, lead_over=other["allreduce"])
 
 
-def _verdict(summary: Row, ranked: Rows) -> str:
-    def is_behind(method: Row) -> bool:
-        return any(ahead(other, method) for other in ranked)
-
-    if is_behind(summary):
-        return BEHIND
-    leading = [method for method in ranked if not is_behind(method)]
-    return BEST if len(leading) == 1 else NO_DIFFERENCE
+def reported(runs: Rows) -> Rows:
+    """Return the runs of the methods and the controls, without those of their tuning."""
+    return [run for run in runs if run["purpose"] in (RESULT, CONTROL)]
 
 
-def _judged(summaries: Rows) -> Rows:
-    """Sort one panel's summaries, and add their places and verdicts."""
-    panel = sorted(summaries, key=_table_order)
-    ranked = [summary for summary in panel if is_ranked(summary)]
-    for summary in panel:
-        if is_ranked(summary) and len(ranked) > 1:
-            summary["place"] = _place(summary, ranked)
-            summary["verdict"] = _verdict(summary, ranked)
-        else:
-            summary["place"] = None
-            summary["verdict"] = _why_not_ranked(summary)
-    return panel
-
-
-def panels(runs: Rows) -> dict[str, Rows]:
-    """Return each panel by its title. Its best method comes first."""
-    found = {}
-    for title, panel_runs in groups(where(runs, purpose="result"), "panel").items():
-        by_method = groups(panel_runs, "method")
-        found[title] = _judged([_summary(method_runs) for method_runs in by_method.values()])
-    return found
-
-
-def leaders(panel: Rows) -> list[str]:
-    """Return the names of the ranked methods that are behind no other."""
-    leading = (BEST, NO_DIFFERENCE)
-    return [summary["allreduce"] for summary in panel if summary["verdict"] in leading]
-
-
-def conclusion(panel: Rows) -> str:
-    """Say in one phrase which method wins."""
-    names = leaders(panel)
-    if not names:
-        return "no ranking: that needs two methods with two finished seeds each"
-    if len(names) > 1:
-        return f"no difference between {joined(names)}"
-    direction = "highest" if panel[0]["better"] == "higher" else "lowest"
-    return f"{names[0]} ends {direction}"
-
-
-# ---- the table ----
-
-
-def mean_and_range(summary: Row) -> str:
-    """Format a summary's mean and range, as in 85.1 (84.9..85.4)."""
-    if summary["mean"] is None:
-        return "-"
-    middle, least, most = (summary[key] for key in ("mean", "least", "most"))
-    if summary["score"] in PERCENT:
-        return stats.with_range(100 * middle, 100 * least, 100 * most, ".1f")
-    return stats.with_range(middle, least, most, "#.4g")
-
-
-def _quantity(row: Row) -> str:
-    return f"{row['score']} in %" if row["score"] in PERCENT else str(row["score"])
-
-
-def _about_scores(runs: Rows) -> str:
-    seeds = plural(len(_distinct(runs, "seed")), "seed")
-    return (
-        f"Mean (range) of {_quantity(runs[0])} over {seeds}; {runs[0]['better']} is better. "
-        "A method is behind only if its range does not overlap that of a better one."
-    )
-
-
-def _about_conditions(runs: Rows) -> str:
-    if runs[0]["budget_s"] == "":
-        text = "All methods take **equal steps**, so one that exchanges less gets less time."
-    else:
-        text = "All methods get the same simulated time."
-    wires = _distinct(runs, "wire")
-    if len(wires) == 1:
-        text += f" They all send {wires[0]}."
-    elif len(wires) > 1:
-        text += " Their wire formats differ."
-    return text
-
-
-def _about_tuning(runs: Rows) -> str:
-    tuned_by = _distinct(runs, "tuned_by")
-    if not tuned_by:
-        return "**Nothing is tuned.**"
-    text = f"Tuned by {tuned_by[0]}."
-    untuned = [str(method) for method in _distinct(where(runs, trials=0), "method")]
-    if untuned:
-        text += f" **The effort is unequal**, because --tune names nothing for {joined(untuned)}."
-    return text
-
-
-def method_of(runs: Rows) -> str:
-    """Return the sentences that say how the study was made."""
-    reported = where(runs, purpose="result")
-    described = where(reported, status=OK) or reported
-    lines = [f"{subject}." for subject in _distinct(reported, "subject")]
-    lines += [_about_scores(described), _about_conditions(described), _about_tuning(described)]
-    return "\n".join(lines) + "\n"
-
-
-def _runs_as(summary: Row) -> str:
-    if summary["refused"]:
-        return ""
-    return " ".join(summary[key] for key in ("spec", "bucket", "wire") if summary[key])
-
-
-def _tuned(summary: Row) -> str:
-    if not summary["trials"]:
-        return ""
-    settings = " / ".join(summary["tuned"])
-    edge = ", at the edge" if summary["at_edge"] else ""
-    return f"{settings} ({summary['trials']}{edge})"
-
-
-def _cells(summary: Row) -> dict[str, Any]:
-    """Return a method's line of the table, by the titles of the columns.
-
-    The first TEXT_COLUMNS of them are aligned left.
-    """
-    seconds = summary["simulated_s"]
-    return {
-        "method": summary["allreduce"],
-        "verdict": summary["verdict"],
-        "runs as": _runs_as(summary),
-        "tuned (trials)": _tuned(summary),
-        "place": summary["place"] or "-",
-        "score": mean_and_range(summary),
-        "steps": summary["steps"] or "-",
-        "simulated s": f"{seconds:.4g}" if seconds else "-",
-    }
-
-
-def _panel_table(panel: Rows) -> str:
-    lines = [_cells(summary) for summary in panel]
-    head = [_quantity(panel[0]) if title == "score" else title for title in lines[0]]
-    return markdown(head, [list(line.values()) for line in lines], texts=TEXT_COLUMNS, padded=True)
-
-
-def table(runs: Rows) -> str:
-    """Return the text of table.md."""
-    parts = [method_of(runs)]
-    for title, panel in panels(runs).items():
-        parts.append(f"{title}: {conclusion(panel)}.\n\n{_panel_table(panel)}")
-        for summary in panel:
-            if summary["refused"]:
-                parts.append(f"{summary['allreduce']} is refused: {summary['refused']}.\n")
-    return "\n".join(parts)
+def panels(runs: Rows) -> dict[str, Panel]:
+    """Return each panel by its title."""
+    return {title: Panel(own) for title, own in groups(reported(runs), "panel").items()}

@@ -7,6 +7,7 @@ column for each quantity: `evaluation`, `training_loss`, and log_NAME for choral
 from __future__ import annotations
 
 import math
+import os
 import re
 import shlex
 from typing import Dict, List, NamedTuple, Sequence
@@ -29,6 +30,7 @@ COLUMNS = (
     "table_version",
 )
 VERSION = 1
+CONTROLS_FILE = "control-curves.csv"  # It has the same columns, and lies beside a curves.csv.
 NUMERIC_COLUMNS = (*POSITION_COLUMNS, "value", "training_loss", "evaluation", "pass_s")
 LOGGED = "log_"  # starts the column of a name of chorale.log()
 MOST_POINTS = 50  # A longer curve is averaged over windows of steps.
@@ -55,6 +57,7 @@ class Trace(NamedTuple):
     seed: str
     status: str
     points: tuple[Point, ...]
+    is_control: bool = False
 
 
 class Panel(NamedTuple):
@@ -224,12 +227,31 @@ def _read(path: str, wanted: str | None) -> list[Trace]:
     return [trace._replace(points=_averaged(points)) for trace, points in points_by_trace.items()]
 
 
-def load(path: str, wanted: str | None = None) -> list[Trace]:
-    """Read the quantity `wanted`, or else the file's first. Raises Failure and OSError."""
+def _load_file(path: str, wanted: str | None) -> list[Trace]:
     try:
         return _read(path, wanted)
     except (Failure, ValueError) as error:
         raise Failure(f"{path}: {error}") from None
+
+
+def load(path: str, wanted: str | None = None) -> list[Trace]:
+    """Read the quantity `wanted`, or else the file's first. Raises Failure and OSError.
+
+    A study's controls follow its methods. They take the settings of their panel's first method, so
+    that a figure describes the methods.
+    """
+    found = _load_file(path, wanted)
+    folder, name = os.path.split(path)
+    controls = os.path.join(folder, CONTROLS_FILE)
+    if name != "curves.csv" or not os.path.isfile(controls):
+        return found
+    settings = {trace.panel: trace.settings for trace in reversed(found)}
+    for trace in _load_file(controls, wanted):
+        if trace.panel in settings:
+            found.append(
+                trace._replace(source=path, settings=settings[trace.panel], is_control=True)
+            )
+    return found
 
 
 # ---- seeds ----

@@ -8,12 +8,17 @@ from typing import Any, Callable
 
 from chorale._common.spec import split_list
 
-from ..options import COUNTS, FLAG, REAL, Option, Type, plain, whole
+from ..options import COUNTS, FLAG, REAL, Option, Type, choice, plain, whole
 from ..tuning import DECAYS
+from .entries import entries
 from .placeholders import SUPPLIED
 from .specs import methods
 
 MOST_STEPS = 2**31 - 1
+RELEASED = "0.4.0"  # the value of --defaults for that release's rules
+WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
+# These items after wire=NAME in --tune are further formats, and not keys.
+WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
 
 
 def _items(text: str) -> list[str]:
@@ -28,6 +33,15 @@ def _key_of(text: str) -> str:
     return text.strip().lstrip("-")
 
 
+def _refuse_decimal_comma(values: list[str]) -> None:
+    """A comma separates the values, so 0,001 would be the two values 0 and 001."""
+    for whole_part, fraction in zip(values, values[1:]):
+        if whole_part.isdecimal() and re.fullmatch(r"0\d+", fraction):
+            raise ValueError(
+                f"a comma separates values here: write {whole_part}.{fraction} with a point"
+            )
+
+
 def varied(text: str) -> dict[str, list[str]]:
     """Read --vary. Return each key's values. An empty value leaves the option out."""
     usage = "name each key once, with its values, as in shard=global,dirichlet:0.1"
@@ -40,7 +54,8 @@ def varied(text: str) -> dict[str, list[str]]:
         if key in found or key in SUPPLIED:
             raise ValueError(usage)
         values = split_list(typed_values)
-        if key == "inject":
+        _refuse_decimal_comma(values)
+        if key.lower() == "inject":
             values = ["" if value == "none" else value for value in values]
         found[key] = list(dict.fromkeys(values))
     return found
@@ -49,7 +64,7 @@ def varied(text: str) -> dict[str, list[str]]:
 def _check_first_value(key: str, text: str) -> None:
     """The axes of the tuning are logarithmic, which limits the values."""
     value = REAL(text)
-    if key in DECAYS:
+    if key.lower() in DECAYS:
         if not 0 <= value < 1:
             raise ValueError(f"{key}={text}: use a number from 0 to below 1")
     elif not value > 0:
@@ -64,21 +79,21 @@ def tuned(text: str) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     if text.lower() == "none":
         return found
+    latest_key = ""
     for item in _items(text):
-        key, equals, value = item.rpartition("=")
-        begins_like_number = re.match(r"[\d.]", item)
-        is_bare_key = not equals and not begins_like_number
-        if is_bare_key:
-            key = item
-            value = ""
+        lists_formats = latest_key.lower() == WIRE and bool(found[latest_key])
+        is_value = re.match(r"[\d.]", item) or lists_formats and WIRE_NAME.fullmatch(item)
+        key, _, value = ("", "", item) if is_value else item.partition("=")
         if key:
-            found[_key_of(key)] = []
+            latest_key = _key_of(key)
+            found[latest_key] = []
         if not value:
             continue
-        if not found:
+        if not latest_key:
             raise ValueError("begin with a name, as in lr=0.01,0.1")
-        latest_key = list(found)[-1]
-        _check_first_value(latest_key, value)
+        _refuse_decimal_comma([*found[latest_key], value])
+        if latest_key.lower() != WIRE:
+            _check_first_value(latest_key, value)
         found[latest_key].append(value)
     return found
 
@@ -110,6 +125,19 @@ OPTIONS = [
         "methods to compare (see chorale list)",
         Type("spec", methods),
     ),
+    _repeated(
+        "entry",
+        None,
+        "a method with its own options, as in 'all-pairs --wire=top-k'; "
+        "it replaces the default of --allreduce",
+        entries,
+    ),
+    Option(
+        "no-controls",
+        None,
+        "leave out the two opponents: one worker, and synchronous training at its best",
+        FLAG,
+    ),
     Option("workers", "8", "simulated workers, or a list of counts", COUNTS, letter="n"),
     _repeated("platform", "ethernet-10g", "networks to simulate, as files or names", _platforms),
     Option("budget", None, "simulated time of each training, such as 60s or 30s,5min", _times),
@@ -127,7 +155,7 @@ OPTIONS = [
     _repeated(
         "tune",
         None,
-        "what is tuned, as in lr,period or lr=0.01,0.1; none turns tuning off (default lr)",
+        "what is tuned, as in lr,period,wire or lr=0.01,0.1; none turns tuning off (default lr)",
         tuned,
     ),
     Option("trials", "0", "least number of tuning runs per method", whole(0, 10000)),
@@ -164,6 +192,12 @@ OPTIONS = [
         "wire", None, "wire format of all methods, such as f16 (default f32, or the method's own)"
     ),
     Option("inject", None, "stragglers and failures for all methods, as in chorale train"),
+    Option(
+        "defaults",
+        None,
+        "tune and judge as that release did, without controls",
+        choice(RELEASED),
+    ),
     Option("jobs", None, "most trainings at once (default: fill the cores)", whole(1, 4096)),
     Option("dry-run", None, "print each method's steps and the study's cost, and stop", FLAG),
     Option("json", None, "print the table as JSON", FLAG),

@@ -54,6 +54,20 @@ def _split_methods(text: str) -> list[str]:
     return typed
 
 
+def _is_method(word: str) -> bool:
+    try:
+        return in_python(word) or bool(options.plain("specs", word))
+    except ValueError:
+        return False
+
+
+def _split_at_blanks(typed: str) -> list[str]:
+    """The program splits other lists itself. A blank may also be part of a path or a value."""
+    words = typed.split()
+    is_list = len(words) > 1 and any(map(in_python, words)) and all(map(_is_method, words))
+    return words if is_list else [typed]
+
+
 def _with_typed_defaults(plain_spec: str, typed: str) -> str:
     """Add the options that the user has typed, but that the plain form omits."""
     spec = plain_spec
@@ -85,5 +99,6 @@ def methods(text: str) -> dict[str, str]:
     """Read --allreduce. Return the spec of each method by its name, which is the typed text."""
     found = {}
     for typed in _split_methods(text):
-        found.update(_expand(typed))
+        for word in _split_at_blanks(typed):
+            found.update(_expand(word))
     return found

@@ -5,7 +5,8 @@ published studies are subclasses that list several such commands.
 
 The modules of this package use these words:
 
-- A cell is one method under one set of conditions, and a panel has the cells that are compared.
+- An entry is a method that the user has named. A control is an opponent that the study adds.
+- A cell is one of these under one set of conditions, and a panel has the cells that are compared.
 - The subject is what a cell trains: chorale's own trainer, or a user's script.
 - A probe is a short run with which a subject measures itself before the study is planned.
 - A key is a name in --tune or --vary. keys.py says what it refers to.

@@ -1,32 +1,33 @@
 """Fills a cell's simulated time: it finds the fastest schedule, and the steps that fit.
 
-The answers are stored in the study's folder. Their keys must stay as they are, because an
-interrupted study of an earlier release must find them.
+The answers are stored in the study's folder.
 """
 
 from __future__ import annotations
 
 import functools
 import math
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple
 
 from chorale._common import program
 from chorale._common import spec as specs
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
 
 from .. import schedules
-from ..experiment import Experiment
 from ..grid import Cell
-from ..grid.options import MOST_STEPS
+from ..grid.options import MOST_STEPS, WIRE
 from ..grid.specs import in_python, open_options
-from ..subjects import Outcome, Run
-from ..subjects.store import PLANS, identity
-from ..tuning import first_setting
-from .keys import run_of
+from ..subjects import Outcome, Run, RunFailed, Store
+from ..subjects.store import PLANS, Computed
+from ..tuning import Setting, first_setting
+from . import keys
 
 TOLERANCE = 0.05  # the largest share by which a training may miss its budget
 CLOSE = 0.01  # The search for the steps ends this far below the budget.
 CORRECTIONS = 3  # A script's training is repeated with other steps at most this often.
+MOST_SIMULATED_STEPS = 100000  # the limit of `chorale sim train --steps`
+# A tuned value of one of these keys gets a schedule and a bucket of its own.
+ROUTE_KEYS = (WIRE, "accumulate", "batch")
 
 # The `code` of a Refused if no number of steps ends near the budget. Tuning skips such a setting
 # like any refused one. Elsewhere the study stops as after wrong usage, so no process exits with it.
@@ -82,21 +83,59 @@ def steps_for(budget_s: float, seconds: Callable[[int], float]) -> int:
 
 
 def stop_if_too_short(cell: Cell, refusal: Refused) -> None:
-    """Raise Failure if the cause of a refusal is the budget, which the user must then raise."""
-    if refusal.code == TOO_SHORT:
+    """Raise Failure if the cause of a refusal is the budget, which the user must then raise.
+
+    A control never stops a study.
+    """
+    if refusal.code == TOO_SHORT and not cell.control:
         raise Failure(f"{cell.name} on {cell.platform}: {refusal}", WRONG_USAGE) from None
 
 
 def _simulator_options(run: Run) -> list[str]:
     cell = run.cell
     words = [*cell.subject.simulator_options(run.values), f"--platform={cell.platform}"]
-    if cell.bucket:
-        words.append(f"--bucket={cell.bucket}")
+    if run.bucket:
+        words.append(f"--bucket={run.bucket}")
     return words
 
 
 def _injects_death(word: str) -> bool:
     return word.startswith("--inject") and "die=" in word
+
+
+class _Route(NamedTuple):
+    """How a cell exchanges."""
+
+    spec: str  # the cell's spec with its schedule
+    bucket: str = ""
+    extra_s: float = 0
+
+
+class _Questions:
+    """Asks the simulator on behalf of one stored answer, and collects the files that it reads."""
+
+    def __init__(self, store: Store, answers: dict[tuple[str, ...], Computed]) -> None:
+        self.store = store
+        self.answers = answers  # All questions of a study share them.
+        self.paths: set[str] = set()
+
+    def query(self, words: list[str]) -> Any:
+        """Return the JSON of `chorale WORDS --json`."""
+        key = tuple(words)
+        if key not in self.answers:
+            done, paths = self.store.attempt([str(self.store.study.program), *words, "--json"])
+            self.answers[key] = program.json_of(done), paths
+        answer, paths = self.answers[key]
+        self.paths |= paths
+        return answer
+
+    def predicted_s(self, run: Run, steps: int) -> float:
+        """The simulator does not know a method in Python, so its exchanges count as extra time."""
+        method = "none" if in_python(run.spec) else run.spec
+        simulated = min(steps, MOST_SIMULATED_STEPS)
+        words = ["sim", "train", f"--allreduce={method}", *_simulator_options(run)]
+        words += [f"--seed={run.seed}", f"--steps={simulated}"]
+        return float(self.query(words)["run_s"]) * (steps / simulated)
 
 
 class Planner:
@@ -105,70 +144,75 @@ class Planner:
     They raise Refused if the simulator does not accept a method, or if the budget is too short.
     """
 
-    def __init__(self, study: Experiment) -> None:
-        self.study = study
-        self._answers: dict[tuple[str, ...], Any] = {}
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self._answers: dict[tuple[str, ...], Computed] = {}
+        self._routes: dict[tuple[Cell, Setting], _Route] = {}
 
-    def _query(self, words: list[str]) -> Any:
-        """Return the JSON of `chorale WORDS --json`."""
-        key = tuple(words)
-        if key not in self._answers:
-            done = self.study.attempt(self.study.program, *words, "--json")
-            self._answers[key] = program.json_of(done)
-        return self._answers[key]
+    def _questions(self) -> _Questions:
+        return _Questions(self.store, self._answers)
 
-    def _predicted_s(self, run: Run, steps: int) -> float:
-        """The simulator does not know a method in Python, so its exchanges count as extra time."""
-        method = "none" if in_python(run.spec) else run.spec
-        words = ["sim", "train", f"--allreduce={method}", *_simulator_options(run)]
-        words += [f"--seed={run.seed}", f"--steps={steps}"]
-        return float(self._query(words)["run_s"])
+    def _remember(self, key: list[Any], compute: Callable[[_Questions], Any]) -> Any:
+        def with_inputs(_folder: object) -> Computed:
+            questions = self._questions()
+            return compute(questions), questions.paths
 
-    def choose(self, cell: Cell) -> None:
-        """Give the cell its schedule, its bucket and its extra time. All its trials share them.
+        value, _ = self.store.remember(key, with_inputs, PLANS)
+        return value
 
-        Call this once for each cell, before steps_of() and train(), which read these choices.
-        """
-        start = first_setting(cell.search.axes)
-        run = run_of(cell, start)
-        if not in_python(run.spec):
-            self._choose_schedule(run)
-        if cell.budget_s:
-            run = run_of(cell, start)  # The spec may have a schedule by now.
-            cell.extra_s = cell.subject.extra_s(run, functools.partial(self._predicted_s, run))
+    def run_of(self, cell: Cell, setting: Setting) -> Run:
+        """Return a setting's run with its schedule, its bucket and its extra time."""
+        route_keys = (WIRE,) if self.store.as_released else ROUTE_KEYS
+        deciding = {key: value for key, value in setting if key in route_keys}
+        start = tuple({**dict(first_setting(cell.search.axes)), **deciding}.items())
+        if (cell, start) not in self._routes:
+            self._routes[cell, start] = self._choose(cell, start)
+        route = self._routes[cell, start]
+        run = keys.run_of(cell, setting, route.spec)
+        return run._replace(bucket=route.bucket, extra_s=route.extra_s)
 
-    def _choose_schedule(self, run: Run) -> None:
+    def _choose(self, cell: Cell, start: Setting) -> _Route:
+        run = keys.run_of(cell, start)
+        route = _Route(cell.spec) if in_python(run.spec) else self._fastest(run)
+        if not cell.budget_s:
+            return route
+        run = keys.run_of(cell, start, route.spec)._replace(bucket=route.bucket)
+        predicted_s = functools.partial(self._questions().predicted_s, run)
+        return route._replace(extra_s=cell.subject.extra_s(run, predicted_s))
+
+    def _fastest(self, run: Run) -> _Route:
         # A run with deaths has no steady state whose speed could be compared.
         words = [word for word in _simulator_options(run) if not _injects_death(word)]
-        fields, _ = self.study.cached(
-            identity([run.spec, *words]),
-            lambda _folder: schedules.fastest(self._query, run.spec, words),
-            PLANS,
+        fields = self._remember(
+            [run.spec, *words],
+            lambda questions: schedules.fastest(questions.query, run.spec, words),
         )
         choice = schedules.Choice(*fields)
 
-        cell = run.cell
-        cell.bucket = choice.bucket or ""
         # The chosen spec has the first setting's values, so the cell takes only its schedule.
+        spec = run.cell.spec
         _, chosen_options = specs.parse(choice.spec)
         if "inner" in chosen_options and "inner" in open_options(run.spec):
-            cell.spec = specs.with_option(cell.spec, "inner", chosen_options["inner"])
+            spec = specs.with_option(spec, "inner", chosen_options["inner"])
         elif run.spec == "synchronous":
-            cell.spec = choice.spec  # Its canonical spec is the schedule's own name.
+            spec = choice.spec  # Its canonical spec is the schedule's own name.
+        return _Route(spec, choice.bucket or "")
 
-    def steps_of(self, run: Run, extra_s: float) -> int:
-        """Return the steps of a run, if each takes `extra_s` longer than the simulator predicts."""
+    def steps_of(self, run: Run) -> int:
+        """Return the steps with which a run fills its cell's budget."""
         budget_s = run.cell.budget_s
         if not budget_s:
             return int(run.cell.args.steps)
 
-        def seconds(steps: int) -> float:
-            return self._predicted_s(run, steps) + extra_s * steps
+        def compute(questions: _Questions) -> int:
+            def seconds(steps: int) -> float:
+                return questions.predicted_s(run, steps) + run.extra_s * steps
 
-        # The key must have everything that _predicted_s() passes to the simulator, except steps.
-        key = (identity([run.spec, *_simulator_options(run)]), run.seed, budget_s, extra_s)
-        steps, _ = self.study.cached(key, lambda _folder: steps_for(budget_s, seconds), PLANS)
-        return int(steps)
+            return steps_for(budget_s, seconds)
+
+        # The key must have everything that predicted_s() passes to the simulator, except steps.
+        key = [run.spec, *_simulator_options(run), run.seed, budget_s, run.extra_s]
+        return int(self._remember(key, compute))
 
     def train(self, run: Run) -> Outcome:
         """Train with the steps that fill the budget.
@@ -177,15 +221,15 @@ class Planner:
         steps.
         """
         cell = run.cell
-        extra_s = cell.extra_s
         for _ in range(1 + CORRECTIONS):
-            run = run._replace(steps=self.steps_of(run, extra_s))
+            run = run._replace(steps=self.steps_of(run))
             outcome: Outcome = cell.subject.run(run)
             diverged = not outcome.series
             if not cell.budget_s or diverged or _meets(outcome.seconds, cell.budget_s):
                 return outcome
-            extra_s = (outcome.seconds - self._predicted_s(run, run.steps)) / run.steps
-        raise Failure(
+            unexplained_s = outcome.seconds - self._questions().predicted_s(run, run.steps)
+            run = run._replace(extra_s=unexplained_s / run.steps)
+        raise RunFailed(
             f"{cell.name} on {cell.platform} ends after {outcome.seconds:.4g} s "
             f"instead of {cell.budget_s:g} s, because the times of its steps vary too much: "
             "use a longer --budget, or --steps"

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from chorale._common.errors import WRONG_USAGE, Failure
 
+from ..experiment import Experiment
 from ..grid import Cell
 from ..subjects import Outcome
 from .budget import TOLERANCE
@@ -43,6 +44,25 @@ def metric_of(cell: Cell, tuning: bool) -> Metric:
     if not tuning:
         return _parse(score)
     return _parse(cell.args.tune_by or cell.subject.tune_by or score)
+
+
+def check_metrics(study: Experiment, cell: Cell) -> None:
+    """Refuse a --score or --tune-by that the subject lacks, or warn if that is not certain."""
+    known = ", ".join(cell.subject.scores)
+    for tuning in False, True:
+        option = option_of(tuning)
+        name = metric_of(cell, tuning).name
+        if not cell.args[option] or name in cell.subject.scores:
+            continue
+        if not cell.subject.has_other_scores:
+            raise Failure(
+                f"the training has no values of {name}: choose --{option} from {known}",
+                WRONG_USAGE,
+            )
+        study.note(
+            f"warning: --{option}={name}: the script's first steps give only {known}, "
+            "and the study stops if a whole training lacks it too"
+        )
 
 
 def final_value(cell: Cell, outcome: Outcome, tuning: bool) -> float | None:

@@ -8,16 +8,17 @@ from typing import NamedTuple
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale._common.text import duration
 
-from ..experiment import Experiment
 from ..grid import Cell
+from ..grid.options import WIRE
 from ..grid.placeholders import placeholders
-from ..subjects import is_script
-from ..tuning import DECAYS, first_batch_size, first_setting
+from ..subjects import Run, RunFailed, Store, is_script
+from ..tuning import FINALISTS, WITHOUT_EFFECT_ON_TIME, Search, first_batch_size, starts
 from .budget import Planner, stop_if_too_short
-from .keys import run_of
+from .keys import WIRE_FORMATS
 from .parallel import map_in_threads
 
 USUAL_WIDENING = 1.5  # Tuning takes about this multiple of its first grid.
+LEAST_GAIN = 0.01  # A control compresses more only for this share of further steps.
 MOST_WARMUP = 0.2  # the largest share of a run that a warm-up of fixed length may take
 
 
@@ -26,17 +27,42 @@ class Cost(NamedTuple):
     processor_s: float
 
 
+def _usual_trials(cell: Cell) -> int:
+    """With several wire formats, two searches run side by side."""
+    searches = 2 if any(len(axis.names) > 1 for axis in cell.search.axes) else 1
+    return round(searches * USUAL_WIDENING * first_batch_size(cell.search.axes))
+
+
+def _keep_useful_formats(control: Cell, starting_runs: list[Run]) -> None:
+    """Tune only the usual formats that make more steps than every more exact one, and the user's.
+
+    The fastest format comes last, and so gets a search of its own.
+    """
+    steps_by_format: dict[str, int] = {}
+    for run in starting_runs:
+        name = run.values.get(WIRE, "")
+        is_faster = run.steps > (1 + LEAST_GAIN) * max(steps_by_format.values(), default=0)
+        if is_faster or name not in WIRE_FORMATS:
+            steps_by_format[name] = run.steps
+    names = sorted(steps_by_format, key=lambda name: steps_by_format[name])
+    axes = [
+        axis._replace(names=names) if axis.key == WIRE else axis for axis in control.search.axes
+    ]
+    control.search = Search(axes)
+
+
 class Plan:
     """The plan for cells that have been through set_up(). The first cell's options hold for all.
 
-    Planning changes the cells: each gets its schedule and its bucket, or the reason for a refusal.
+    Planning marks the cells that are refused.
     """
 
-    def __init__(self, study: Experiment, cells: list[Cell]) -> None:
-        self.study = study
+    def __init__(self, store: Store, cells: list[Cell]) -> None:
+        self.study = store.study
+        self.confirms = not store.as_released  # A second seed confirms the tuning.
         self.cells = cells
         self.args = cells[0].args
-        self.planner = Planner(study)
+        self.planner = Planner(store)
         self.cores = len(os.sched_getaffinity(0))
         self.jobs = self.args.jobs or self._default_jobs()  # trainings at once
         self.seeds: int = self.args.seeds
@@ -44,7 +70,9 @@ class Plan:
         if is_script(self.args.words):
             self._limit_seeds_of_script()
             self._warn_of_shared_pass()
-        self.steps: dict[Cell, int] = {}  # with the first setting; a refused cell may have none
+        # The first setting of each cell, with its steps and its fastest tuned wire format. A
+        # refused cell may have none.
+        self.first_runs: dict[Cell, Run] = {}
         map_in_threads(self._plan_cell, cells, self.cores)
 
     def _default_jobs(self) -> int:
@@ -64,34 +92,56 @@ class Plan:
 
     def _warn_of_shared_pass(self) -> None:
         """All tuned values share one time of a pass. With --pass, the varied values do too."""
-        sharing = set(self.args.tune or {})
+        sharing = set(self.cells[0].tuned or {})
         if self.args["pass"]:
-            sharing.update(self.args.vary or {})
+            sharing.update(self.cells[0].varied)
+            sharing.update(key for cell in self.cells if not cell.control for key in cell.own)
         passed_to_script = sharing & placeholders(*self.args.words)
-        without_effect_on_time = {"lr", *DECAYS}
-        for key in sorted(passed_to_script - without_effect_on_time):
+        for key in sorted(passed_to_script - WITHOUT_EFFECT_ON_TIME):
             self.study.note(
                 f"warning: all values of {key} get the same time per step, "
                 f"which is unfair if {key} changes that time"
             )
 
+    def _starting_runs(self, cell: Cell) -> list[Run]:
+        """Return a run for each start of the cell's search. Raises Refused if none can run."""
+        runs = []
+        refusals = []
+        for setting in starts(cell.search.axes):
+            try:
+                run = self.planner.run_of(cell, setting)
+                runs.append(run._replace(steps=self.planner.steps_of(run)))
+            except Refused as refusal:
+                refusals.append(refusal)
+        if not runs:
+            raise refusals[0]
+        return runs
+
     def _plan_cell(self, cell: Cell) -> None:
         try:
-            self.planner.choose(cell)
-            first_run = run_of(cell, first_setting(cell.search.axes))  # with the chosen schedule
-            steps = self.planner.steps_of(first_run, cell.extra_s)
+            runs = self._starting_runs(cell)
         except Refused as refusal:
             stop_if_too_short(cell, refusal)
             cell.refused = str(refusal)
             return
-        self.steps[cell] = steps
+        except RunFailed as failure:
+            if not cell.control:
+                raise
+            cell.refused = str(failure)  # A script need not run on one worker.
+            return
+        if cell.control:
+            _keep_useful_formats(cell, runs)
+        run = max(runs, key=lambda run: run.steps)
+        self.first_runs[cell] = run
         warmup = cell.subject.fixed_warmup
-        if cell.budget_s and warmup > max(1, MOST_WARMUP * steps):
-            raise Failure(
-                f"the warm-up takes {warmup} of the {steps} steps of {cell.name} "
-                f"on {cell.platform}, which is unfair: use --warmup-steps={{steps/20}}",
-                WRONG_USAGE,
+        if cell.budget_s and warmup > max(1, MOST_WARMUP * run.steps):
+            cause = (
+                f"the warm-up takes {warmup} of the {run.steps} steps of {cell.name} "
+                f"on {cell.platform}, which is unfair: use --warmup-steps={{steps/20}}"
             )
+            if not cell.control:
+                raise Failure(cause, WRONG_USAGE)
+            cell.refused = cause
 
     def panels(self) -> dict[str, list[Cell]]:
         """Return the cells that are not refused so far, by the title of their panel."""
@@ -103,7 +153,8 @@ class Plan:
 
     def cost_s(self, cell: Cell, tuning: bool) -> float:
         """Estimate the processor time of one training of this cell."""
-        return float(cell.subject.cost_s(self.steps[cell], tuning))
+        steps = self.first_runs[cell].steps * cell.training_workers // cell.workers
+        return float(cell.subject.cost_s(steps, tuning))
 
     def cost(self) -> Cost:
         """Estimate the whole study. The number of tuning runs is a guess."""
@@ -112,8 +163,9 @@ class Plan:
         trainings = 0
         processor_s = 0.0
         for cells in self.panels().values():
-            first_grid = max(first_batch_size(cell.search.axes) for cell in cells)
-            trials = max(round(USUAL_WIDENING * first_grid), self.args.trials)
+            trials = max(self.args.trials, *(_usual_trials(cell) for cell in cells))
+            if self.confirms:
+                trials += FINALISTS
             for cell in cells:
                 tuning_runs = rounds * trials if cell.search.axes else 0
                 trainings += tuning_runs + reported_runs

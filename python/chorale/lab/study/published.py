@@ -1,12 +1,13 @@
-"""What our published studies share. In all of them, lenet learns Fashion-MNIST at 16 pixels."""
+"""What our published studies share. In all of them, a small model learns Fashion-MNIST."""
 
 from __future__ import annotations
 
+import shlex
 from typing import Iterable
 
 from chorale._common.errors import Failure
 
-from .. import grid, tables
+from .. import grid, verdicts
 from ..options import Command, Option, Values, whole
 from ..subjects import Outcome
 from ..tables import Row, Rows
@@ -14,12 +15,15 @@ from .runner import Study
 from .training import TUNING_SEED
 
 FASHION_MNIST = "/usr/share/datasets/fashion-mnist"
-TRAINER_OPTIONS = ("--model=lenet", "--image-size=16", "--lr-batch=0", "--lr-schedule=cosine")
+RATE_OPTIONS = ("--lr-batch=0", "--lr-schedule=cosine")
 MOST_SEEDS = (TUNING_SEED - 1) // 2  # Even after --recheck, no reported run has the tuning's seed.
 
 
 class Described(Study):
     """A study that consists of several commands of `chorale study`, one for each method."""
+
+    model_options = ("--model=lenet", "--image-size=16")
+    profile = "p100-fp32"
 
     def described(self) -> Iterable[tuple[str, str]]:
         """Yield a method's name, and its options of `chorale study`, which must include `--`."""
@@ -31,10 +35,10 @@ class Described(Study):
         if not data.exists():
             self.output(self.program, "data", "pack", FASHION_MNIST, f"--out={data}")
         parser = Command("chorale study", "", grid.OPTIONS, words=True)
-        study_options = [f"--seeds={self.args.seeds}", "--profile=p100-fp32"]
+        study_options = [f"--seeds={self.args.seeds}", f"--profile={self.profile}"]
         for name, text in self.described():
-            words = [*study_options, *text.split(), f"--data={data}", *TRAINER_OPTIONS]
-            yield name, parser.parse(words)
+            training = [f"--data={data}", *self.model_options, *RATE_OPTIONS]
+            yield name, parser.parse([*study_options, *shlex.split(text), *training])
 
     def check_refusals(self) -> None:
         """A published table must be complete."""
@@ -45,7 +49,7 @@ class Described(Study):
     def record(self, rows: Rows) -> None:
         """Keep only the reported runs, and not their folders, which exist only on this machine."""
         kept = []
-        for row in tables.where(rows, purpose="result"):
+        for row in verdicts.reported(rows):
             kept.append({key: value for key, value in row.items() if key != "folder"})
         super().record(kept)
 

@@ -1,4 +1,4 @@
-"""The rows of a study's files runs.csv and curves.csv, and the text of study.json."""
+"""The rows of a study's files runs.csv and curves.csv, those of its controls, and study.json."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ import pathlib
 
 from chorale.results import traces
 
-from .. import verdicts
+from .. import report, verdicts
 from ..grid import Cell
-from ..subjects import Outcome, Sample
+from ..grid.options import RELEASED
+from ..subjects import Outcome, Run, Sample, released
 from ..tables import Row, Rows
-from .keys import run_of
+from ..tuning import Setting
+from .folder import VERSION
 from .metrics import final_value, metric_of
 from .training import Training
 
-VERSION = 1  # of runs.csv and study.json
+# Version 2 added these columns. They come last, also after those of a published study.
+LAST_COLUMNS = ("model", "batch", "judged_by", "warnings")
 
 
 def scored_series(training: Training, outcome: Outcome) -> list[Sample]:
@@ -51,20 +54,32 @@ def _tuned_by(cell: Cell) -> str:
     return f"{name} on {cell.subject.tuned_on}"
 
 
-def run_row(training: Training, outcome: Outcome, study_folder: pathlib.Path) -> Row:
-    """Return a training's row of runs.csv."""
+def _purpose(training: Training) -> str:
+    if training.cell.control:
+        return verdicts.CONTROL_TUNING if training.tuning else verdicts.CONTROL
+    return verdicts.TUNING if training.tuning else verdicts.RESULT
+
+
+def _setting_text(setting: Setting) -> str:
+    return " ".join(
+        f"{key}={value}" if isinstance(value, str) else f"{key}={value:g}" for key, value in setting
+    )
+
+
+def run_row(training: Training, run: Run, outcome: Outcome, study_folder: pathlib.Path) -> Row:
+    """Return a training's row of runs.csv or controls.csv."""
     cell = training.cell
+    as_released = cell.args.defaults == RELEASED
     metric = metric_of(cell, training.tuning)
     series = scored_series(training, outcome)
     return {
         "method": cell.name,
         "platform": cell.platform,
         "budget_s": cell.budget_s or "",
-        # verdicts.py takes this text apart again.
-        "vary": "; ".join(f"{key}={text}" for key, text in cell.varied.items()),
+        "vary": verdicts.vary_text(cell.varied),
         "panel": cell.panel,
-        "workers": cell.workers,
-        "purpose": "tuning" if training.tuning else "result",
+        "workers": cell.training_workers,
+        "purpose": _purpose(training),
         "seed": training.seed,
         "status": _status(cell, series),
         "score": metric.name,
@@ -73,17 +88,31 @@ def run_row(training: Training, outcome: Outcome, study_folder: pathlib.Path) ->
         "steps": outcome.steps,
         "simulated_s": round(outcome.seconds, 6) if series else "",
         "bytes_per_worker": round(series[-1].bytes_sent) if series else "",
-        "spec": run_of(cell, training.setting).spec,
-        "bucket": cell.bucket,
-        "wire": outcome.wire,
-        "tuned": " ".join(f"{key}={value:g}" for key, value in training.setting),
+        "spec": run.spec,
+        "bucket": run.bucket,
+        "wire": released.former_spelling(outcome.wire) if as_released else outcome.wire,
+        "tuned": _setting_text(training.setting),
         "trials": "" if training.tuning else cell.search.trials,
         "at_edge": _at_edge(training),
         "tuned_by": _tuned_by(cell),
         "subject": cell.subject.title,
         "folder": os.path.relpath(outcome.folder, study_folder),
         "table_version": VERSION,
+        "model": cell.subject.model,
+        "batch": outcome.summary.get("batch", ""),
+        "judged_by": verdicts.RANGES if as_released else verdicts.PAIRED,
+        "warnings": "\n".join(outcome.warnings),
     }
+
+
+def is_of_control(row: Row) -> bool:
+    return row["purpose"] in (verdicts.CONTROL, verdicts.CONTROL_TUNING)
+
+
+def in_column_order(rows: Rows) -> Rows:
+    """Return rows that all have the same columns, with the LAST_COLUMNS at the end."""
+    names = dict.fromkeys(name for row in rows for name in row if name not in LAST_COLUMNS)
+    return [{name: row.get(name, "") for name in [*names, *LAST_COLUMNS]} for row in rows]
 
 
 def curve_rows(run: Row, series: list[Sample]) -> Rows:
@@ -111,11 +140,13 @@ def curve_rows(run: Row, series: list[Sample]) -> Rows:
 
 
 def as_json(runs: Rows) -> str:
-    """Return the text of study.json for the rows of runs.csv."""
-    summaries = []
-    conclusions = {}
-    for title, panel in verdicts.panels(runs).items():
-        summaries += panel
-        conclusions[title] = verdicts.conclusion(panel)
-    study = {"version": VERSION, "rows": summaries, "conclusions": conclusions}
+    """Return the text of study.json for the rows of runs.csv and controls.csv."""
+    panels = verdicts.panels(runs)
+    study = {
+        "version": VERSION,
+        "rows": [method for panel in panels.values() for method in panel.methods],
+        "controls": [control for panel in panels.values() for control in panel.controls],
+        "conclusions": {title: report.conclusion(panel) for title, panel in panels.items()},
+        "limits": report.limits(runs),
+    }
     return json.dumps(study, indent=2) + "\n"

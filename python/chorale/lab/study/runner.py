@@ -1,6 +1,6 @@
 """A study as an experiment. It has four stages.
 
-1. prepare() claims the folder, probes the subjects, and plans each cell.
+1. prepare() probes the subjects, and plans each cell.
 2. measure_all() tunes all cells, and then trains their chosen settings with the reported seeds.
 3. With --recheck, it repeats that with twice the tuning and with new seeds.
 4. show() and finish() write the tables and the figure.
@@ -17,26 +17,24 @@ from typing import Iterable
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.lock import Lock
 from chorale.plots import canvas, curves
-from chorale.results.traces import load as load_traces
+from chorale.results import traces
 
-from .. import tables, verdicts
+from .. import report, tables
 from ..experiment import Experiment
 from ..grid import Cell, cells_of
+from ..grid.options import RELEASED
 from ..options import Values
-from ..subjects import Outcome, is_script
+from ..subjects import Outcome, Run, Store, is_script
 from ..tables import Row, Rows
 from ..tuning import Setting
+from . import folder, keys
+from .folder import COMMANDS_FILE, CONTROLS_FILE, CURVES_FILE, JSON_FILE
 from .metrics import metric_of, option_of
 from .plan import Plan
 from .preparation import set_up
 from .progress import Progress
-from .rows import as_json, curve_rows, run_row, scored_series
+from .rows import as_json, curve_rows, in_column_order, is_of_control, run_row, scored_series
 from .training import Training, Trainings, effort
-
-# A study writes these files beside those of every experiment.
-COMMANDS_FILE = "commands.txt"  # It also marks a folder as a study's.
-CURVES_FILE = "curves.csv"
-JSON_FILE = "study.json"
 
 
 class Study(Experiment):
@@ -44,14 +42,15 @@ class Study(Experiment):
 
     kind = "Simulated"
     timed = False
-    table = staticmethod(verdicts.table)
+    table = staticmethod(report.table)
 
+    _lock: Lock  # The folder stays claimed for as long as this object lives.
     # prepare() sets these.
     cells: list[Cell]
     plan: Plan
-    _lock: Lock  # The folder stays claimed for as long as this object lives.
     # measure_all() sets these.
     points: Rows  # of curves.csv
+    control_points: Rows
     _tuning_gains: list[float]  # by how much each tuning run's score has improved while it ran
     _reported_gains: list[float]  # the same for the reported runs
 
@@ -60,12 +59,12 @@ class Study(Experiment):
         raise NotImplementedError
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
-        """Return further columns of a run."""
+        """Return further columns of a run, or other values for its usual ones."""
         return {}
 
     def check_refusals(self) -> None:
         """Raise Failure if the study cannot do without the cells that are refused."""
-        if all(cell.refused for cell in self.cells):
+        if all(cell.refused for cell in self.cells if not cell.control):
             raise Failure(self.cells[0].refused, WRONG_USAGE)
 
     @property
@@ -75,18 +74,36 @@ class Study(Experiment):
 
     # ---- planning ----
 
-    def prepare(self) -> None:
+    def claim(self) -> None:
+        folder.refuse_newer(self.out)
         self._lock = Lock(self.out, "study", "--out")
+
+    def prepare(self) -> None:
         self._remember_command()
-        self.cells = []
+        folder.mark(self.out)
+        self.cells = self._all_cells()
+        store = Store(self, as_released=self.cells[0].args.defaults == RELEASED)
+        set_up(store, self.cells)
+        self.plan = Plan(store, self.cells)
+        self.check_refusals()
+
+    def _all_cells(self) -> list[Cell]:
+        keeps_released_rules = folder.began_in_release(self.out)
+        if keeps_released_rules:
+            self.note(
+                f"warning: chorale {RELEASED} began this study, so it keeps that release's rules, "
+                "and the inputs of those runs cannot be checked: "
+                "use another --out if a file has changed, or for controls and paired verdicts"
+            )
+        cells: list[Cell] = []
         try:
             for name, args in self.commands():
-                self.cells += cells_of(args, name)
+                if keeps_released_rules:
+                    args["defaults"] = RELEASED
+                cells += cells_of(args, name)
         except ValueError as error:
             raise Failure(str(error), WRONG_USAGE) from None
-        set_up(self, self.cells)
-        self.plan = Plan(self, self.cells)
-        self.check_refusals()
+        return cells
 
     def _remember_command(self) -> None:
         """The list of a folder's commands lets a user repeat an earlier table."""
@@ -101,6 +118,7 @@ class Study(Experiment):
     def measure_all(self) -> Rows:
         self.note(f"{self.plan.describe_cost()}; finished runs are reused")
         self.points = []
+        self.control_points = []
         self._tuning_gains = []
         self._reported_gains = []
         progress = Progress(self, self.plan.cost().processor_s)
@@ -135,17 +153,25 @@ class Study(Experiment):
                 rows.append(self._add(training, outcomes.get(training, not_run)))
         return rows
 
+    def _run_of(self, training: Training) -> Run:
+        """A refused cell may have no schedule."""
+        if training.cell.refused:
+            return keys.run_of(training.cell, training.setting)
+        return self.plan.planner.run_of(training.cell, training.setting)
+
     def _add(self, training: Training, outcome: Outcome) -> Row:
         """Keep a training's curve and its gain, and return its row."""
-        row = run_row(training, outcome, self.out)
+        row = run_row(training, self._run_of(training), outcome, self.out)
+        row.update(self.columns(training.cell, training.setting, outcome))
         series = scored_series(training, outcome)
         if not training.tuning:
-            self.points += curve_rows(row, series)
+            points = self.control_points if training.cell.control else self.points
+            points += curve_rows(row, series)
         if len(series) > 1:
             metric = metric_of(training.cell, training.tuning)
             gains = self._tuning_gains if training.tuning else self._reported_gains
             gains.append(metric.as_score(series[-1].value - series[0].value))
-        return {**row, **self.columns(training.cell, training.setting, outcome)}
+        return row
 
     def _check_direction(self, gains: list[float], tuning: bool) -> None:
         """Stop if most trainings got worse by a metric whose direction the study has guessed.
@@ -169,14 +195,27 @@ class Study(Experiment):
 
     # ---- reporting ----
 
+    def _write_controls(self, name: str, rows: Rows) -> None:
+        """An earlier command in this folder may have had controls, although this one has none."""
+        if rows:
+            tables.write(self.out / name, tables.to_csv(rows))
+        else:
+            (self.out / name).unlink(missing_ok=True)
+
+    def write_rows(self, rows: Rows) -> None:
+        ordered = in_column_order(rows)
+        super().write_rows([row for row in ordered if not is_of_control(row)])
+        self._write_controls(CONTROLS_FILE, list(filter(is_of_control, ordered)))
+
     def show(self, rows: Rows, table: str) -> None:
         json_text = as_json(rows)
         tables.write(self.out / JSON_FILE, json_text)
         tables.write(self.out / CURVES_FILE, tables.to_csv(self.points))
+        self._write_controls(traces.CONTROLS_FILE, self.control_points)
         super().show(rows, json_text if self.plan.args.json else table)
 
     def finish(self, rows: Rows) -> None:
         """Draw the curves that show() has written. Experiment.run() calls that first."""
-        traces = load_traces(str(self.out / CURVES_FILE))
+        found = traces.load(str(self.out / CURVES_FILE))
         x_axis = "time" if self.plan.args.budget else "steps"
-        canvas.save(curves.figure(traces, x_axis), str(self.out / "study.png"))
+        canvas.save(curves.figure(found, x_axis), str(self.out / "study.png"))

@@ -8,16 +8,16 @@ from typing import Iterator, Mapping, NamedTuple, Sequence
 from chorale._common.errors import Refused
 
 from ..grid import Cell
-from ..subjects import Outcome
+from ..subjects import Outcome, RunFailed
 from ..tuning import DIVERGED, Setting
 from .budget import stop_if_too_short
-from .keys import run_of
 from .metrics import final_value, metric_of
 from .parallel import map_in_threads
 from .plan import Plan
 from .progress import Progress
 
 TUNING_SEED = 1000  # The reported seeds count from 1, so only a study with very many reaches it.
+CONFIRMING_SEED = TUNING_SEED + 1
 
 
 class Training(NamedTuple):
@@ -46,12 +46,17 @@ class Trainings:
 
     def _train(self, threads: int, training: Training) -> Outcome | Refused:
         cell = training.cell
-        run = run_of(cell, training.setting)
-        run = run._replace(seed=training.seed, tuning=training.tuning, threads=threads)
         try:
+            run = self.plan.planner.run_of(cell, training.setting)
+            run = run._replace(seed=training.seed, tuning=training.tuning, threads=threads)
             outcome = self.plan.planner.train(run)
         except Refused as refusal:
             return refusal
+        except RunFailed as failure:
+            if not cell.control:
+                raise
+            return Refused(str(failure))  # A script need not run on one worker.
+        final_value(cell, outcome, training.tuning)  # A missing score stops the batch at once.
         stage = "tuning" if training.tuning else "running the seeds"
         self.progress.add(outcome.folder, self.plan.cost_s(cell, training.tuning), stage)
         return outcome
@@ -60,7 +65,9 @@ class Trainings:
         """Return the results in the given order. The longest trainings start first."""
         jobs = max(1, min(self.plan.jobs, len(trainings)))
         threads = max(1, self.plan.cores // jobs)
-        longest_first = sorted(trainings, key=lambda training: -self.plan.steps[training.cell])
+        longest_first = sorted(
+            trainings, key=lambda training: -self.plan.cost_s(training.cell, training.tuning)
+        )
         results = map_in_threads(functools.partial(self._train, threads), longest_first, jobs)
         by_training = dict(zip(longest_first, results))
         return {training: by_training[training] for training in trainings}
@@ -91,6 +98,27 @@ class Trainings:
                 else:
                     cell.search.scores[training.setting] = self._score(cell, result)
                     cell.refused = ""  # An earlier setting of this batch may have been refused.
+                    yield training, result
+        if self.plan.confirms:
+            yield from self._confirm()
+
+    def _next_finalists(self) -> list[Training]:
+        trainings = []
+        for cells in self.plan.panels().values():
+            for cell in cells:
+                for setting in cell.search.finalists():
+                    trainings.append(Training(cell, setting, CONFIRMING_SEED, tuning=True))
+        return trainings
+
+    def _confirm(self) -> Iterator[tuple[Training, Outcome]]:
+        """Try each search's best settings with a second seed, so that no lucky one is chosen."""
+        while trainings := self._next_finalists():
+            for training, result in self._train_all(trainings).items():
+                scores = training.cell.search.second_scores
+                if isinstance(result, Refused):
+                    scores[training.setting] = DIVERGED
+                else:
+                    scores[training.setting] = self._score(training.cell, result)
                     yield training, result
 
     @staticmethod

@@ -6,7 +6,19 @@ study. Each run is kept in its own folder, and is never repeated.
 
 from .runs import Outcome, Run, Sample
 from .script import Script, is_script
+from .store import RunFailed, Store
 from .subject import Description, Subject
 from .trainer import Trainer
 
-__all__ = ["Description", "Outcome", "Run", "Sample", "Script", "Subject", "Trainer", "is_script"]
+__all__ = [
+    "Description",
+    "Outcome",
+    "Run",
+    "RunFailed",
+    "Sample",
+    "Script",
+    "Store",
+    "Subject",
+    "Trainer",
+    "is_script",
+]

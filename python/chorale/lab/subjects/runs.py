@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import pathlib
 import statistics
-from typing import Any, Dict, List, Mapping, NamedTuple
+from typing import Any, Dict, List, Mapping, NamedTuple, Sequence
 
 from chorale.results.smoothing import trailing_means
 
@@ -22,7 +22,10 @@ class Run(NamedTuple):
 
     cell: Cell
     spec: str  # with the varied and tuned options of the method
-    values: KeyValues  # the other varied and tuned keys
+    values: KeyValues  # the other varied and tuned keys, and the own options of the cell
+    # Planner.run_of() sets these two.
+    bucket: str = ""  # empty if the study has not chosen one
+    extra_s: float = 0  # the time per step that `chorale sim train` does not know
     steps: int = 0  # Planner.train() sets them before it passes the run to a subject.
     seed: int = 1
     tuning: bool = False
@@ -50,6 +53,7 @@ class Outcome(NamedTuple):
     seconds: float = math.nan  # simulated
     wire: str = ""
     summary: Mapping[str, Any] = {}  # of chorale train
+    warnings: Sequence[str] = ()
 
 
 def smoothed(series: Series) -> Series:

@@ -1,7 +1,4 @@
-"""The subject `python -m chorale.simulate SCRIPT`, for a user's PyTorch script.
-
-The order of the options in a training's command is part of its cache key. See store.py.
-"""
+"""The subject `python -m chorale.simulate SCRIPT`, for a user's PyTorch script."""
 
 from __future__ import annotations
 
@@ -15,11 +12,11 @@ from typing import Callable, Dict, List, NamedTuple, Sequence
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
 
-from ..experiment import Experiment
+from .. import inputs
 from ..grid.placeholders import filled, placeholders
 from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed
-from .store import PROBES, RUNS, Invocation, Stored, identity, stored
-from .subject import Description, Subject, flags
+from .store import PROBES, RUNS, Invocation, Store, Stored
+from .subject import Description, Subject, flags, warnings_in
 
 StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the state after N steps
 
@@ -102,27 +99,28 @@ def _outcome_in(folder: pathlib.Path) -> Outcome:
 class Script(Subject):
     """The script and its options after `--`."""
 
+    has_other_scores = True
     tune_by = "training_loss"
     tuned_on = "runs with another seed"
 
-    def __init__(self, study: Experiment, description: Description, platform: str) -> None:
+    def __init__(self, store: Store, description: Description, platform: str) -> None:
         """Check the command, and run the probes.
 
         They run on `platform`, but what they measure holds for every platform. Scripts share no
         measured times, because a varied value may change the time of a pass.
         """
-        super().__init__(study, description)
+        super().__init__(store, description)
         if "steps" not in placeholders(*self.words):
             raise Failure(
                 "the study sets the script's length: pass {steps} to it, as in --max_iters={steps}",
                 WRONG_USAGE,
             )
         if description.profile:
-            study.note(
+            self.study.note(
                 "warning: --profile has no effect on a script, whose own model is timed: "
                 "set its speed with --pass"
             )
-        self.python = study.python("torch")
+        self.python = self.study.python("torch")
         self.options: KeyValues = {
             "pass": description.pass_time,
             "wire": description.wire,
@@ -130,8 +128,12 @@ class Script(Subject):
         }
         self.surplus_steps = 0  # Some loops make one more step than they are asked to.
 
+        probed_values = dict(description.values)
+        if not store.as_released and "wire" not in placeholders(*self.words):
+            probed_values["wire"] = ""  # The probes' schedule does not accept every format.
+
         def probe(steps: int) -> Stored:
-            launch = _Launch("synchronous", platform, description.values, steps, seed=1)
+            launch = _Launch("synchronous", platform, probed_values, steps, seed=1)
             return self._simulate(launch, PROBES, profiling=True)
 
         self._check_that_no_file_changes(probe)
@@ -147,12 +149,18 @@ class Script(Subject):
         self.options["ready"] = ",".join(rows[0]["ready"].split())
 
         self.score = "evaluation" if any(row["evaluation"] for row in rows) else "training_loss"
+        probed = _outcome_in(self.profile.parent).series
+        self.scores = [name for name, series in probed.items() if series]
         self.title = self._title(rows[0])
+        self.model = os.path.basename(next(word for word in self.words if word[:1] != "-"))
 
     def _check_that_no_file_changes(self, probe: Callable[[int], Stored]) -> None:
-        before = identity(self.words)
+        def named_files() -> dict[str, str]:
+            return {path: inputs.fingerprint(path) for path in inputs.named_files(self.words)}
+
+        before = named_files()
         probe(PROBED_STEPS)
-        if identity(self.words) != before:
+        if named_files() != before:
             raise Failure(
                 "the script writes a file that its command names, so the runs would share it: "
                 "put it under {out}",
@@ -186,7 +194,7 @@ class Script(Subject):
         )
 
     @staticmethod
-    def takes(study: Experiment, key: str) -> bool:
+    def takes(store: Store, key: str) -> bool:
         return key in OPTION_KEYS
 
     def _options_with(self, values: KeyValues) -> KeyValues:
@@ -195,19 +203,19 @@ class Script(Subject):
         for key, value in values.items():
             if self.accepts(key) and key not in placeholders(*self.words):
                 options[key] = without_brackets(str(value))
-        return options
+        return self.store.under_rules(options)
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = self._options_with(values)
         return [
-            f"--workers={self.workers}",
+            f"--workers={self.workers_with(values)}",
             f"--profile={self.profile}",
             "--overlap=none",
             "--bucket=all",
             *flags({"wire": options["wire"], "inject": options["inject"]}),
         ]
 
-    def _simulate(self, launch: _Launch, subfolder: str, profiling: bool = False) -> Stored:
+    def _simulate(self, launch: _Launch, shelf: str, profiling: bool = False) -> Stored:
         """Run the script. With `profiling`, it also writes a profile, and ends only by itself.
 
         The lack of --steps is all that tells such a run from another in the cache key.
@@ -215,7 +223,10 @@ class Script(Subject):
         outputs = [f"--csv={{out}}/{ROWS_FILE}"]
         options = self._options_with(launch.values)
         options.update(
-            workers=self.workers, method=launch.spec, platform=launch.platform, seed=launch.seed
+            workers=self.workers_with(launch.values),
+            method=launch.spec,
+            platform=launch.platform,
+            seed=launch.seed,
         )
         if profiling:
             outputs.append(f"--profile-out={{out}}/{PROFILE_FILE}")
@@ -229,8 +240,9 @@ class Script(Subject):
             subcommand=["-m", "chorale.simulate"],
             neutral_options=outputs,
             arguments=[*flags(options), *script],
+            logs_all_inputs=False,
         )
-        return stored(self.study, invocation, _has_diverged, subfolder)
+        return self.store.run(invocation, _has_diverged, shelf)
 
     def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
         """DDP's overlap and the script's own collectives change each step by the same time."""
@@ -239,13 +251,15 @@ class Script(Subject):
         first = FIRST_STEADY_STEP
         last = len(rows) - 2  # The very last row includes the final exchanges.
         if last <= first:
-            return 0  # 0.0 would change the cache key in Planner.steps_of().
+            return 0
         taken_s = float(rows[last]["simulated_s"]) - float(rows[first]["simulated_s"])
         expected_s = predicted_s(last) - predicted_s(first)
         return (taken_s - expected_s) / (last - first)
 
     def run(self, run: Run) -> Outcome:
         result = self._simulate(_launch_of(run), RUNS)
-        if result.diverged:
-            return Outcome(result.folder, {}, run.steps)
-        return _outcome_in(result.folder)
+        outcome = Outcome(result.folder, {}, run.steps)
+        if not result.diverged:
+            outcome = _outcome_in(result.folder)
+        warnings = warnings_in(result.output(), "chorale: ", "chorale.simulate: warning: ")
+        return outcome._replace(warnings=warnings)

@@ -1,31 +1,43 @@
 """Runs each command of a study once, and keeps its files in a folder of its own.
 
-The folder's name is a hash of the program and of the command's words, in their order. An
-interrupted study finds its runs by these names. So a change to the words, to their order or to
-identity() makes the studies of earlier releases repeat every run.
+The folder's name is a hash of the program and of the command's words. Its inputs.json has a
+fingerprint of each file that the command has read. If one of those has changed, the command runs
+again in a further folder.
 """
 
 from __future__ import annotations
 
-import hashlib
+import functools
+import itertools
+import json
 import os
 import pathlib
-import re
-from typing import Any, Callable, NamedTuple, Sequence
+import subprocess
+from typing import Any, Callable, NamedTuple, Sequence, Set, Tuple
 
 from chorale._common import program
 from chorale._common.errors import FAILED, WRONG_USAGE, Failure, Refused
 
+from .. import inputs, tables
 from ..experiment import Experiment
 from ..grid.placeholders import filled
-from ..options import names_table, plain
+from . import released
+from .runs import KeyValues
 
 # The subfolders of a study's folder.
 RUNS = "runs"
 PROBES = "probes"
 PLANS = "plans"
 
-MOST_HASHED_BYTES = 16 << 20  # A larger file is recognised by its size and its time.
+INPUTS_FILE = "inputs.json"
+OUTPUT_FILE = "output.txt"
+IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
+
+Computed = Tuple[Any, Set[str]]  # a value for JSON, and the paths that were read for it
+
+
+class RunFailed(Failure):
+    """A command has failed, although its options were right and it has not diverged."""
 
 
 class Invocation(NamedTuple):
@@ -37,6 +49,7 @@ class Invocation(NamedTuple):
     # because the study would otherwise reuse the run with another value of it.
     neutral_options: Sequence[str]
     arguments: Sequence[str]
+    logs_all_inputs: bool = True  # Otherwise the files in `arguments` count as inputs too.
 
 
 class Stored(NamedTuple):
@@ -48,32 +61,9 @@ class Stored(NamedTuple):
     # alone, as the probes in a subject's constructor do.
     processor_s: float
 
-
-def _named_files(word: str) -> list[str]:
-    """Return the existing files in a word, which may be a path, an option or a spec."""
-    value_of_option = word.partition("=")[2]
-    parts_of_spec = re.split(r"[=:,\[\]]", word)
-    candidates = [word, value_of_option, *parts_of_spec]
-    return [name for name in dict.fromkeys(candidates) if os.path.isfile(name)]
-
-
-def _fingerprint(path: str) -> str | tuple[int, int]:
-    state = os.stat(path)
-    if state.st_size > MOST_HASHED_BYTES:
-        return state.st_size, state.st_mtime_ns
-    return hashlib.sha256(pathlib.Path(path).read_bytes()).hexdigest()
-
-
-def identity(words: Sequence[str]) -> list[Any]:
-    """Return the words and a fingerprint of each file in them, so that an edit causes a new run."""
-    parts: list[Any] = list(words)
-    for word in words:
-        for path in _named_files(word):
-            parts.append(_fingerprint(path))
-            if word == f"--platform={path}" and names_table(path):
-                # The figures of the platform's table are in a file that no word names.
-                parts.append(plain("network", path))
-    return parts
+    def output(self) -> str:
+        """Return what the command has printed."""
+        return (self.folder / OUTPUT_FILE).read_text(encoding="utf-8")
 
 
 def _processor_s_of_children() -> float:
@@ -81,37 +71,127 @@ def _processor_s_of_children() -> float:
     return times.children_user + times.children_system
 
 
-def stored(
-    study: Experiment,
-    invocation: Invocation,
-    has_diverged: Callable[[pathlib.Path], bool],
-    subfolder: str,
-) -> Stored:
-    """Run a command, unless the study has its result. Raises Refused or Failure.
+def runs_without_inputs(study_folder: pathlib.Path) -> list[pathlib.Path]:
+    """Return the folders of those finished commands that release 0.4.0 has run."""
+    results = [*study_folder.glob(f"{RUNS}/*/result.json")]
+    results += study_folder.glob(f"{PROBES}/*/result.json")
+    return [path.parent for path in results if not path.with_name(INPUTS_FILE).exists()]
 
-    `has_diverged` gets the folder of a command that has failed. A divergence counts as a result.
-    """
-    executable, subcommand, neutral_options, arguments = invocation
 
-    def run(folder: pathlib.Path) -> dict[str, Any]:
-        """Return the contents of result.json."""
-        words = [executable, *subcommand, *neutral_options, *arguments]
-        command = [filled(word, {"out": folder}) for word in words]
+class Store:
+    """The results in a study's folder. Several threads may call its methods."""
+
+    def __init__(self, study: Experiment, as_released: bool) -> None:
+        """With `as_released`, trainings and simulations give the results of release 0.4.0."""
+        self.study = study
+        self.as_released = as_released
+        self._released_runs = released.ReleasedRuns(study.out, runs_without_inputs(study.out))
+        self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
+
+    @functools.cached_property
+    def keys_of_train(self) -> set[str]:
+        """The keys of all options of `chorale train`."""
+        described = json.loads(self.study.output(self.study.program, "train", "--help=json"))
+        return {option["key"] for option in described["options"]}
+
+    @property
+    def program_is_old(self) -> bool:
+        """True if --program names one of release 0.4.0."""
+        return "tiny-buckets" not in self.keys_of_train
+
+    def under_rules(self, options: KeyValues) -> KeyValues:
+        """Return the options of a training or a simulation, as the study's rules need them."""
+        if self.as_released and not self.program_is_old:
+            return released.with_former_meaning(options)
+        return options
+
+    def attempt(self, words: Sequence[str]) -> tuple[subprocess.CompletedProcess[str], set[str]]:
+        """Run a command. Return its end, and the paths that it has read."""
+        done, paths = inputs.logged(lambda variables: self.study.attempt(*words, **variables))
+        if self.program_is_old:
+            paths = inputs.named_files(words[1:])
+        return done, paths
+
+    def _fingerprint(self, path: str) -> str:
+        """All runs of one table must have read the same contents."""
+        now = inputs.fingerprint(path)
+        if self._fingerprints.setdefault(path, now) != now:
+            raise Failure(
+                f"{path} has changed during the study: run the same command again, "
+                "which repeats the runs that have read it"
+            )
+        return now
+
+    def _portable(self, text: str) -> str:
+        return text.replace(str(self.study.out), IN_STUDY)
+
+    def _is_current(self, folder: pathlib.Path) -> bool:
+        recorded = json.loads((folder / INPUTS_FILE).read_text(encoding="utf-8"))
+        return all(
+            self._fingerprint(path.replace(IN_STUDY, str(self.study.out))) == fingerprint
+            for path, fingerprint in recorded.items()
+        )
+
+    def remember(
+        self, key: Sequence[object], compute: Callable[[pathlib.Path], Computed], shelf: str
+    ) -> tuple[Any, pathlib.Path]:
+        """Like Experiment.cached(), but a value counts only while its inputs are unchanged."""
+
+        def compute_and_record(folder: pathlib.Path) -> Any:
+            value, paths = compute(folder)
+            recorded = {
+                self._portable(path): self._fingerprint(path)
+                for path in sorted(paths)
+                if folder not in pathlib.Path(path).parents
+            }
+            tables.write(folder / INPUTS_FILE, json.dumps(recorded, indent=2) + "\n")
+            return value
+
+        parts = [self._portable(str(part)) for part in key]
+        # The loop ends at the latest with a new folder, because its inputs are the current ones.
+        for generation in itertools.count():
+            value, folder = self.study.cached((parts, generation), compute_and_record, shelf)
+            if self._is_current(folder):
+                break
+        return value, folder
+
+    def _execute(
+        self,
+        invocation: Invocation,
+        has_diverged: Callable[[pathlib.Path], bool],
+        folder: pathlib.Path,
+    ) -> Computed:
+        """Return the contents of result.json, and the inputs."""
+        words = [*invocation.subcommand, *invocation.neutral_options, *invocation.arguments]
+        command = [invocation.executable, *(filled(word, {"out": folder}) for word in words)]
+        named = set() if invocation.logs_all_inputs else inputs.named_files(invocation.arguments)
         before_s = _processor_s_of_children()
-        done = study.attempt(*command)
+        done, paths = self.attempt(command)
         processor_s = _processor_s_of_children() - before_s
-        output = folder / "output.txt"
-        output.write_text(done.stdout + done.stderr, encoding="utf-8")
+        output = folder / OUTPUT_FILE
+        tables.write(output, done.stdout + done.stderr)
 
         if done.returncode == WRONG_USAGE:
             raise Refused(program.cause(done))
         succeeded = done.returncode == 0
         diverged = done.returncode == FAILED and has_diverged(folder)
         if not succeeded and not diverged:
-            raise Failure(f"{program.cause(done)}: the run's output is in {output}")
-        return {"command": command, "ok": succeeded, "processor_s": processor_s}
+            raise RunFailed(f"{program.cause(done)}: the run's output is in {output}")
+        return {"command": command, "ok": succeeded, "processor_s": processor_s}, paths | named
 
-    # The key lacks the path of the study's folder, so that the folder can be moved.
-    key = [str(part).replace(str(study.out), "") for part in identity([*subcommand, *arguments])]
-    result, folder = study.cached(key, run, subfolder)
-    return Stored(folder, diverged=not result["ok"], processor_s=result["processor_s"])
+    def run(
+        self, invocation: Invocation, has_diverged: Callable[[pathlib.Path], bool], shelf: str
+    ) -> Stored:
+        """Run a command, unless the study has its result. Raises Refused or Failure.
+
+        `has_diverged` gets the folder of a command that has failed. A divergence counts as a
+        result.
+        """
+        key = [*invocation.subcommand, *invocation.arguments]
+        folder = self._released_runs.find(key)
+        if folder:
+            result = json.loads((folder / "result.json").read_text(encoding="utf-8"))
+        else:
+            execute = functools.partial(self._execute, invocation, has_diverged)
+            result, folder = self.remember(key, execute, shelf)
+        return Stored(folder, diverged=not result["ok"], processor_s=result["processor_s"])

@@ -6,11 +6,11 @@ A probe is a short run with which a subject measures itself.
 from __future__ import annotations
 
 import abc
+import re
 from typing import Callable, NamedTuple
 
-from ..experiment import Experiment
 from .runs import KeyValues, Outcome, Run
-from .store import Stored
+from .store import Store, Stored
 
 # The second probe has more steps than the first, but only a few more if the first was slow.
 SLOW_PROBE_S = 10
@@ -31,6 +31,15 @@ def flags(values: KeyValues) -> list[str]:
     return words
 
 
+def warnings_in(output: str, *prefixes: str) -> list[str]:
+    """Return the distinct messages in the lines of an output that have these prefixes."""
+    messages = []
+    for line in output.splitlines():
+        if line.startswith(prefixes):
+            messages.append(re.sub(r"^[^ ]+: (warning: )?", "", line))
+    return list(dict.fromkeys(messages))
+
+
 class Description(NamedTuple):
     """What a subject is made from. Cells with equal descriptions share one subject.
 
@@ -40,7 +49,7 @@ class Description(NamedTuple):
 
     workers: int
     words: list[str]  # after `--`
-    values: KeyValues  # of the varied keys and of a script's tuned ones, for the probes
+    values: KeyValues  # for the probes: varied keys, own options, and a script's tuned keys
     # These are the study's --profile, --pass, --wire and --inject.
     profile: str | None
     pass_time: str | None
@@ -55,21 +64,25 @@ class Subject(abc.ABC):
     """
 
     title: str  # names the learnt and the timed model
+    model: str  # a short name of the learnt one
     score: str  # the default of --score
+    scores: list[str]  # the names of the values that a run is known to have
+    has_other_scores = False  # A longer run may have values that the probes lack.
     tune_by: str | None  # the default of --tune-by, or None if tuning uses the score
     tuned_on: str  # the table's words for the data on which tuning scores a run
     fixed_warmup = 0  # steps of warm-up that do not follow the length of the run
     start_s: float  # processor time of a run without steps
     step_s: float  # processor time of a step
 
-    def __init__(self, study: Experiment, description: Description) -> None:
-        self.study = study
+    def __init__(self, store: Store, description: Description) -> None:
+        self.store = store
+        self.study = store.study
         self.workers = description.workers
         self.words = description.words
 
     @staticmethod
     @abc.abstractmethod
-    def takes(study: Experiment, key: str) -> bool:
+    def takes(store: Store, key: str) -> bool:
         """Like accepts(), for a caller that has no subject of this kind yet."""
 
     @abc.abstractmethod
@@ -82,7 +95,11 @@ class Subject(abc.ABC):
 
     def accepts(self, key: str) -> bool:
         """True if a key is an option of this subject."""
-        return self.takes(self.study, key)
+        return self.takes(self.store, key)
+
+    def workers_with(self, values: KeyValues) -> int:
+        """Return the workers of a run with these values. A control may have only one."""
+        return 1 if values.get("workers") == "1" else self.workers
 
     def untuned_value(self, key: str) -> float | None:
         """Return the value that a key has without tuning. A whole number has the type int."""
@@ -93,7 +110,7 @@ class Subject(abc.ABC):
 
         `predicted_s` gives the simulator's time for a number of steps.
         """
-        return 0  # 0.0 would change the cache key in Planner.steps_of().
+        return 0
 
     def cost_s(self, steps: int, tuning: bool) -> float:
         """Estimate the processor time of a run."""

@@ -1,7 +1,4 @@
-"""The subject `chorale train`.
-
-The order of the options in a training's command is part of its cache key. See store.py.
-"""
+"""The subject `chorale train`."""
 
 from __future__ import annotations
 
@@ -15,12 +12,11 @@ from typing import Any, Sequence
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
 
-from ..experiment import Experiment
 from ..grid.placeholders import filled, placeholders
 from ..options import plain
 from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed
-from .store import PROBES, RUNS, Invocation, Stored, stored
-from .subject import Description, Subject, flags
+from .store import PROBES, RUNS, Invocation, Store, Stored
+from .subject import Description, Subject, flags, warnings_in
 
 EVALUATIONS = 12  # points of a reported curve
 PROBED_STEPS = 2  # of the shorter probe
@@ -55,13 +51,6 @@ RECIPE_LINE = re.compile(
     """,
     re.IGNORECASE | re.MULTILINE | re.VERBOSE,
 )
-
-
-@functools.lru_cache(maxsize=None)
-def _keys_of_train(study: Experiment) -> set[str]:
-    """Return the keys of all options of `chorale train`."""
-    described = json.loads(study.output(study.program, "train", "--help=json"))
-    return {option["key"] for option in described["options"]}
 
 
 def _options_in(words: Sequence[str]) -> KeyValues:
@@ -142,18 +131,17 @@ class Trainer(Subject):
     """chorale's own trainer, with the options after `--`."""
 
     score = "top1"
+    scores = ["top1", "top5", "training_loss", "test_loss"]
     tune_by = None
     tuned_on = "training images that the tuning runs leave out"
 
-    def __init__(
-        self, study: Experiment, description: Description, profiles: dict[Any, str]
-    ) -> None:
+    def __init__(self, store: Store, description: Description, profiles: dict[Any, str]) -> None:
         """Check the options, and run the probes.
 
         `profiles` has the measured profile of each model so far, and gets this model's if it is
         new. So all subjects with one model share its times.
         """
-        super().__init__(study, description)
+        super().__init__(store, description)
         if description.pass_time:
             raise Failure(
                 "--pass is the time of a script's step: use --profile for chorale's own trainer",
@@ -192,6 +180,7 @@ class Trainer(Subject):
             profiles.setdefault(model, str(longest.folder / "profile.txt"))
             self.options["profile"] = profiles[model]
         self.title = self._title()
+        self.model = self.summary["model"]
 
     def _check_options(self, values: KeyValues) -> None:
         # The workers may be varied, but not be set after `--`.
@@ -222,7 +211,7 @@ class Trainer(Subject):
         options = self._options_with({**values, "steps": steps, "seed": 1})
         options.update(inject=None, wire=None, eval="never")
         words = [*flags(options), f"--steps={steps}", "--platform=ideal"]
-        return self._train(words, threads=1, subfolder=PROBES)
+        return self._train(self.workers, words, threads=1, shelf=PROBES)
 
     def _check_rate_schedule(self, probed_steps: int) -> None:
         """A decay after the probe's end shows that the schedule ignores the length of the run."""
@@ -245,8 +234,8 @@ class Trainer(Subject):
         )
 
     @staticmethod
-    def takes(study: Experiment, key: str) -> bool:
-        return key in _keys_of_train(study)
+    def takes(store: Store, key: str) -> bool:
+        return key in store.keys_of_train
 
     def untuned_value(self, key: str) -> float | None:
         value = self.summary.get(key.replace("-", "_"))
@@ -268,12 +257,12 @@ class Trainer(Subject):
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = {key: self.summary[key] for key in TIMING_KEYS_IN_SUMMARY}
-        if "tiny-buckets" in _keys_of_train(self.study):  # A program of 0.4.0 lacks the option.
+        if not self.store.program_is_old:
             options["tiny-buckets"] = "keep"  # the default of a CPU, on which the study trains
         for key, value in self._options_with(values).items():
             if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
                 options[key] = value
-        return [f"--workers={self.workers}", *flags(options)]
+        return [f"--workers={self.workers_with(values)}", *flags(self.store.under_rules(options))]
 
     def _held_out_images(self) -> int:
         share = int(self.summary["data"]["train_images"]) // HELD_OUT_ONE_IN
@@ -288,21 +277,21 @@ class Trainer(Subject):
         images_per_step = EVALUATIONS_PER_STEP * self.summary["global_batch"]
         return super().cost_s(steps + evaluations * images // images_per_step, tuning)
 
-    def _train(self, words: Sequence[str], threads: int, subfolder: str) -> Stored:
+    def _train(self, workers: int, words: Sequence[str], threads: int, shelf: str) -> Stored:
         invocation = Invocation(
             executable=str(self.study.program),
             subcommand=["train"],
             neutral_options=["--out={out}", "--json", f"--threads={threads}"],
-            arguments=[f"--workers={self.workers}", *words],
+            arguments=[f"--workers={workers}", *words],
         )
-        return stored(self.study, invocation, _has_diverged, subfolder)
+        return self.store.run(invocation, _has_diverged, shelf)
 
     def run(self, run: Run) -> Outcome:
         # The user's options replace these defaults.
         options: KeyValues = {
             "eval": math.ceil(run.steps / EVALUATIONS),
             "eval-workers": 0,
-            "bucket": run.cell.bucket,
+            "bucket": run.bucket,
         }
         options.update(self._options_with({**run.values, "steps": run.steps, "seed": run.seed}))
         typed_holdout = options.pop("holdout", None)  # A reported run trains on all images.
@@ -313,7 +302,9 @@ class Trainer(Subject):
         options.update(
             allreduce=run.spec, platform=run.cell.platform, steps=run.steps, seed=run.seed
         )
-        result = self._train(flags(options), run.threads, RUNS)
-        if result.diverged:
-            return Outcome(result.folder, {}, run.steps)
-        return _outcome_in(result.folder)
+        words = flags(self.store.under_rules(options))
+        result = self._train(self.workers_with(run.values), words, run.threads, RUNS)
+        outcome = Outcome(result.folder, {}, run.steps)
+        if not result.diverged:
+            outcome = _outcome_in(result.folder)
+        return outcome._replace(warnings=warnings_in(result.output(), "chorale: "))

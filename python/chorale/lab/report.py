@@ -1,0 +1,225 @@
+"""The table and the sentences of a study, for the ranking in verdicts.py."""
+
+from __future__ import annotations
+
+from typing import Any, Sequence
+
+from chorale._common.text import plural
+
+from . import stats, verdicts
+from .tables import Row, Rows, markdown, where
+from .verdicts import Panel, distinct
+
+PERCENT = ("top1", "top5")  # The table shows these scores in percent.
+TEXT_COLUMNS = 4  # of a panel's table
+FEW_SEEDS = 6  # With fewer, the intervals are so wide that the table suggests more.
+
+
+def joined(names: Sequence[str]) -> str:
+    """Return a list such as "a, b and c"."""
+    if len(names) == 1:
+        return names[0]
+    return f"{', '.join(names[:-1])} and {names[-1]}"
+
+
+def mean_and_range(summary: Row) -> str:
+    """Format a summary's mean and range, as in 85.1 (84.9..85.4)."""
+    if summary["mean"] is None:
+        return "-"
+    middle, least, most = (summary[key] for key in ("mean", "least", "most"))
+    if summary["score"] in PERCENT:
+        return stats.with_range(100 * middle, 100 * least, 100 * most, ".1f")
+    return stats.with_range(middle, least, most, "#.4g")
+
+
+def lead_text(summary: Row) -> str:
+    """Format a summary's lead and its interval, as in +0.97 (+0.28..+1.66)."""
+    if summary["lead"] is None:
+        return "-"
+    scale, form = (100, "+.2f") if summary["score"] in PERCENT else (1, "+.3g")
+    if summary["lead_interval"] is None:
+        return format(scale * summary["lead"], form)
+    least, most = summary["lead_interval"]
+    return stats.with_range(scale * summary["lead"], scale * least, scale * most, form)
+
+
+# ---- conclusions ----
+
+
+def _about_methods(panel: Panel) -> str:
+    leaders = panel.leaders()
+    if not leaders:
+        return "no ranking: that needs two methods with two finished seeds each"
+    if len(leaders) > 1:
+        return f"no difference between {joined([leader['allreduce'] for leader in leaders])}"
+    (best,) = leaders
+    text = f"{best['allreduce']} ends {'highest' if best['better'] == 'higher' else 'lowest'}"
+    if best["lead"] is not None:
+        text += f", with a lead of {lead_text(best)} over {best['lead_over']}"
+    return text
+
+
+def _about_control(control: Row) -> str:
+    """Return "" unless the control's mean is better than that of the first method."""
+    if control["lead"] is None or control["lead"] <= 0:
+        return ""
+    name = f'"{control["allreduce"]}"'
+    if control["verdict"] == verdicts.AHEAD:
+        return f"**{name} beats {control['lead_over']}** by {lead_text(control)}"
+    return (
+        f"{name} has a better mean than {control['lead_over']} by {lead_text(control)}, "
+        "which may be chance"
+    )
+
+
+def conclusion(panel: Panel) -> str:
+    """Say which method wins, and whether a control does better."""
+    text = _about_methods(panel)
+    about_controls = [phrase for phrase in map(_about_control, panel.controls) if phrase]
+    if about_controls:
+        text += f"; but {', and '.join(about_controls)}"
+    return text
+
+
+def limits(runs: Rows) -> str:
+    """Say for what the conclusions hold."""
+    results = where(runs, purpose=verdicts.RESULT)
+    models = [str(model) for model in distinct(results, "model")]
+    batches = [str(batch) for batch in sorted(distinct(results, "batch"))]
+    names = [str(name) for name in distinct(results, "method")]
+    model = joined(models) if models else "this model"
+    batch = f"batches of {joined(batches)} per worker" if batches else "its batch"
+    text = f"These conclusions hold only for {model} with {batch}, and among {joined(names)}."
+    if not where(runs, purpose=verdicts.CONTROL):
+        text += " No control ran, so one worker or compressed synchronous training may do better."
+    return text
+
+
+# ---- how the study was made ----
+
+
+def _quantity(row: Row) -> str:
+    return f"{row['score']} in %" if row["score"] in PERCENT else str(row["score"])
+
+
+def _about_scores(runs: Rows) -> str:
+    seeds = len(distinct(runs, "seed"))
+    text = (
+        f"Mean (range) of {_quantity(runs[0])} over {plural(seeds, 'seed')}; "
+        f"{runs[0]['better']} is better."
+    )
+    if runs[0].get("judged_by") != verdicts.PAIRED:
+        return f"{text} A method is behind only if its range does not overlap that of a better one."
+    text += (
+        "\nA lead is the mean gain on equal seeds: the first method's over the second, and any "
+        "other's over the first."
+    )
+    if seeds > 1:
+        text += "\nIts 95 % interval allows for all comparisons in its panel."
+    if seeds < FEW_SEEDS:
+        text += f" Use --seeds={FEW_SEEDS} or more to tell close methods apart."
+    return text
+
+
+def _about_conditions(runs: Rows) -> str:
+    if runs[0]["budget_s"] == "":
+        text = "All methods take **equal steps**, so one that exchanges less gets less time."
+    else:
+        text = "All methods get the same simulated time."
+    wires = distinct(runs, "wire")
+    if len(wires) == 1:
+        text += f" They all send {wires[0]}."
+    elif len(wires) > 1:
+        text += " Their wire formats differ."
+    return text
+
+
+def _about_tuning(runs: Rows) -> str:
+    tuned_by = distinct(runs, "tuned_by")
+    if not tuned_by:
+        return "**Nothing is tuned.**"
+    text = f"Tuned by {tuned_by[0]}."
+    untuned = [str(method) for method in distinct(where(runs, trials=0), "method")]
+    if untuned:
+        text += f" **The effort is unequal**, because --tune names nothing for {joined(untuned)}."
+    return text
+
+
+def method_of(runs: Rows) -> str:
+    """Return the sentences that say how the study was made."""
+    results = where(runs, purpose=verdicts.RESULT)
+    described = where(results, status=verdicts.OK) or results
+    controls = where(runs, purpose=verdicts.CONTROL, status=verdicts.OK)
+    lines = [f"{subject}." for subject in distinct(results, "subject")]
+    lines += [_about_scores(described), _about_conditions(described)]
+    lines.append(_about_tuning([*described, *controls]))
+    if controls:
+        lines.append("A control's verdict compares it with the first method.")
+    return "\n".join(lines) + "\n"
+
+
+# ---- the table ----
+
+
+def _runs_as(summary: Row) -> str:
+    if summary["refused"]:
+        return ""
+    return " ".join(summary[key] for key in ("spec", "bucket", "wire") if summary[key])
+
+
+def _tuned(summary: Row) -> str:
+    if not summary["trials"]:
+        return ""
+    settings = " / ".join(summary["tuned"])
+    edge = ", at the edge" if summary["at_edge"] else ""
+    return f"{settings} ({summary['trials']}{edge})"
+
+
+def _cells(summary: Row, with_lead: bool) -> dict[str, Any]:
+    """Return a method's line of the table, by the titles of the columns.
+
+    The first TEXT_COLUMNS of them are aligned left.
+    """
+    seconds = summary["simulated_s"]
+    return {
+        "method": summary["allreduce"],
+        "verdict": summary["verdict"],
+        "runs as": _runs_as(summary),
+        "tuned (trials)": _tuned(summary),
+        "place": summary["place"] or "-",
+        "score": mean_and_range(summary),
+        **({"lead": lead_text(summary)} if with_lead else {}),
+        "steps": summary["steps"] or "-",
+        "simulated s": f"{seconds:.4g}" if seconds else "-",
+    }
+
+
+def panel_table(panel: Panel) -> str:
+    """Return a line for each method and control."""
+    summaries = [*panel.methods, *panel.controls]
+    lines = [_cells(summary, panel.is_paired) for summary in summaries]
+    head = [_quantity(summaries[0]) if title == "score" else title for title in lines[0]]
+    return markdown(head, [list(line.values()) for line in lines], texts=TEXT_COLUMNS, padded=True)
+
+
+def remarks(panel: Panel) -> list[str]:
+    """Return a sentence for each refusal, and for each distinct warning of the reported runs."""
+    sentences = []
+    names_by_warning: dict[str, list[str]] = {}
+    for summary in [*panel.methods, *panel.controls]:
+        if summary["refused"]:
+            sentences.append(f"{summary['allreduce']} is refused: {summary['refused']}.")
+        for warning in summary["warnings"]:
+            names_by_warning.setdefault(warning, []).append(summary["allreduce"])
+    for warning, names in names_by_warning.items():
+        sentences.append(f"The runs of {joined(names)} warn: {warning.rstrip('.')}.")
+    return sentences
+
+
+def table(runs: Rows) -> str:
+    """Return the text of table.md."""
+    parts = [method_of(runs)]
+    for title, panel in verdicts.panels(runs).items():
+        parts.append(f"{title}: {conclusion(panel)}.\n\n{panel_table(panel)}")
+        parts += [f"{sentence}\n" for sentence in remarks(panel)]
+    return "\n".join([*parts, f"{limits(runs)}\n"])

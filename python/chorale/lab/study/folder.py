@@ -1,0 +1,71 @@
+"""The files in a study's folder, and the version that has written them."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+
+from chorale._common.errors import WRONG_USAGE, Failure
+from chorale.results import spreadsheet, traces
+
+from .. import tables
+from ..subjects.store import runs_without_inputs
+
+VERSION = 2  # of runs.csv, controls.csv, study.json and the finished runs
+
+# A study writes these files beside those of every experiment.
+COMMANDS_FILE = "commands.txt"  # It also marks a folder as a study's.
+CONTROLS_FILE = "controls.csv"
+CURVES_FILE = "curves.csv"
+JSON_FILE = "study.json"
+VERSION_FILE = "version.json"  # Unlike the tables, it exists from the start.
+
+# The newest version of each file that this code may replace.
+_NEWEST = {
+    VERSION_FILE: VERSION,
+    JSON_FILE: VERSION,
+    "runs.csv": VERSION,
+    CONTROLS_FILE: VERSION,
+    CURVES_FILE: traces.VERSION,
+    traces.CONTROLS_FILE: traces.VERSION,
+}
+
+
+def _versions_in_table(path: pathlib.Path) -> list[float]:
+    """A spreadsheet may have saved the table."""
+    sheet = spreadsheet.parse(spreadsheet.read(str(path)), ["table_version"])
+    at = [spreadsheet.column_name(name) for name in sheet.header].index("table_version")
+    lines = [record.fields or [] for record in sheet.records]
+    cells = {fields[at] for fields in lines if len(fields) > at}
+    return [float(cell) for cell in cells if cell.isdecimal()]
+
+
+def _version_of(path: pathlib.Path) -> float:
+    """Return 0 for a file that is missing or damaged, because the study can write it again."""
+    try:
+        if path.suffix == ".json":
+            return float(json.loads(path.read_bytes())["version"])
+        return max(_versions_in_table(path), default=0)
+    except (FileNotFoundError, Failure, ValueError, KeyError, TypeError):
+        return 0
+
+
+def refuse_newer(folder: pathlib.Path) -> None:
+    """Raise Failure if a later release has written into the folder."""
+    for name, newest in _NEWEST.items():
+        if _version_of(folder / name) > newest:
+            raise Failure(
+                f"{folder / name}: a newer chorale wrote this file: "
+                "use that version, or another --out",
+                WRONG_USAGE,
+            )
+
+
+def mark(folder: pathlib.Path) -> None:
+    """Keep an earlier release that checks the version from replacing the folder's files."""
+    tables.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
+
+
+def began_in_release(folder: pathlib.Path) -> bool:
+    """True if release 0.4.0 has run commands here. The study then keeps that release's rules."""
+    return bool(runs_without_inputs(folder))
