@@ -19,7 +19,7 @@ foreach(target ${program_targets})
     endif()
 endforeach()
 set(data ${prefix}share/chorale)
-install(DIRECTORY convex platforms profiles recipes sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
+install(DIRECTORY convex links platforms profiles recipes sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 # Of plots/, only the scripts and the report's two files go here. The Python package has the drawing code.
 foreach(script accuracy efficiency scaling plot ranking report)
