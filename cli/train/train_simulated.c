@@ -170,7 +170,7 @@ static enum status open_replicas(struct simulated_run *run)
                                           .placement = json_null(),
                                           .sigterm = {termination_catch, termination_received, termination_obey},
                                           .note = program_note,
-                                          .started = settings->json ? NULL : print_start,
+                                          .started = settings->json ? train_note_start : print_start,
                                           .progress = settings->json ? NULL : print_progress,
                                           .context = run};
     return replicas_open(&run->request, &run->replicas);

@@ -175,32 +175,19 @@ class Panel:
         """Return the ranked methods that are behind no other."""
         return [method for method in self.methods if method["verdict"] in (BEST, NO_DIFFERENCE)]
 
-    def _better_ones(self) -> list[set[int]]:
-        """For each ranked method, return the indices of those that are known to be better.
-
-        All intervals hold together, so a method that is ahead of a better one is better too.
-        """
-        better: list[set[int]] = []
-        for method in self._ranked:
-            known: set[int] = set()
-            for index, ahead_of_earlier in enumerate(better):
-                if self.is_ahead(self._ranked[index], method):
-                    known |= {index, *ahead_of_earlier}
-            better.append(known)
-        return better
-
     def _judge_methods(self) -> None:
         for method in self.methods:
             method["verdict"] = _why_not_ranked(method)
-        if len(self._ranked) < 2:
+        ranked = self._ranked
+        if len(ranked) < 2:
             return
-        better = self._better_ones()
-        leading = BEST if better.count(set()) == 1 else NO_DIFFERENCE
-        for index, method in enumerate(self._ranked):
-            first = 1 + len(better[index])
-            last = len(better) - sum(index in known for known in better)
+        better = [sum(self.is_ahead(other, method) for other in ranked) for method in ranked]
+        leading = BEST if better.count(0) == 1 else NO_DIFFERENCE
+        for method, count in zip(ranked, better):
+            first = 1 + count
+            last = len(ranked) - sum(self.is_ahead(method, other) for other in ranked)
             method["place"] = str(first) if first == last else f"{first}-{last}"
-            method["verdict"] = BEHIND if better[index] else leading
+            method["verdict"] = BEHIND if count > 0 else leading
 
     def _judge_controls(self) -> None:
         """A control's verdict compares it with the first method."""

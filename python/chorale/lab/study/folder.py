@@ -33,7 +33,7 @@ _NEWEST = {
 
 def _versions_in_table(path: pathlib.Path) -> list[float]:
     """A spreadsheet may have saved the table."""
-    sheet = spreadsheet.parse(spreadsheet.read(str(path)), ["table_version"])
+    sheet = spreadsheet.parse(spreadsheet.read(str(path)), traces.COLUMNS)
     at = [spreadsheet.column_name(name) for name in sheet.header].index("table_version")
     lines = [record.fields or [] for record in sheet.records]
     cells = {fields[at] for fields in lines if len(fields) > at}
@@ -62,7 +62,7 @@ def refuse_newer(folder: pathlib.Path) -> None:
 
 
 def mark(folder: pathlib.Path) -> None:
-    """Keep an earlier release that checks the version from replacing the folder's files."""
+    """Note this version, so that a study without tables has one too."""
     tables.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
 
 
