@@ -165,7 +165,8 @@ sed -i 's/^GATHERING(pair)$/&\nGATHERING(next)/' algos/catalogue.def
 # With the flags of the tree's own build, ccache has most objects already.
 werror=$(sed -n 's/^CHORALE_WERROR:BOOL=//p' "$root/build/release/CMakeCache.txt" 2>/dev/null) || true
 cmake --preset release -DCHORALE_CUDA=OFF -DCHORALE_WERROR="${werror:-OFF}" >/dev/null
-experiments/setup.sh --quiet --target=chorale
+read -ra tutorial_build < <(sed -n 's/^\(cmake --build [^#]*\).*/\1/p' docs/tutorial.md)
+"${tutorial_build[@]}" >/dev/null
 chorale=build/release/chorale
 shared=(--profile=experiments/profiles/p100-fp32.txt --platform=experiments/platforms/fdr-4gpu.txt)
 
@@ -182,6 +183,9 @@ shows "the tutorial's algorithm" 'mine +32 of 32 worker counts proved' "$chorale
 
 train=(train -n 3 --model=cnn --image-size=28 --batch=4 --steps=13 --optimizer=adamw --eval=never --json)
 shows "list of methods" '^ +des-loc' "$chorale" list
+shows "a study" '"steps": 9' env PYTHONDONTWRITEBYTECODE=1 "$chorale" study --program="$chorale" --allreduce=des-loc -n 3 \
+    --steps=9 --dry-run --json -- --model=cnn --data=synthetic --image-size=8 --batch=2
+shows "the library that PyTorch loads" 'des-loc' grep -a -o des-loc build/release/libchorale.so.0
 shows "list of graphs" '^ +heap' "$chorale" list
 shows "verify, as one of all methods" 'des-loc +1 of 1' "$chorale" verify --allreduce=methods -n 6
 shows "explain a method" 'squares = mean\(squares\) by ring' "$chorale" explain --allreduce=des-loc -n 4

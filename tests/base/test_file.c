@@ -92,6 +92,30 @@ Test(file, a_byte_order_mark_at_the_start_is_dropped)
     }
 }
 
+Test(file, logs_the_inputs_that_it_has_opened)
+{
+    static const char expected[] = "./one\0two\nlines\0folder";
+    char *data = NULL;
+    unsigned char *bytes = NULL;
+    size_t length = 0;
+    EXPECT_OK(file_write_atomic("one", "1", 1));
+    EXPECT_OK(file_write_atomic("two\nlines", "2", 1));
+    cr_assert(setenv("HOME", ".", 1) == 0 && setenv("CHORALE_INPUT_LOG", "log", 1) == 0);
+    EXPECT_OK(file_read("~/one", 9, &data, &length));
+    free(data);
+    EXPECT_FAIL(STATUS_IO, "missing", file_read("missing", 9, &data, &length));
+    EXPECT_OK(file_read_gzip("two\nlines", 9, &bytes, &length));
+    free(bytes);
+    EXPECT_OK(file_log_input("folder"));
+
+    cr_assert(setenv("CHORALE_INPUT_LOG", "missing/log", 1) == 0);
+    EXPECT_FAIL(STATUS_IO, "CHORALE_INPUT_LOG=missing/log", file_read("one", 9, &data, &length));
+    cr_assert(unsetenv("CHORALE_INPUT_LOG") == 0);
+    EXPECT_OK(file_read("log", 99, &data, &length));
+    cr_expect(length == sizeof expected && memcmp(data, expected, length) == 0);
+    free(data);
+}
+
 Test(file, reading_has_a_limit)
 {
     char *data = NULL;

@@ -1,6 +1,7 @@
 """Checks the output of tests/experiments/studies.sh."""
 
 import csv
+import json
 import math
 import pathlib
 import subprocess
@@ -67,8 +68,21 @@ class Runs(unittest.TestCase):
             wanted = f"{shared} {own}" if own else "table row column seed averaged seconds"
             self.assertLessEqual(set(wanted.split()), set(rows_of(name)[0]))
 
+    def test_the_three_links_have_the_cost_in_their_titles(self):
+        def simulated(*words):
+            command = [PROGRAM, "sim", *words, "--allreduce=ring", "-n8", "--json"]
+            return json.loads(subprocess.check_output(command, cwd=ROOT / "experiments/links"))
+
+        links = {row["platform"]: row["panel"] for row in rows_of("links/runs.csv")}
+        self.assertEqual(len(links), 3)
+        for link, title in links.items():
+            step = simulated("train", f"--platform={link}", "--profile=cnn.txt")
+            alone = simulated("allreduce", f"--platform={link}", f"--bytes={step['bytes']}")
+            passes = alone["time_us"] / 1e3 / step["compute_ms"]
+            self.assertAlmostEqual(passes / float(title.split()[2]), 1, delta=0.05)
+
     def test_figures_exist(self):
-        for name in "methods.png", "time/time.png", "time/time-short.png":
+        for name in "links/study.png", "methods.png", "time/time.png", "time/time-short.png":
             self.assertTrue((FOLDER / name).read_bytes().startswith(b"\x89PNG"))
 
 

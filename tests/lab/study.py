@@ -4,30 +4,28 @@
 usage: study.py PROGRAM
 """
 
-import csv
 import json
 import math
 import os
-import pathlib
 import random
-import shutil
 import signal
-import struct
 import subprocess
 import sys
-import tempfile
 import time
 import unittest
 from unittest import mock
 
+from study_tools import WithStudies, main
+
 PROGRAM = os.environ["CHORALE_PROGRAM"] = os.path.abspath(sys.argv.pop(1))
 
 from chorale._common.errors import Refused  # noqa: E402
-from chorale.lab import verdicts  # noqa: E402
-from chorale.lab.grid.options import tuned  # noqa: E402
+from chorale.lab.grid.entries import entries  # noqa: E402
+from chorale.lab.grid.options import tuned, varied  # noqa: E402
 from chorale.lab.grid.placeholders import filled  # noqa: E402
 from chorale.lab.grid.specs import methods  # noqa: E402
 from chorale.lab.study import budget, training  # noqa: E402
+from chorale.lab.subjects import Outcome, Run  # noqa: E402
 from chorale.lab.tuning import DIVERGED, MOST_TRIALS, Axis, Search  # noqa: E402
 
 RATE, MOMENTUM = Axis("lr", [0.1]), Axis("momentum", [0.9])
@@ -114,11 +112,43 @@ class Tuning(unittest.TestCase):
         search, best, _ = tune([Axis("gamma", [0.45])], lambda gamma: gamma if gamma <= 1 else None)
         self.assertEqual((best, search.trials), ({"gamma": 0.9}, 3))
 
+    def test_the_last_name_gets_a_search_of_its_own(self):
+        """At the rate that suits the others, the sparse format is the worst."""
+
+        def score(lr, wire):
+            top, rate = {"f32": (70, 0.1), "int8": (80, 0.1), "top-k": (85, 0.0125)}[wire]
+            return top - 10 * abs(math.log2(lr / rate))
+
+        wires = Axis("wire", [], names=["f32", "int8", "top-k"])
+        search, best, _ = tune([RATE, wires], score)
+        self.assertEqual(best, {"lr": 0.0125, "wire": "top-k"})
+        self.assertFalse(search.beyond_edge())
+
+    def confirmed(self, first, second):
+        """Return the chosen rate, and the rates that got a second seed."""
+        search, _, _ = tune([Axis("lr", sorted(first))], lambda lr: first.get(lr, DIVERGED))
+        while finalists := search.finalists():
+            search.second_scores.update((key, second[dict(key)["lr"]]) for key in finalists)
+        return dict(search.chosen)["lr"], sorted(dict(key)["lr"] for key in search.second_scores)
+
+    def test_a_lucky_rate_falls_to_the_second_seed(self):
+        first = {0.025: 70, 0.05: 77, 0.1: 79, 0.2: 82}
+        for unlucky in 62, DIVERGED:
+            second = {0.05: 77, 0.1: 79.5, 0.2: unlucky}
+            self.assertEqual(self.confirmed(first, second), (0.1, [0.05, 0.1, 0.2]))
+
+    def test_further_settings_follow_if_all_finalists_fall(self):
+        first = {0.0125: 50, 0.025: 76, 0.05: 77, 0.1: 79, 0.2: 82}
+        second = {0.025: 75, 0.05: 60, 0.1: DIVERGED, 0.2: 40}
+        self.assertEqual(self.confirmed(first, second), (0.025, [0.025, 0.05, 0.1, 0.2]))
+
     def test_a_reported_run_with_the_seed_of_the_tuning_is_no_trial(self):
         """--seeds=500 --recheck reaches that seed."""
-        cell = mock.Mock(varied={}, search=Search([]))
-        cell.spec = "ring"
-        plan = mock.Mock(jobs=1, cores=1, steps={cell: 10})
+        cell = mock.Mock(search=Search([]))
+        plan = mock.Mock(jobs=1, cores=1)
+        plan.cost_s.return_value = 1
+        plan.planner.run_of.return_value = Run(cell, "ring", {})
+        plan.planner.train.return_value = Outcome(None, {})
         plan.panels.return_value = {"panel": [cell]}
         seed = training.TUNING_SEED
         (reported,) = training.Trainings(plan, mock.Mock()).train_chosen(range(seed, seed + 1))
@@ -168,12 +198,43 @@ class Options(unittest.TestCase):
             ["diloco:fragments=4,keep=0.5,late=1,period={p}"],
         )
 
+    def test_blanks_separate_methods_but_may_be_in_a_path(self):
+        self.assertEqual(
+            list(methods("eager.py:period=10 diloco:period=10 synchronous")),
+            ["eager.py:period=10", "diloco:period=10", "synchronous"],
+        )
+        self.assertEqual(list(methods("my methods/eager.py")), ["my methods/eager.py"])
+
+    def test_an_entry_is_named_by_its_method_and_its_options(self):
+        self.assertEqual(
+            entries("all-pairs  --wire top-k\ndb,gossip --inject=straggler=0:4,vary=0.1"),
+            {
+                "all-pairs --wire=top-k": ("all-pairs", {"wire": "top-k"}),
+                "db --inject=straggler=0:4,vary=0.1": (
+                    "double-buffered",
+                    {"inject": "straggler=0:4,vary=0.1"},
+                ),
+                "gossip --inject=straggler=0:4,vary=0.1": (
+                    "gossip",
+                    {"inject": "straggler=0:4,vary=0.1"},
+                ),
+            },
+        )
+        for text in "--wire=f16", "ring --wire=f16 gossip", "ring '", "ring -n 2", "rign":
+            self.assertRaises(ValueError, entries, text)
+
     def test_tuned_keys_take_lists(self):
         self.assertEqual(
             tuned("lr=0.01, .1,period\nmomentum=0"),
             {"lr": ["0.01", ".1"], "period": [], "momentum": ["0"]},
         )
-        for text in "0.1", "lr=0", "momentum=1", "lr=x", "l r":
+        self.assertEqual(
+            tuned("wire=f16,top-k,[top-k:fraction=0.1],lr"),
+            {"wire": ["f16", "top-k", "[top-k:fraction=0.1]"], "lr": []},
+        )
+        self.assertRaisesRegex(ValueError, "write 0.001", varied, "weight-decay=0,001")
+        self.assertEqual(varied("clip=0,1"), {"clip": ["0", "1"]})
+        for text in "0.1", "lr=1,05", "lr=0", "momentum=1", "lr=x", "l r":
             self.assertRaises(ValueError, tuned, text)
 
     def test_other_braces_stay(self):
@@ -184,97 +245,8 @@ class Options(unittest.TestCase):
         self.assertEqual(filled("{lr/10} ${lr} {x/2}", {"lr": 0.003}), "0.0003 ${lr} {x/2}")
 
 
-class Verdicts(unittest.TestCase):
-    @staticmethod
-    def judged(better, **seeds_by_method):
-        shared = dict(
-            platform="p",
-            budget_s=1,
-            vary="",
-            panel="p",
-            workers=3,
-            purpose="result",
-            steps=1,
-            simulated_s=1,
-            bytes_per_worker=1,
-            score="s",
-            better=better,
-            spec="",
-            bucket="",
-            wire="",
-            tuned="",
-            trials=0,
-            at_edge="",
-        )
-        panel = verdicts.panels(
-            [
-                {
-                    **shared,
-                    "method": name,
-                    "value": value or "",
-                    "status": "ok" if value else "diverged",
-                }
-                for name, values in seeds_by_method.items()
-                for value in values
-            ]
-        )["p"]
-        return verdicts.conclusion(panel), [
-            (row["allreduce"], row["place"], row["verdict"]) for row in panel
-        ]
-
-    def test_overlapping_seeds_are_no_difference(self):
-        self.assertEqual(
-            self.judged("higher", a=[1, 2], b=[5, 8], c=[8, 9], d=[3, 5]),
-            (
-                "no difference between c and b",
-                [
-                    ("c", "1-2", "no difference"),
-                    ("b", "1-3", "no difference"),
-                    ("d", "2-3", "behind"),
-                    ("a", "4", "behind"),
-                ],
-            ),
-        )
-
-    def test_a_loss_ranks_the_other_way(self):
-        self.assertEqual(
-            self.judged("lower", a=[3, 4], b=[1, 2]),
-            ("b ends lowest", [("b", "1", "best"), ("a", "2", "behind")]),
-        )
-
-    def test_one_seed_or_a_divergence_wins_nothing(self):
-        conclusion, rows = self.judged("higher", a=[9, 9.5, None], b=[8], c=[1, 2])
-        self.assertRegex(conclusion, "^no ranking")
-        self.assertIn(("a", None, "diverged in 1 of 3 seeds"), rows)
-        self.assertIn(("b", None, "one seed: not ranked"), rows)
-        self.assertIn(("c", None, "not ranked"), rows)
-
-
-def write_images(folder, part, count, chance):
-    """Each of four classes lights one stripe of a noisy image."""
-    labels = [index % 4 for index in range(count)]
-    pixels = bytes(
-        chance.randrange(200) + 50 * (at // 64 == label) for label in labels for at in range(256)
-    )
-    (folder / f"{part}-images-idx3-ubyte").write_bytes(
-        struct.pack(">4I", 0x803, count, 16, 16) + pixels
-    )
-    (folder / f"{part}-labels-idx1-ubyte").write_bytes(
-        struct.pack(">2I", 0x801, count) + bytes(labels)
-    )
-
-
-class Studies(unittest.TestCase):
-    TRAINER = [
-        "--model=lenet",
-        "--image-size",
-        "16",
-        "--batch=4",
-        "--data=data",
-        "--lr-batch=0",
-        "--lr=0.02",
-    ]
-    USUAL = ["-n3", "--platform=ethernet-10g", "--profile=p100-fp32", "--seeds=2"]
+class Studies(WithStudies):
+    USUAL = ["-n3", "--platform=ethernet-10g", "--profile=p100-fp32", "--seeds=2", "--no-controls"]
     WHOLE = [
         "--allreduce=synchronous,d2,diloco:inner=ring",
         "--budget=4s",
@@ -284,41 +256,11 @@ class Studies(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls):
-        cls.folder = pathlib.Path(tempfile.mkdtemp())
-        cls.addClassCleanup(shutil.rmtree, cls.folder)
-        (cls.folder / "data").mkdir()
-        for part, count in ("train", 800), ("t10k", 96):
-            write_images(cls.folder / "data", part, count, random.Random(count))
+        super().setUpClass()
         done = cls.study(*cls.WHOLE, "--out=whole", "--json")
         assert done.returncode == 0, done.stderr
         cls.result = json.loads(done.stdout)
         cls.runs = cls.rows("whole")
-
-    @classmethod
-    def command(cls, *words, after=()):
-        return [PROGRAM, "study", *cls.USUAL, *words, "--", *cls.TRAINER, *after]
-
-    @classmethod
-    def study(cls, *words, after=()):
-        return subprocess.run(
-            cls.command(*words, after=after),
-            cwd=cls.folder,
-            capture_output=True,
-            text=True,
-            timeout=900,
-        )
-
-    @classmethod
-    def rows(cls, out, name="runs.csv"):
-        return list(csv.DictReader((cls.folder / out / name).read_text().splitlines()))
-
-    def summary(self, row, out="whole"):
-        return json.loads((self.folder / out / row["folder"] / "summary.json").read_text())
-
-    def finished(self, out):
-        return {
-            path: path.stat().st_mtime_ns for path in (self.folder / out).glob("runs/*/result.json")
-        }
 
     def test_every_run_fills_its_budget_and_its_schedule_spans_it(self):
         done = [self.summary(row) for row in self.runs if row["status"] == "ok"]
@@ -340,15 +282,18 @@ class Studies(unittest.TestCase):
             if row["purpose"] == "tuning" and row["vary"] == "graph=ring":
                 trials.setdefault(row["method"], []).append(row)
         self.assertEqual(len(trials), 3)
-        self.assertEqual(len({len(own) for own in trials.values()}), 1)
+        first_seed = str(training.TUNING_SEED)
+        counts = {sum(row["seed"] == first_seed for row in own) for own in trials.values()}
+        self.assertEqual(len(counts), 1)
         for method, own in trials.items():
-            top = max(float(row["value"] or 0) for row in own)
+            values = {}
+            for row in own:
+                values.setdefault(row["tuned"], []).append(float(row["value"]))
+            means = {tuned: sum(both) / 2 for tuned, both in values.items() if len(both) == 2}
+            self.assertGreaterEqual(len(means), 3)
             best = min(
-                (row for row in own if float(row["value"] or 0) >= 0.995 * top),
-                key=lambda row: (
-                    float(row["tuned"].split()[0][len("lr=") :]),
-                    -float(row["value"]),
-                ),
+                (tuned for tuned, mean in means.items() if mean >= 0.995 * max(means.values())),
+                key=lambda tuned: (float(tuned.split()[0][len("lr=") :]), -means[tuned]),
             )
             self.assertEqual(
                 {
@@ -357,9 +302,9 @@ class Studies(unittest.TestCase):
                     if (row["method"], row["purpose"], row["vary"])
                     == (method, "result", "graph=ring")
                 },
-                {best["tuned"]},
+                {best},
             )
-            self.assertEqual("period" in best["tuned"], "diloco" in method)
+            self.assertEqual("period" in best, "diloco" in method)
 
     def test_the_table_has_what_chorale_train_gives_by_itself(self):
         row = next(row for row in self.result["rows"] if row["allreduce"] == "diloco:inner=ring")
@@ -408,7 +353,7 @@ class Studies(unittest.TestCase):
                     row["folder"]
                     for row in self.runs
                     if row["method"] == "synchronous"
-                    and row["purpose"] == "tuning"
+                    and row["seed"] == str(training.TUNING_SEED)
                     and row["tuned"] == "lr=0.02"
                 }
             ),
@@ -431,9 +376,11 @@ class Studies(unittest.TestCase):
             ):
                 time.sleep(0.01)
             first.send_signal(signal.SIGSTOP)
+            log = (self.folder / "killed/study.log").read_text()
             second = self.study(*self.WHOLE, "--out=killed")
             first.kill()
         self.assertRegex(second.stderr, "a study of this name runs")
+        self.assertTrue(log and (self.folder / "killed/study.log").read_text().startswith(log))
         before = self.finished("killed")
         self.assertTrue(7 <= len(before) < len(self.finished("whole")))
         again = self.study(*self.WHOLE, "--out=killed")
@@ -576,7 +523,15 @@ class Studies(unittest.TestCase):
             (["--steps=3"], ["--holdout=0"], "test set"),
             (["--steps=3"], ["--clip={c}"], "has no value"),
             (["--steps=3", "--tune=clip"], [], "name a first value"),
-            (["--steps=3", "--tune=none", "--score=f1"], [], "choose --score from top1"),
+            (["--steps=3", "--dry-run", "--score=f1"], [], "choose --score from top1"),
+            (["--steps=3", "--dry-run", "--tune-by=f1"], [], "choose --tune-by from top1"),
+            (["--steps=3", "--dry-run", "--allreduce=my.py"], [], "needs a PyTorch script"),
+            (["--steps=3", "--entry=diloco --period=5"], [], "as in diloco:period=5"),
+            (["--steps=3", "--entry=ring --wier=f16"], [], "an entry has no --wier"),
+            (["--steps=3", "--entry=ring --workers=2"], [], "the workers of -n"),
+            (["--steps=3", "--entry=ring --seed=2"], [], "the study sets --seed"),
+            (["--steps=3", "--entry=ring --wire=top-k"], [], "use one of .*all-pairs"),
+            (["--steps=3", "--tune=lr,LR"], [], "named twice"),
             (["--steps=3", "--allreduce=d2", "--wire=f16"], [], "f32"),
             (["--steps=3", "--out=other"], [], "other results"),
         ]
@@ -591,9 +546,4 @@ class Studies(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    if subprocess.run([sys.executable, "-c", "import matplotlib"], capture_output=True).returncode:
-        print("study: skipped: matplotlib is not installed")
-        sys.exit(77)
-    result = unittest.main(exit=False).result
-    print(result.testsRun, "checks")
-    sys.exit(not result.wasSuccessful())
+    main("study")

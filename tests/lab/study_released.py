@@ -12,7 +12,7 @@ from pathlib import Path
 
 PROGRAM = os.path.abspath(os.environ["CHORALE_PROGRAM"])
 ARCHIVE = Path(__file__).resolve().parents[1] / "released/0.4.0/study.tar.gz"
-PLACE_AND_SPEED = ("--out=", "--threads=")  # These options of a training change no result.
+NEUTRAL = ("--out=", "--threads=", "--inject=report=0")  # These options change no result here.
 
 
 def rows(path):
@@ -21,7 +21,7 @@ def rows(path):
 
 
 def training(words):
-    return frozenset(word for word in words if not word.startswith(PLACE_AND_SPEED))
+    return frozenset(word for word in words if not word.startswith(NEUTRAL))
 
 
 class ReleasedStudy(unittest.TestCase):
@@ -45,6 +45,7 @@ class ReleasedStudy(unittest.TestCase):
             check=False,
         )
         self.assertEqual(done.returncode, 0, done.stderr)
+        return done
 
     def test_a_half_finished_study_repeats_no_run(self):
         stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
@@ -55,8 +56,15 @@ class ReleasedStudy(unittest.TestCase):
         finished_folders = {f"runs/{path.name}" for path in self.folder.glob("half/runs/*")}
         self.assertGreaterEqual(len(finished), 3)
 
-        self.chorale(*(self.folder / "options").read_text().format(out="half").split())
+        # That release's hash of its program is part of its folders' names, and ours is another.
+        with open(self.folder / "program", "a") as program:
+            program.write("# upgraded\n")
 
+        done = self.chorale(*(self.folder / "options").read_text().format(out="half").split())
+
+        self.assertIn("cannot be checked", done.stderr)
+        self.assertIn("only if its range does not overlap", done.stdout)
+        self.assertFalse((self.folder / "half/controls.csv").exists())
         calls = [line.split() for line in (self.folder / "calls").read_text().splitlines()]
         trained = {training(words) for words in calls if words[0] == "train"}
         self.assertEqual(trained & finished, set())
@@ -69,7 +77,12 @@ class ReleasedStudy(unittest.TestCase):
         reused = [row for row in resumed if row["folder"] in finished_folders]
         expected = [row for row in whole if row["folder"] in finished_folders]
         self.assertEqual(len(expected), len(finished))
-        self.assertEqual([{name: row[name] for name in whole[0]} for row in reused], expected)
+        self.assertEqual(list(resumed[0])[: len(whole[0])], list(whole[0]))
+        self.assertEqual(
+            [{name: row[name] for name in whole[0]} for row in reused],
+            [{**row, "table_version": "2"} for row in expected],
+        )
+        self.assertNotIn("1001", {row["seed"] for row in resumed})
 
     def test_its_curves_are_drawn(self):
         self.chorale("plot", "whole", "-o", "figure.svg")

@@ -112,6 +112,13 @@ class Curves(Folder):
         changed = self.simulated("edited.csv", "t.py --lr=1 --seed=1", 5)
         self.assertEqual(list(self.drawn(files[0], changed)[1]), ["gossip", "gossip (edited.csv)"])
 
+    def test_the_panels_share_their_vertical_axis(self):
+        low = self.study("low", "ring", [1], panel="slow")
+        high = self.study("high", "ring", [4], panel="fast")
+        first, second = self.drawn(low, high)[0].axes
+        self.assertEqual(first.get_ylim(), second.get_ylim())
+        self.assertTrue(first.get_ylim()[0] < 10 and first.get_ylim()[1] > 80)
+
     def test_axes_can_be_chosen(self):
         file = self.simulated("a.csv", "t.py", 12)
         self.assertEqual(self.drawn(file, "--x=steps")[1]["gossip"][0], [1, 2, 3, 4])

@@ -71,7 +71,11 @@ class Script(unittest.TestCase):
             )
             done = study("{rate}", "{seed}", "{steps}", "{out}")
             self.assertEqual(done.returncode, 0, done.stderr)
-            rows = {row["allreduce"]: row for row in json.loads(done.stdout)["rows"]}
+            result = json.loads(done.stdout)
+            rows = {row["allreduce"]: row for row in result["rows"]}
+            steps = {row["allreduce"]: row["steps"] for row in result["controls"]}
+            self.assertAlmostEqual(steps["control: one worker"], 100, delta=2)
+            self.assertGreater(steps["control: synchronous"], rows["ring"]["steps"])
             # The script's allreduce sends 160 kB, which takes 1.36 ms at 118 MB/s.
             self.assertTrue(
                 30 < rows["ring"]["steps"] < rows["diloco:period=5"]["steps"] <= 0.105 / 2.36e-3,
@@ -82,13 +86,23 @@ class Script(unittest.TestCase):
                 self.assertEqual(
                     (folder / "o" / run["folder"] / "steps2").read_text(), run["steps"]
                 )
+            controls = list(csv.DictReader((folder / "o/controls.csv").read_text().splitlines()))
+            self.assertLessEqual({"f32", "top-k"}, {row["wire"] for row in controls})
             self.assertEqual(
                 len(list(folder.glob("o/runs/*"))),
-                2,
+                2 + len(controls),
                 "the first steps predict the time, so nothing runs twice",
             )
             for score, expected in ("early", "is from step [34] of"), ("f1", "pass --score=max:f1"):
                 self.assertRegex(
-                    study("{rate}", "{seed}", "{steps}", "{out}", more=[f"--score={score}"]).stderr,
+                    study(
+                        "{rate}",
+                        "{seed}",
+                        "{steps}",
+                        "{out}",
+                        more=[f"--score={score}", "--no-controls"],
+                    ).stderr,
                     expected,
                 )
+            dry = study("{rate}", "{seed}", "{steps}", "{out}", more=["--score=f2", "--dry-run"])
+            self.assertRegex(dry.stderr, "warning: --score=f2: .* only training_loss, early, f1")
