@@ -184,7 +184,7 @@ shows "the tutorial's algorithm" 'mine +32 of 32 worker counts proved' "$chorale
 train=(train -n 3 --model=cnn --image-size=28 --batch=4 --steps=13 --optimizer=adamw --eval=never --json)
 shows "list of methods" '^ +des-loc' "$chorale" list
 shows "a study" '"steps": 9' env PYTHONDONTWRITEBYTECODE=1 "$chorale" study --program="$chorale" --allreduce=des-loc -n 3 \
-    --steps=9 --dry-run --json -- --model=cnn --data=synthetic --image-size=8 --batch=2
+    --steps=9 --score=training_loss --dry-run --json -- --model=cnn --data=synthetic --image-size=8 --batch=2
 shows "the library that PyTorch loads" 'des-loc' grep -a -o des-loc build/release/libchorale.so.0
 shows "list of graphs" '^ +heap' "$chorale" list
 shows "verify, as one of all methods" 'des-loc +1 of 1' "$chorale" verify --allreduce=methods -n 6

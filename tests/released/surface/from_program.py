@@ -69,7 +69,7 @@ PROBES = [
     },
     {
         "study": f"study -n 2 --allreduce=ring --steps=2 --seeds=1 --tune=none "
-        f"{PLATFORM} {PROFILE} --out=study --json -- "
+        f"--platform=fdr-4gpu {PROFILE} --score=training_loss --out=study --json -- "
         "--model=cnn --data=synthetic --image-size=8 --batch=2 --eval-images=4"
     },
     {"help": "train --help=json"},

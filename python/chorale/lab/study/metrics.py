@@ -48,12 +48,14 @@ def metric_of(cell: Cell, tuning: bool) -> Metric:
 
 def check_metrics(study: Experiment, cell: Cell) -> None:
     """Refuse a --score or --tune-by that the subject lacks, or warn if that is not certain."""
-    known = ", ".join(cell.subject.scores)
-    for tuning in False, True:
+    is_tuned = bool(cell.search.axes)
+    for tuning in [False, True] if is_tuned or cell.args.tune_by else [False]:
         option = option_of(tuning)
         name = metric_of(cell, tuning).name
-        if not cell.args[option] or name in cell.subject.scores:
+        scores = cell.subject.scores(tuning)
+        if name in scores:
             continue
+        known = ", ".join(scores)
         if not cell.subject.has_other_scores:
             raise Failure(
                 f"the training has no values of {name}: choose --{option} from {known}",

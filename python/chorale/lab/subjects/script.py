@@ -149,8 +149,6 @@ class Script(Subject):
         self.options["ready"] = ",".join(rows[0]["ready"].split())
 
         self.score = "evaluation" if any(row["evaluation"] for row in rows) else "training_loss"
-        probed = _outcome_in(self.profile.parent).series
-        self.scores = [name for name, series in probed.items() if series]
         self.title = self._title(rows[0])
         self.model = os.path.basename(next(word for word in self.words if word[:1] != "-"))
 
@@ -196,6 +194,10 @@ class Script(Subject):
     @staticmethod
     def takes(store: Store, key: str) -> bool:
         return key in OPTION_KEYS
+
+    def scores(self, tuning: bool) -> list[str]:
+        probed = _outcome_in(self.profile.parent).series
+        return [name for name, series in probed.items() if series]
 
     def _options_with(self, values: KeyValues) -> KeyValues:
         """Return the options of chorale.simulate. A placeholder's value goes to the script."""

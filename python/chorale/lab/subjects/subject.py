@@ -66,7 +66,6 @@ class Subject(abc.ABC):
     title: str  # names the learnt and the timed model
     model: str  # a short name of the learnt one
     score: str  # the default of --score
-    scores: list[str]  # the names of the values that a run is known to have
     has_other_scores = False  # A longer run may have values that the probes lack.
     tune_by: str | None  # the default of --tune-by, or None if tuning uses the score
     tuned_on: str  # the table's words for the data on which tuning scores a run
@@ -88,6 +87,10 @@ class Subject(abc.ABC):
     @abc.abstractmethod
     def simulator_options(self, values: KeyValues) -> list[str]:
         """Return the options of `chorale sim train` that describe a run with these values."""
+
+    @abc.abstractmethod
+    def scores(self, tuning: bool) -> list[str]:
+        """Return the names of the values that a tuning run, or a reported one, is known to have."""
 
     @abc.abstractmethod
     def run(self, run: Run) -> Outcome:

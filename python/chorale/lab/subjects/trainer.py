@@ -131,7 +131,6 @@ class Trainer(Subject):
     """chorale's own trainer, with the options after `--`."""
 
     score = "top1"
-    scores = ["top1", "top5", "training_loss", "test_loss"]
     tune_by = None
     tuned_on = "training images that the tuning runs leave out"
 
@@ -236,6 +235,12 @@ class Trainer(Subject):
     @staticmethod
     def takes(store: Store, key: str) -> bool:
         return key in store.keys_of_train
+
+    def scores(self, tuning: bool) -> list[str]:
+        evaluates = self.summary["data"]["test_images"] > 0 and self.options.get("eval") != "never"
+        if tuning or evaluates:  # A tuning run always evaluates the images that it holds out.
+            return ["top1", "top5", "training_loss", "test_loss"]
+        return ["training_loss"]
 
     def untuned_value(self, key: str) -> float | None:
         value = self.summary.get(key.replace("-", "_"))
