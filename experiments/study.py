@@ -93,7 +93,7 @@ class Command(Study):
             "steps": run.steps or None,
             "spec": run.spec,
             "bucket": run.bucket,
-            "wire": run.values.get("wire"),
+            "wire": run.values.get("wire", cell.args.wire),
             "tuned": [axis.key for axis in cell.search.axes],
             "refused": cell.refused or None,
         }

@@ -222,6 +222,9 @@ class Options(unittest.TestCase):
         )
         for text in "--wire=f16", "ring --wire=f16 gossip", "ring '", "ring -n 2", "rign":
             self.assertRaises(ValueError, entries, text)
+        self.assertRaisesRegex(ValueError, "no placeholder", entries, "ring --lr={lr}")
+        self.assertRaisesRegex(ValueError, "write --wire=f16", entries, "ring wire=f16")
+        self.assertRaisesRegex(ValueError, "use --entry", methods, "ring --wire=f16")
 
     def test_tuned_keys_take_lists(self):
         self.assertEqual(
@@ -530,6 +533,7 @@ class Studies(WithStudies):
             (["--steps=3", "--entry=diloco --period=5"], [], "as in diloco:period=5"),
             (["--steps=3", "--entry=ring --wier=f16"], [], "an entry has no --wier"),
             (["--steps=3", "--entry=ring --workers=2"], [], "the workers of -n"),
+            (["--steps=3", "--entry=ring --eval-images=9"], [], "the same images"),
             (["--steps=3", "--entry=ring --seed=2"], [], "the study sets --seed"),
             (["--steps=3", "--entry=ring --wire=top-k"], [], "use one of .*all-pairs"),
             (["--steps=3", "--tune=lr,LR"], [], "named twice"),

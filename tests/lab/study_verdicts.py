@@ -135,6 +135,11 @@ class Verdicts(unittest.TestCase):
         panel = judge({"a": [1, 2], "b": [1, 2]})
         self.assertEqual(report.conclusion(panel), "no difference between a and b")
 
+    def test_differences_that_tie_give_no_interval(self):
+        panel = judge({"a": [0.66, 0.71], "b": [0.5, 0.55]})
+        self.assertEqual(report.conclusion(panel), "no difference between a and b")
+        self.assertIsNone(panel.methods[0]["lead_interval"])
+
     def test_one_seed_or_a_divergence_wins_nothing(self):
         panel = judge({"a": [9, 9.5, None], "c": [1, 2, 3]})
         self.assertRegex(report.conclusion(panel), "^no ranking")

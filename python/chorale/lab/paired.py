@@ -16,7 +16,7 @@ BISECTIONS = 60
 
 class Lead(NamedTuple):
     mean: float
-    interval: tuple[float, float] | None  # None for a single difference
+    interval: tuple[float, float] | None  # None without two unequal differences, unless all are 0
 
     @property
     def is_certain(self) -> bool:
@@ -55,6 +55,10 @@ def lead(differences: Sequence[float], comparisons: int) -> Lead:
     count = len(differences)
     mean = math.fsum(differences) / count
     if count < 2:
+        return Lead(mean, None)
+    # Counts of right answers can tie by chance, and then say nothing about their spread.
+    are_tied = all(math.isclose(difference, mean) for difference in differences)
+    if are_tied and mean != 0:
         return Lead(mean, None)
     variance = math.fsum((difference - mean) ** 2 for difference in differences) / (count - 1)
     margin = critical_t(RISK / comparisons, count - 1) * math.sqrt(variance / count)

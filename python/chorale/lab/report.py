@@ -128,7 +128,7 @@ def _about_conditions(runs: Rows) -> str:
         text = "All methods get the same simulated time."
     wires = distinct(runs, "wire")
     if len(wires) == 1:
-        text += f" They all send {wires[0]}."
+        text += f" All entries send {wires[0]}."
     elif len(wires) > 1:
         text += " Their wire formats differ."
     return text

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from typing import NamedTuple
 
+from .placeholders import placeholders
 from .specs import methods
 
 EXAMPLE = "--entry='all-pairs --wire=top-k'"
@@ -28,6 +30,8 @@ def _own_options(words: list[str]) -> dict[str, str]:
         if not equals:
             value_follows = bool(rest) and not rest[0].startswith("-")
             value = rest.pop(0) if value_follows else "yes"
+        if placeholders(value):
+            raise ValueError(f"--{key} takes no placeholder here: --tune or --vary can set {key}")
         own[key] = value
     return own
 
@@ -40,6 +44,9 @@ def _entries_of_line(line: str) -> dict[str, Entry]:
     first_option = next((at for at, word in enumerate(words) if word.startswith("-")), len(words))
     if first_option == 0:
         raise ValueError(f"begin with a method, as in {EXAMPLE}")
+    for word in words[1:first_option]:
+        if re.fullmatch(r"[\w-]+=.*", word):
+            raise ValueError(f"write --{word}, or for an option of the method NAME:{word}")
     own = _own_options(words[first_option:])
     options = [shlex.quote(f"--{key}={value}") for key, value in own.items()]
     specs = methods(" ".join(words[:first_option]))

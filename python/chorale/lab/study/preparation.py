@@ -95,6 +95,8 @@ def _own_values_of_subject(store: Store, cell: Cell) -> dict[str, Any]:
     for key in own:
         if key == "workers":
             cure = "all entries have the workers of -n"
+        elif key in ("eval-images", "holdout"):
+            cure = "all entries are scored on the same images, so put it after --"
         elif _takes(store, cell, key) or key in placeholders(*cell.args.words):
             continue
         elif keys.method_option(cell, key):
