@@ -1,214 +1,166 @@
-/* bound.c - see bound.h. Each element must leave and enter each of G groups, and cross between them 2 (G - 1) times. */
+/* bound.c - see bound.h.
+ *
+ * Split the workers into G groups. Each element must leave and enter each group, and cross between them 2 (G - 1)
+ * times. Dividing these bytes by the rates at the groups' borders gives a time. */
 #include "sim/invent/bound.h"
 
 #include <math.h>
 #include <stdio.h>
 
+#include "sim/invent/borders.h"
 #include "sim/route.h"
 
-#define ROUNDING (1 - 1e-9) /* A schedule that meets the bound must not seem to beat it. */
-enum { SHORT_SEGMENT = 65536, DISTANCES_MOST = 128 };
+#define ROUNDING (1 - 1e-9)     /* A schedule that meets the bound must not seem to beat it. */
+enum { SHORT_SEGMENT = 65536 }; /* elements; a longer segment has no fewer bytes per element than an endless one */
 
-/* The messages that enter a group can be counted at its interfaces, at its site's port, or on the links of pairs. */
-enum cut { INTERFACE, SITE_PORT, PAIR, CUTS };
-static const char *const one_link[CUTS] = {"the interface", "the far link", "the pair links"};
-static const char *const all_links[CUTS] = {"the interfaces", "the far links", "the pair links"};
+static const char *const links_of_one[CUTS] = {"the interface", "the far link", "the pair links"};
+static const char *const links_of_all[CUTS] = {"the interfaces", "the far links", "the pair links"};
 
-struct border {
-    double rate[CUTS]; /* bytes per second */
-    double latency_s;  /* of the nearest other group */
-};
-
-/* The workers, grouped by node or by site, and the messages that enter a group, or those that leave it. */
-struct level {
-    const struct sim_request *request;
-    bool sites, leaving;
-    int groups;
-    int *worker;           /* one of each node */
-    int (*counted)[CUTS];  /* for each resource: the last group that counted it, plus 1 */
-    struct border *border; /* of each group */
-    struct border all;
-    double (*distance_s)[DISTANCES_MOST]; /* [to][from]; NULL for more groups, and for leaving messages */
-};
-
-static void raise_to(struct bound *bound, double time_s, const char *link, const char *of, int number)
+/* Take this time if it is at least the bound so far, and return true then. The caller must name its link. */
+static bool raises(struct bound *bound, double time_s)
 {
-    if (time_s == 0 || time_s * ROUNDING < bound->time_s) /* Nodes come after sites, and so win ties. */
-        return;
+    if (time_s == 0 || time_s * ROUNDING < bound->time_s)
+        return false;
     bound->time_s = time_s * ROUNDING;
-    if (number >= 0)
-        (void)snprintf(bound->link, sizeof bound->link, "%s %s %d", link, of, number);
-    else
-        (void)snprintf(bound->link, sizeof bound->link, "%s %s", link, of);
+    return true;
 }
 
-/* Return the highest rate that any byte of a message can have. */
-static double rate_of(const struct hop *hop)
+static enum cut narrowest(const struct borders *borders, const struct border *border)
 {
-    double cost = hop->seconds_per_byte;
-    for (int i = 0; hop->pieces != NULL && i < hop->pieces->count; i++)
-        cost = fmin(cost, hop->pieces->seconds_per_byte[i]);
-    cost = fmax(cost, hop->least_s_per_byte);
-    return cost > 0 ? 1 / cost : INFINITY;
+    const struct platform *platform = borders->request->platform;
+    const bool ports_replace_interfaces = !unequal_any(&platform->unequal) && platform->far.seconds_per_byte > 0;
+    if (borders->grouping == BY_SITE && ports_replace_interfaces)
+        return CUT_SITE_PORT;
+    enum cut cut = CUT_INTERFACE;
+    if (border->rate[CUT_SITE_PORT] < border->rate[cut])
+        cut = CUT_SITE_PORT;
+    if (border->rate[CUT_PAIR] < border->rate[cut])
+        cut = CUT_PAIR;
+    return cut;
 }
 
-static int group_of(const struct level *level, int node)
+/* Each sum needs the input of the farthest group. */
+static double latency_of_group(const struct borders *borders, int group)
 {
-    return level->sites ? platform_site(level->request->platform, node) : node;
+    double latency_s = borders->border[group].latency_s;
+    for (int other = 0; borders->distance_s != NULL && other < borders->groups; other++)
+        latency_s = fmax(latency_s, borders->distance_s[group][other]);
+    return latency_s;
 }
 
-/* Add the route between two nodes to the border of the first. Each cut counts one hop, on that node's side. */
-static void add_route(struct level *level, int node, int peer)
+/* Apply both rules to several groups. Returns the rate of all their borders together. */
+static double bound_by_groups(const struct borders *borders, double bytes, struct bound *bound)
 {
-    const struct layout *layout = level->request->layout;
-    const int group = group_of(level, node), other = group_of(level, peer);
-    const size_t half = sim_ports(layout) / 2, first_site = half - (size_t)layout->nodes;
-    struct border *border = &level->border[group];
-    struct sim_route route;
-    if (group == other)
-        return;
-    route_find(level->request, layout, level->worker[level->leaving ? node : peer],
-               level->worker[level->leaving ? peer : node], &route);
-    const struct hop *hop = &route.hop[level->leaving ? 0 : route.hops - 1];
-    for (enum cut cut = INTERFACE; cut < CUTS; cut++) {
-        for (const struct hop *at = route.hop; at < route.hop + route.hops; at++)
-            if (cut == PAIR
-                    ? at->resource >= 2 * half
-                    : cut == SITE_PORT && at->resource / half == !level->leaving && at->resource % half >= first_site)
-                hop = at;
-        int *counted = &level->counted[hop->resource][cut];
-        border->rate[cut] += *counted != group + 1 ? rate_of(hop) : 0;
-        level->all.rate[cut] += *counted == 0 ? rate_of(hop) : 0;
-        *counted = group + 1;
+    const char *kind = borders->grouping == BY_SITE ? "site" : "node";
+    double sum_of_rates = 0;
+    for (int group = 0; group < borders->groups; group++) {
+        const enum cut cut = narrowest(borders, &borders->border[group]);
+        const double rate = borders->border[group].rate[cut];
+        if (raises(bound, latency_of_group(borders, group) + bytes / rate))
+            (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
+        sum_of_rates += rate;
     }
-    border->latency_s = fmin(border->latency_s, route.latency_s);
-    level->all.latency_s = fmin(level->all.latency_s, route.latency_s);
-    if (level->distance_s != NULL)
-        level->distance_s[group][other] = fmin(level->distance_s[group][other], route.latency_s);
-}
-
-static enum status measure_level(struct level *level, struct region *memory)
-{
-    const struct layout *layout = level->request->layout;
-    const int nodes = layout->nodes;
-    for (int node = 0; node < nodes; node++)
-        level->groups = group_of(level, node) >= level->groups ? group_of(level, node) + 1 : level->groups;
-    const bool unequal = unequal_any(&level->request->platform->unequal);
-    const int distances = unequal && !level->leaving && level->groups <= DISTANCES_MOST ? level->groups : 0;
-    TRY(NEW_IN(memory, level->worker, (size_t)nodes));
-    TRY(NEW_IN(memory, level->border, (size_t)level->groups));
-    TRY(NEW_IN(memory, level->counted, sim_resources(level->request->platform, layout)));
-    if (distances > 0)
-        TRY(NEW_IN(memory, level->distance_s, (size_t)distances));
-    for (int r = 0; r < layout->workers; r++)
-        level->worker[layout->node_of[r]] = r;
-    for (int g = 0; g < level->groups; g++) {
-        level->border[g].latency_s = level->all.latency_s = INFINITY;
-        for (int k = 0; k < distances; k++)
-            level->distance_s[g][k] = k == g ? 0 : INFINITY;
-    }
-    for (int node = 0; node < nodes; node++) {
-        const int kinds[] = {0, (node + nodes - 1) % nodes, (node + 1) % nodes, nodes - 1}; /* among equal nodes */
-        for (int i = 0; i < (unequal ? nodes : 4); i++)
-            add_route(level, node, unequal ? i : kinds[i]);
-    }
-    for (int via = 0; via < distances; via++)
-        for (int g = 0; g < distances; g++)
-            for (int k = 0; k < distances; k++)
-                level->distance_s[g][k] =
-                    fmin(level->distance_s[g][k], level->distance_s[g][via] + level->distance_s[via][k]);
-    return STATUS_OK;
-}
-
-static enum cut narrowest(const struct border *border)
-{
-    const enum cut cut = border->rate[SITE_PORT] < border->rate[INTERFACE] ? SITE_PORT : INTERFACE;
-    return border->rate[PAIR] < border->rate[cut] ? PAIR : cut;
-}
-
-/* Apply both rules to a level of several groups. Returns the rate of all its borders together. */
-static double bound_level(const struct level *level, double bytes, struct bound *bound)
-{
-    const struct platform *platform = level->request->platform;
-    const bool replaced = level->sites && !unequal_any(&platform->unequal) && platform->far.seconds_per_byte > 0;
-    double rate = 0;
-    for (int g = 0; g < level->groups; g++) {
-        const enum cut cut = replaced ? SITE_PORT : narrowest(&level->border[g]);
-        double latency_s = level->border[g].latency_s;
-        for (int k = 0; level->distance_s != NULL && k < level->groups; k++) /* Each sum needs the farthest input. */
-            latency_s = fmax(latency_s, level->distance_s[g][k]);
-        raise_to(bound, latency_s + bytes / level->border[g].rate[cut], one_link[cut],
-                 level->sites ? "of site" : "of node", g);
-        rate += level->border[g].rate[cut];
-    }
-    const enum cut cut = replaced ? SITE_PORT : narrowest(&level->all);
-    rate = fmin(rate, level->all.rate[cut]);
-    raise_to(bound, level->all.latency_s + 2 * (level->groups - 1) * bytes / rate, all_links[cut],
-             level->sites ? "of all sites" : "of all nodes", -1);
+    const enum cut cut = narrowest(borders, &borders->all);
+    const double rate = fmin(sum_of_rates, borders->all.rate[cut]);
+    if (raises(bound, borders->all.latency_s + 2 * (borders->groups - 1) * bytes / rate))
+        (void)snprintf(bound->link, sizeof bound->link, "%s of all %ss", links_of_all[cut], kind);
     return rate;
 }
 
-/* Make each worker of the largest nodes a group of its own. `nodes` holds the rate and latency between nodes. */
-static enum status bound_workers(const struct sim_request *request, struct border nodes, double bytes,
-                                 struct region *memory, struct bound *bound)
+/* The links between all nodes, taken together. */
+struct between_nodes {
+    double rate; /* bytes per second */
+    double latency_s;
+};
+
+/* Nodes come after sites, and so win ties. */
+static enum status bound_by_places(const struct sim_request *request, double bytes, struct region *memory,
+                                   struct between_nodes *between, struct bound *bound)
+{
+    static const enum grouping groupings[] = {BY_SITE, BY_NODE};
+    *between = (struct between_nodes){.rate = 0, .latency_s = INFINITY};
+    for (size_t k = 0; k < sizeof groupings / sizeof *groupings; k++) {
+        struct borders leaving, entering;
+        TRY(borders_measure(request, groupings[k], LEAVING, memory, &leaving));
+        TRY(borders_measure(request, groupings[k], ENTERING, memory, &entering));
+        if (entering.groups == 1)
+            continue;
+        (void)bound_by_groups(&leaving, bytes, bound);
+        between->rate = bound_by_groups(&entering, bytes, bound);
+        between->latency_s = entering.all.latency_s;
+    }
+    return STATUS_OK;
+}
+
+/* Make each worker of the largest nodes a group of its own, and then also those of ever smaller nodes. */
+static enum status bound_by_workers(const struct sim_request *request, struct between_nodes between, double bytes,
+                                    struct region *memory, struct bound *bound)
 {
     const struct layout *layout = request->layout;
     const struct link *intra = &request->platform->intra;
     const struct hop port = {.seconds_per_byte = intra->seconds_per_byte, .pieces = &request->platform->intra_pieces};
-    int *size, *of_size, groups = layout->nodes;
-    TRY(NEW_IN(memory, size, (size_t)layout->nodes));
-    TRY(NEW_IN(memory, of_size, (size_t)layout->workers + 1));
-    for (int r = 0; r < layout->workers; r++)
-        size[layout->node_of[r]]++;
+    int *workers_of_node, *nodes_of_size;
+    TRY(NEW_IN(memory, workers_of_node, (size_t)layout->nodes));
+    TRY(NEW_IN(memory, nodes_of_size, (size_t)layout->workers + 1));
+    for (int worker = 0; worker < layout->workers; worker++)
+        workers_of_node[layout->node_of[worker]]++;
     for (int node = 0; node < layout->nodes; node++)
-        of_size[size[node]]++;
-    for (int s = layout->workers; s > 1; s--) {
-        if (of_size[s] == 0)
+        nodes_of_size[workers_of_node[node]]++;
+
+    const double latency_s = fmin(intra->latency_s, between.latency_s);
+    int groups = layout->nodes;
+    double rate = between.rate;
+    for (int size = layout->workers; size > 1; size--) {
+        if (nodes_of_size[size] == 0)
             continue;
-        groups += of_size[s] * (s - 1);
-        nodes.rate[INTERFACE] += of_size[s] * s * rate_of(&port);
-        raise_to(bound, fmin(intra->latency_s, nodes.latency_s) + 2 * (groups - 1) * bytes / nodes.rate[INTERFACE],
-                 "the links", "within nodes", -1);
+        groups += nodes_of_size[size] * (size - 1);
+        rate += nodes_of_size[size] * size * hop_best_rate(&port);
+        if (raises(bound, latency_s + 2 * (groups - 1) * bytes / rate))
+            (void)snprintf(bound->link, sizeof bound->link, "the links within nodes");
     }
     return STATUS_OK;
 }
 
+/* All workers together add p - 1 vectors. They encode and decode each of 2 (p - 1). */
+static void bound_by_processors(const struct sim_request *request, double bytes, struct bound *bound)
+{
+    const struct platform *platform = request->platform;
+    const int workers = request->layout->workers;
+    double s_per_byte = platform->reduce_s_per_byte;
+    /* sim_time() interpolates across the size of the cache, so only the lower cost of reducing is safe. */
+    if (platform->beyond.cache > 0)
+        s_per_byte = fmin(s_per_byte, platform->beyond.reduce_s_per_byte);
+    if (wire_format_changes(request->wire, DTYPE_F32))
+        s_per_byte += 4 * platform->encode_s_per_byte;
+    if (raises(bound, bytes * s_per_byte * (workers - 1) / workers))
+        (void)snprintf(bound->link, sizeof bound->link, "the processors of all workers");
+}
+
 /* Return the fewest bytes per element in a segment of any length. Short segments of top-k have short indices. */
-static double wire_bytes(const struct wire_format *wire)
+static double encoded_bytes(const struct wire_format *wire)
 {
     const size_t endless = (size_t)1 << 52;
+    const bool depends_on_length = wire->codec->element_bytes == 0;
     double bytes = (double)wire_format_bound(wire, endless) / (double)endless;
-    for (size_t n = 1; wire->codec->element_bytes == 0 && n <= SHORT_SEGMENT; n++)
-        bytes = fmin(bytes, (double)wire_format_bound(wire, n) / (double)n);
+    for (size_t length = 1; depends_on_length && length <= SHORT_SEGMENT; length++)
+        bytes = fmin(bytes, (double)wire_format_bound(wire, length) / (double)length);
     return bytes;
 }
 
 enum status sim_bound(const struct sim_request *request, size_t count, size_t size, struct bound *bound)
 {
-    enum status status = STATUS_OK;
-    const struct platform *platform = request->platform;
-    const struct sim_request plain = {.platform = platform, .layout = request->layout};
+    const struct sim_request plain = {.platform = request->platform, .layout = request->layout};
     const bool encoded = wire_format_changes(request->wire, DTYPE_F32);
-    const double bytes = (double)count * (encoded ? wire_bytes(request->wire) : (double)size);
-    /* sim_time() interpolates across the size of the cache, so only the lower cost of reducing is safe. */
-    const double add =
-        fmin(platform->reduce_s_per_byte, platform->beyond.cache > 0 ? platform->beyond.reduce_s_per_byte : INFINITY);
-    const double work_s = (double)count * (double)size * (add + (encoded ? 4 * platform->encode_s_per_byte : 0));
-    struct border nodes = {.latency_s = INFINITY};
+    const double wire_bytes = (double)count * (encoded ? encoded_bytes(request->wire) : (double)size);
+    struct between_nodes between;
     struct region memory = {0};
     *bound = (struct bound){.link = "nothing"};
     if (count == 0)
         return STATUS_OK;
-    raise_to(bound, work_s * (plain.layout->workers - 1) / plain.layout->workers, "the processors", "of all workers",
-             -1);
-    for (int i = 0; i < 4; i++) {
-        struct level level = {.request = &plain, .sites = i < 2, .leaving = i % 2 == 0};
-        TRY_TO(done, measure_level(&level, &memory));
-        if (level.groups > 1)
-            nodes = (struct border){.rate = {bound_level(&level, bytes, bound)}, .latency_s = level.all.latency_s};
-    }
-    status = bound_workers(&plain, nodes, bytes, &memory, bound);
-done:
+    bound_by_processors(request, (double)count * (double)size, bound);
+    enum status status = bound_by_places(&plain, wire_bytes, &memory, &between, bound);
+    if (status >= 0)
+        status = bound_by_workers(&plain, between, wire_bytes, &memory, bound);
     region_release(&memory);
     return status;
 }
