@@ -6,9 +6,10 @@
 
 #include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "sim/invent/borders.h"
-#include "sim/route.h"
+#include "sim/invent/partition.h"
 
 #define ROUNDING (1 - 1e-9)     /* A schedule that meets the bound must not seem to beat it. */
 enum { SHORT_SEGMENT = 65536 }; /* elements; a longer segment has no fewer bytes per element than an endless one */
@@ -39,6 +40,32 @@ static enum cut narrowest(const struct borders *borders, const struct border *bo
     return cut;
 }
 
+/* Return a site's name, or NULL. A node has the name of its site if it is the site's only one. */
+static const char *name_of(const struct borders *borders, int group)
+{
+    const struct platform *platform = borders->request->platform;
+    const struct unequal *unequal = &platform->unequal;
+    if (unequal->sites == 0)
+        return NULL;
+    if (borders->grouping == BY_SITE)
+        return unequal->site[group].name;
+    const int site = platform_site(platform, group);
+    for (int node = 0; node < borders->groups; node++)
+        if (node != group && platform_site(platform, node) == site)
+            return NULL;
+    return unequal->site[site].name;
+}
+
+static void name_link(const struct borders *borders, int group, enum cut cut, struct bound *bound)
+{
+    const char *kind = borders->grouping == BY_SITE ? "site" : "node";
+    const char *name = name_of(borders, group);
+    if (name != NULL)
+        (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d (%s)", links_of_one[cut], kind, group, name);
+    else
+        (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
+}
+
 /* Each sum needs the input of the farthest group. */
 static double latency_of_group(const struct borders *borders, int group)
 {
@@ -57,7 +84,7 @@ static double bound_by_groups(const struct borders *borders, double bytes, struc
         const enum cut cut = narrowest(borders, &borders->border[group]);
         const double rate = borders->border[group].rate[cut];
         if (raises(bound, latency_of_group(borders, group) + bytes / rate))
-            (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
+            name_link(borders, group, cut, bound);
         sum_of_rates += rate;
     }
     const enum cut cut = narrowest(borders, &borders->all);
@@ -66,6 +93,87 @@ static double bound_by_groups(const struct borders *borders, double bytes, struc
         (void)snprintf(bound->link, sizeof bound->link, "%s of all %ss", links_of_all[cut], kind);
     return rate;
 }
+
+/* ---- groups of several sites or nodes ---- */
+
+static void describe_places(const struct borders *leaving, const struct borders *entering, struct places *places)
+{
+    const struct layout *layout = leaving->request->layout;
+    places->count = leaving->groups;
+    for (int place = 0; place < places->count; place++) {
+        const struct border *out = &leaving->border[place], *in = &entering->border[place];
+        places->leaving[place] = out->rate[narrowest(leaving, out)];
+        places->entering[place] = in->rate[narrowest(entering, in)];
+        for (int other = 0; other < places->count; other++)
+            places->latency_s[place][other] = INFINITY;
+    }
+    for (int sender = 0; sender < layout->nodes; sender++)
+        for (int receiver = 0; receiver < layout->nodes; receiver++) {
+            const int from = borders_group(leaving, sender), to = borders_group(leaving, receiver);
+            struct sim_route route;
+            if (from == to)
+                continue;
+            route_find(leaving->request, layout, leaving->worker[sender], leaving->worker[receiver], &route);
+            const struct hop *pair = route_pair_link(&route, layout);
+            places->rate[from][to] = pair != NULL ? hop_best_rate(pair) : INFINITY;
+            places->latency_s[from][to] = fmin(places->latency_s[from][to], route.latency_s);
+        }
+}
+
+/* Append a text such as "{paris, ohio} and {tokyo}". */
+static void add_groups(const struct borders *borders, const struct partition *partition, struct text *text)
+{
+    const struct site *site = borders->request->platform->unequal.site;
+    for (int group = 0; group < partition->groups; group++) {
+        const char *separator = "{";
+        if (group > 0)
+            text_add(text, group == partition->groups - 1 ? " and " : ", ");
+        for (int place = 0; place < borders->groups; place++) {
+            if (partition->group_of[place] != group)
+                continue;
+            if (borders->grouping == BY_SITE)
+                text_addf(text, "%s%s", separator, site[place].name);
+            else
+                text_addf(text, "%s%d", separator, place);
+            separator = ", ";
+        }
+        text_add(text, "}");
+    }
+}
+
+static enum status name_groups(const struct borders *borders, const struct partition *partition, struct bound *bound)
+{
+    const char *kind = borders->grouping == BY_SITE ? "sites" : "nodes";
+    struct text text = {0};
+    text_addf(&text, "the links between the %s ", kind);
+    add_groups(borders, partition, &text);
+    const enum status status = text_check(&text);
+    if (status >= 0 && text.length < sizeof bound->link)
+        memcpy(bound->link, text_string(&text), text.length + 1);
+    else
+        (void)snprintf(bound->link, sizeof bound->link, "the links between %d groups of %s", partition->groups, kind);
+    text_release(&text);
+    return status;
+}
+
+/* Only the links of pairs can be narrower around several places than around each. */
+static enum status bound_by_partition(const struct borders *leaving, const struct borders *entering, double bytes,
+                                      struct region *memory, struct bound *bound)
+{
+    const struct unequal *unequal = &leaving->request->platform->unequal;
+    const enum grouping paired = unequal->pairs_of_nodes ? BY_NODE : BY_SITE;
+    struct places *places;
+    if (unequal->pairs == 0 || leaving->grouping != paired || leaving->groups > PLACES_MOST)
+        return STATUS_OK;
+    TRY(NEW_IN(memory, places, 1));
+    describe_places(leaving, entering, places);
+    const struct partition partition = partition_narrowest(places, bytes);
+    /* Where a single place gives the same time, its name says more. */
+    const bool is_higher = partition.time_s * ROUNDING * ROUNDING > bound->time_s;
+    return is_higher && raises(bound, partition.time_s) ? name_groups(leaving, &partition, bound) : STATUS_OK;
+}
+
+/* ---- all rules ---- */
 
 /* The links between all nodes, taken together. */
 struct between_nodes {
@@ -88,6 +196,7 @@ static enum status bound_by_places(const struct sim_request *request, double byt
         (void)bound_by_groups(&leaving, bytes, bound);
         between->rate = bound_by_groups(&entering, bytes, bound);
         between->latency_s = entering.all.latency_s;
+        TRY(bound_by_partition(&leaving, &entering, bytes, memory, bound));
     }
     return STATUS_OK;
 }

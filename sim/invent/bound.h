@@ -9,7 +9,7 @@
 
 struct bound {
     double time_s;
-    char link[96]; /* the limit that sets it, such as "the interface of node 5"; "nothing" if the time is 0 */
+    char link[256]; /* the limit that sets it, such as "the interface of node 5"; "nothing" if the time is 0 */
 };
 
 /* Find the bound for `count` elements of `size` bytes. This reads the request's platform, wire format and layout, which
