@@ -39,7 +39,7 @@ optional dataset-fashion-mnist -                   test -d /usr/share/datasets/f
 ci_packages=(ccache clang-format clang-tidy shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
              python3-mpi4py python3-torch hpcc lammps lammps-examples chromium fonts-wqy-microhei
              file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers
-             python3-torchvision libsimgrid-dev locales debootstrap curl)
+             python3-torchvision python3-scipy libsimgrid-dev locales debootstrap curl)
 preset=release
 targets=()
 settings=()

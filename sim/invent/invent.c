@@ -15,6 +15,7 @@
 #define EVENTS_TUNING 1e8 /* the budget for other segment sizes, divided by the workers */
 #define EVENTS_CHEAP 5e4  /* Up to this cost, every spec is tried with every segment size. */
 #define PRICE_SCALE 0.03  /* of the time that seems within reach */
+#define RESCALING 0.5     /* Trees are packed again if their own time lowers the scale by this factor. */
 #define NOISE 1.02        /* Times rise and fall by this factor from one chunk count to the next. */
 enum { SPECS_MOST = 128, KNOWN_SPEC_BYTES = 96, COMMON_SEGMENTS = 3, USUAL_CHUNKS = 64, MEASURED_CHUNKS_MOST = 256 };
 enum { CHUNKS_MOST = 4096, CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
@@ -273,6 +274,33 @@ static enum status pack_shape(const struct invent_request *request, struct packi
     return status;
 }
 
+/* Prices must rise with loads of the size that good trees have. That is the bound, unless the best known time is far above
+ * it. */
+static double scale_for(const struct invention *invention, double known_s)
+{
+    return PRICE_SCALE * fmax(invention->bound.time_s, known_s / 2);
+}
+
+/* Where the catalogue is hopeless, as on a sparse mesh, its time gives a scale at which prices hardly rise. So pack again
+ * with the scale of the trees' own time, for as long as that is clearly lower. */
+static enum status pack_rescaled(const struct invent_request *request, const struct invention *invention,
+                                 struct packing packing, struct finalist *best)
+{
+    packing.scale_s = scale_for(invention, invention->tuned.time_s);
+    TRY(pack_shape(request, packing, best));
+    while (scale_for(invention, best->time_s) < RESCALING * packing.scale_s) {
+        struct finalist again;
+        packing.scale_s = scale_for(invention, best->time_s);
+        const enum status status = pack_shape(request, packing, &again);
+        const bool better = status >= 0 && again.time_s < best->time_s;
+        text_release(better ? &best->file : &again.file);
+        TRY(status);
+        if (better)
+            *best = again;
+    }
+    return STATUS_OK;
+}
+
 static bool gains(double time_s, double known_s)
 {
     return time_s * (1 + INVENT_ERROR) < known_s;
@@ -293,8 +321,7 @@ static enum status add_trees(const struct invent_request *request, const struct 
         struct sim_result result;
         packing.network = &costly->network;
         packing.bytes = (double)(request->count * sizeof(float));
-        packing.scale_s = PRICE_SCALE * fmax(invention->bound.time_s, invention->tuned.time_s / 2);
-        TRY(pack_shape(costly, packing, trees));
+        TRY(pack_rescaled(costly, invention, packing, trees));
         const double costly_s = result.time_s = trees->time_s;
         if (differs && isfinite(costly_s))
             TRY(simulate(request, trees, INFINITY, &result));
