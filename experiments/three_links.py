@@ -10,13 +10,14 @@ import shlex
 from typing import Iterator
 
 from chorale._places import EXPERIMENTS
-from chorale.lab import report
+from chorale.lab import report, verdicts
 from chorale.lab.grid import Cell
+from chorale.lab.grid.controls import ONE_WORKER, SYNCHRONOUS
 from chorale.lab.options import Option, whole
 from chorale.lab.study import Described
 from chorale.lab.study.published import MOST_SEEDS
 from chorale.lab.subjects import Outcome
-from chorale.lab.tables import Row, Rows
+from chorale.lab.tables import Row, Rows, markdown, where
 from chorale.lab.tuning import Setting
 
 LINKS = EXPERIMENTS / "links"
@@ -34,6 +35,36 @@ ENTRIES = (
     "gossip --wire=f16",
     "diloco --wire=f16",
 )
+
+
+def cell_text(summary: Row) -> str:
+    text = f"{report.mean_and_range(summary)}, {summary['steps']} steps"
+    tunes_wire = summary["allreduce"] == SYNCHRONOUS.name
+    return f"{text}, {summary['wire']}" if tunes_wire else text
+
+
+def about_one_worker(panel: verdicts.Panel) -> str:
+    """Say whether one worker beats plain synchronous training, or else loses to all entries."""
+    (alone,) = where(panel.controls, allreduce=ONE_WORKER.name)
+    ranked = list(filter(verdicts.is_ranked, panel.methods))
+    if not verdicts.is_ranked(alone):
+        return "one worker is not ranked"
+    if any(panel.is_ahead(alone, plain) for plain in where(ranked, allreduce=ENTRIES[0])):
+        return "one worker beats synchronous training in f32"
+    if all(panel.is_ahead(method, alone) for method in ranked):
+        return "one worker is behind every entry"
+    return "one worker is not behind every entry"
+
+
+def findings(panels: dict[str, verdicts.Panel]) -> list[str]:
+    """Rank the entries only on the slow link. On the others, untuned options decide their order."""
+    slow_title, slow = next(iter(panels.items()))
+    sentences = [f"With an {slow_title}, {report.conclusion(slow)}."]
+    for title, panel in panels.items():
+        sentences.append(f"With an {title}, {about_one_worker(panel)}.")
+    for title, panel in panels.items():
+        sentences += [f"With an {title}: {remark}" for remark in report.remarks(panel)]
+    return sentences
 
 
 class ThreeLinks(Described):
@@ -60,7 +91,18 @@ class ThreeLinks(Described):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return f"{WORKERS} workers, {rows[0]['budget_s']:g} simulated s.\n{report.table(rows)}"
+        panels = verdicts.panels(rows)
+        lines = {name: [name] for name in verdicts.distinct(rows, "method")}
+        for panel in panels.values():
+            for summary in [*panel.methods, *panel.controls]:
+                lines[summary["allreduce"]].append(cell_text(summary))
+        legend = (
+            f"{WORKERS} workers train for {rows[0]['budget_s']:g} simulated s. Test accuracy in %, "
+            f"mean (range) of {len(verdicts.distinct(rows, 'seed'))} seeds. "
+            "A lead has its paired 95 % interval."
+        )
+        table = markdown(["entry", *panels], lines.values())
+        return "\n\n".join([legend, table.rstrip(), *findings(panels), report.limits(rows)]) + "\n"
 
 
 if __name__ == "__main__":
