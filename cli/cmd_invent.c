@@ -118,7 +118,10 @@ static enum status print_result(const struct option_values *options, const struc
         text_addf(&text, isnan(one->measured_s) ? "             -" : "%14.2f", one->measured_s * 1e6);
         text_addf(&text, " %10zu  %s\n", one->segment, one->shape != NULL ? one->shape : one->spec);
     }
-    text_addf(&text, "bound: %.2f us, set by %s\n", bound->time_s * 1e6, bound->link);
+    text_addf(&text, "bound: %.2f us, set by %s", bound->time_s * 1e6, bound->link);
+    if (bound->site[0] != '\0')
+        text_addf(&text, " (%s)", bound->site);
+    text_add(&text, "\n");
     if (why == NULL)
         text_addf(&text, "proved, and written to %s\n", request->path);
     else

@@ -22,7 +22,7 @@ static bool raises(struct bound *bound, double time_s)
 {
     if (time_s == 0 || time_s * ROUNDING < bound->time_s)
         return false;
-    bound->time_s = time_s * ROUNDING;
+    *bound = (struct bound){.time_s = time_s * ROUNDING};
     return true;
 }
 
@@ -60,10 +60,8 @@ static void name_link(const struct borders *borders, int group, enum cut cut, st
 {
     const char *kind = borders->grouping == BY_SITE ? "site" : "node";
     const char *name = name_of(borders, group);
-    if (name != NULL)
-        (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d (%s)", links_of_one[cut], kind, group, name);
-    else
-        (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
+    (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
+    (void)snprintf(bound->site, sizeof bound->site, "%s", name != NULL ? name : "");
 }
 
 /* Each sum needs the input of the farthest group. */

@@ -10,6 +10,7 @@
 struct bound {
     double time_s;
     char link[256]; /* the limit that sets it, such as "the interface of node 5"; "nothing" if the time is 0 */
+    char site[SITE_NAME_BYTES]; /* the name of the site that `link` gives by a number, or else empty */
 };
 
 /* Find the bound for `count` elements of `size` bytes. This reads the request's platform, wire format and layout, which

@@ -91,6 +91,15 @@ Test(invent, names_the_placement_that_needs_no_file)
     json_decref(found);
 }
 
+Test(invent, names_the_site_that_sets_the_bound)
+{
+    program_write("sites.txt",
+                  "platform sites\nnode workers=1\nlink intra latency=1us bandwidth=4GB/s\nreduce cost=0.1ns/B\n"
+                  "link inter latency=10us bandwidth=0.1GB/s\nlink inter node=2 bandwidth=0.02GB/s\n"
+                  "site paris nodes=2\nsite sydney nodes=1\nlink far latency=1ms\n");
+    prints("invent --platform=sites.txt -n 3 --bytes=512K --out=a", "set by the interface of node 2 (sydney)\n");
+}
+
 Test(invent, its_file_runs_wherever_an_algorithm_does)
 {
     prints("invent " SLOW " --out=a",

@@ -60,7 +60,7 @@ Test(invent, bound_has_the_closed_forms_for_a_megabyte)
                        "link pair b c bandwidth=0.01GB/s\nlink pair b d bandwidth=0.02GB/s\n",
                  "4x1", 1e-3 + 20e-3, "the links between the sites {a, b} and {c, d}");
     expect_bound(INTER "site a nodes=2\nsite b nodes=1\nlink far latency=1ms\nlink inter node=2 bandwidth=0.25GB/s\n",
-                 "3x1", 1e-3 + 4e-3, "the interface of node 2 (b)");
+                 "3x1", 1e-3 + 4e-3, "the interface of node 2");
     /* The way from node 0 to node 2 is shorter through node 1. */
     expect_bound(INTER "link pair 0 1 latency=20ms\nlink pair 1 2 latency=30ms\nlink pair 0 2 latency=90ms\n"
                        "link inter node=2 bandwidth=0.5GB/s\n",
