@@ -1,147 +1,328 @@
 /* nccl_tests.c - reads the output of nccl-tests and rccl-tests.
  *
- * A row is "size count type op [root]", then "time algbw busbw wrong" out of place and in place. It is printed in three
- * parts, and debug lines can come between them. The bandwidths are redundant, so they reveal what a log does not say:
- * algbw = size / time gives the unit of time, and busbw / algbw = 2 (p - 1) / p gives the collective and the workers p.
- * The heading, unless it was filtered out, tells of further columns, and of times that are not the GPU's.
+ * A row is "size count type op [root]", then two halves "time algbw busbw wrong": out of place and in place. It is
+ * printed in these three parts, and debug lines can come between them. The bandwidths are redundant, so they reveal what
+ * a log does not say: algbw = size / time gives the unit of time, and busbw / algbw = 2 (p - 1) / p gives the collective
+ * and the workers p. The heading, unless it was filtered out, tells of further columns, and of times that are not the
+ * GPU's. nccl_ranks.c reads the list of ranks, and nccl_algo.c the value of NCCL_ALGO.
  *
  * Source: doc/PERFORMANCE.md of github.com/NVIDIA/nccl-tests. */
 #include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "base/hash.h"
-#include "base/memory.h"
 #include "base/names.h"
+#include "sim/logs/nccl_algo.h"
+#include "sim/logs/nccl_ranks.h"
 #include "sim/logs/readers.h"
 
-#define PRINTED 0.0051 /* the rounding error of a bandwidth with two decimals, in GB/s */
+#define ROUNDING 0.0051       /* This is the rounding error of a bandwidth with two decimals, in GB/s. */
+#define COARSE_ROUNDING 0.051 /* This is the error with one decimal. */
+#define COARSE_FROM 500       /* From this algbw on, a bandwidth can be printed with one decimal only. */
+#define ALGBW_TOLERANCE 0.02  /* A time is rounded too, so size / time may miss algbw by this fraction. */
+#define RATIO_LIMIT 2         /* busbw / algbw approaches this value as the workers grow. */
+#define WORKERS_SLACK 1e-9    /* This keeps an error of floating point from excluding a whole number of workers. */
+#define MS_TO_US 1000
+#define US_TO_S 1e-6
+#define BYTES_PER_US_TO_GB_S 1e-3
 
-enum { HALF = 4 /* the usual words of a half */, PER_ITERATION = 4 /* those that -I adds */ };
-
-struct reading {
-    struct measurements *list;
-    struct region memory;
-    const char *library;  /* follows NCCL_ALGO */
-    bool once, announced; /* NCCL_ALGO was set for one run only; no row has followed it yet */
-
-    struct run {
-        bool other;                 /* the title names another collective */
-        bool headed, root, cputime; /* there is a heading; it has these columns */
-        int extra;                  /* the columns of a half beyond the usual ones; -1 if it lacks #wrong */
-        int wrong;                  /* the columns between busbw and #wrong */
-    } run;
-
-    uint64_t *host; /* hashes of the distinct hosts in the list of ranks */
-    size_t capacity;
-    struct ranks {
-        size_t hosts;
-        int listed, count, first_host; /* lines of that list, its highest rank + 1, and the ranks on host[0] */
-        uint64_t device;               /* the hash of the device of rank 0 */
-        bool varied, repeated;         /* the devices of host[0] can be told apart; that of rank 0 comes again */
-        bool used;                     /* a row has followed */
-    } ranks;
-
-    size_t first;                   /* the first row of the current table */
-    double least_ratio, most_ratio; /* the bounds that its rows set on busbw / algbw */
-    bool milliseconds, other;       /* the second is set if its rows show another collective */
-
-    double bytes, time[2], value[3]; /* the unfinished row; bytes is 0 if there is none */
-    int halves, values;
-    bool checked; /* its first half counts wrong elements */
+/* These are the columns of a row's first part. A column for the root may follow them. */
+enum { COLUMN_SIZE, COLUMN_COUNT, COLUMN_TYPE, COLUMN_OP, LEADING_COLUMNS };
+/* Each half begins with these numbers. */
+enum { HALF_TIME, HALF_ALGBW, HALF_BUSBW, HALF_NUMBERS };
+enum { OUT_OF_PLACE, IN_PLACE, HALVES };
+enum {
+    USUAL_HALF_COLUMNS = HALF_NUMBERS + 1, /* The numbers are followed by #wrong. */
+    PER_ITERATION_COLUMNS = 4              /* The option -I adds so many to each half. */
 };
 
-/* The bounds of the worker count for a ratio of 2 (p - 1) / p. */
+/* What the title and the heading say about the rows below them. */
+struct format {
+    bool is_other_collective; /* The title names another collective. */
+    bool has_heading;
+    bool has_root;
+    bool has_cpu_times; /* With -C, only the bandwidths are those of the GPU. */
+    int half_columns;
+    int columns_before_wrong; /* those between busbw and #wrong */
+};
+
+/* The rows of one run, whose sizes do not fall. They are at the end of the list of measurements. */
+struct table {
+    size_t first_row;
+    double least_ratio; /* The rows set these two bounds on busbw / algbw. */
+    double most_ratio;
+    bool in_milliseconds;
+    bool is_other_collective; /* Its rows show another collective. */
+};
+
+struct half {
+    bool has_time;   /* The GPU's time is printed, or algbw has enough digits to give it. */
+    double time;     /* in the table's unit */
+    bool is_checked; /* It has a count of wrong elements. */
+};
+
+/* The row that is being read. */
+struct row {
+    bool is_open; /* Its first part was read, and it has not ended. */
+    double bytes;
+    struct half half[HALVES];
+    int halves;
+};
+
+/* The latest numbers of a line, which may turn out to be those of a half. */
+struct window {
+    double number[HALF_NUMBERS];
+    int count;
+};
+
+struct reader {
+    struct measurements *list;
+    struct nccl_algo algo;
+    struct nccl_ranks ranks;
+    struct format format;
+    struct table table;
+    struct row row;
+};
+
+/* ---- tables ---- */
+
+/* The worker counts that agree with a table's bandwidths. No allreduce does if fewest > most. */
+struct worker_range {
+    double fewest;
+    double most;
+};
+
+static struct table empty_table(const struct measurements *list)
+{
+    return (struct table){.first_row = list->count, .least_ratio = 0, .most_ratio = INFINITY};
+}
+
+static size_t table_rows(const struct reader *reader)
+{
+    return reader->list->count - reader->table.first_row;
+}
+
+/* Solve ratio = 2 (p - 1) / p for the workers p. */
 static double workers_for(double ratio)
 {
-    return ratio < 2 ? 2 / (2 - ratio) : (double)INFINITY;
+    return ratio < RATIO_LIMIT ? RATIO_LIMIT / (RATIO_LIMIT - ratio) : (double)INFINITY;
 }
 
-static int nodes_of(const struct ranks *ranks, int workers)
+static struct worker_range possible_workers(const struct table *table)
 {
-    if (ranks->varied && ranks->repeated) /* Ranks cannot share a GPU, so several hosts have one name. */
-        return 0;
-    if (ranks->listed == workers)
-        return (int)ranks->hosts;
-    const bool whole_host = ranks->listed == ranks->count && ranks->hosts > 1; /* only the list's end is cut */
-    return whole_host && workers % ranks->first_host == 0 ? workers / ranks->first_host : 0;
+    const double fewest = ceil(workers_for(table->least_ratio) - WORKERS_SLACK);
+    const double most = floor(workers_for(table->most_ratio) + WORKERS_SLACK);
+    return (struct worker_range){.fewest = fmax(2, fewest), .most = most};
 }
 
-/* Give the table's rows their unit and workers, or skip them if they are no allreduce. */
-static enum status end_table(struct reading *reading)
+/* Return false if neither the list of ranks nor the bandwidths tell the workers. */
+static bool find_workers(const struct nccl_ranks *ranks, struct worker_range range, int *workers)
 {
-    struct measurements *list = reading->list;
-    const int ranks = reading->ranks.count;
-    const double fewest = fmax(2, ceil(workers_for(reading->least_ratio) - 1e-9)),
-                 most = floor(workers_for(reading->most_ratio) + 1e-9);
-    int workers = fewest == most && most <= MEASURED_WORKERS_MOST ? (int)most : 0;
-    if (ranks >= fewest && ranks <= most)
-        workers = ranks;
-    const bool reduce = reading->ranks.listed == ranks && ranks > 2 && most == 2; /* Its ratio is 1. */
-    if (reading->run.other || reading->other || fewest > most || reduce) {
-        TRY(measurements_skip(list, ranks == 1 && most < 2 ? SKIP_ALONE : SKIP_OTHER, list->count - reading->first));
-        list->count = reading->first;
-    } else if (list->count > reading->first && ranks > most) {
-        return fail(STATUS_REFUSED,
-                    "the log lists %d ranks, but the table that ends in line %zu is of at most %.0f: put each run into "
-                    "its own file, or measure without NCCL_TESTS_SPLIT",
-                    ranks, list->at, most);
+    const bool ranks_agree = ranks->count >= range.fewest && ranks->count <= range.most;
+    if (ranks_agree) {
+        *workers = ranks->count;
+        return true;
     }
-    for (size_t i = reading->first; i < list->count; i++) {
-        list->row[i].workers = workers;
-        list->row[i].nodes = workers > 0 ? nodes_of(&reading->ranks, workers) : 0;
-        list->row[i].time_s *= reading->milliseconds ? 1000 : 1;
-        list->row[i].in_place_s *= reading->milliseconds ? 1000 : 1;
-        list->tool = "nccl-tests";
+    const bool is_unique = range.fewest == range.most;
+    if (is_unique && range.most <= MEASURED_WORKERS_MOST) {
+        *workers = (int)range.most;
+        return true;
     }
-    reading->first = list->count;
-    reading->least_ratio = 0;
-    reading->most_ratio = INFINITY;
-    reading->milliseconds = reading->other = false;
+    return false;
+}
+
+static bool is_allreduce(const struct reader *reader, struct worker_range range)
+{
+    if (reader->format.is_other_collective || reader->table.is_other_collective)
+        return false;
+    if (range.fewest > range.most)
+        return false;
+    /* A reduce has the ratio 1 on any number of workers, which an allreduce has only on 2. */
+    const bool lists_more_than_two = nccl_ranks_are_gapless(&reader->ranks) && reader->ranks.count > 2;
+    const bool is_reduce = lists_more_than_two && range.most == 2;
+    return !is_reduce;
+}
+
+static enum status skip_table(struct reader *reader, struct worker_range range)
+{
+    const bool is_one_gpu = reader->ranks.count == 1 && range.most < 2;
+    TRY(measurements_skip(reader->list, is_one_gpu ? SKIP_ALONE : SKIP_OTHER, table_rows(reader)));
+    reader->list->count = reader->table.first_row;
     return STATUS_OK;
 }
 
-static enum status end_row(struct reading *reading)
+/* Give the table's rows their unit, and their workers and nodes if the log tells them. */
+static enum status complete_table(struct reader *reader, struct worker_range range)
 {
-    const struct measurement row = {.time_s = reading->time[0] * 1e-6,
-                                    .in_place_s = reading->halves > 1 ? reading->time[1] * 1e-6 : (double)NAN};
-    const double bytes = reading->bytes;
-    const bool timed = reading->halves > 0;
-    reading->bytes = reading->halves = reading->values = 0;
-    if (bytes == 0)
+    struct measurements *list = reader->list;
+    if (table_rows(reader) == 0)
         return STATUS_OK;
-    if (!timed || isnan(row.time_s))
-        return measurements_skip(reading->list, timed ? SKIP_IMPRECISE : SKIP_UNREADABLE, 1);
-    return measurements_add(reading->list, reading->library, bytes, row);
-}
+    if (reader->ranks.count > range.most)
+        return fail(STATUS_REFUSED,
+                    "the log lists %d ranks, but the table that ends in line %zu is of at most %.0f: put each run into "
+                    "its own file, or measure without NCCL_TESTS_SPLIT",
+                    reader->ranks.count, list->at, range.most);
 
-static bool explains(double bytes, double time_us, double algbw)
-{
-    return fabs(bytes / time_us * 1e-3 - algbw) <= PRINTED + 0.02 * algbw;
-}
-
-/* Take the last three numbers as time, algbw and busbw, if they agree with the size. */
-static bool take_half(struct reading *reading)
-{
-    const double algbw = reading->value[1], busbw = reading->value[2];
-    double time = reading->value[0];
-    if (reading->values < 3 || reading->halves == 2 || !(time > 0 && busbw >= 0 && busbw <= 2 * algbw + 3 * PRINTED))
-        return false;
-    if (reading->run.cputime) { /* With -C, only the bandwidths are those of the GPU. */
-        time = algbw >= ALGBW_LEAST ? reading->bytes / algbw * 1e-3 : (double)NAN;
-    } else if (!explains(reading->bytes, time, algbw)) {
-        if (!explains(reading->bytes, time * 1000, algbw))
-            return false;
-        reading->milliseconds = true;
+    int workers = 0;
+    int nodes = 0;
+    const bool has_workers = find_workers(&reader->ranks, range, &workers);
+    if (has_workers)
+        (void)nccl_ranks_find_nodes(&reader->ranks, workers, &nodes);
+    for (size_t i = reader->table.first_row; i < list->count; i++) {
+        struct measurement *row = &list->row[i];
+        row->workers = workers;
+        row->nodes = nodes;
+        if (reader->table.in_milliseconds) {
+            row->time_s *= MS_TO_US;
+            row->in_place_s *= MS_TO_US;
+        }
     }
-    const double error = fmax(PRINTED, algbw >= 500 ? 0.051 : 0); /* Large values lose a decimal. */
-    reading->least_ratio = fmax(reading->least_ratio, (busbw - error) / (algbw + error));
+    list->tool = "nccl-tests";
+    return STATUS_OK;
+}
+
+static enum status end_table(struct reader *reader)
+{
+    const struct worker_range range = possible_workers(&reader->table);
+    if (is_allreduce(reader, range))
+        TRY(complete_table(reader, range));
+    else
+        TRY(skip_table(reader, range));
+    reader->table = empty_table(reader->list);
+    return STATUS_OK;
+}
+
+/* ---- the halves of a row ---- */
+
+static void window_push(struct window *window, double number)
+{
+    if (window->count == HALF_NUMBERS) {
+        window->count--;
+        memmove(window->number, window->number + 1, (size_t)window->count * sizeof *window->number);
+    }
+    window->number[window->count] = number;
+    window->count++;
+}
+
+/* A half begins with a time, so the first number must be positive. */
+static void window_add_word(struct window *window, const char *word)
+{
+    const double number = log_number(word);
+    if (isnan(number))
+        return;
+    if (window->count > 0 || number > 0)
+        window_push(window, number);
+}
+
+static bool time_gives_algbw(double bytes, double time_us, double algbw)
+{
+    return fabs(bytes / time_us * BYTES_PER_US_TO_GB_S - algbw) <= ROUNDING + ALGBW_TOLERANCE * algbw;
+}
+
+/* Return true if the numbers can be the time, algbw and busbw of the open row. */
+static bool is_half(const struct reader *reader, const struct window *window)
+{
+    if (window->count < HALF_NUMBERS || reader->row.halves == HALVES)
+        return false;
+    const double time = window->number[HALF_TIME];
+    const double algbw = window->number[HALF_ALGBW];
+    const double busbw = window->number[HALF_BUSBW];
+    const double busbw_most = RATIO_LIMIT * algbw + (RATIO_LIMIT + 1) * ROUNDING; /* Both bandwidths are rounded. */
+    const bool is_plausible = time > 0 && busbw >= 0 && busbw <= busbw_most;
+    if (!is_plausible)
+        return false;
+    if (reader->format.has_cpu_times)
+        return true;
+    const double bytes = reader->row.bytes;
+    return time_gives_algbw(bytes, time, algbw) || time_gives_algbw(bytes, time * MS_TO_US, algbw);
+}
+
+static void narrow_ratio(struct table *table, double algbw, double busbw)
+{
+    const double error = algbw >= COARSE_FROM ? COARSE_ROUNDING : ROUNDING;
+    table->least_ratio = fmax(table->least_ratio, (busbw - error) / (algbw + error));
     if (algbw > error)
-        reading->most_ratio = fmin(reading->most_ratio, (busbw + error) / (algbw - error));
-    reading->time[reading->halves++] = time;
-    reading->values = 0;
-    return true;
+        table->most_ratio = fmin(table->most_ratio, (busbw + error) / (algbw - error));
+}
+
+/* Add a half to the open row. is_half() must have accepted the numbers. */
+static void add_half(struct reader *reader, const struct window *window)
+{
+    struct row *row = &reader->row;
+    struct half *half = &row->half[row->halves];
+    const double algbw = window->number[HALF_ALGBW];
+    if (!reader->format.has_cpu_times) {
+        half->has_time = true;
+        half->time = window->number[HALF_TIME];
+        if (!time_gives_algbw(row->bytes, half->time, algbw))
+            reader->table.in_milliseconds = true;
+    } else if (algbw >= ALGBW_LEAST) {
+        half->has_time = true;
+        half->time = row->bytes / algbw * BYTES_PER_US_TO_GB_S;
+    }
+    narrow_ratio(&reader->table, algbw, window->number[HALF_BUSBW]);
+    row->halves++;
+}
+
+/* Read the column #wrong of the latest half. */
+static enum status read_wrong(struct reader *reader, const char *word)
+{
+    struct row *row = &reader->row;
+    const double wrong = log_number(word);
+    if (wrong >= 1) /* Old versions print a small error in place of the count of wrong elements. */
+        TRY(measurements_failed(reader->list));
+    row->half[row->halves - 1].is_checked = !isnan(wrong);
+
+    /* sendrecv has the columns and the ratio of an allreduce on 2 GPUs, but checks nothing in place. */
+    const bool is_unchecked_in_place = row->halves == HALVES && strcmp(word, "N/A") == 0;
+    if (is_unchecked_in_place && row->half[OUT_OF_PLACE].is_checked)
+        reader->table.is_other_collective = true;
+    return STATUS_OK;
+}
+
+/* Look for halves of the open row, from word `from` up to any debug message. Each half is printed at once, so it lies
+ * within one line. It counts only if a word follows its numbers. */
+static enum status read_halves(struct reader *reader, const struct log_line *line, int from)
+{
+    const struct format *format = &reader->format;
+    const bool has_wrong_column = format->half_columns >= USUAL_HALF_COLUMNS;
+    const int debug_at = log_find(line, "NCCL");
+    const int end = debug_at >= 0 ? debug_at : line->words;
+    struct window window = {0};
+    int at = from;
+    while (at < end) {
+        if (!is_half(reader, &window)) {
+            window_add_word(&window, line->word[at]);
+            at++;
+            continue;
+        }
+        add_half(reader, &window);
+        window.count = 0;
+        const int wrong_at = at + format->columns_before_wrong;
+        if (has_wrong_column && wrong_at < end)
+            TRY(read_wrong(reader, line->word[wrong_at]));
+        at += format->half_columns - HALF_NUMBERS;
+    }
+    return STATUS_OK;
+}
+
+/* ---- rows ---- */
+
+/* Append the open row, if there is one. Its times count as microseconds until its table ends. */
+static enum status end_row(struct reader *reader)
+{
+    const struct row row = reader->row;
+    reader->row = (struct row){0};
+    if (!row.is_open)
+        return STATUS_OK;
+    if (row.halves == 0)
+        return measurements_skip(reader->list, SKIP_UNREADABLE, 1);
+    if (!row.half[OUT_OF_PLACE].has_time)
+        return measurements_skip(reader->list, SKIP_IMPRECISE, 1);
+
+    struct measurement measured = {.time_s = row.half[OUT_OF_PLACE].time * US_TO_S, .in_place_s = NAN};
+    if (row.half[IN_PLACE].has_time)
+        measured.in_place_s = row.half[IN_PLACE].time * US_TO_S;
+    return measurements_add(reader->list, reader->algo.library, row.bytes, measured);
 }
 
 bool log_is_type(const char *word)
@@ -153,165 +334,188 @@ bool log_is_type(const char *word)
     return false;
 }
 
-/* Start a row if the line holds its first part. *from becomes the word after the operation. */
-static enum status begin_row(struct reading *reading, const struct log_line *line, int *from)
+/* Return the index of the word where a row's first part begins, or -1. */
+static int find_row_start(const struct log_line *line)
 {
-    struct measurements *list = reading->list;
-    for (int k = 0; k + 3 < line->words; k++) {
-        const double bytes = log_number(line->word[k]);
-        if (!(bytes >= 0) || !(log_number(line->word[k + 1]) >= 0) || !log_is_type(line->word[k + 2]))
-            continue;
-        TRY(end_row(reading));
-        if (list->count > reading->first && bytes < (double)list->row[list->count - 1].bytes)
-            TRY(end_table(reading));
-        const int rest = log_has(line, "NCCL") ? 0 : line->words - k - 4;
-        if (!reading->run.headed)
-            reading->run.extra = rest == 1 + 2 * (HALF + PER_ITERATION) ? PER_ITERATION : 0;
-        const bool root =
-            reading->run.headed ? reading->run.root && rest > 0 : rest == 1 + 2 * (HALF + reading->run.extra);
-        reading->other |= name_begins(line->word[k + 3], "none") || (root && log_number(line->word[k + 4]) >= 0);
-        reading->announced = false;
-        reading->ranks.used = true;
-        reading->bytes = bytes;
-        TRY(measurements_skip(list, SKIP_UNREADABLE, bytes == 0));
-        *from = k + 4;
-        break;
+    for (int at = 0; at + LEADING_COLUMNS <= line->words; at++) {
+        char *const *column = &line->word[at];
+        const bool has_sizes = log_number(column[COLUMN_SIZE]) >= 0 && log_number(column[COLUMN_COUNT]) >= 0;
+        if (has_sizes && log_is_type(column[COLUMN_TYPE]))
+            return at;
     }
+    return -1;
+}
+
+/* Return how many words follow the operation in a whole row that has a root. */
+static int words_with_root(int half_columns)
+{
+    return 1 + HALVES * half_columns;
+}
+
+/* Without a heading, only the number of words after the operation tells the columns. */
+static void infer_columns(struct format *format, int words_after_op)
+{
+    const int long_half = USUAL_HALF_COLUMNS + PER_ITERATION_COLUMNS;
+    const bool has_long_halves = words_after_op == words_with_root(long_half);
+    format->half_columns = has_long_halves ? long_half : USUAL_HALF_COLUMNS;
+    format->has_root = words_after_op == words_with_root(format->half_columns);
+}
+
+/* The sizes of a run rise, so a smaller one belongs to the next run. */
+static bool starts_next_table(const struct reader *reader, double bytes)
+{
+    const struct measurements *list = reader->list;
+    return table_rows(reader) > 0 && bytes < (double)list->row[list->count - 1].bytes;
+}
+
+/* End the open row, and begin the one whose first part is at word `start`. */
+static enum status begin_row(struct reader *reader, const struct log_line *line, int start)
+{
+    char *const *column = &line->word[start];
+    const double bytes = log_number(column[COLUMN_SIZE]);
+    TRY(end_row(reader));
+    if (starts_next_table(reader, bytes))
+        TRY(end_table(reader));
+
+    /* In a line with a debug message, the words after the operation cannot be taken for columns. */
+    const bool has_debug_message = log_has(line, "NCCL");
+    const int words_after_op = has_debug_message ? 0 : line->words - start - LEADING_COLUMNS;
+    if (!reader->format.has_heading)
+        infer_columns(&reader->format, words_after_op);
+
+    /* An allreduce has an operation, and its root is -1. */
+    const bool lacks_op = name_begins(column[COLUMN_OP], "none");
+    const bool shows_root = reader->format.has_root && words_after_op > 0;
+    const bool is_rooted = shows_root && log_number(column[LEADING_COLUMNS]) >= 0;
+    if (lacks_op || is_rooted)
+        reader->table.is_other_collective = true;
+
+    nccl_algo_note_row(&reader->algo);
+    reader->ranks.is_followed_by_row = true;
+    if (bytes == 0)
+        return measurements_skip(reader->list, SKIP_UNREADABLE, 1);
+    reader->row = (struct row){.is_open = true, .bytes = bytes};
     return STATUS_OK;
 }
 
-static enum status read_row(struct reading *reading, const struct log_line *line)
+/* Read the parts of a row that the line holds, if any. */
+static enum status read_row(struct reader *reader, const struct log_line *line)
 {
-    int k = 0;
-    const int debug = log_find(line, "NCCL"), end = debug >= 0 ? debug : line->words;
-    TRY(begin_row(reading, line, &k));
-    for (; reading->bytes > 0 && k < end; k++) {
-        const double value = log_number(line->word[k]);
-        if (take_half(reading)) { /* Old versions print a small error in place of the count of wrong elements. */
-            const int at = k + reading->run.wrong;
-            const char *wrong = reading->run.extra >= 0 && at < end ? line->word[at] : "?";
-            if (log_number(wrong) >= 1)
-                TRY(measurements_failed(reading->list));
-            /* sendrecv has the columns and the ratio of an allreduce on 2 GPUs, but checks nothing in place. */
-            reading->other |= reading->halves == 2 && reading->checked && strcmp(wrong, "N/A") == 0;
-            reading->checked = !isnan(log_number(wrong));
-            k += reading->run.extra;
-        } else if (!isnan(value) && (reading->values > 0 || value > 0)) {
-            if (reading->values == 3)
-                memmove(reading->value, reading->value + 1, (size_t)--reading->values * sizeof(double));
-            reading->value[reading->values++] = value;
-        }
+    const int start = find_row_start(line);
+    int halves_from = 0;
+    if (start >= 0) {
+        TRY(begin_row(reader, line, start));
+        halves_from = start + LEADING_COLUMNS;
     }
-    reading->values = 0; /* Each half is written at once. */
-    return reading->halves == 2 ? end_row(reading) : STATUS_OK;
+    if (reader->row.is_open)
+        TRY(read_halves(reader, line, halves_from));
+    if (reader->row.halves == HALVES)
+        TRY(end_row(reader));
+    return STATUS_OK;
 }
 
-static uint64_t hash_word(uint64_t hash, const char *word)
-{
-    return hash_bytes(hash, word, strlen(word));
-}
+/* ---- the lines around the rows ---- */
 
-/* "Rank 3 Group 0 Pid 17 on HOST device 3 [0000:07:00] NAME". Old versions print only the bus, as in [0x07]. */
-static enum status read_rank(struct reading *reading, const struct log_line *line, int at, int device)
+static enum status read_rank(struct reader *reader, const struct log_line *line)
 {
-    struct ranks *ranks = &reading->ranks;
-    const double rank = log_number(line->word[at + 1]);
-    const char *bus = device + 2 < line->words ? line->word[device + 2] : "";
-    const uint64_t host = hash_word(HASH_START, line->word[device - 1]),
-                   gpu = hash_word(hash_word(host, bus), bus[0] != '\0' ? line->word[device + 1] : "");
-    size_t h = 0;
-    if (!(rank >= 0 && rank < MEASURED_WORKERS_MOST))
+    struct nccl_rank rank;
+    if (!nccl_rank_parse(line, &rank))
         return STATUS_OK;
-    if (rank == 0 && !ranks->used && ranks->hosts == 1 && ranks->listed == ranks->count && reading->host[0] != host)
-        return fail(STATUS_REFUSED,
-                    "line %zu: several hosts have a rank 0, so each ran alone: rebuild nccl-tests with MPI=1, "
-                    "or remove the unfinished run before this line",
-                    reading->list->at);
-    if (rank == 0 || ranks->used) {
-        struct text name = {0};
-        TRY(end_row(reading));
-        TRY(end_table(reading));
-        *ranks = (struct ranks){.device = gpu, .varied = strchr(bus, ':') != NULL};
-        for (int k = device + 3; k < line->words; k++)
-            text_addf(&name, k > device + 3 ? " %s" : "%s", line->word[k]);
-        char *known = reading->list->conditions;
-        if (name.length > 0 && known[0] != '\0' && strstr(name.data, known) == NULL && strstr(known, name.data) == NULL)
-            text_addf(&reading->list->notes, "the runs are of %s and of %.80s: fit each cluster by itself\n", known,
-                      name.data);
-        (void)snprintf(known, sizeof reading->list->conditions, "%s", text_string(&name));
-        text_release(&name);
+    TRY(nccl_ranks_check_one_job(&reader->ranks, &rank, reader->list->at));
+    const bool begins_run = rank.is_first || reader->ranks.is_followed_by_row;
+    if (begins_run) {
+        TRY(end_row(reader));
+        TRY(end_table(reader));
+        nccl_ranks_restart(&reader->ranks, &rank);
+        nccl_rank_note_gpu(&rank, line, reader->list);
     }
-    while (h < ranks->hosts && reading->host[h] != host)
-        h++;
-    TRY(GROW_IN(&reading->memory, reading->host, reading->capacity, h + 1));
-    reading->host[h] = host;
-    ranks->hosts += h == ranks->hosts;
-    ranks->first_host += h == 0;
-    ranks->varied |= h == 0 && gpu != ranks->device;
-    ranks->repeated |= ranks->listed++ > 0 && gpu == ranks->device;
-    ranks->count = (int)fmax(ranks->count, rank + 1);
+    return nccl_ranks_add(&reader->ranks, &rank);
+}
+
+/* A title is "# Collective test starting: all_reduce_perf". */
+static bool is_title(const struct log_line *line)
+{
+    return log_has(line, "Collective") && log_has(line, "starting");
+}
+
+/* A heading is "# size count type redop root time algbw busbw #wrong time algbw busbw #wrong". */
+static bool is_heading(const struct log_line *line)
+{
+    return log_find(line, "algbw") > 0 && log_has(line, "type");
+}
+
+/* A summary is "# Avg bus bandwidth : 12.3". */
+static bool is_summary(const struct log_line *line)
+{
+    return log_has(line, "Avg") && log_has(line, "bus");
+}
+
+/* A failed check is reported as "# Out of bounds values : 8 FAILED". */
+static bool is_failed_check(const struct log_line *line)
+{
+    return log_has(line, "bounds") && log_has(line, "FAILED");
+}
+
+/* The distance between the two columns algbw is the width of a half. */
+static void read_heading(struct format *format, const struct log_line *line)
+{
+    const int algbw_at = log_find(line, "algbw");
+    format->has_heading = true;
+    format->has_root = log_has(line, "root");
+    for (int at = algbw_at + HALF_NUMBERS; at < line->words; at++)
+        if (strcmp(line->word[at], "algbw") == 0)
+            format->half_columns = at - algbw_at;
+
+    const int after_busbw = algbw_at - HALF_ALGBW + HALF_NUMBERS;
+    const int wrong_at = log_find(line, "wrong");
+    if (wrong_at > after_busbw)
+        format->columns_before_wrong = wrong_at - after_busbw;
+}
+
+/* A title, a heading or a summary ends the table, and sets the format of the next one. */
+static enum status read_boundary(struct reader *reader, const struct log_line *line)
+{
+    TRY(end_row(reader));
+    TRY(end_table(reader));
+    nccl_algo_note_boundary(&reader->algo, is_summary(line));
+
+    struct format next = {.half_columns = USUAL_HALF_COLUMNS, .has_cpu_times = log_has(line, "cputime")};
+    if (is_title(line))
+        next.is_other_collective = !log_has(line, "all_reduce");
+    else if (is_heading(line))
+        next.is_other_collective = reader->format.is_other_collective;
+    if (is_heading(line))
+        read_heading(&next, line);
+    reader->format = next;
     return STATUS_OK;
 }
 
-/* "NCCL_ALGO=Ring" holds for the rest of the file. In a command or in NCCL's debug line, it holds for one run. */
-static void read_algo(struct reading *reading, const struct log_line *line, int at)
+static enum status read_line(struct reader *reader, const struct log_line *line)
 {
-    const char *value = strstr(line->word[at], "NCCL_ALGO") + strlen("NCCL_ALGO");
-    const bool debug = log_has(line, "INFO") && log_has(line, "environment");
-    const bool spaced = at + 2 < line->words && strcmp(line->word[at + 1], "=") == 0,
-               colon = at + 1 < line->words && strcmp(value, ":") == 0;
-    char algo[24];
-    if (!(*value == '=' || spaced || colon || debug || log_has(line, "unset")) ||
-        (line->word[0][0] == '#' && log_has(line, "export")))
-        return;
-    value = debug ? line->word[line->words - 1] : spaced || colon ? line->word[at + 1 + spaced] : value;
-    value += strspn(value, "=\"'");
-    (void)snprintf(algo, sizeof algo, "%.*s", (int)strcspn(value, "\"'.;)"), value);
-    /* A script that is printed before its output names several values, and does not show which run has which. */
-    const bool unclear = reading->announced && !debug && reading->library != measured_forced(algo);
-    reading->library = measured_forced(unclear ? "" : algo);
-    reading->announced |= algo[0] != '\0';
-    reading->once = debug || log_has(line, "_perf");
-}
-
-static enum status read_line(struct reading *reading, const struct log_line *line)
-{
-    const int rank = log_find(line, "Rank"), device = log_find(line, "device"), algo = log_find(line, "NCCL_ALGO");
-    const int algbw = log_find(line, "algbw");
-    const bool begins = log_has(line, "Collective") && log_has(line, "starting"),
-               ends = log_has(line, "Avg") && log_has(line, "bus"), heading = algbw > 0 && log_has(line, "type");
-    if (algo >= 0)
-        read_algo(reading, line, algo);
-    if (log_has(line, "bounds") && log_has(line, "FAILED"))
-        return measurements_failed(reading->list);
-    if (rank >= 0 && device > rank + 3 && strcmp(line->word[device - 2], "on") == 0)
-        return read_rank(reading, line, rank, device);
-    if (!begins && !ends && !heading)
-        return read_row(reading, line);
-    TRY(end_row(reading));
-    TRY(end_table(reading));
-    reading->library = reading->once && (ends || !reading->announced) ? "nccl" : reading->library;
-    reading->run = (struct run){.other = begins ? !log_has(line, "all_reduce") : heading && reading->run.other,
-                                .headed = heading,
-                                .root = log_has(line, "root"),
-                                .cputime = log_has(line, "cputime")};
-    for (int k = algbw + HALF - 1; heading && k < line->words; k++)
-        if (strcmp(line->word[k], "algbw") == 0)
-            reading->run.extra = k - algbw - HALF;
-    if (heading && log_find(line, "wrong") > algbw + 2)
-        reading->run.wrong = log_find(line, "wrong") - algbw - 2;
-    return STATUS_OK;
+    nccl_algo_read(&reader->algo, line);
+    if (is_failed_check(line))
+        return measurements_failed(reader->list);
+    if (nccl_rank_is_line(line))
+        return read_rank(reader, line);
+    if (is_title(line) || is_heading(line) || is_summary(line))
+        return read_boundary(reader, line);
+    return read_row(reader, line);
 }
 
 enum status read_nccl_tests(struct log_line *line, struct measurements *list)
 {
-    struct reading reading = {.list = list, .library = "nccl", .first = list->count, .most_ratio = INFINITY};
+    struct reader reader = {
+        .list = list,
+        .algo = nccl_algo_default(),
+        .format = {.half_columns = USUAL_HALF_COLUMNS},
+        .table = empty_table(list),
+    };
     enum status status;
     while (log_next(line, list))
-        TRY_TO(done, read_line(&reading, line));
-    TRY_TO(done, end_row(&reading));
-    status = end_table(&reading);
+        TRY_TO(done, read_line(&reader, line));
+    TRY_TO(done, end_row(&reader));
+    status = end_table(&reader);
 done:
-    region_release(&reading.memory);
+    nccl_ranks_release(&reader.ranks);
     return status;
 }
