@@ -10,7 +10,7 @@
 #include "base/sort.h"
 #include "cli/calibrate/calibrate.h"
 #include "comm/bootstrap/together.h"
-#include "sim/advice/advice.h"
+#include "sim/advice/estimate.h"
 #include "sim/fit/schedules.h"
 
 #define HOPELESS 2.0      /* A schedule is not simulated if its closed form exceeds this multiple of the best one. */

@@ -3,7 +3,6 @@
 
 #include "algos/plan/bucket.h"
 #include "algos/plan/traffic.h"
-#include "sim/advice/advice.h"
 
 const struct option prediction_options[] = {
     {.key = "nodes",
@@ -85,7 +84,7 @@ json_t *prediction_json(const struct sim_request *request, const char *name, int
 
 json_t *trust_json(const struct trust *trust)
 {
-    return JSON_EXTEND(json_object(), {"basis", json_string(trust->basis)},
+    return JSON_EXTEND(json_object(), {"basis", json_string(trust_basis_names[trust->basis])},
                        {"within_range", json_boolean(trust->within)}, {"error", json_number(trust->error)},
                        {"unmeasured", json_name(trust->unmeasured)});
 }

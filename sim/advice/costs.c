@@ -7,69 +7,107 @@
 
 const char *const cost_names[] = {"bandwidth", "latency", "reduction", "intra", "lateness", "nothing"};
 
-static bool limit(double *cost, double most)
+/* Lower a cost to `most`, and return true if it was higher. */
+static bool cap(double *cost, double most)
 {
     const bool higher = *cost > most;
     *cost = fmin(*cost, most);
     return higher;
 }
 
-static bool limit_reduction(struct platform *platform, double most)
+static bool cap_reduction(struct platform *platform, double most)
 {
-    const bool beyond = limit(&platform->beyond.reduce_s_per_byte, most);
-    return limit(&platform->reduce_s_per_byte, most) || beyond;
+    const bool beyond = cap(&platform->beyond.reduce_s_per_byte, most);
+    const bool usual = cap(&platform->reduce_s_per_byte, most);
+    return usual || beyond;
+}
+
+static void remove_bandwidth(struct platform *platform)
+{
+    platform_scale_network(platform, 1, 0);
+    platform->measured.no_transfer = true;
+}
+
+static void remove_latency(struct platform *platform)
+{
+    platform_scale_network(platform, 0, 1);
+    platform->intra.latency_s = 0;
+    platform->send_overhead_s = 0;
+    platform->receive_overhead_s = 0;
+    platform->measured.no_overhead = true;
+}
+
+/* On one node, all of a library's time is spent within the node. */
+static void remove_intra(struct platform *platform, bool one_node)
+{
+    platform->intra = (struct link){0};
+    platform->intra_pieces.count = 0;
+    platform->measured.no_overhead = one_node;
+    platform->measured.no_transfer = one_node;
 }
 
 bool cost_remove(enum cost cost, const struct layout *layout, struct platform *platform, struct profile *profile)
 {
-    if ((cost == COST_BANDWIDTH && layout->nodes == 1) || (cost == COST_INTRA && layout->nodes == layout->workers))
+    const bool one_node = layout->nodes == 1;
+    const bool one_worker_per_node = layout->nodes == layout->workers;
+    if (cost == COST_BANDWIDTH && one_node)
+        return false;
+    if (cost == COST_INTRA && one_worker_per_node)
         return false;
     if (cost == COST_REDUCTION)
-        return limit_reduction(platform, 0);
-    if (cost == COST_BANDWIDTH) {
-        platform_scale_network(platform, 1, 0);
-        platform->measured.no_transfer = true;
-    } else if (cost == COST_LATENCY) {
-        platform_scale_network(platform, 0, 1);
-        platform->intra.latency_s = platform->send_overhead_s = platform->receive_overhead_s = 0;
-        platform->measured.no_overhead = true;
-    } else if (cost == COST_INTRA) {
-        platform->intra = (struct link){0};
-        platform->intra_pieces.count = 0;
-        platform->measured.no_overhead = platform->measured.no_transfer = layout->nodes == 1;
-    }
+        return cap_reduction(platform, 0);
+    if (cost == COST_BANDWIDTH)
+        remove_bandwidth(platform);
+    else if (cost == COST_LATENCY)
+        remove_latency(platform);
+    else if (cost == COST_INTRA)
+        remove_intra(platform, one_node);
     profile->early = cost == COST_LATENESS;
     return true;
 }
 
 bool costs_on_gpu(struct platform *platform)
 {
-    const bool encode = limit(&platform->encode_s_per_byte, GPU_S_PER_BYTE);
-    const bool mix = limit(&platform->mix_s_per_byte, GPU_S_PER_BYTE);
-    return limit_reduction(platform, GPU_S_PER_BYTE) || encode || mix;
+    const bool encode = cap(&platform->encode_s_per_byte, GPU_S_PER_BYTE);
+    const bool mix = cap(&platform->mix_s_per_byte, GPU_S_PER_BYTE);
+    const bool reduce = cap_reduction(platform, GPU_S_PER_BYTE);
+    return encode || mix || reduce;
+}
+
+static bool fills_nodes_in_order(const struct layout *layout, int per_node)
+{
+    for (int rank = 0; rank < layout->workers; rank++)
+        if (layout->node_of[rank] != rank / per_node)
+            return false;
+    return true;
 }
 
 enum status costs_of_shard(int shards, struct layout *layout, struct platform *platform)
 {
-    const int per_node = layout->workers / layout->nodes, replicas = layout->workers / shards;
-    const int sharing = shards < per_node ? shards : per_node, span = shards / sharing; /* a replica has `span` nodes */
-    bool alike = layout->workers % shards == 0 && per_node % sharing == 0 && shards % sharing == 0;
-    for (int r = 0; r < layout->workers; r++)
-        alike &= layout->node_of[r] == r / per_node;
+    const int per_node = layout->workers / layout->nodes;
+    const int replicas = layout->workers / shards;
+    const int groups_per_node = shards < per_node ? shards : per_node;
+    const int replica_nodes = shards / groups_per_node;
+    const int members_per_node = per_node / groups_per_node; /* of one group */
+    const bool whole_replicas = layout->workers % shards == 0;
+    const bool replicas_fit_nodes = per_node % groups_per_node == 0 && shards % groups_per_node == 0;
+    const bool alike = whole_replicas && replicas_fit_nodes && fills_nodes_in_order(layout, per_node);
     if (!alike)
         return fail(STATUS_USAGE,
                     "--shards=%d does not fit %d workers on %d nodes: use equal nodes, and replicas that divide a node "
                     "or fill whole nodes",
                     shards, layout->workers, layout->nodes);
-    if (span > 1 && (platform->site_nodes % span != 0 || unequal_any(&platform->unequal)))
+    const bool splits_a_site = platform->site_nodes % replica_nodes != 0;
+    if (replica_nodes > 1 && (splits_a_site || unequal_any(&platform->unequal)))
         return fail(STATUS_USAGE,
                     "--shards=%d spreads a replica over unequal nodes or over sites: use at most a node's %d workers",
                     shards, per_node);
-    platform_scale_network(platform, 1, sharing);
-    platform->far.seconds_per_byte *= span;
-    platform->site_nodes /= span;
-    platform->measured.side_by_side = replicas > per_node / sharing ? sharing : 1;
+    platform_scale_network(platform, 1, groups_per_node);
+    platform->far.seconds_per_byte *= replica_nodes;
+    platform->site_nodes /= replica_nodes;
+    const bool group_spans_nodes = replicas > members_per_node;
+    platform->measured.side_by_side = group_spans_nodes ? groups_per_node : 1;
     layout_release(layout);
-    TRY(layout_groups(replicas, per_node / sharing, layout));
+    TRY(layout_groups(replicas, members_per_node, layout));
     return platform_place(platform, layout);
 }

@@ -1,7 +1,7 @@
 /* costs.h - the costs that can limit a training step, and what a platform is without them or for another user.
  *
  * The functions change a copy of a platform or profile, which the caller then simulates. docs/planning.md defines the
- * costs. */
+ * costs. Nothing here keeps state or a pointer, so threads may change different copies. */
 #ifndef CHORALE_SIM_ADVICE_COSTS_H
 #define CHORALE_SIM_ADVICE_COSTS_H
 
@@ -16,7 +16,8 @@ bool cost_remove(enum cost cost, const struct layout *layout, struct platform *p
 /* Lower the costs of reducing, encoding and mixing to those of a GPU. Returns false if none was higher. */
 bool costs_on_gpu(struct platform *platform);
 /* Describe one of the `shards` groups in which the workers with the same shard exchange. Consecutive workers form a
- * replica. The group gets its share of the interfaces. Returns STATUS_USAGE if the groups would differ. */
+ * replica. The group gets its share of the interfaces. Returns STATUS_USAGE if the groups would differ.
+ * The layout is replaced, and the caller releases it even after a failure. */
 enum status costs_of_shard(int shards, struct layout *layout, struct platform *platform) MUST_CHECK;
 
 #endif

@@ -1,4 +1,6 @@
-/* estimate.c - lists the exact candidates of advice.h, with their closed forms. */
+/* estimate.c - see estimate.h. */
+#include "sim/advice/estimate.h"
+
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,18 +8,19 @@
 
 #include "algos/algorithms/costs_nodes.h"
 #include "algos/plan/bucket.h"
-#include "sim/advice/advice.h"
 #include "sim/nccl_mpi.h"
 #include "sim/rounds.h"
 #include "sim/training.h"
 #include "sim/work.h"
 
-enum { BUCKETS_TRIED = 1200, PROBE = 1 << 20 /* floats; closed forms are linear in the size */ };
+enum { BUCKETS_TRIED = 1200 }; /* A bucket size is left out if it cuts the model into more buckets. */
+enum { PROBE = 1 << 20 };      /* Closed forms are linear in the size, so they are taken for this many floats. */
 enum { ROUTED_WORKERS = 128 }; /* Only the messages of so many workers are followed along their routes. */
 #define ROUNDS_WORK 0.25 /* A segment costs the fast engine this share of the work that it costs the event engine. */
-/* The last two are tried only with libraries, which are quick to simulate. */
-static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,     1 << 20,  100 << 20,
-                                      400 << 20, 256 << 10, BUCKET_WHOLE, 50 << 20, 200 << 20};
+static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
+                                      100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
+/* Libraries are quick to simulate, so they are tried with these sizes too. */
+static const size_t library_bucket_sizes[] = {50 << 20, 200 << 20};
 /* Among equal times the first wins, so these precede the rest of the catalogue. */
 static const char *const usual[] = {"ring", "recursive-halving-doubling", "hierarchical", "double-binary-tree"};
 static const char *const two_levels[] = {"hierarchical:inter=recursive-halving-doubling",
@@ -30,23 +33,13 @@ struct form {
     double latency_s, s_per_byte;
 };
 
-struct sim_train_request candidate_request(const struct advice_request *request, const struct candidate *candidate)
-{
-    struct sim_train_request made = request->train;
-    made.bucket = candidate->bucket;
-    made.overlap = candidate->overlap;
-    made.steps = candidate->steps;
-    made.network.segment = candidate->segment > 0 ? candidate->segment : made.network.segment;
-    made.network.platform = candidate->ddp && request->ddp != NULL ? request->ddp : made.network.platform;
-    return made;
-}
-
 static enum status estimate_step(const struct sim_train_request *request, bool library, struct form form,
                                  double *step_s)
 {
     struct bucket *bucket = NULL;
     size_t buckets = 0;
-    double forward_s, backward_s, end_s = 0;
+    double forward_s, backward_s;
+    double end_s = 0; /* of the latest exchange, from the start of the backward pass */
     const enum status status = training_cut(request, library, 1, &bucket, &buckets);
     profile_times(request->profile, request->batch, &forward_s, &backward_s, NULL);
     for (size_t b = 0; b < buckets; b++) {
@@ -55,8 +48,9 @@ static enum status estimate_step(const struct sim_train_request *request, bool l
         end_s = fmax(end_s, ready_s) + form.latency_s + form.s_per_byte * (double)bucket[b].count * sizeof(float);
     }
     free(bucket);
-    *step_s = fmax(1, request->accumulate) * (forward_s + backward_s) + fmax(0, end_s - backward_s) +
-              request->profile->per_doubling_s * log2(request->workers);
+    const double compute_s = fmax(1, request->accumulate) * (forward_s + backward_s);
+    const double exposed_s = fmax(0, end_s - backward_s);
+    *step_s = compute_s + exposed_s + request->profile->per_doubling_s * log2(request->workers);
     return status;
 }
 
@@ -68,36 +62,59 @@ static double mean_cost(const struct shape *shape, const struct link *link, cons
                              : link->seconds_per_byte;
 }
 
-/* The closed form with only the latencies, or with only the times per byte. */
-static enum status form_of(const struct sim_request *network, const struct shape *shape, bool latency, double *seconds)
+/* The time of PROBE floats on the workers' own links. If the algorithm has no closed form, this takes the rounds and
+ * the bytes of a few workers. They include inner workers of trees, who send most. */
+static enum status time_on_links(const struct shape *shape, const struct cost_model *link, double *seconds)
 {
-    const struct platform *platform = network->platform;
-    const struct link *own = network->layout->nodes == network->layout->workers ? &platform->inter : &platform->intra;
-    const double overhead_s = platform->send_overhead_s + platform->receive_overhead_s;
-    struct cost_model link = {
-        .seconds_per_byte =
-            mean_cost(shape, own, own == &platform->inter ? &platform->inter_pieces : &platform->intra_pieces),
-        .reduce_s_per_byte = platform->reduce_s_per_byte};
-    struct cost_model interface = {.seconds_per_byte = mean_cost(shape, &platform->inter, &platform->inter_pieces)};
-    double extra = 0;
-    TRY(sim_extra_cost(platform, shape, network->layout, &extra));
-    interface.seconds_per_byte += extra;
-    if (latency) {
-        link = (struct cost_model){.latency_s = own->latency_s + overhead_s};
-        interface = (struct cost_model){.latency_s = platform->inter.latency_s + overhead_s};
-    }
-    TRY(costs_between_nodes(shape, network->layout, &link, &interface, PROBE * sizeof(float), seconds));
-    double own_s =
-        shape->algorithm->cost != NULL ? shape->algorithm->cost(shape, &link, PROBE * sizeof(float)) : (double)NAN;
-    /* Without one, take the rounds and the bytes of a few workers. They include inner workers of trees, who send most. */
+    *seconds = (double)NAN;
+    if (shape->algorithm->cost != NULL)
+        *seconds = shape->algorithm->cost(shape, link, PROBE * sizeof(float));
+    if (!isnan(*seconds))
+        return STATUS_OK;
     const int sampled[] = {0, 1, 2, shape->workers / 3, shape->workers / 2, shape->workers - 1};
-    for (size_t k = isnan(own_s) ? 0 : COUNT(sampled); k < COUNT(sampled); k++) {
+    const double s_per_byte = link->seconds_per_byte + link->reduce_s_per_byte / 2;
+    for (size_t k = 0; k < COUNT(sampled); k++) {
         size_t bytes = 0, messages = 0;
         TRY(shape_traffic(shape, sampled[k] % shape->workers, PROBE, sizeof(float), &bytes, &messages));
-        own_s = fmax(own_s, shape->rounds * link.latency_s +
-                                (double)bytes * (link.seconds_per_byte + link.reduce_s_per_byte / 2));
+        *seconds = fmax(*seconds, shape->rounds * link->latency_s + (double)bytes * s_per_byte);
     }
-    *seconds += own_s;
+    return STATUS_OK;
+}
+
+/* The time of PROBE floats, with these costs of a worker's own link and of a node's interface. */
+static enum status time_of_probe(const struct shape *shape, const struct layout *layout, const struct cost_model *link,
+                                 const struct cost_model *interface, double *seconds)
+{
+    double between_nodes_s = 0, on_links_s = 0;
+    TRY(costs_between_nodes(shape, layout, link, interface, PROBE * sizeof(float), &between_nodes_s));
+    TRY(time_on_links(shape, link, &on_links_s));
+    *seconds = between_nodes_s + on_links_s;
+    return STATUS_OK;
+}
+
+/* The closed form on equal nodes. It is taken once with only the latencies, and once with only the times per byte. */
+static enum status form_of(const struct sim_request *network, const struct shape *shape, struct form *form)
+{
+    const struct platform *platform = network->platform;
+    const struct layout *layout = network->layout;
+    const bool one_worker_per_node = layout->nodes == layout->workers;
+    const struct link *own = one_worker_per_node ? &platform->inter : &platform->intra;
+    const struct pieces *own_pieces = one_worker_per_node ? &platform->inter_pieces : &platform->intra_pieces;
+    double extra_s_per_byte = 0;
+    TRY(sim_extra_cost(platform, shape, layout, &extra_s_per_byte));
+
+    const double overhead_s = platform->send_overhead_s + platform->receive_overhead_s;
+    const struct cost_model link_latency = {.latency_s = own->latency_s + overhead_s};
+    const struct cost_model interface_latency = {.latency_s = platform->inter.latency_s + overhead_s};
+    TRY(time_of_probe(shape, layout, &link_latency, &interface_latency, &form->latency_s));
+
+    const struct cost_model link_bytes = {.seconds_per_byte = mean_cost(shape, own, own_pieces),
+                                          .reduce_s_per_byte = platform->reduce_s_per_byte};
+    const struct cost_model interface_bytes = {
+        .seconds_per_byte = mean_cost(shape, &platform->inter, &platform->inter_pieces) + extra_s_per_byte};
+    double transfer_s = 0;
+    TRY(time_of_probe(shape, layout, &link_bytes, &interface_bytes, &transfer_s));
+    form->s_per_byte = transfer_s / (PROBE * sizeof(float));
     return STATUS_OK;
 }
 
@@ -106,7 +123,11 @@ struct loads {
     struct sink sink; /* must be first, since add_load() casts it back */
     const struct sim_request *network;
     int worker;
-    double *s_per_byte, busiest, latency_s, longest_s, sends;
+    double *s_per_byte; /* the load of each resource */
+    double busiest;     /* the largest of these loads */
+    double latency_s;   /* summed over the sends */
+    double sends;
+    double longest_s; /* the largest latency of a send in any round so far */
 };
 
 static enum status add_load(struct sink *sink, const struct op *op)
@@ -126,6 +147,20 @@ static enum status add_load(struct sink *sink, const struct op *op)
     return STATUS_OK;
 }
 
+static enum status load_round(const struct shape *shape, uint32_t round, size_t resources, struct loads *loads)
+{
+    memset(loads->s_per_byte, 0, resources * sizeof(double));
+    loads->busiest = 0;
+    loads->latency_s = 0;
+    loads->sends = 0;
+    for (int worker = 0; worker < shape->workers && worker < ROUTED_WORKERS; worker++) {
+        loads->worker = worker;
+        loads->sink = (struct sink){.op = add_load, .round = round};
+        TRY(shape->algorithm->emit(shape, worker, round, &loads->sink));
+    }
+    return STATUS_OK;
+}
+
 /* On sites or unequal nodes, each round lasts as long as its busiest resource, plus the mean latency of its messages.
  * Long schedules are pipelines, in which one chunk crosses between sites only a few times. */
 static enum status raise_to_routes(const struct sim_request *network, const struct shape *shape, struct form *form)
@@ -138,13 +173,7 @@ static enum status raise_to_routes(const struct sim_request *network, const stru
         return STATUS_OK;
     TRY(NEW(loads.s_per_byte, resources));
     for (uint32_t round = 0; round < shape->rounds; round++) {
-        memset(loads.s_per_byte, 0, resources * sizeof(double));
-        loads.busiest = loads.latency_s = loads.sends = 0;
-        for (loads.worker = 0; status >= 0 && loads.worker < shape->workers && loads.worker < ROUTED_WORKERS;
-             loads.worker++) {
-            loads.sink = (struct sink){.op = add_load, .round = round};
-            status = shape->algorithm->emit(shape, loads.worker, round, &loads.sink);
-        }
+        TRY_TO(done, load_round(shape, round, resources, &loads));
         routed.latency_s += loads.latency_s / fmax(1, loads.sends);
         routed.s_per_byte += loads.busiest / shape->chunks;
     }
@@ -152,109 +181,180 @@ static enum status raise_to_routes(const struct sim_request *network, const stru
     const double crossings = 2 * fmax(places, log2(shape->workers));
     form->latency_s = fmax(form->latency_s, fmin(routed.latency_s, crossings * loads.longest_s));
     form->s_per_byte = fmax(form->s_per_byte, routed.s_per_byte);
+done:
     free(loads.s_per_byte);
     return status;
 }
 
-/* `shape` is NULL for a library. A sharded model has no choice of buckets. */
-static enum status add_buckets(const struct advice_request *request, struct candidate made, const struct shape *shape,
-                               struct candidates *list)
+/* ---- one candidate for each bucket size ---- */
+
+static size_t model_bytes(const struct advice_request *request)
 {
-    struct sim_train_request train = candidate_request(request, &made);
-    const struct sim_request *network = &train.network;
-    const size_t total = train.profile->parameters * sizeof(float);
-    struct form links = {0};
-    if (shape != NULL) {
-        TRY(form_of(network, shape, true, &links.latency_s));
-        TRY(form_of(network, shape, false, &links.s_per_byte));
-        links.s_per_byte /= PROBE * sizeof(float);
-        TRY(raise_to_routes(network, shape, &links));
-    }
-    for (size_t k = 0; k < COUNT(bucket_sizes) - (shape != NULL ? 2 : 0); k++) {
-        const size_t bytes = bucket_sizes[k] == BUCKET_WHOLE || bucket_sizes[k] > total ? total : bucket_sizes[k];
-        struct nccl_mpi_time time = {0};
-        struct sim_work work = {0};
-        if (train.profile->shards > 0 ? bucket_sizes[k] != ADVICE_DDP_BUCKET
-                                      : bucket_sizes[k] >= total || total / bytes > BUCKETS_TRIED)
-            continue;
-        TRY(shape != NULL ? sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), sim_segment(network), &work)
-                          : nccl_mpi_predict(network->platform, made.spec, network->layout->nodes, train.workers,
-                                             (double)bytes, &time));
-        struct form form = shape != NULL ? links : (struct form){time.overhead_s, time.transfer_s / (double)bytes};
-        if (shape != NULL)
-            form.latency_s += nccl_mpi_further_s(network->platform, network->layout, (double)bytes,
-                                                 form.latency_s + form.s_per_byte * (double)bytes);
-        train.bucket = made.bucket = bucket_sizes[k];
-        train.overlap = made.overlap = made.bucket != BUCKET_WHOLE;
-        made.segments = work.segments;
-        if (shape != NULL && rounds_is_possible(network, shape) && shape_rotates(shape))
-            made.segments *= ROUNDS_WORK * fold_period(network, network->layout, shape) / shape->workers;
-        TRY(estimate_step(&train, shape == NULL, form, &made.estimate_s));
-        TRY(GROW(list->row, list->capacity, list->count + 1));
-        list->row[list->count++] = made;
-    }
+    return request->train.profile->parameters * sizeof(float);
+}
+
+static size_t exchange_bytes(const struct advice_request *request, size_t bucket)
+{
+    const size_t total = model_bytes(request);
+    const bool holds_model = bucket == BUCKET_WHOLE || bucket > total;
+    return holds_model ? total : bucket;
+}
+
+/* A sharded model has no choice of buckets. */
+static bool is_bucket_tried(const struct advice_request *request, size_t bucket)
+{
+    const size_t total = model_bytes(request);
+    if (request->train.profile->shards > 0)
+        return bucket == ADVICE_DDP_BUCKET;
+    return bucket < total && total / exchange_bytes(request, bucket) <= BUCKETS_TRIED;
+}
+
+static struct candidate with_bucket(const struct candidate *candidate, size_t bucket)
+{
+    struct candidate made = *candidate;
+    made.bucket = bucket;
+    made.overlap = bucket != BUCKET_WHOLE;
+    return made;
+}
+
+static enum status add_library_bucket(const struct advice_request *request, struct candidate made,
+                                      struct candidates *list)
+{
+    if (!is_bucket_tried(request, made.bucket))
+        return STATUS_OK;
+    const struct sim_train_request train = candidate_request(request, &made);
+    const double bytes = (double)exchange_bytes(request, made.bucket);
+    struct nccl_mpi_time time = {0};
+    TRY(nccl_mpi_predict(train.network.platform, made.spec, train.network.layout->nodes, train.workers, bytes, &time));
+    const struct form form = {.latency_s = time.overhead_s, .s_per_byte = time.transfer_s / bytes};
+    TRY(estimate_step(&train, true, form, &made.estimate_s));
+    return candidates_append(list, &made);
+}
+
+static enum status add_library(const struct advice_request *request, const char *name, struct candidates *list)
+{
+    struct candidate made = {.wire = "f32", .baseline = true, .ddp = true};
+    (void)snprintf(made.spec, sizeof made.spec, "%s", name);
+    for (size_t k = 0; k < COUNT(bucket_sizes); k++)
+        TRY(add_library_bucket(request, with_bucket(&made, bucket_sizes[k]), list));
+    for (size_t k = 0; k < COUNT(library_bucket_sizes); k++)
+        TRY(add_library_bucket(request, with_bucket(&made, library_bucket_sizes[k]), list));
     return STATUS_OK;
+}
+
+static enum status add_schedule_bucket(const struct advice_request *request, struct candidate made,
+                                       const struct shape *shape, struct form form, struct candidates *list)
+{
+    if (!is_bucket_tried(request, made.bucket))
+        return STATUS_OK;
+    const struct sim_train_request train = candidate_request(request, &made);
+    const struct sim_request *network = &train.network;
+    const size_t bytes = exchange_bytes(request, made.bucket);
+    struct sim_work work = {0};
+    TRY(sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), sim_segment(network), &work));
+    made.segments = work.segments;
+    const bool folds = rounds_is_possible(network, shape) && shape_rotates(shape);
+    if (folds)
+        made.segments *= ROUNDS_WORK * fold_period(network, network->layout, shape) / shape->workers;
+
+    const double on_links_s = form.latency_s + form.s_per_byte * (double)bytes;
+    form.latency_s += nccl_mpi_further_s(network->platform, network->layout, (double)bytes, on_links_s);
+    TRY(estimate_step(&train, false, form, &made.estimate_s));
+    return candidates_append(list, &made);
+}
+
+static enum status add_schedule(const struct advice_request *request, const struct candidate *made,
+                                const struct shape *shape, struct candidates *list)
+{
+    const struct sim_request network = candidate_request(request, made).network;
+    struct form form = {0};
+    TRY(form_of(&network, shape, &form));
+    TRY(raise_to_routes(&network, shape, &form));
+    for (size_t k = 0; k < COUNT(bucket_sizes); k++)
+        TRY(add_schedule_bucket(request, with_bucket(made, bucket_sizes[k]), shape, form, list));
+    return STATUS_OK;
+}
+
+/* ---- the algorithms ---- */
+
+static bool lists_spec(const struct candidates *list, const char *spec)
+{
+    for (size_t i = 0; i < list->count; i++)
+        if (candidate_has_spec(&list->row[i], spec))
+            return true;
+    return false;
+}
+
+static bool lists_schedule(const struct candidates *list, uint64_t schedule)
+{
+    for (size_t i = 0; i < list->count; i++)
+        if (list->row[i].schedule == schedule)
+            return true;
+    return false;
 }
 
 /* An algorithm that refuses this layout, or whose workers could drift apart, adds nothing. */
 static enum status add_algorithm(const struct advice_request *request, const char *name, bool baseline,
                                  struct candidates *list)
 {
+    if (lists_spec(list, name))
+        return STATUS_OK;
     const struct platform *platform = request->train.network.platform;
-    const bool unmeasured = !nccl_mpi_derives(platform) && platform->measured.schedules.nodes == 0;
-    struct candidate made = {.wire = "f32",
-                             .baseline = baseline,
-                             .ddp = request->script && unmeasured && strcmp(name, "ring") == 0,
-                             .derived = nccl_mpi_derives(platform)};
+    const bool derived = nccl_mpi_derives(platform);
+    const bool unmeasured = !derived && platform->measured.schedules.nodes == 0;
+    const bool stands_for_ddp = request->script && unmeasured && strcmp(name, "ring") == 0;
+    struct candidate made = {.wire = "f32", .baseline = baseline, .ddp = stands_for_ddp, .derived = derived};
+    (void)snprintf(made.spec, sizeof made.spec, "%s", name);
+
     struct shape *shape = NULL;
     struct spec spec;
     enum status status;
-    (void)snprintf(made.spec, sizeof made.spec, "%s", name);
-    for (size_t i = 0; i < list->count; i++)
-        if (strcmp(list->row[i].spec, name) == 0)
-            return STATUS_OK;
     TRY(spec_parse(name, &spec));
     TRY_TO(done, spec_shape(&spec, request->train.network.layout, 0, PROBE, &shape));
-    if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && shape->workers > 1)
+    const bool could_drift = (shape->traits & TRAIT_EQUAL_BITS) == 0 && shape->workers > 1;
+    if (could_drift)
         goto done;
     TRY_TO(done, sim_work_hash(shape, request->train.network.layout, &made.schedule));
-    for (size_t i = 0; !baseline && i < list->count; i++)
-        if (list->row[i].schedule == made.schedule)
-            goto done;
-    status = add_buckets(request, made, shape, list);
+    if (baseline || !lists_schedule(list, made.schedule))
+        status = add_schedule(request, &made, shape, list);
 done:
     shape_destroy(shape);
     spec_release(&spec);
     return status == STATUS_REFUSED ? STATUS_OK : status;
 }
 
+static bool has_two_levels(const struct layout *layout)
+{
+    const bool workers_share_nodes = layout->nodes > 1 && layout->nodes < layout->workers;
+    const bool workers_share_sites = layout->sites > 0 && layout->sites < layout->workers;
+    return workers_share_nodes || workers_share_sites;
+}
+
+static bool is_hierarchical(const char *name)
+{
+    return strcmp(name, "hierarchical") == 0;
+}
+
 enum status candidates_list(const struct advice_request *request, struct candidates *list)
 {
     const struct platform *platform = request->train.network.platform;
-    const struct layout *layout = request->train.network.layout;
-    const bool levels = (layout->nodes > 1 && layout->nodes < layout->workers) ||
-                        (layout->sites > 0 && layout->sites < layout->workers);
-    size_t count;
+    const bool levels = has_two_levels(request->train.network.layout);
     for (size_t i = 0; i < MEASURED_LIBRARIES; i++) {
-        struct candidate made = {.wire = "f32", .baseline = true, .ddp = true};
-        (void)snprintf(made.spec, sizeof made.spec, "%s", measured_libraries[i]);
-        if (nccl_mpi_is_measured(platform, made.spec) && nccl_mpi_is_known(platform, made.spec))
-            TRY(add_buckets(request, made, NULL, list));
+        const char *library = measured_libraries[i];
+        if (nccl_mpi_is_measured(platform, library) && nccl_mpi_is_known(platform, library))
+            TRY(add_library(request, library, list));
     }
     for (size_t i = 0; i < COUNT(usual); i++)
-        if (levels || strcmp(usual[i], "hierarchical") != 0)
+        if (levels || !is_hierarchical(usual[i]))
             TRY(add_algorithm(request, usual[i], true, list));
     for (size_t i = 0; levels && i < COUNT(two_levels); i++)
         TRY(add_algorithm(request, two_levels[i], false, list));
+    size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);
-    for (size_t i = 0; i < count; i++)
-        if (algorithm_in_all(all[i]) && (all[i]->traits & TRAIT_SIZE_DEPENDENT) == 0 &&
-            strcmp(all[i]->name, "hierarchical") != 0)
+    for (size_t i = 0; i < count; i++) {
+        const bool size_dependent = (all[i]->traits & TRAIT_SIZE_DEPENDENT) != 0;
+        if (algorithm_in_all(all[i]) && !size_dependent && !is_hierarchical(all[i]->name))
             TRY(add_algorithm(request, all[i]->name, false, list));
+    }
     return STATUS_OK;
-}
-
-bool candidate_sends_bf16(const struct candidate *candidate)
-{
-    return strcmp(candidate->wire, "bf16") == 0;
 }

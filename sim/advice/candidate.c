@@ -1,0 +1,128 @@
+/* candidate.c - see candidate.h. */
+#include "sim/advice/candidate.h"
+
+#include <math.h>
+#include <string.h>
+
+#include "base/memory.h"
+#include "sim/advice/budgets.h"
+
+#define ROUNDING 1e-9 /* Estimates that differ by less than this fraction are equal. */
+
+bool candidate_has_spec(const struct candidate *candidate, const char *spec)
+{
+    return strcmp(candidate->spec, spec) == 0;
+}
+
+bool candidate_sends_bf16(const struct candidate *candidate)
+{
+    return strcmp(candidate->wire, "bf16") == 0;
+}
+
+bool candidate_uses_library(const struct candidate *candidate)
+{
+    return candidate->result.library != NULL;
+}
+
+const char *candidate_nccl_algo(const struct candidate *candidate)
+{
+    static const char prefix[] = "nccl:algo=";
+    const size_t length = sizeof prefix - 1;
+    return strncmp(candidate->spec, prefix, length) == 0 ? candidate->spec + length : NULL;
+}
+
+double candidate_events(const struct candidate *candidate)
+{
+    return (double)candidate->result.totals.events;
+}
+
+struct sim_train_request candidate_request(const struct advice_request *request, const struct candidate *candidate)
+{
+    struct sim_train_request train = request->train;
+    train.bucket = candidate->bucket;
+    train.overlap = candidate->overlap;
+    train.steps = candidate->steps;
+    if (candidate->segment > 0)
+        train.network.segment = candidate->segment;
+    if (candidate->ddp && request->ddp != NULL)
+        train.network.platform = request->ddp;
+    return train;
+}
+
+enum status candidate_simulate_in(struct sim_train_request train, struct candidate *candidate, double *events_left)
+{
+    struct wire_format wire = {0};
+    struct spec spec;
+    enum status status;
+    candidate->simulated = false;
+    TRY(spec_parse(candidate->spec, &spec));
+    TRY_TO(done, wire_format_parse(candidate->wire, &wire));
+    train.spec = &spec;
+    train.network.wire = &wire;
+    const bool limited = isfinite(*events_left);
+    train.network.events_most = limited ? (uint64_t)fmax(*events_left, EVENTS_COSTLY) : 0;
+    status = sim_train(&train, &candidate->result);
+    *events_left -= candidate_events(candidate);
+    if (status >= 0) {
+        candidate->simulated = candidate->result.step_s > 0; /* Steps without a duration cannot be compared. */
+        candidate->trust = trust_of_training(&train, &candidate->result);
+    }
+done:
+    wire_format_release(&wire);
+    spec_release(&spec);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+enum status candidate_simulate(const struct advice_request *request, struct candidate *candidate, double *events_left)
+{
+    return candidate_simulate_in(candidate_request(request, candidate), candidate, events_left);
+}
+
+enum status candidates_append(struct candidates *list, const struct candidate *candidate)
+{
+    TRY(GROW(list->row, list->capacity, list->count + 1));
+    list->row[list->count++] = *candidate;
+    return STATUS_OK;
+}
+
+typedef bool no_faster_fn(const struct candidate *row, const struct candidate *other);
+
+static bool estimate_is_no_faster(const struct candidate *row, const struct candidate *other)
+{
+    return row->estimate_s >= other->estimate_s * (1 - ROUNDING);
+}
+
+static bool step_is_no_faster(const struct candidate *row, const struct candidate *other)
+{
+    return row->result.step_s >= other->result.step_s;
+}
+
+static bool stays_behind(const struct candidate *row, const struct candidate *other, no_faster_fn *is_no_faster)
+{
+    if (row->derived != other->derived)
+        return row->derived;
+    return is_no_faster(row, other);
+}
+
+static void insertion_sort(struct candidates *list, no_faster_fn *is_no_faster)
+{
+    for (size_t i = 1; i < list->count; i++) {
+        const struct candidate moved = list->row[i];
+        size_t place = i;
+        while (place > 0 && !stays_behind(&moved, &list->row[place - 1], is_no_faster)) {
+            list->row[place] = list->row[place - 1];
+            place--;
+        }
+        list->row[place] = moved;
+    }
+}
+
+void candidates_sort_by_estimate(struct candidates *list)
+{
+    insertion_sort(list, estimate_is_no_faster);
+}
+
+void candidates_sort_by_step(struct candidates *list)
+{
+    insertion_sort(list, step_is_no_faster);
+}

@@ -1,0 +1,83 @@
+/* candidate.h - one way to train a model, lists of such ways, and the simulation of one of them.
+ *
+ * Times are in seconds, and sizes in bytes. A candidate owns no memory, so it may be copied. The functions keep no
+ * state, so threads may call them on different candidates and lists. */
+#ifndef CHORALE_SIM_ADVICE_CANDIDATE_H
+#define CHORALE_SIM_ADVICE_CANDIDATE_H
+
+#include "sim/advice/trust.h"
+#include "sim/sim.h"
+
+#define ADVICE_DDP_BUCKET ((size_t)25 << 20) /* PyTorch's default */
+enum { ADVICE_NAME = 160 };
+
+/* The request borrows everything that it points to. */
+struct advice_request {
+    struct sim_train_request train; /* its spec, bucket, overlap and wire format are ignored; it needs a layout */
+    /* The model runs in PyTorch, where a method exchanges after the backward pass. If nothing on the platform was
+     * measured, `ring` stands for DDP's own allreduce. */
+    bool script;
+    bool gpu;                   /* PyTorch's bf16 hook needs NCCL, and so a GPU */
+    const struct platform *ddp; /* the platform of DDP's own allreduce; NULL for that of `train` */
+};
+
+struct candidate {
+    /* These fields describe the way to train. */
+    char spec[ADVICE_NAME];
+    const char *wire; /* "f32" or "bf16" */
+    size_t bucket;    /* BUCKET_WHOLE goes without overlap */
+    bool overlap;
+    size_t segment; /* 0 for the request's */
+    int steps;      /* as in sim_train_request: 0 for the steady state; else only so many were affordable */
+    bool ddp;       /* DDP's own allreduce runs it */
+    bool method;    /* the spec is a training method */
+    bool derived;   /* it runs on links that were derived from a library's times */
+
+    /* These fields guide the search among exact candidates. */
+    double segments;   /* the work of simulating one exchange */
+    uint64_t schedule; /* a hash of the ops of a few workers; 0 for a library */
+    double estimate_s; /* the closed form of a step */
+    bool baseline;     /* simulated even if its estimate is poor */
+    bool tried;        /* the search has given it to the simulator, which may have refused it */
+
+    /* The times of `result` and the fields below it are valid only if `simulated` is true. */
+    bool simulated;
+    struct sim_train_result result;
+    struct trust trust;
+    bool tie;           /* its step is within the advice's `tie_margin_s` of the best exact one */
+    double extra_steps; /* inexact: the share of further steps at which it loses to that candidate */
+};
+
+/* A zeroed list is empty. Its owner frees `row`. */
+struct candidates {
+    struct candidate *row;
+    size_t count, capacity;
+};
+
+bool candidate_has_spec(const struct candidate *candidate, const char *spec);
+bool candidate_sends_bf16(const struct candidate *candidate);
+/* True if its simulation exchanged by NCCL or MPI. */
+bool candidate_uses_library(const struct candidate *candidate);
+/* Return the algorithm that the spec forces on NCCL, such as "tree", or NULL. The text is part of the candidate. */
+const char *candidate_nccl_algo(const struct candidate *candidate);
+/* Return the number of events that its latest simulation took. */
+double candidate_events(const struct candidate *candidate);
+/* Return the simulation of a candidate, without its spec and wire format. */
+struct sim_train_request candidate_request(const struct advice_request *request, const struct candidate *candidate);
+
+/* Simulate the candidate's spec and wire format in `train`, and subtract the events from *events_left, which may be
+ * infinite. The simulator refuses a candidate that it cannot run, or that needs more than both *events_left and
+ * EVENTS_COSTLY. A refusal is no error, but leaves `simulated` false. Other failures of sim_train() are returned. */
+enum status candidate_simulate_in(struct sim_train_request train, struct candidate *candidate,
+                                  double *events_left) MUST_CHECK;
+/* Call candidate_simulate_in() with candidate_request(). */
+enum status candidate_simulate(const struct advice_request *request, struct candidate *candidate,
+                               double *events_left) MUST_CHECK;
+
+/* Append a copy. This fails only if memory runs out, and it may move the rows. */
+enum status candidates_append(struct candidates *list, const struct candidate *candidate) MUST_CHECK;
+/* Both sorts are stable. They put the fastest first, but the derived candidates after all others. */
+void candidates_sort_by_estimate(struct candidates *list);
+void candidates_sort_by_step(struct candidates *list);
+
+#endif

@@ -1,0 +1,124 @@
+/* limit.c - explains the winner: the cost that limits it, and whether an invented schedule could beat it. */
+#include <math.h>
+
+#include "sim/advice/budgets.h"
+#include "sim/advice/stages.h"
+#include "sim/invent/invent.h"
+
+#define INVENTED 1.1 /* An invented schedule takes about this multiple of the bound. */
+
+static double backward_s_of(const struct advice_request *request)
+{
+    double forward_s, backward_s;
+    profile_times(request->train.profile, request->train.batch, &forward_s, &backward_s, NULL);
+    return backward_s;
+}
+
+/* Replace the result of a simulated row by that without one cost. The row stays as it is if the job cannot have the
+ * cost. It is no longer `simulated` if the budget does not suffice. */
+static enum status simulate_without(const struct advice_request *request, enum cost cost, struct candidate *row,
+                                    double *events_left)
+{
+    struct sim_train_request train = candidate_request(request, row);
+    struct platform platform = *train.network.platform;
+    struct profile profile = *train.profile;
+    train.network.platform = &platform;
+    train.profile = &profile;
+    const bool removed = cost_remove(cost, train.network.layout, &platform, &profile);
+    if (!removed)
+        return STATUS_OK;
+    if (candidate_events(row) > *events_left) {
+        row->simulated = false;
+        return STATUS_OK;
+    }
+    return candidate_simulate_in(train, row, events_left);
+}
+
+/* No other cost can beat one that is over half of all communication, of which the backward pass hides a part. */
+static bool saves_over_half(const struct advice_request *request, const struct candidate *best,
+                            const struct candidate *without)
+{
+    const double saved_s = best->result.step_s - without->result.step_s;
+    const double communication_most_s = best->result.exposed_s + backward_s_of(request);
+    return saved_s > communication_most_s / 2;
+}
+
+enum status advice_find_limit(const struct advice_request *request, struct advice *advice)
+{
+    static const enum cost order[COSTS] = {COST_BANDWIDTH, COST_INTRA, COST_LATENCY, COST_REDUCTION, COST_LATENESS};
+    const struct candidate *best = advice_winner(advice);
+    const bool can_have_limit = best->result.efficiency < ADVICE_NEAR_IDEAL;
+    const bool budgeted = has_many_workers(request);
+    double events_left = budgeted ? EVENTS_REMOVALS : (double)INFINITY;
+    double largest_gain = ADVICE_LEAST_GAIN;
+    bool decided = false; /* Once the limit is certain, only cheap simulations follow. */
+    advice->limit = COSTS;
+    for (int k = 0; k < COSTS; k++) {
+        const enum cost cost = order[k];
+        struct candidate without = *best;
+        if (decided)
+            events_left = EVENTS_FREE;
+        TRY(simulate_without(request, cost, &without, &events_left));
+        if (!without.simulated) {
+            advice->gain[cost] = (double)NAN;
+            if (!decided)
+                text_addf(&advice->untried, "too long to simulate here: the best way without its %s\n",
+                          cost_names[cost]);
+            continue;
+        }
+        advice->gain[cost] = best->result.step_s / without.result.step_s - 1;
+        if (can_have_limit && advice->gain[cost] > largest_gain) {
+            largest_gain = advice->gain[cost];
+            advice->limit = cost;
+        }
+        if (budgeted && saves_over_half(request, best, &without))
+            decided = true;
+    }
+    return text_check(&advice->untried);
+}
+
+/* The layout has at most INVENT_WORKERS_MOST workers. */
+static bool nodes_differ_in_size(const struct layout *layout)
+{
+    int workers_on[INVENT_WORKERS_MOST] = {0};
+    for (int rank = 0; rank < layout->workers; rank++)
+        workers_on[layout->node_of[rank]]++;
+    for (int node = 0; node < layout->nodes; node++) {
+        const bool above_mean = workers_on[node] * layout->nodes > layout->workers;
+        if (above_mean)
+            return true;
+    }
+    return false;
+}
+
+/* Inventing pays only on unequal networks. On others, its gains vanish once a message has a cost. */
+static bool suits_inventing(const struct advice_request *request, const struct advice *advice)
+{
+    const struct sim_request *network = &request->train.network;
+    const struct layout *layout = network->layout;
+    const bool sharded = request->train.profile->shards > 0;
+    if (advice->limit != COST_BANDWIDTH || candidate_uses_library(advice_winner(advice)))
+        return false;
+    if (sharded || layout->workers > INVENT_WORKERS_MOST)
+        return false;
+    return unequal_any(&network->platform->unequal) || layout->sites > 0 || nodes_differ_in_size(layout);
+}
+
+enum status advice_find_bound(const struct advice_request *request, struct advice *advice)
+{
+    const struct sim_request *network = &request->train.network;
+    const size_t parameters = request->train.profile->parameters;
+    TRY(sim_bound(network, parameters, sizeof(float), &advice->bound));
+    if (!suits_inventing(request, advice))
+        return STATUS_OK;
+
+    const struct candidate *best = advice_winner(advice);
+    const size_t bucket_floats = best->result.bucket_bytes / sizeof(float);
+    struct bound bucket_bound;
+    TRY(sim_bound(network, bucket_floats, sizeof(float), &bucket_bound));
+    const double exchanges_s = INVENTED * bucket_bound.time_s * (double)parameters / (double)bucket_floats;
+    const double hidden_s = best->overlap ? backward_s_of(request) : 0;
+    const double invented_step_s = best->result.compute_s + fmax(0, exchanges_s - hidden_s);
+    advice->invent = best->result.step_s > (1 + 2 * MODEL_ERROR) * invented_step_s;
+    return STATUS_OK;
+}

@@ -1,0 +1,264 @@
+/* search.c - simulates the promising exact candidates and DDP's defaults, within the limits of budgets.h.
+ *
+ * The search goes through the candidates twice, in the order of their estimates. The first pass gives each chosen
+ * algorithm its best bucket size. The second pass spends the rest of the work on their other bucket sizes. */
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "algos/plan/bucket.h"
+#include "sim/advice/budgets.h"
+#include "sim/advice/estimate.h"
+#include "sim/advice/stages.h"
+#include "sim/nccl_mpi.h"
+
+#define CLEAR_LEAD 0.95 /* An estimate below this multiple of the best step time is clearly ahead. */
+
+enum pass { PASS_ALGORITHMS, PASS_BUCKETS };
+
+struct search {
+    const struct advice_request *request;
+    bool quick;
+    struct candidates listed;       /* all exact candidates, the best estimate first */
+    struct candidates *simulated;   /* the advice's exact rows */
+    const struct candidate *missed; /* the first of `listed` that was promising, but got no row; or NULL */
+    double events_left;
+    double others_events_left; /* of EVENTS_OTHERS */
+    int others_tried;          /* algorithms that are no baselines */
+};
+
+static size_t count_rows(const struct candidates *list, const char *spec)
+{
+    size_t count = 0;
+    for (size_t i = 0; i < list->count; i++)
+        if (candidate_has_spec(&list->row[i], spec))
+            count++;
+    return count;
+}
+
+static double best_step_s(const struct candidates *list)
+{
+    double best_s = INFINITY;
+    for (size_t i = 0; i < list->count; i++)
+        best_s = fmin(best_s, list->row[i].result.step_s);
+    return best_s;
+}
+
+/* ---- one candidate ---- */
+
+static double buckets_per_step(const struct advice_request *request, const struct candidate *candidate)
+{
+    const double bytes = (double)(request->train.profile->parameters * sizeof(float));
+    return candidate->overlap ? bytes / (double)candidate->bucket : 1;
+}
+
+static double expected_events(const struct advice_request *request, const struct candidate *candidate)
+{
+    return candidate->segments * EVENTS_PER_SEGMENT * fmin(buckets_per_step(request, candidate), DISTINCT_EXCHANGES);
+}
+
+/* Return the events of the steady state if no exchange reuses the times of another. */
+static double worst_case_events(const struct advice_request *request, const struct candidate *candidate)
+{
+    return STEADY_STEPS * candidate->segments * EVENTS_PER_SEGMENT * buckets_per_step(request, candidate);
+}
+
+/* Simulate a candidate and append it, unless the simulator refuses it. If the steady state could be too much work, the
+ * first step comes first, and may stand for it. */
+static enum status add_simulated(struct search *search, const struct candidate *candidate, double *events_left)
+{
+    const struct advice_request *request = search->request;
+    const double events_most = fmax(fmin(*events_left, EVENTS_ONE), EVENTS_COSTLY);
+    struct candidate first_step = *candidate;
+    struct candidate steady = *candidate;
+    if (worst_case_events(request, candidate) > events_most) {
+        first_step.steps = 1;
+        TRY(candidate_simulate(request, &first_step, events_left));
+        if (!first_step.simulated)
+            return STATUS_OK;
+        const bool steady_is_too_costly = STEADY_STEPS * candidate_events(&first_step) > events_most;
+        if (has_many_workers(request) || steady_is_too_costly)
+            return candidates_append(search->simulated, &first_step);
+    }
+    TRY(candidate_simulate(request, &steady, events_left));
+    if (steady.simulated)
+        return candidates_append(search->simulated, &steady);
+    if (first_step.simulated)
+        return candidates_append(search->simulated, &first_step);
+    return STATUS_OK;
+}
+
+/* ---- the two passes ---- */
+
+static bool belongs_to_pass(const struct search *search, const struct candidate *candidate, enum pass pass)
+{
+    const size_t rows = count_rows(search->simulated, candidate->spec);
+    if (pass == PASS_ALGORITHMS) {
+        const bool is_chosen = candidate->baseline || search->others_tried < OTHER_ALGORITHMS;
+        return rows == 0 && is_chosen;
+    }
+    const bool takes_more_buckets = rows < BUCKET_SIZES_MOST || candidate->segments <= FEW_SEGMENTS;
+    return rows > 0 && takes_more_buckets;
+}
+
+/* The more events a candidate needs, the better its estimate must be. */
+static bool is_promising(const struct search *search, const struct candidate *candidate, enum pass pass)
+{
+    const double events = expected_events(search->request, candidate);
+    if (events <= EVENTS_FREE)
+        return true;
+    const double best_s = best_step_s(search->simulated);
+    const bool costly_on_many = events > EVENTS_COSTLY && has_many_workers(search->request);
+    const bool further_derived_bucket = candidate->derived && pass == PASS_BUCKETS;
+    if (costly_on_many || further_derived_bucket)
+        return candidate->estimate_s < best_s;
+    const bool first_of_baseline = candidate->baseline && pass == PASS_ALGORITHMS;
+    return first_of_baseline || candidate->estimate_s <= HOPELESS * best_s;
+}
+
+/* Simulate a candidate if its budget allows it. The algorithms that are no baselines start on a budget of their own,
+ * because some schedules never repeat an exchange, and would use up the work of the baselines. */
+static enum status try_candidate(struct search *search, struct candidate *candidate, enum pass pass)
+{
+    const bool first_of_other = pass == PASS_ALGORITHMS && !candidate->baseline;
+    double *events_left = first_of_other && !search->quick ? &search->others_events_left : &search->events_left;
+    const double events_most = fmax(fmin(*events_left, EVENTS_ONE), EVENTS_FREE);
+    const bool affordable = expected_events(search->request, candidate) <= events_most;
+    if (!affordable)
+        return STATUS_OK;
+    TRY(add_simulated(search, candidate, events_left));
+    candidate->tried = true;
+    if (first_of_other)
+        search->others_tried++;
+    return STATUS_OK;
+}
+
+static enum status run_pass(struct search *search, enum pass pass)
+{
+    for (size_t i = 0; i < search->listed.count; i++) {
+        struct candidate *candidate = &search->listed.row[i];
+        const size_t rows_before = search->simulated->count;
+        if (search->quick && rows_before == QUICK_CANDIDATES)
+            break;
+        if (candidate->tried || !belongs_to_pass(search, candidate, pass) || !is_promising(search, candidate, pass))
+            continue;
+        TRY(try_candidate(search, candidate, pass));
+        const bool got_row = search->simulated->count > rows_before;
+        const bool precedes_missed = search->missed == NULL || candidate < search->missed;
+        if (!got_row && precedes_missed)
+            search->missed = candidate;
+    }
+    return STATUS_OK;
+}
+
+/* If every candidate exceeds the budget, the best estimate gets all the time that it needs. */
+static enum status ensure_one_row(struct search *search)
+{
+    double unlimited = INFINITY;
+    for (size_t i = 0; search->simulated->count == 0 && i < search->listed.count; i++)
+        TRY(add_simulated(search, &search->listed.row[i], &unlimited));
+    return STATUS_OK;
+}
+
+/* ---- DDP's defaults ---- */
+
+/* Without a library's times, a ring stands for DDP's allreduce. */
+static const char *default_spec(const struct platform *platform)
+{
+    if (nccl_mpi_is_known(platform, "nccl"))
+        return "nccl";
+    if (nccl_mpi_is_known(platform, "mpi"))
+        return "mpi";
+    return "ring";
+}
+
+static const struct candidate *find_row(const struct candidates *list, const char *spec, size_t bucket)
+{
+    for (size_t i = 0; i < list->count; i++)
+        if (candidate_has_spec(&list->row[i], spec) && list->row[i].bucket == bucket)
+            return &list->row[i];
+    return NULL;
+}
+
+/* The defaults are a candidate too, unless they use a library that was not measured. */
+static enum status add_today_as_row(const struct advice_request *request, struct advice *advice)
+{
+    const struct platform *platform = request->train.network.platform;
+    struct candidate row = advice->today;
+    const bool library = candidate_uses_library(&row);
+    if (library && !nccl_mpi_is_measured(platform, row.spec))
+        return STATUS_OK;
+    const bool ring_stands_for_ddp = request->script && platform->measured.schedules.nodes == 0;
+    row.ddp = library || ring_stands_for_ddp;
+    return candidates_append(&advice->exact, &row);
+}
+
+static enum status simulate_today(const struct advice_request *request, struct advice *advice)
+{
+    const struct platform *platform = request->train.network.platform;
+    const char *spec = default_spec(platform);
+    struct candidate *today = &advice->today;
+    const struct candidate *known = find_row(&advice->exact, spec, ADVICE_DDP_BUCKET);
+    if (known != NULL) {
+        *today = *known;
+        today->ddp = true;
+        return STATUS_OK;
+    }
+    *today = (struct candidate){.wire = "f32", .bucket = ADVICE_DDP_BUCKET, .overlap = true, .ddp = true};
+    (void)snprintf(today->spec, sizeof today->spec, "%s", spec);
+    double events_left = EVENTS_TODAY;
+    const bool long_ring = has_many_workers(request) && candidate_has_spec(today, "ring");
+    if (long_ring) {
+        if (unequal_any(&platform->unequal))
+            return STATUS_OK; /* Only the folding engine can afford so long a ring. */
+        today->steps = 1;
+        events_left = EVENTS_COSTLY;
+    }
+    TRY(candidate_simulate(request, today, &events_left));
+    return today->simulated ? add_today_as_row(request, advice) : STATUS_OK;
+}
+
+/* ---- the whole search ---- */
+
+/* Name the missed candidate if its closed form is clearly ahead. A derived one does not displace the winner. */
+static enum status note_missed(const struct candidate *missed, struct advice *advice)
+{
+    const double share = missed->estimate_s / best_step_s(&advice->exact);
+    const bool clearly_ahead = share > 0 && share < CLEAR_LEAD;
+    if (!clearly_ahead)
+        return STATUS_OK;
+    text_addf(&advice->untried, "too long to simulate here: %s --bucket=", missed->spec);
+    bucket_describe(missed->bucket, &advice->untried);
+    text_addf(&advice->untried, ", whose closed form gives %ld %% less time; check it with chorale sim train\n",
+              lround(100 * (1 - share)));
+    if (!missed->derived) {
+        advice->has_ahead = true;
+        advice->ahead = *missed;
+    }
+    return text_check(&advice->untried);
+}
+
+static enum status run_search(struct search *search, struct advice *advice)
+{
+    TRY(candidates_list(search->request, &search->listed));
+    candidates_sort_by_estimate(&search->listed);
+    TRY(run_pass(search, PASS_ALGORITHMS));
+    TRY(run_pass(search, PASS_BUCKETS));
+    if (search->quick)
+        return STATUS_OK;
+    TRY(ensure_one_row(search));
+    TRY(simulate_today(search->request, advice));
+    return search->missed != NULL ? note_missed(search->missed, advice) : STATUS_OK;
+}
+
+enum status advice_search(const struct advice_request *request, bool quick, struct advice *advice)
+{
+    struct search search = {.request = request,
+                            .quick = quick,
+                            .simulated = &advice->exact,
+                            .events_left = quick ? EVENTS_QUICK : EVENTS_SEARCH,
+                            .others_events_left = EVENTS_OTHERS};
+    const enum status status = run_search(&search, advice);
+    free(search.listed.row);
+    return status;
+}
