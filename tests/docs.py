@@ -126,7 +126,9 @@ def help_of(command):
 def check_options(block):
     yield block, bash(block, ROOT, "-n")[1]
     calls = r"(chorale (?:sim |data )?[a-z]+|(?:experiments|tests)/\S+\.sh)(.*?)(?= -- |[#|&;]|$)"
-    for command, rest in re.findall(calls, block.replace("\\\n", " "), re.M):
+    entry = r"--entry='([^']*)'"  # The options of a study's entry are those of the trainer.
+    found = re.findall(calls, re.sub(entry, "--entry", block.replace("\\\n", " ")), re.M)
+    for command, rest in [*found, *(("chorale train", text) for text in re.findall(entry, block))]:
         for option in re.findall(r" (--[a-z-]+)", rest):
             yield f"{command} {option}", None if re.search(option + r"(?![a-z-])", help_of(command)) else "not in --help"
 

@@ -87,7 +87,7 @@ class Script(unittest.TestCase):
                     (folder / "o" / run["folder"] / "steps2").read_text(), run["steps"]
                 )
             controls = list(csv.DictReader((folder / "o/controls.csv").read_text().splitlines()))
-            self.assertLessEqual({"f32", "top-k"}, {row["wire"] for row in controls})
+            self.assertLessEqual({"f32", "int8"}, {row["wire"] for row in controls})
             self.assertEqual(
                 len(list(folder.glob("o/runs/*"))),
                 2 + len(controls),
