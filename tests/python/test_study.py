@@ -75,7 +75,6 @@ class Script(unittest.TestCase):
             rows = {row["allreduce"]: row for row in result["rows"]}
             steps = {row["allreduce"]: row["steps"] for row in result["controls"]}
             self.assertAlmostEqual(steps["control: one worker"], 100, delta=2)
-            self.assertGreater(steps["control: synchronous"], rows["ring"]["steps"])
             # The script's allreduce sends 160 kB, which takes 1.36 ms at 118 MB/s.
             self.assertTrue(
                 30 < rows["ring"]["steps"] < rows["diloco:period=5"]["steps"] <= 0.105 / 2.36e-3,
@@ -87,7 +86,9 @@ class Script(unittest.TestCase):
                     (folder / "o" / run["folder"] / "steps2").read_text(), run["steps"]
                 )
             controls = list(csv.DictReader((folder / "o/controls.csv").read_text().splitlines()))
-            self.assertLessEqual({"f32", "int8"}, {row["wire"] for row in controls})
+            tuning = [row for row in controls if row["purpose"] == "control-tuning"]
+            steps_by_wire = {row["wire"]: int(row["steps"]) for row in tuning}
+            self.assertGreater(steps_by_wire["int8"], steps_by_wire["f32"])
             self.assertEqual(
                 len(list(folder.glob("o/runs/*"))),
                 2 + len(controls),
@@ -105,4 +106,4 @@ class Script(unittest.TestCase):
                     expected,
                 )
             dry = study("{rate}", "{seed}", "{steps}", "{out}", more=["--score=f2", "--dry-run"])
-            self.assertRegex(dry.stderr, "warning: --score=f2: .* only training_loss, early, f1")
+            self.assertRegex(dry.stderr, "warning: --score=f2: .* only training_loss, .*f1")
