@@ -24,7 +24,7 @@ enum status file_write_atomic(const char *path, const void *data, size_t length)
 /* Check that file_write_atomic() could write `path`. This catches a bad output path before a long run begins. */
 enum status file_writable(const char *path) MUST_CHECK;
 /* Append `path` and a NUL byte to the file that CHORALE_INPUT_LOG names, if that variable is set. A reader calls this
- * for each file or folder that it has opened and on which a result may depend; the functions above do so themselves.
+ * for each file or folder that it has opened and on which a result may depend. The functions above do so themselves.
  * Threads and processes may share the log. Returns STATUS_IO if the log cannot be written. */
 enum status file_log_input(const char *path) MUST_CHECK;
 bool file_exists(const char *path);

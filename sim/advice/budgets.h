@@ -1,6 +1,6 @@
 /* budgets.h - all limits on the work of the advice. Only files in sim/advice/ use it.
  *
- * Work is counted in simulated events, so that the advice does not depend on the machine's speed. advice.h tells what
+ * Work is counted in simulated events, so that the advice does not depend on the machine's speed. advice.h lists what
  * the limits leave out. */
 #ifndef CHORALE_SIM_ADVICE_BUDGETS_H
 #define CHORALE_SIM_ADVICE_BUDGETS_H

@@ -14,7 +14,7 @@ static double backward_s_of(const struct advice_request *request)
     return backward_s;
 }
 
-/* Replace the result of a simulated row by that without one cost. The row stays as it is if the job cannot have the
+/* Replace the result of a simulated row by that without one cost. The row is unchanged if the job cannot have the
  * cost. It is no longer `simulated` if the budget does not suffice. */
 static enum status simulate_without(const struct advice_request *request, enum cost cost, struct candidate *row,
                                     double *events_left)
