@@ -65,9 +65,9 @@ static double read_figure(struct pairs_reading *reading, const struct entry *ent
 static struct link read_link(struct pairs_reading *reading, const struct entry *entry)
 {
     struct link link = {.latency_s = -1};
-    if (!columns_is_missing(entry->cell[ROLE_DELAY]))
+    if (!shape_is_missing(entry->cell[ROLE_DELAY]))
         link.latency_s = read_figure(reading, entry, ROLE_DELAY) / reading->columns.ways;
-    if (!columns_is_missing(entry->cell[ROLE_RATE]))
+    if (!shape_is_missing(entry->cell[ROLE_RATE]))
         link.seconds_per_byte = 1 / read_figure(reading, entry, ROLE_RATE);
     return link;
 }
@@ -126,7 +126,7 @@ static void add_entry(struct pairs_reading *reading, const struct entry *entry)
         reading->dropped[DROP_SELF]++;
         return;
     }
-    if (columns_is_missing(entry->cell[ROLE_DELAY]) && columns_is_missing(entry->cell[ROLE_RATE])) {
+    if (shape_is_missing(entry->cell[ROLE_DELAY]) && shape_is_missing(entry->cell[ROLE_RATE])) {
         reading->dropped[DROP_EMPTY]++;
         return;
     }
@@ -158,7 +158,7 @@ static void visit_list_row(struct pairs_reading *reading, const struct table_row
         if (columns->index[role] != NO_COLUMN)
             entry.cell[role] = row->cell[columns->index[role]];
     visit(reading, &entry);
-    const bool has_download = columns->download != NO_COLUMN && !columns_is_missing(row->cell[columns->download]);
+    const bool has_download = columns->download != NO_COLUMN && !shape_is_missing(row->cell[columns->download]);
     if (!has_download || site_names_are_same(entry.cell[ROLE_FROM], entry.cell[ROLE_TO]))
         return;
     struct entry back = entry;

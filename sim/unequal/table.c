@@ -1,4 +1,4 @@
-/* table.c - finds a table of pairs in a text, and reports on its reading (table.h). */
+/* table.c - finds a table of pairs in a text, and reads it (table.h). */
 #include "sim/unequal/table.h"
 
 #include <stdio.h>
@@ -7,14 +7,7 @@
 
 #include "base/formats/aligned.h"
 #include "sim/unequal/heading.h"
-#include "sim/unequal/rows.h"
-#include "sim/unequal/site_name.h"
-
-static const char *const drop_reasons[DROPS] = {[DROP_SELF] = "from a place to itself",
-                                                [DROP_EMPTY] = "without figures",
-                                                [DROP_SUMMARY] = "with a total or a mean",
-                                                [DROP_HEADER] = "with the header again",
-                                                [DROP_REMARK] = "with only a remark"};
+#include "sim/unequal/notes.h"
 
 /* ---- preparing the rows ---- */
 
@@ -24,7 +17,7 @@ static bool holds_only_units(const struct table_row *row)
     for (size_t i = 0; i < row->cells; i++) {
         const struct heading heading = heading_read(row->cell[i]);
         const bool is_unit = heading.unit[ROLE_DELAY] > 0 || heading.unit[ROLE_RATE] > 0;
-        if (table_unit(row->cell[i]) != NULL || (!is_unit && !columns_is_missing(row->cell[i])))
+        if (table_unit(row->cell[i]) != NULL || (!is_unit && !shape_is_missing(row->cell[i])))
             return false;
         units += is_unit;
     }
@@ -43,7 +36,7 @@ static enum status join_units(struct table *table)
     for (size_t i = 0; i < header[1].cells; i++) {
         const char *heading = header->cell[i];
         const size_t bytes = strlen(heading) + strlen(header[1].cell[i]) + 2;
-        if (columns_is_missing(header[1].cell[i]))
+        if (shape_is_missing(header[1].cell[i]))
             continue;
         TRY(NEW_IN(&table->memory, header->cell[i], bytes));
         (void)snprintf(header->cell[i], bytes, "%s %s", heading, header[1].cell[i]);
@@ -68,7 +61,7 @@ static void cut_off_second_table(struct pairs_reading *reading)
     struct table *table = &reading->table;
     for (size_t i = 2; i + 1 < table->rows; i++) {
         const struct table_row *row = &table->row[i];
-        if (!columns_begin_again(row, row + 1, rows_are_equal(table->row, row)))
+        if (!shape_begins_again(row, row + 1, rows_are_equal(table->row, row)))
             continue;
         (void)fail(STATUS_FORMAT, "a second table begins: give it its own file and its own line \"table\", and name "
                                   "its figures like rtt_ms or mbit_s, in a heading or in the corner of a matrix");
@@ -80,65 +73,15 @@ static void cut_off_second_table(struct pairs_reading *reading)
     }
 }
 
-/* ---- notes ---- */
-
-/* Every matrix has a diagonal, and many have an empty half. */
-static void note_dropped(const struct pairs_reading *reading, const char *name, struct pairs_notes *notes)
-{
-    const bool is_matrix = reading->columns.is_matrix;
-    struct text *text = is_matrix ? &notes->reading : &notes->warnings;
-    for (int reason = 0; reason < DROPS; reason++) {
-        const size_t count = reading->dropped[reason];
-        if (count == 0)
-            continue;
-        columns_add_quoted(text, name);
-        text_addf(text, ": skipped %zu %s%s %s\n", count, is_matrix && reason < DROP_HEADER ? "cell" : "row",
-                  plural(count), drop_reasons[reason]);
-    }
-}
-
-/* A column that is no place would silently become a site. A triangle without its diagonal gets this warning too. */
-static void note_columns_without_row(const struct pairs_reading *reading, struct text *text)
-{
-    const struct table_row *header = reading->table.row;
-    const size_t labels = reading->columns.index[ROLE_FROM];
-    if (!reading->columns.is_matrix || reading->pairs->pairs_of_nodes)
-        return;
-    for (size_t i = labels + 1; i < header->cells; i++) {
-        bool is_doubtful = header->cell[i][0] != '\0' && !rows_is_summary(header->cell[i]);
-        for (size_t row = 1; is_doubtful && row < reading->table.rows; row++)
-            is_doubtful = !site_names_are_same(header->cell[i], header[row].cell[labels]);
-        if (!is_doubtful)
-            continue;
-        columns_add_quoted(text, header->cell[i]);
-        text_add(text, " has a column but no row, and counts as a site: remove it if it is none\n");
-    }
-}
-
-/* Two clouds can have such names, but so can one site with a typing error. */
-static void note_similar_sites(const struct unequal *pairs, int first_new, struct text *text)
-{
-    char key[SITE_KEY_BYTES], other[SITE_KEY_BYTES];
-    for (int site = first_new; site < pairs->sites; site++) {
-        site_key(pairs->site[site].name, key);
-        for (int earlier = 0; earlier < site; earlier++) {
-            site_key(pairs->site[earlier].name, other);
-            if (site_keys_resemble(key, other))
-                text_addf(text, "%s and %s count as two sites: if they are one, spell them alike\n",
-                          pairs->site[earlier].name, pairs->site[site].name);
-        }
-    }
-}
-
 /* ---- the table ---- */
 
 static enum status find_table(const char *text, const char *name, const struct pairs_options *options,
                               struct table *table)
 {
-    enum status status = table_parse_by(text, name, columns_is_header, options, table);
+    enum status status = table_parse_by(text, name, shape_is_header, options, table);
     if (status == STATUS_FORMAT && table->separator == 0) {
         table_release(table);
-        status = table_parse_by(text, name, columns_may_be_header, options, table);
+        status = table_parse_by(text, name, shape_may_be_header, options, table);
     }
     const bool has_header = table->separator != 0 && (status < 0 || table->rows > 0);
     if (!has_header && (status >= 0 || status == STATUS_FORMAT))
@@ -183,10 +126,8 @@ enum status unequal_parse_table(const char *text, const char *name, const struct
     TRY_TO(done, find_table(text, name, options, &reading.table));
     has_all_delays = read_pairs(&reading, options, unequal);
     TRY_TO(done, objections_report(&reading.objections, name));
-    columns_describe(&reading.table, &reading.columns, name, notes);
-    note_dropped(&reading, name, notes);
-    note_columns_without_row(&reading, &notes->warnings);
-    note_similar_sites(unequal, known_sites, &notes->warnings);
+    notes_add(&reading, name, notes);
+    notes_add_similar_sites(unequal, known_sites, &notes->warnings);
 done:
     notes->has_unread_delays |= !has_all_delays;
     table_release(&reading.table);
@@ -197,7 +138,7 @@ done:
 bool unequal_is_table(const char *text)
 {
     struct table table;
-    const bool is_table = table_parse_by(text, "", columns_is_header, &(struct pairs_options){0}, &table) >= 0;
+    const bool is_table = table_parse_by(text, "", shape_is_header, &(struct pairs_options){0}, &table) >= 0;
     table_release(&table);
     return is_table;
 }
