@@ -1,0 +1,259 @@
+/* command_line.c - reads a command's options, prints its help, and names all faults of a refused line (program.h). */
+#include <stdlib.h>
+#include <string.h>
+
+#include "algos/codec.h"
+#include "base/list.h"
+#include "base/memory.h"
+#include "base/names.h"
+#include "cli/common/foreign.h"
+#include "cli/common/program.h"
+#include "cli/common/spelling.h"
+#include "comm/bootstrap/job.h"
+#include "sim/platform.h"
+
+static enum status print_help_json(const char *head, const struct option *table)
+{
+    json_t *rows = json_array();
+    for (const struct option *row = table; row->key != NULL; row++) {
+        const char letter[] = {row->letter, '\0'};
+        json_array_append_new(rows,
+                              json_pack("{ss ss? ss ss ss? ss? ss? ss? ss?}", "key", row->key, "letter",
+                                        row->letter != '\0' ? letter : NULL, "type", option_type_name(row), "group",
+                                        option_group(row), "default", row->default_text, "bare", row->bare, "choices",
+                                        row->choices, "help", row->help, "synonym", option_synonym(table, row)));
+    }
+    return program_print_json(json_pack("{ss so}", "usage", head, "options", rows));
+}
+
+static enum status print_help(const char *head, const struct option *table, const char *topic)
+{
+    struct text text = {0};
+    TRY(option_table_check(table));
+    if (strcmp(topic, "json") == 0)
+        return print_help_json(head, table);
+    text_add(&text, head);
+    const enum status status = option_help(table, topic, &text);
+    if (status == STATUS_OK)
+        return program_print(&text);
+    text_release(&text);
+    return status;
+}
+
+/* --gpus only counts the workers. */
+static void warn_of_gpus(const struct option_values *values, char **argv)
+{
+    const bool has_default_device = option_find(values->table, "device") != NULL && !option_given(values, "device");
+    for (; has_default_device && *argv != NULL; argv++) {
+        if (name_begins(*argv, "--gpus")) {
+            program_note(NULL, "warning: --gpus counts the workers, which use GPUs only with --device=cuda");
+            return;
+        }
+    }
+}
+
+static const struct need *needs;
+
+void program_set_needs(const struct need *list)
+{
+    needs = list;
+}
+
+static void add_fault(struct text *faults, const char *message)
+{
+    text_addf(faults, "%s%s", faults->length > 0 ? "; " : "", message);
+}
+
+static void add_unmet(const struct need *need, const struct option_values *values, struct text *faults)
+{
+    for (; need != NULL && need->key != NULL; need++) {
+        const bool has_other = need->other_key != NULL && option_given(values, need->other_key);
+        const bool applies = need->only_with == NULL || option_given(values, need->only_with);
+        if (applies && !has_other && !option_given(values, need->key))
+            add_fault(faults, need->message);
+    }
+}
+
+static bool is_given(const struct option_values *values, const char *key)
+{
+    return option_find(values->table, key) != NULL && option_given(values, key);
+}
+
+/* Name each wrong entry of --method, and return their number. A list with settings is checked as a whole. */
+static size_t add_wrong_methods(const struct option_values *values, struct text *faults)
+{
+    struct text_list list = {0};
+    size_t wrong = 0;
+    if (!is_given(values, "allreduce"))
+        return 0;
+    const char *text = option_text(values, "allreduce");
+    const bool is_split = strpbrk(text, ":=[") == NULL && list_split(text, &list) >= 0;
+    for (size_t i = 0; i < (is_split ? list.count : 1); i++) {
+        struct spec *specs = NULL;
+        size_t count = 0;
+        if (spec_list_parse(is_split ? list.item[i] : text, &specs, &count) >= 0) {
+            spec_list_release(specs, count);
+        } else {
+            add_fault(faults, status_message());
+            wrong++;
+        }
+    }
+    list_release(&list);
+    return wrong;
+}
+
+/* Return 1 and name the fault if the option `key` has one name, which is neither a file nor bundled. */
+static size_t add_unknown_file(const struct option_values *values, const char *key, const char *folder,
+                               struct text *faults)
+{
+    char path[4096];
+    if (!is_given(values, key))
+        return 0;
+    const char *text = option_text(values, key);
+    const bool is_one_name = text[0] != '\0' && strchr(text, ',') == NULL && !platform_is_rate(text);
+    if (!is_one_name || program_find(folder, text, path) >= 0)
+        return 0;
+    add_fault(faults, status_message());
+    return 1;
+}
+
+static size_t add_wrong_wire(const struct option_values *values, struct text *faults)
+{
+    struct wire_format format;
+    if (!is_given(values, "wire"))
+        return 0;
+    if (wire_format_parse(option_text(values, "wire"), &format) < 0) {
+        add_fault(faults, status_message());
+        return 1;
+    }
+    wire_format_release(&format);
+    return 0;
+}
+
+/* The option tables cannot check these names. Returns the number of wrong ones. */
+static size_t add_wrong_names(const struct option_values *values, struct text *faults)
+{
+    size_t wrong = add_unknown_file(values, "platform", "platforms", faults);
+    wrong += add_unknown_file(values, "profile", "profiles", faults);
+    wrong += add_wrong_wire(values, faults);
+    return wrong + add_wrong_methods(values, faults);
+}
+
+/* Fail if there are any faults, and release them. */
+static enum status refuse_faults(struct text *faults)
+{
+    const enum status status = faults->length > 0 ? fail(STATUS_USAGE, "%s", text_string(faults)) : text_check(faults);
+    text_release(faults);
+    return status;
+}
+
+enum status program_check_needs(const struct option_values *values)
+{
+    struct text faults = {0};
+    add_unmet(needs, values, &faults);
+    if (faults.length > 0)
+        (void)add_wrong_names(values, &faults);
+    return refuse_faults(&faults);
+}
+
+/* Name all faults at once, so that the next try can succeed. `strays` has room for argc words. */
+static enum status parse_words(struct option_values *values, int argc, char **words, char **rest, char **strays)
+{
+    const struct need *own_needs = needs; /* foreign_options() consults other commands, which set theirs. */
+    struct text faults = {0};
+    foreign_options(values->table, &argc, words, &faults);
+    const bool has_unknown = faults.length > 0; /* The value of an unknown option may be left as a stray word. */
+    if (option_parse(values, argc, words, has_unknown ? strays : rest) < 0)
+        add_fault(&faults, status_message());
+    struct text names = {0};
+    const size_t wrong_names = add_wrong_names(values, &names);
+    const bool is_refused =
+        faults.length > 0 || wrong_names > 1; /* The command reports a lone one, with its context. */
+    /* Only a line that can be read to its end shows what is missing. */
+    if (is_refused && option_parse(values, argc, words, strays) == STATUS_OK)
+        add_unmet(own_needs, values, &faults);
+    if (is_refused && wrong_names > 0) /* These come last, because their lists of choices can fill the message. */
+        add_fault(&faults, text_string(&names));
+    text_release(&names);
+    return refuse_faults(&faults);
+}
+
+/* Parse a copy of argv, because parsing can remove arguments and the workers need the original list. */
+static enum status parse(struct option_values *values, int argc, char **argv, char **rest)
+{
+    char **words = NULL;
+    char **strays = NULL;
+    TRY(NEW(words, (size_t)argc + 1));
+    memcpy(words, argv, (size_t)argc * sizeof *words);
+    enum status status = NEW(strays, (size_t)argc);
+    if (status == STATUS_OK)
+        status = parse_words(values, argc, words, rest, strays);
+    free(strays);
+    free(words);
+    if (status >= 0 && !job_is_worker())
+        warn_of_gpus(values, argv);
+    return status < 0 ? status : spelling_rewrite(values);
+}
+
+void program_warn(const struct option_values *values)
+{
+    struct text warning = {0};
+    if (spelling_warning(values, &warning) != NULL)
+        program_note(NULL, text_string(&warning));
+    text_release(&warning);
+}
+
+static enum status (*diverted)(const struct option_values *values);
+
+void program_divert(enum status (*instead)(const struct option_values *values))
+{
+    diverted = instead;
+}
+
+enum status program_add_faults(const struct option *const *tables, int argc, char **argv)
+{
+    struct option_values values;
+    struct text faults = {0};
+    add_fault(&faults, status_message());
+    if (option_values_join(&values, tables) < 0 || parse(&values, argc, argv, NULL) < 0)
+        add_fault(&faults, status_message());
+    else
+        (void)add_wrong_names(&values, &faults);
+    option_values_release(&values);
+    return refuse_faults(&faults);
+}
+
+bool program_options(const char *head, const struct option *const *tables, int argc, char **argv,
+                     struct option_values *values, char ***rest, int *exit_code)
+{
+    char **words = NULL;
+    const char *topic = option_help_topic(argc, argv);
+    enum status status = option_values_join(values, tables);
+    if (status == STATUS_OK && rest != NULL)
+        status = NEW(words, (size_t)argc);
+    if (status == STATUS_OK)
+        status = topic != NULL ? print_help(head, values->table, topic) : parse(values, argc, argv, words);
+    if (status == STATUS_OK && topic == NULL && diverted != NULL) {
+        status = diverted(values);
+    } else if (status == STATUS_OK && topic == NULL) {
+        if (rest != NULL)
+            *rest = words;
+        return true;
+    }
+    *exit_code = status < 0 ? program_refuse(status) : 0;
+    free(words);
+    option_values_release(values);
+    return false;
+}
+
+int program_main(const char *head, const struct option *const *tables, int argc, char **argv,
+                 enum status (*run)(const struct option_values *options))
+{
+    struct option_values options;
+    int exit_code = 0;
+    if (!program_options(head, tables, argc, argv, &options, NULL, &exit_code))
+        return exit_code;
+    const enum status status = run(&options);
+    option_values_release(&options);
+    return status < 0 ? program_error(status) : 0;
+}
