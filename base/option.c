@@ -93,6 +93,8 @@ const char *option_synonym(const struct option *table, const struct option *opti
 
 const char *option_shown(const char *key)
 {
+    if (strcmp(key, "step") == 0)
+        return "pass";
     return strcmp(key, "allreduce") == 0 ? "method" : key;
 }
 
@@ -555,6 +557,19 @@ static enum status parse_letter(struct command_line *line, const char *name)
     return store_next(line, option);
 }
 
+static enum status refuse_word(const struct option *table, const char *word)
+{
+    const bool takes_method = option_find(table, "allreduce") != NULL;
+    const char *ending = strrchr(word, '.');
+    if (takes_method && ending != NULL && strcmp(ending, ".py") == 0)
+        return fail(STATUS_USAGE,
+                    "unexpected word \"%s\": leave it out, or start a PyTorch script like torchrun -m chorale.launch "
+                    "--method=ring train.py",
+                    word);
+    return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --%s", word,
+                takes_method ? ", as in --method=ring" : "");
+}
+
 enum status option_parse(struct option_values *values, int argc, char **argv, char **rest)
 {
     struct command_line line = {.values = values, .argc = argc, .next = 1, .argv = argv};
@@ -568,8 +583,7 @@ enum status option_parse(struct option_values *values, int argc, char **argv, ch
         else if (!ended && word[0] == '-' && word[1] != '\0')
             TRY(parse_letter(&line, word + 1));
         else if (rest == NULL)
-            return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --%s", word,
-                        option_find(values->table, "allreduce") != NULL ? ", as in --method=ring" : "");
+            return refuse_word(values->table, word);
         else
             *rest++ = word;
     }

@@ -20,7 +20,7 @@ from typing import Iterable
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.lab import grid
 from chorale.lab.experiment import digest
-from chorale.lab.options import Option, Values, plain
+from chorale.lab.options import FOREIGN, Option, Values, plain
 from chorale.lab.study import Study
 from chorale.lab.study.folder import COMMANDS_FILE, CURVES_FILE, JSON_FILE
 from chorale.lab.study.keys import run_of
@@ -65,8 +65,13 @@ class Command(Study):
             described = json.loads("\n".join(plain("option", "train", "--help=json")))
         except (Failure, ValueError):
             return None
-        is_of_train = any(option["key"] == key for option in described["options"])
-        return "it is an option of chorale train: put it after --" if is_of_train else None
+        keys_of_train = {option["key"] for option in described["options"]}
+        if key in keys_of_train:
+            return "it is an option of chorale train: put it after --"
+        own_keys = {option.key for option in self.options}
+        if FOREIGN.get(key) in keys_of_train - own_keys:
+            return f"chorale train calls it --{FOREIGN[key]}: put that after --"
+        return None
 
     def _missing(self, keys: set[str]) -> list[str]:
         has_length = bool(keys & {"budget", "steps"})

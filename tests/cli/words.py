@@ -103,6 +103,11 @@ class Words(unittest.TestCase):
             ("parse network 25Gbit/s,50us", "one rate alone"),
             ("sim --batch-size=64", "--profile=a100-amp; unknown option --batch-size"),
             ("sim step --method=rong", "--profile=a100-amp; unknown algorithm rong"),
+            ("train train.py", "chorale.launch"),
+            ("study --dataset=a", "--data: put that after --"),
+            ("study --algo=ring", "did you mean --method?"),
+            ("sweep --nodes=2", "--gpus-per-node"),
+            ("plan --pass=soon", "--pass=soon"),
             ("benchmark", "did you mean bench?"),
             ("list gosip", "chorale list"),
         ):

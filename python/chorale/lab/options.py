@@ -37,11 +37,15 @@ _PAIRS = [("allreduce", "method"), ("step", "pass"), ("bytes", "sizes"), ("worke
 _SYNONYMS = {**dict(_PAIRS), **{second: first for first, second in _PAIRS}}
 
 # Keys of other tools and commands, and the key that does their job. They only serve as hints.
-_FOREIGN = {
+FOREIGN = {
     **dict.fromkeys(["algo", "algorithm", "algorithms"], "allreduce"),
     **dict.fromkeys(["np", "ranks", "world-size", "nproc-per-node"], "workers"),
     **dict.fromkeys(["network", "bandwidth"], "platform"),
     **dict.fromkeys(["time", "duration"], "budget"),
+    "dataset": "data",
+    "arch": "model",
+    "batch-size": "batch",
+    "learning-rate": "lr",
 }
 
 NotBuilt = Failure  # Release 0.4.0 has this name for the exception of plain().
@@ -354,8 +358,10 @@ class Command:
         advice = self.advise(key) if self.advise else None
         if advice:
             return advice
-        if _FOREIGN.get(key) in self.options:
-            return f"did you mean --{_shown(_FOREIGN[key])}?"
+        if FOREIGN.get(key) in self.options:
+            return f"did you mean --{_shown(FOREIGN[key])}?"
+        if key in ("nodes", "nnodes") and "gpus-per-node" in self.options:
+            return "leave it out, because -n and --gpus-per-node give the nodes"
         keys = [*self.options, "help", *filter(None, map(self._synonym, self.options))]
         # Another first letter makes another word, as in nodes and modes.
         alike = [other for other in keys if other[:1] == key[:1]]
