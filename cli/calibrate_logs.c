@@ -27,10 +27,15 @@ static bool name_has_number(const char *path, int number)
     return false;
 }
 
+static const char *columns_cure(const struct measurements *list)
+{
+    return list->is_table ? "; if columns say it, name them instead, as in --headings=workers=COLUMN,nodes=COLUMN" : "";
+}
+
 /* Take the next entry of --workers. A single entry serves all files. A pattern sorts 32 before 8, so a file whose name
  * has another entry, and neither its own workers nor its nodes, is out of order. */
 static enum status next_workers(const char *path, const struct option_values *options, size_t *used, int *workers,
-                                struct text *notes)
+                                struct measurements *list)
 {
     int *counts = NULL, named = 0;
     size_t count = 0;
@@ -44,8 +49,8 @@ static enum status next_workers(const char *path, const struct option_values *op
     if (*workers == 0)
         return fail(
             STATUS_USAGE,
-            "%s does not say how many workers ran: pass -n 16 and --node-workers=8, or -n 16,32 for two such files",
-            path);
+            "%s does not say how many workers ran: pass -n 16 and --node-workers=8, or -n 16,32 for two such files%s",
+            path, columns_cure(list));
     const int nodes = *workers / (int)fmax(1, (double)option_int(options, "node-workers"));
     if (named > 0 && !name_has_number(path, *workers) && !name_has_number(path, nodes) &&
         !option_flag(options, "force"))
@@ -53,7 +58,7 @@ static enum status next_workers(const char *path, const struct option_values *op
             STATUS_USAGE,
             "-n gives %d workers to %s, whose name says %d: list the counts in the order of the files, or pass --force",
             *workers, path, named);
-    text_addf(notes, "%.200s: %d workers, from -n\n", path, *workers);
+    text_addf(&list->notes, "%.200s: %d workers, from -n\n", path, *workers);
     return STATUS_OK;
 }
 
@@ -70,7 +75,7 @@ static enum status complete_rows(const char *path, const struct option_values *o
         if (row.workers == 0 && row.nodes > 0 && per_node > 0)
             row.workers = (int)fmin((double)row.nodes * per_node, MEASURED_WORKERS_MOST);
         if (row.workers == 0 && row.nodes == 0 && workers == 0)
-            TRY(next_workers(path, options, used, &workers, &list->notes));
+            TRY(next_workers(path, options, used, &workers, list));
         row.workers = row.workers > 0 ? row.workers : workers;
         if (row.workers > 0 && row.nodes > row.workers)
             return fail(STATUS_USAGE, "%s has %d workers on %d nodes: give the workers of all nodes together", path,
@@ -85,13 +90,13 @@ static enum status complete_rows(const char *path, const struct option_values *o
         if (row.nodes == 0 && last > 0 && last != row.workers)
             return fail(
                 STATUS_USAGE,
-                "%s has runs of %d and of %d workers, without their whole lists of ranks: pass --node-workers=N", path,
-                row.workers, last);
+                "%s has runs of %d and of %d workers, without their whole lists of ranks: pass --node-workers=N%s",
+                path, row.workers, last, columns_cure(list));
         if (row.nodes == 0 || row.workers == 0)
             return fail(
                 STATUS_USAGE,
-                "%s does not say how many workers share a node, or its hosts have equal names: pass --node-workers=N",
-                path);
+                "%s does not say how many workers share a node, or its hosts have equal names: pass --node-workers=N%s",
+                path, columns_cure(list));
         alone += row.workers == 1;
         if (row.bytes >= option_size(options, "smallest") && row.bytes <= option_size(options, "largest"))
             list->row[kept++] = row;
@@ -144,6 +149,7 @@ enum status calibrate_read(const char *from, const struct option_values *options
     struct text_list paths;
     enum status status = STATUS_OK;
     list->select = option_text(options, "select");
+    list->headings = option_text(options, "headings");
     if (option_given(options, "decimal"))
         list->decimal = strcmp(option_text(options, "decimal"), "comma") == 0 ? ',' : '.';
     list->keep_wrong = option_flag(options, "keep-wrong");

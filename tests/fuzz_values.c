@@ -168,7 +168,7 @@ static void try_lines(const char *text)
 /* A platform that was fitted to a log must read back. */
 static void try_log(const char *text)
 {
-    struct measurements list = {0};
+    struct measurements list = {.headings = strlen(text) % 5 == 0 ? "size_kib=1,time_ms=2" : NULL};
     struct platform platform = {.name = "fuzzed"};
     struct text report = {0}, written = {0};
     bool whole = taken(measurements_parse(text, "fuzzed", &list), text);
@@ -259,6 +259,8 @@ static const struct seed {
     {try_pairs, "To/From (ms);Z\xc3\xbcrich;b;us-1\nZu\xcc\x88rich;-;1,5;2 ms\nb;N/A;0;1.234,5\nus1;3;4e1;\n"},
     {try_pairs, "| date | srcHost | server | Two-way delay | bits_per_second |\n|--|--|--|--|--|\n| 1.2.3 | b | c | 5 "
                 "us | 1e9 |\n"},
+    {try_log, "Monday\nmsg_KiB  p50 (ms)  GB/s  nodes  gpus\n4  0.25  9  3  6\n64 KiB  0,5 ms  9  3  6\n"},
+    {try_log, "msg_KiB;took;method;avg_us;nodes;gpus\n4;1,5 ms;ring;7;3;6\n64;2 +- 1;ring;9;3;6\n"},
     {try_pairs, "# note\nfrom,to,rtt_ms,gbit_s\nUS East,b,67,0.79\nb,c,1,\n\"c\",b,,2\nc,c,1,1\n"},
     {try_pairs, "Title\nTo;From;Rate (Mbit/s);delay [us]\r\n0;1;1.024,5;3\r\n2;1;9;0,5\r\n"},
     {try_pairs,

@@ -302,6 +302,12 @@ static enum status add_table_rows(struct table *table, struct records_style styl
     return STATUS_OK;
 }
 
+enum status records_of_cells(struct table *table, struct records_style style, json_t **rows)
+{
+    *rows = json_array();
+    return add_table_rows(table, style, *rows);
+}
+
 #define OTHER_SIZES                                                                                                    \
     "size|nbytes|message_size|msg_size|payload|size_b|size_bytes|size_kb|size_kib|size_mb|size_mib|size_gb|size_gib|"  \
     "message_size_bytes|msg_size_bytes"

@@ -9,6 +9,8 @@
 
 #include "base/formats/json.h"
 
+struct table;
+
 /* Read the JSON or the CSV of chorale bench. A CSV needs the columns allreduce, workers, bytes and time_us, and keeps
  * only these and wrong, wire, dtype and inject. Its header may repeat, and rows without a time or with `refused` are
  * dropped. Returns STATUS_FORMAT for other text and for truncated rows. Messages begin with `name`. */
@@ -21,6 +23,8 @@ struct records_style {
 /* Read JSON, or all columns of any table that has the column bytes or size. Other text gives no rows. Returns
  * STATUS_USAGE for an ambiguous number, with a message that names no cure. */
 enum status records_of_table(const char *text, struct records_style style, json_t **rows) MUST_CHECK;
+/* The same for a table that the caller has parsed. */
+enum status records_of_cells(struct table *table, struct records_style style, json_t **rows) MUST_CHECK;
 /* Prefix the latest error with `name`, and with the line or the number of row `index`. Returns STATUS_FORMAT. */
 enum status records_blame(const json_t *rows, size_t index, const char *name);
 

@@ -123,6 +123,14 @@ bool table_row_fits(const struct table *table, const struct table_row *row)
     return cells == table->row->cells;
 }
 
+bool table_repeats_header(const struct table_row *header, const struct table_row *row)
+{
+    for (size_t i = 0; i < header->cells; i++)
+        if (i >= row->cells || strcmp(row->cell[i], header->cell[i]) != 0)
+            return false;
+    return true;
+}
+
 size_t table_misfits(const struct table *table)
 {
     size_t count = 0;
@@ -238,6 +246,17 @@ static char commented_separator(struct reader *reader)
     return 0;
 }
 
+/* Keep the line at reader->at as the title, unless it is empty or a rule. */
+static enum status keep_title(struct reader *reader)
+{
+    const size_t length = strcspn(reader->at, "\n");
+    if (strspn(reader->at, " \t,;") >= length || is_rule(reader->at, reader->at + length))
+        return STATUS_OK;
+    TRY(NEW_IN(&reader->table->memory, reader->table->title, length + 1));
+    memcpy(reader->table->title, reader->at, length);
+    return STATUS_OK;
+}
+
 static enum status find_header(struct reader *reader, const char *name)
 {
     for (; *reader->at != '\0' && reader->line <= TITLE_LINES; reader->line++) {
@@ -245,6 +264,8 @@ static enum status find_header(struct reader *reader, const char *name)
         reader->table->separator = reader->commented ? commented_separator(reader) : separator_of(reader, reader->at);
         if (reader->table->separator != 0)
             return STATUS_OK;
+        if (reader->is_header != NULL)
+            TRY(keep_title(reader));
         reader->at += strcspn(reader->at, "\n");
         reader->at += *reader->at != '\0';
     }

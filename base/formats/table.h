@@ -22,6 +22,7 @@ struct table_row {
 struct table {
     struct table_row *row; /* row[0] is the header */
     size_t rows, capacity;
+    char *title; /* the last line of text above the header, or NULL; only table_parse_by() sets it */
     char separator;
     /* The caller may set this to '.' or ',' if the user has named the decimal mark. No cell then overrules it. */
     char decimal;
@@ -46,6 +47,8 @@ void table_release(struct table *table);
 
 /* True if the row has as many cells as the header. Further empty ones do not count. */
 bool table_row_fits(const struct table *table, const struct table_row *row);
+/* True if the row begins with all cells of the header. */
+bool table_repeats_header(const struct table_row *header, const struct table_row *row);
 /* Return the number of rows that do not fit. */
 size_t table_misfits(const struct table *table);
 /* Return the index of the last cell that is a spelling of `column`, or row->cells. */

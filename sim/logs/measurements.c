@@ -7,6 +7,7 @@
 
 #include "base/memory.h"
 #include "base/names.h"
+#include "sim/logs/own_headings.h"
 #include "sim/logs/readers.h"
 
 #define BYTES_MOST 0x1p46
@@ -186,6 +187,10 @@ static enum status explain_nothing(const char *text, const struct measurements *
             return fail(STATUS_FORMAT, "%s", foreign[k].advice);
     for (size_t k = 0; k < SKIPS; k++)
         most = list->skipped[k] > list->skipped[most] ? k : most;
+    const bool is_own_table = most == SKIP_UNTITLED && strchr(text, '#') == NULL; /* OSU and IMB print comments. */
+    const bool may_lack_headings = list->skipped[most] == 0 || most == SKIP_UNREADABLE || is_own_table;
+    if (may_lack_headings && list->headings == NULL)
+        TRY(own_headings_ask(text));
     if (list->skipped[most] > 0)
         return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s%s",
                     list->skipped[most], plural(list->skipped[most]), skip_reasons[most],
@@ -210,7 +215,8 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     text_release(&log);
     if (status >= 0)
         status = read_log(text, read_printed_tables, list);
-    if (status >= 0 && list->count == before)
+    list->is_table = list->count == before;
+    if (status >= 0 && list->is_table)
         status = read_time_table(text, list);
     if (status >= 0 && list->count == before)
         status = explain_nothing(text, list);

@@ -47,12 +47,14 @@ struct measurements {
     struct measurement *row;
     size_t count, capacity;
     const char *tool;        /* the kind of the latest file */
+    bool is_table;           /* the latest file is a table, and no log */
     char conditions[96];     /* the device or transport, if a file names it; a description for people */
     bool over_tcp;           /* the latest row that names its transport was measured over TCP */
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */
     size_t segment;          /* the segment size in bytes that chorale bench names; 0 for other files */
     bool failed;             /* a check of a benchmark failed */
     const char *select;      /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
+    const char *headings;    /* as in own_headings.h; the caller sets it, or leaves NULL */
     char decimal;            /* the decimal mark of tables; the caller sets it, or leaves 0 */
     bool keep_wrong;         /* the caller accepts failed checks */
     struct text notes;       /* one line for each file and reason with skipped rows */

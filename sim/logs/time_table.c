@@ -5,93 +5,10 @@
 #include <string.h>
 
 #include "algos/layout.h"
-#include "base/formats/records.h"
 #include "base/names.h"
+#include "sim/logs/own_headings.h"
 #include "sim/logs/readers.h"
-
-/* The names of the columns with quantities. A unit may follow each. */
-#define BYTES "bytes|nbytes"
-#define SIZE "size|message_size|msg_size|payload"
-#define TIME "time|median|latency"
-#define MEAN_TIME "avg|mean|t_avg|avg_latency|avg_time|duration|elapsed"
-/* The names of the columns with counts. */
-#define WORKERS "workers|ranks|gpus|world_size|nranks"
-#define NODES "nodes|num_nodes|nnodes"
-#define PER_NODE "ranks_per_node|gpus_per_node|workers_per_node|ppn"
-
-enum { NAME_BYTES = 48, NAME_MOST = 40 };
-
-static double parse_as(const char *word, const char *dimension)
-{
-    size_t bytes = 0;
-    double value = NAN;
-    if (strcmp(dimension, "B") == 0)
-        return parse_size(word, &bytes) == STATUS_OK ? (double)bytes : (double)NAN;
-    return parse_quantity(word, dimension, &value) == STATUS_OK ? value : (double)NAN;
-}
-
-/* Return true if a heading is one of `names`, alone or with a unit, as in "time_us", "Time (ms)" or "t_avg[usec]".
- * *scale is the value of that unit, or `usual` if there is none. */
-static bool is_heading_of(const char *key, const char *names, const char *dimension, double usual, double *scale)
-{
-    const char *heading = key + (key[0] == '#');
-    for (size_t cut = strnlen(heading, NAME_MOST); cut > 0; cut--) {
-        char name[NAME_BYTES], one[NAME_BYTES];
-        const char *unit = heading + cut + strspn(heading + cut, "([_ ");
-        if (strchr("([_ ", heading[cut]) == NULL)
-            continue;
-        (void)snprintf(name, sizeof name, "%.*s", (int)cut, heading);
-        if (!record_is_called(name, names))
-            continue;
-        (void)snprintf(one, sizeof one, "1%.*s", (int)strcspn(unit, ")]"), unit);
-        *scale = *unit != '\0' ? parse_as(one, dimension) : usual;
-        if (*unit == '\0' || !isnan(*scale))
-            return true;
-    }
-    return false;
-}
-
-/* Return the first value in a column called one of `names`, or NaN. Its unit is that of the cell, as in "4.07ms", or
- * that of the heading, or else `usual`. */
-static double quantity(const json_t *row, const char *names, const char *dimension, double usual)
-{
-    const char *key;
-    json_t *cell;
-    json_object_foreach((json_t *)row, key, cell)
-    {
-        double scale = NAN;
-        if (!is_heading_of(key, names, dimension, usual, &scale))
-            continue;
-        const double number = record_number(row, key);
-        const bool has_unit = isnan(number) && json_is_string(cell);
-        const double value = has_unit ? parse_as(json_string_value(cell), dimension) : number * scale;
-        if (!isnan(value))
-            return value;
-    }
-    return NAN;
-}
-
-/* True if the numbers of this column are used. */
-static bool has_figures(const char *heading)
-{
-    double scale;
-    return is_heading_of(heading, BYTES "|" SIZE, "B", 1, &scale) ||
-           is_heading_of(heading, TIME "|" MEAN_TIME "|in_place", "s", 1, &scale) ||
-           is_heading_of(heading, "algbw", "B/s", 1, &scale) ||
-           record_is_called(heading, WORKERS "|" NODES "|" PER_NODE "|gpus_per_rank|node_gbit_s|wrong|#wrong|defects");
-}
-
-static double bytes_of(const json_t *row)
-{
-    const double bytes = quantity(row, BYTES, "B", 1);
-    return isnan(bytes) ? quantity(row, SIZE, "B", 1) : bytes;
-}
-
-static double seconds_of(const json_t *row)
-{
-    const double seconds = quantity(row, TIME, "s", NAN);
-    return isnan(seconds) ? quantity(row, MEAN_TIME, "s", NAN) : seconds;
-}
+#include "sim/logs/time_headings.h"
 
 /* Some columns may name a benchmark, as in "osu_allgather". In the others, only the name of a collective counts. */
 static bool is_other_collective(const json_t *row)
@@ -156,7 +73,7 @@ static enum status check_alike(const json_t *first, const json_t *row)
 /* A table without algorithms holds the times of a library: MPI if the benchmark is one of MPI's, else NCCL. */
 static const char *allreduce_of(const json_t *row)
 {
-    const char *name = record_word(row, "allreduce|algorithm"), *tool = record_word(row, "tool|library|backend");
+    const char *name = record_word(row, HEADINGS_ALGORITHM), *tool = record_word(row, "tool|library|backend");
     const char *forced = record_word(row, "nccl_algo|algo");
     if (name != NULL && name_choose(name, "nccl|rccl", NULL) < 0 && (tool == NULL || !name_begins(tool + 1, "ccl")))
         return measured_library(name) != NULL ? measured_library(name) : name;
@@ -212,9 +129,10 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype"),
                *transport = record_word(row, "transport"), *allreduce = allreduce_of(row);
     const char *placement = record_word(json_object_get(row, "placement"), "nodes");
-    const double bytes = bytes_of(row), algbw = quantity(row, "algbw", "B/s", NAN);
-    struct measurement made = {
-        .time_s = seconds_of(row), .in_place_s = quantity(row, "in_place", "s", NAN), .unpaused = transport != NULL};
+    const double bytes = time_bytes(row).value, algbw = time_quantity(row, "algbw", "B/s", NAN).value;
+    struct measurement made = {.time_s = time_seconds(row).value,
+                               .in_place_s = time_quantity(row, "in_place", "s", NAN).value,
+                               .unpaused = transport != NULL};
     struct layout layout;
     int per_node = 0, per_rank = 0;
     if (record_number(row, "wrong|#wrong|defects") > 0)
@@ -236,9 +154,9 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
                     "name the unit, as in size (MiB)",
                     list->unit, list->at);
     made.time_s = isnan(made.time_s) ? bytes / algbw : made.time_s;
-    TRY(count_of(row, WORKERS, list, &made.workers));
-    TRY(count_of(row, NODES, list, &made.nodes));
-    TRY(count_of(row, PER_NODE, list, &per_node));
+    TRY(count_of(row, HEADINGS_WORKERS, list, &made.workers));
+    TRY(count_of(row, HEADINGS_NODES, list, &made.nodes));
+    TRY(count_of(row, HEADINGS_PER_NODE, list, &per_node));
     TRY(count_of(row, "gpus_per_rank", list, &per_rank));
     made.workers = made.workers > 0 ? made.workers : (int)fmin((double)made.nodes * per_node, MEASURED_WORKERS_MOST);
     made.nodes = made.nodes == 0 && per_node > 0 ? (made.workers + per_node - 1) / per_node : made.nodes;
@@ -269,6 +187,29 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     return measurements_add(list, allreduce, bytes, made);
 }
 
+/* Releases have read tables with two times, so such a doubt is a warning. chorale bench's columns leave none. */
+static void note_doubts(const json_t *row, struct measurements *list)
+{
+    const char *time = time_seconds(row).heading;
+    const char *key;
+    json_t *cell;
+    if (record_word(row, "transport") != NULL)
+        return;
+    json_object_foreach((json_t *)row, key, cell)
+    {
+        const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
+        const bool may_be_algorithm = record_is_called(key, "method") && record_word(row, HEADINGS_ALGORITHM) == NULL;
+        if (is_other_time)
+            text_addf(&list->notes,
+                      "%.200s: the time is \"%s\", not \"%s\": --headings=time_UNIT=COLUMN chooses another\n",
+                      list->name, time, key);
+        if (may_be_algorithm)
+            text_addf(&list->notes,
+                      "%.200s: \"%s\" is ignored: if it names chorale's algorithms, pass --headings=allreduce=method\n",
+                      list->name, key);
+    }
+}
+
 static enum status read_rows(const json_t *rows, struct measurements *list)
 {
     const json_t *first = NULL;
@@ -278,14 +219,17 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
         memset(list->skipped, 0, sizeof list->skipped);
     for (list->at = 1; list->at <= json_array_size(rows); list->at++) {
         const json_t *row = json_array_get(rows, list->at - 1);
-        const bool sized = !isnan(bytes_of(row)), selected = is_selected(row, list->select);
-        if (!sized && seconds_of(row) > 0)
+        const bool sized = !isnan(time_bytes(row).value), selected = is_selected(row, list->select);
+        if (!sized && time_seconds(row).value > 0)
             return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", list->at);
         if (!sized || !selected || is_other_collective(row)) {
             TRY(measurements_skip(list, !sized ? SKIP_UNREADABLE : !selected ? SKIP_UNSELECTED : SKIP_OTHER, 1));
             continue;
         }
-        first = first != NULL ? first : row;
+        if (first == NULL) {
+            first = row;
+            note_doubts(row, list);
+        }
         TRY(check_alike(first, row));
         TRY(check_library(row, &library, list));
         TRY(read_record(row, "a table", list));
@@ -295,13 +239,29 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
     return STATUS_OK;
 }
 
+static enum status with_decimal_cure(enum status status)
+{
+    return status == STATUS_USAGE ? fail(status, "%s: pass --decimal=point or --decimal=comma", status_message())
+                                  : status;
+}
+
+static enum status find_rows(const char *text, const struct measurements *list, json_t **rows)
+{
+    const struct records_style style = {.has_figures = time_has_figures, .decimal = list->decimal};
+    struct table table;
+    if (list->headings == NULL)
+        return with_decimal_cure(records_of_table(text, style, rows));
+    enum status status = own_headings_parse(text, list->headings, &table);
+    if (status >= 0)
+        status = with_decimal_cure(records_of_cells(&table, style, rows));
+    table_release(&table);
+    return status;
+}
+
 enum status read_time_table(const char *text, struct measurements *list)
 {
     json_t *rows = NULL;
-    const struct records_style style = {.has_figures = has_figures, .decimal = list->decimal};
-    enum status status = records_of_table(text, style, &rows);
-    if (status == STATUS_USAGE)
-        status = fail(status, "%s: pass --decimal=point or --decimal=comma", status_message());
+    enum status status = find_rows(text, list, &rows);
     if (status >= 0)
         status = read_rows(rows, list);
     json_decref(rows);

@@ -40,6 +40,37 @@ static enum status ask(enum status status, struct questions *questions, struct c
     return status;
 }
 
+/* A title is free text, so it decides nothing. It only chooses the answer that a question offers first. */
+static struct heading title_of(const struct table *table)
+{
+    return heading_read(table->title != NULL ? table->title : "");
+}
+
+/* Offer two units, and return the value of the first. */
+static double offer_units(const struct table *table, enum role role, struct questions *questions)
+{
+    static const char *const delays[] = {"ms", "us", "ns", NULL};
+    static const char *const rates[] = {"Mbit/s", "MB/s", "Gbit/s", "GB/s", "MiB/s", "GiB/s", "kbit/s", "kB/s", NULL};
+    const char *const *units = role == ROLE_RATE ? rates : delays;
+    const double told = title_of(table).unit[role];
+    size_t first = 0;
+    for (size_t i = 0; units[i] != NULL; i++)
+        if (heading_unit(units[i], role) == told)
+            first = i;
+    text_addf(&questions->answers, " %s-unit=%s", role_keys[role], units[first]);
+    text_addf(&questions->others, " %s-unit=%s", role_keys[role], units[first == 0 ? 1 : 0]);
+    return heading_unit(units[first], role);
+}
+
+/* Most delays come from ping, so the round trip is the usual first answer. Returns the ways of that answer. */
+static int offer_ways(const struct table *table, struct questions *questions)
+{
+    const int ways = title_of(table).ways == 1 ? 1 : 2;
+    text_add(ways == 1 ? &questions->answers : &questions->others, " delays=one-way");
+    text_add(ways == 2 ? &questions->answers : &questions->others, " delays=round-trip");
+    return ways;
+}
+
 /* ---- one row per pair ---- */
 
 /* True if a cell of the column ends in a unit of this role. */
@@ -135,8 +166,8 @@ static void add_subject(const char *heading, const struct columns *columns, stru
 }
 
 /* An option that names the column overrules its heading. */
-static enum status find_ways(const char *heading, const struct pairs_options *options, struct columns *columns,
-                             struct questions *questions)
+static enum status find_ways(const struct table *table, const char *heading, const struct pairs_options *options,
+                             struct columns *columns, struct questions *questions)
 {
     const int told = heading_read(heading).ways;
     columns->ways = options->ways > 0 ? options->ways : told;
@@ -146,9 +177,7 @@ static enum status find_ways(const char *heading, const struct pairs_options *op
         return STATUS_OK;
     add_subject(heading, columns, next_doubt(questions));
     text_add(&questions->doubts, " can mean one way or a round trip (ping gives round trips)");
-    text_add(&questions->answers, " delays=one-way");
-    text_add(&questions->others, " delays=round-trip");
-    columns->ways = 1;
+    columns->ways = offer_ways(table, questions);
     return STATUS_OK;
 }
 
@@ -170,11 +199,9 @@ static enum status find_meaning(const struct table *table, const struct pairs_op
     if (columns->unit[role] == 0 && !has_units(table, columns, role)) {
         add_subject(heading, columns, next_doubt(questions));
         text_add(&questions->doubts, " has no clear unit");
-        text_add(&questions->answers, role == ROLE_RATE ? " rate-unit=Mbit/s" : " delay-unit=ms");
-        text_add(&questions->others, role == ROLE_RATE ? " rate-unit=MB/s" : " delay-unit=us");
-        columns->unit[role] = heading_unit(role == ROLE_RATE ? "Mbit/s" : "ms", role);
+        columns->unit[role] = offer_units(table, role, questions);
     }
-    return role == ROLE_DELAY ? find_ways(heading, options, columns, questions) : STATUS_OK;
+    return role == ROLE_DELAY ? find_ways(table, heading, options, columns, questions) : STATUS_OK;
 }
 
 /* If no heading names an end, ask whether it is the first free column of names. */
@@ -240,7 +267,9 @@ static enum status find_matrix_role(const struct table *table, const struct pair
     const size_t labels = shape_first_filled(&table->row[1]);
     const bool has_delays = matrix_has(table, options, labels, ROLE_DELAY);
     const bool has_rates = matrix_has(table, options, labels, ROLE_RATE);
-    const enum role role = has_rates ? ROLE_RATE : ROLE_DELAY;
+    const struct heading title = title_of(table);
+    const bool has_titled_rates = !has_delays && title.fit[ROLE_RATE] != FIT_NONE;
+    const enum role role = has_rates || has_titled_rates ? ROLE_RATE : ROLE_DELAY;
     columns->index[ROLE_FROM] = labels;
     columns->index[role] = labels + 1;
     columns->is_transposed = heading_read(table->row->cell[labels]).names_receiver_first;
@@ -250,11 +279,13 @@ static enum status find_matrix_role(const struct table *table, const struct pair
     if (has_delays || has_rates)
         return find_meaning(table, options, role, columns, questions);
     text_add(next_doubt(questions), "the corner of the matrix does not say what it holds");
-    text_add(&questions->answers, " delay-unit=ms delays=round-trip");
-    text_add(&questions->others,
-             " delays=one-way, or only a unit of rate such as rate-unit=Mbit/s (" WITHOUT_DELAYS ")");
-    columns->unit[role] = heading_unit("ms", role);
-    columns->ways = 2;
+    columns->unit[role] = offer_units(table, role, questions);
+    if (role == ROLE_RATE) {
+        text_add(&questions->others, ", or for delays delay-unit=ms delays=round-trip");
+        return STATUS_OK;
+    }
+    columns->ways = offer_ways(table, questions);
+    text_add(&questions->others, ", or only a unit of rate such as rate-unit=Mbit/s (" WITHOUT_DELAYS ")");
     return STATUS_OK;
 }
 

@@ -118,11 +118,12 @@ static void describe_columns(const struct table *table, const struct columns *co
 static void note_dropped(const struct pairs_reading *reading, const char *name, struct pairs_notes *notes)
 {
     const bool is_matrix = reading->columns.is_matrix;
-    struct text *text = is_matrix ? &notes->reading : &notes->warnings;
     for (int reason = 0; reason < DROPS; reason++) {
         const size_t count = reading->dropped[reason];
         if (count == 0)
             continue;
+        const bool is_expected = is_matrix && (reason == DROP_SELF || reason == DROP_EMPTY);
+        struct text *text = is_expected ? &notes->reading : &notes->warnings;
         add_quoted(text, name);
         text_addf(text, ": skipped %zu %s%s %s\n", count, is_matrix && reason < DROP_HEADER ? "cell" : "row",
                   plural(count), drop_reasons[reason]);

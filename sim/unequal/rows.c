@@ -192,14 +192,6 @@ static void visit_rows(struct pairs_reading *reading, entry_fn *visit)
         (reading->columns.is_matrix ? visit_matrix_row : visit_list_row)(reading, row, visit);
 }
 
-bool rows_are_equal(const struct table_row *header, const struct table_row *row)
-{
-    for (size_t i = 0; i < header->cells; i++)
-        if (i >= row->cells || strcmp(row->cell[i], header->cell[i]) != 0)
-            return false;
-    return true;
-}
-
 /* In a row of another width, the figures may stand under the wrong headings. */
 static void keep_rows_of_data(struct pairs_reading *reading)
 {
@@ -207,7 +199,7 @@ static void keep_rows_of_data(struct pairs_reading *reading)
     const struct table_row *header = table->row;
     size_t kept = 1;
     for (const struct table_row *row = header + 1; row < header + table->rows; row++) {
-        if (rows_are_equal(header, row)) {
+        if (table_repeats_header(header, row)) {
             reading->dropped[DROP_HEADER]++;
         } else if (row->cells == 1 && row->cell[0][0] == '(') {
             reading->dropped[DROP_REMARK]++;

@@ -21,6 +21,5 @@ struct pairs_reading {
 void rows_read(struct pairs_reading *reading);
 /* True for a name such as "Average". In a matrix, that is no place. */
 bool rows_is_summary(const char *name);
-bool rows_are_equal(const struct table_row *header, const struct table_row *row);
 
 #endif

@@ -61,7 +61,7 @@ static void cut_off_second_table(struct pairs_reading *reading)
     struct table *table = &reading->table;
     for (size_t i = 2; i + 1 < table->rows; i++) {
         const struct table_row *row = &table->row[i];
-        if (!shape_begins_again(row, row + 1, rows_are_equal(table->row, row)))
+        if (!shape_begins_again(row, row + 1, table_repeats_header(table->row, row)))
             continue;
         (void)fail(STATUS_FORMAT, "a second table begins: give it its own file and its own line \"table\", and name "
                                   "its figures like rtt_ms or mbit_s, in a heading or in the corner of a matrix");

@@ -100,11 +100,11 @@ class Headings(Case):
 
     def test_a_doubt_is_a_question_whose_first_answer_works(self):
         for table, expected in (
-            ("from,to,gateway_latency_ms,mbps\nparis,tokyo,105,400", (105, 400)),
-            ("Tag;von;nach;Zeit (ms);Mbit/s\n1.5.2026;paris;tokyo;105;400", (105, 400)),
+            ("from,to,gateway_latency_ms,mbps\nparis,tokyo,210,400", (105, 400)),
+            ("Tag;von;nach;Zeit (ms);Mbit/s\n1.5.2026;paris;tokyo;210;400", (105, 400)),
             ("probe,target,rtt,mbps\nparis,tokyo,210,400", (105, 400)),
-            ("from,to,time_ms,mbps\nparis,tokyo,105,400", (105, 400)),
-            ("src_site,src_zone,dst_site,dst_zone,delay,rate\nparis,a,tokyo,b,105,400", (105, 400)),
+            ("from,to,time_ms,mbps\nparis,tokyo,210,400", (105, 400)),
+            ("src_site,src_zone,dst_site,dst_zone,delay,rate\nparis,a,tokyo,b,210,400", (105, 400)),
             ("from,to,rtt,mbps\nparis,tokyo,210,400", (105, 400)),
             ("from,to,rtt_ms,mb_s\nparis,tokyo,210,400", (105, 400)),
             ("from,to,rtt_ms,tcp_mbps,udp_mbps\nparis,tokyo,210,400,9", (105, 400)),
@@ -115,6 +115,17 @@ class Headings(Case):
             self.assertEqual(
                 self.pairs(self.parse(table, answer)), {("paris", "tokyo"): expected}, table
             )
+
+    def test_a_title_chooses_the_first_answer(self):
+        for title, expected in (
+            ("Throughput (MB/s)", ("", 400)),
+            ("iperf3 in Gbit/s,,\n,,", ("", 50000)),
+            ("One-way latency [µs]\n=====", (0.05, "")),
+            ("Monday's pings", (25, "")),
+        ):
+            table = f"{title}\n,a,b\na,,50\nb,,\n"
+            done = self.parse(table, self.cure(self.parse(table)), "link far latency=20ms\n")
+            self.assertEqual(self.pairs(done), {("a", "b"): expected}, title)
 
     def test_options_name_columns_in_any_language(self):
         table = "von;nach;Laufzeit;Tempo\nparis;tokyo;210;400\n"
@@ -226,7 +237,9 @@ class Rows(Case):
     def test_the_margins_of_a_matrix_are_no_sites(self):
         done = self.parse("rtt_ms,a,b,Average\na,,8,8\nb,6,,6\nGrand Total,6,8,14\n")
         self.assertEqual(self.pairs(done), {("a", "b"): (4, ""), ("b", "a"): (3, "")})
-        self.assertIn("skipped 5 cells with a total or a mean", done.stdout)
+        warnings = self.run_program("sim", "allreduce", "--platform=p", "-n2").stderr
+        self.assertIn("skipped 5 cells with a total or a mean", warnings)
+        self.assertNotIn("to itself", warnings)
         done = self.parse("rtt_ms,a,b,Mittel\na,,8,8\nb,6,,6\n")
         self.assertIn('"Mittel" has a column but no row', done.stdout)
 
@@ -285,7 +298,7 @@ class Refusals(Case):
             self.assertRegex(done.stderr, words)
         mended = table.replace("<1", "1").replace("fast", "").replace("a,c,4,9\n", "")
         pairs = self.pairs(self.parse(mended, self.cure(done), "link far latency=20ms\n"))
-        self.assertEqual((pairs["b", "a"], pairs["a", "c"]), ((1, 400), (3, 9)))
+        self.assertEqual((pairs["b", "a"], pairs["a", "c"]), ((0.5, 400), (1.5, 9)))
 
     def test_a_refused_delay_is_not_also_called_missing(self):
         for rows in "a,b,<1\n", "a,b,1\na,c,2\nb,c,3,4\n":
@@ -341,6 +354,75 @@ class Refusals(Case):
         lines = re.findall('"(.*?)"', self.run_program("parse", "network", "p").stderr)
         (self.folder / "p").write_text("\n".join([*lines, "table t.csv\n"]))
         self.assertEqual(self.pairs(self.run_program("parse", "network", "p")), PARIS_TOKYO)
+
+
+class Times(Case):
+    ROW = "nccl,3,6,4096,250,"
+
+    def calibrate(self, table, *options):
+        (self.folder / "t").write_text(table, encoding="utf-8")
+        return self.run_program("calibrate", "--from=t", "--rows", *options)
+
+    def rows(self, table, *options):
+        done = self.calibrate(table, *options)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout.splitlines()[1:]
+
+    def test_unknown_headings_get_a_question_whose_answer_works(self):
+        for table in (
+            "nodes,gpus,msg_KiB,p50_ms,busbw_GB_s\n3,6,4,0.25,9\n",
+            "nodes,gpus,bytes,seconds,gbit_per_s\n3,6,4096,2.5e-4,9\n",
+            "Größe [KiB];t (µs);nodes;gpus\n4;250,0;3;6\n",
+            "| buffer | took | nodes | gpus |\n|-|-|-|-|\n| 4K | 0.25 ms | 3 | 6 |\n",
+            "Monday\nnodes gpus bytes time_us\n3 6 4096 250\n",
+            "Monday\nSize (B)  Time (us)  nodes  gpus\n4096  250  3  6\n",
+        ):
+            with self.subTest(table):
+                (message,) = self.calibrate(table).stderr.splitlines()
+                option = re.search("--headings=[^ ;]+", message).group()
+                self.assertEqual(self.rows(table, option), [self.ROW])
+
+    def test_no_unit_and_no_choice_of_column_is_made_up(self):
+        message = self.calibrate("numel,min_us,max_us\n1024,200,300\n").stderr
+        self.assertRegex(
+            message, 'size_UNIT=COLUMN,time_UNIT=COLUMN.*pass -n.*elements.*3 "max_us"'
+        )
+
+    def test_a_time_with_its_deviation_is_named(self):
+        done = self.calibrate("nodes,gpus,bytes,time_us\n3,6,4096,250 ± 4\n")
+        self.assertIn("only one number in each cell of column 4", done.stderr)
+
+    def test_a_named_column_replaces_its_rivals_below_every_header(self):
+        table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
+        option = "--headings=size_kib=KiB,time_ms=7,nodes=hosts"
+        self.assertEqual(self.rows(table * 2, option), [self.ROW] * 2)
+
+    def test_a_second_time_gets_a_warning_in_either_order(self):
+        for headings, cells in ("duration_s,avg_us", "10,250"), ("avg_us,duration_s", "250,10"):
+            table = f"nodes,gpus,bytes,{headings}\n3,6,4096,{cells}\n"
+            self.assertEqual(self.rows(table), [self.ROW])
+            self.assertIn('"avg_us", not "duration_s"', self.calibrate(table).stderr)
+
+    def test_a_column_of_methods_is_not_silently_ignored(self):
+        table = "Method,nodes,gpus,bytes,time_us\nring,3,6,4096,250\n"
+        option = self.calibrate(table).stderr.split()[-1]
+        self.assertEqual(self.rows(table, option), ["ring,3,6,4096,250,"])
+
+    def test_wrong_headings_are_refused(self):
+        table = "nodes  gpus  bytes  time_us\n3  6  4096  250\n"
+        for entries, words in (
+            ("time_us=5", "from 1 to 4"),
+            ("time_us=", "from 1 to 4"),
+            ("p50=time_us", "a meaning and its column"),
+            ("time_us", "a meaning and its column"),
+            ("time_us=4,bytes=4", "repeats"),
+            ("time_us=4,avg_ms=3", "repeats"),
+        ):
+            done = self.calibrate(table, f"--headings={entries}")
+            self.assertEqual(done.returncode, 2, entries)
+            self.assertIn(words, done.stderr)
+        done = self.calibrate(f"{table}3     8192  260\n", "--headings=time_us=4")
+        self.assertIn("line 3 has 3 cells", done.stderr)
 
 
 class Properties(Case):

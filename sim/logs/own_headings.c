@@ -1,0 +1,278 @@
+/* own_headings.c - see own_headings.h. */
+#include "sim/logs/own_headings.h"
+
+#include <math.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/list.h"
+#include "base/names.h"
+#include "sim/logs/time_headings.h"
+
+#define BETWEEN_WORDS " _-.,/()[]"
+
+enum { UNIT_BYTES = 24, COLUMNS_SHOWN = 12 };
+
+static bool is_number(const char *cell)
+{
+    const char *rest = table_unit(cell);
+    return rest != NULL && *rest == '\0';
+}
+
+static bool heads_numbers(const struct table_row *row, const struct table_row *next, const void *context)
+{
+    size_t headed_numbers = 0;
+    (void)context;
+    if (next->cells != row->cells)
+        return false;
+    for (size_t i = 0; i < row->cells; i++) {
+        if (is_number(row->cell[i]))
+            return false;
+        headed_numbers += row->cell[i][0] != '\0' && table_unit(next->cell[i]) != NULL;
+    }
+    return headed_numbers >= 2;
+}
+
+static enum status find_table(const char *text, struct table *table)
+{
+    const enum status status = table_parse_by(text, "the table", heads_numbers, NULL, table);
+    if (table->separator == 0 || (status >= 0 && table->rows < 2))
+        return fail(STATUS_FORMAT, "--headings needs a table with a header directly above its numbers: write a CSV, "
+                                   "or leave the option out");
+    return status;
+}
+
+/* ---- renaming ---- */
+
+static enum status find_column(const struct table_row *header, const char *name, size_t *column)
+{
+    long long number = 0;
+    const bool is_numbered = parse_int(name, &number) >= 0 && number >= 1;
+    *column = is_numbered ? (size_t)number - 1 : table_column(header, name);
+    if (*column < header->cells && name[0] != '\0')
+        return STATUS_OK;
+    return fail(STATUS_USAGE, "--headings: \"%.60s\" names no column: give a heading, or a number from 1 to %zu", name,
+                header->cells);
+}
+
+/* `renamed` begins as a copy of the header's cells. */
+static enum status rename_column(struct table *table, const char *entry, char **renamed)
+{
+    static char unused[] = "";
+    const struct table_row *header = table->row;
+    const size_t length = strcspn(entry, "=");
+    char *heading = NULL;
+    size_t column = 0;
+    TRY(NEW_IN(&table->memory, heading, length + 1));
+    memcpy(heading, entry, length);
+    const enum time_role role = time_role_of(heading);
+    if (role == TIMES_NO_ROLE || entry[length] == '\0')
+        return fail(
+            STATUS_USAGE,
+            "--headings=%.60s: write a meaning and its column, as in bytes=1, size_mib=1, time_ms=2, workers=3, "
+            "nodes=4, workers_per_node=5 or allreduce=6",
+            entry);
+    TRY(find_column(header, entry + length + 1, &column));
+    for (size_t i = 0; i < header->cells; i++) {
+        const bool is_replaced = i == column || time_role_of(renamed[i]) == role;
+        const bool has_entry = renamed[i] != header->cell[i] && renamed[i] != unused;
+        if (is_replaced && has_entry)
+            return fail(STATUS_USAGE, "--headings: %.60s repeats a column or a meaning: correct it", entry);
+        if (is_replaced)
+            renamed[i] = i == column ? heading : unused;
+    }
+    return STATUS_OK;
+}
+
+static enum status rename_columns(struct table *table, const struct text_list *entries)
+{
+    const struct table_row header = table->row[0];
+    char **renamed = NULL;
+    TRY(NEW_IN(&table->memory, renamed, header.cells));
+    memcpy(renamed, header.cell, header.cells * sizeof *renamed);
+    for (size_t i = 0; i < entries->count; i++)
+        TRY(rename_column(table, entries->item[i], renamed));
+    for (struct table_row *row = table->row; row < table->row + table->rows; row++)
+        if (table_repeats_header(&header, row))
+            *row = (struct table_row){.cell = renamed, .cells = header.cells, .line = row->line};
+    return STATUS_OK;
+}
+
+/* In aligned columns, an empty cell would move the later ones under the wrong headings. */
+static enum status check_widths(const struct table *table)
+{
+    for (const struct table_row *row = table->row; row < table->row + table->rows; row++)
+        if (!table_row_fits(table, row))
+            return fail(STATUS_FORMAT, "line %zu has %zu cell%s, but the header has %zu: complete or remove such lines",
+                        row->line, row->cells, plural(row->cells), table->row->cells);
+    return STATUS_OK;
+}
+
+enum status own_headings_parse(const char *text, const char *headings, struct table *table)
+{
+    struct text_list entries;
+    TRY(find_table(text, table));
+    TRY(check_widths(table));
+    if (list_split(headings, &entries) < 0)
+        return fail_context(STATUS_USAGE, "--headings");
+    const enum status status = rename_columns(table, &entries);
+    list_release(&entries);
+    return status;
+}
+
+/* ---- asking ---- */
+
+static double value_of_unit(const char *unit, const char *ending, const char *dimension)
+{
+    char one[2 * UNIT_BYTES];
+    (void)snprintf(one, sizeof one, "1%.*s%s", UNIT_BYTES, unit, ending);
+    return unit[0] == '\0' || table_unit(unit) != NULL ? (double)NAN : time_parse_as(one, dimension);
+}
+
+/* In a heading, "min" is a minimum and "t" is no terabyte. */
+static bool is_unit(const char *word, enum time_role role)
+{
+    if (role == TIMES_TIME)
+        return value_of_unit(word, "", "s") <= 1;
+    return strpbrk(word, "bB") != NULL && value_of_unit(word, "", "B") > 0;
+}
+
+/* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none. */
+static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_BYTES])
+{
+    bool has_amount = false;
+    unit[0] = '\0';
+    for (const char *at = heading; *at != '\0'; at += strspn(at, BETWEEN_WORDS)) {
+        char word[UNIT_BYTES];
+        const size_t length = strcspn(at, BETWEEN_WORDS);
+        (void)snprintf(word, sizeof word, "%.*s", (int)length, at);
+        if (has_amount && is_unit(word, TIMES_TIME))
+            return false;
+        has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
+        if (is_unit(word, role))
+            (void)snprintf(unit, UNIT_BYTES, "%s", word);
+        at += length;
+    }
+    return unit[0] != '\0';
+}
+
+/* Append an entry of --headings if the column shows a unit of this role. A size without one is in bytes. */
+static bool propose_column(const struct table *table, size_t column, enum time_role role, struct text *entry)
+{
+    const char *heading = table->row[0].cell[column];
+    const char *own_unit = table_unit(table->row[1].cell[column]);
+    const char *name = role == TIMES_SIZE ? "size" : "time";
+    char unit[UNIT_BYTES];
+    if (own_unit == NULL)
+        return false;
+    const bool is_plain_size = role == TIMES_SIZE && time_role_of(heading) == role;
+    if (find_unit(heading, role, unit))
+        text_addf(entry, "%s_%s=%zu", name, unit, column + 1);
+    else if (is_plain_size || value_of_unit(own_unit, "", role == TIMES_SIZE ? "B" : "s") > 0)
+        text_addf(entry, "%s=%zu", name, column + 1);
+    else
+        return false;
+    return true;
+}
+
+static size_t column_of(const struct table_row *header, enum time_role role)
+{
+    size_t column = 0;
+    while (column < header->cells && time_role_of(header->cell[column]) != role)
+        column++;
+    return column;
+}
+
+/* Append an entry of --headings, and return the number of columns that show such a unit. Only one is proposed. */
+static size_t propose(const struct table *table, enum time_role role, struct text *text)
+{
+    const size_t known = column_of(table->row, role);
+    struct text entries = {0};
+    size_t candidates = 0;
+    if (known < table->row->cells && propose_column(table, known, role, text))
+        return 1;
+    for (size_t column = 0; column < table->row->cells; column++)
+        candidates += propose_column(table, column, role, &entries);
+    if (candidates == 1)
+        text_add(text, text_string(&entries));
+    else
+        text_add(text, role == TIMES_SIZE ? "size_UNIT=COLUMN" : "time_UNIT=COLUMN");
+    text_release(&entries);
+    return candidates;
+}
+
+static void add_columns(const struct table_row *header, struct text *text)
+{
+    const char *before = "; the columns are";
+    for (size_t i = 0; i < header->cells && i < COLUMNS_SHOWN; i++) {
+        const char *heading = header->cell[i];
+        if (heading[0] == '\0')
+            continue;
+        text_addf(text, "%s %zu \"%.*s\"", before, i + 1, (int)strcspn(heading, "\n"), heading);
+        before = ",";
+    }
+}
+
+/* Any two of the three counts give the layout. */
+static void add_missing_counts(const struct table_row *header, struct text *text)
+{
+    int counts = 0;
+    for (enum time_role role = TIMES_WORKERS; role <= TIMES_PER_NODE; role++)
+        counts += column_of(header, role) < header->cells;
+    if (counts == 0)
+        text_add(text, "; add workers=COLUMN to it or pass -n, and add nodes=COLUMN or pass --node-workers");
+    else if (counts == 1 && column_of(header, TIMES_PER_NODE) < header->cells)
+        text_add(text, "; add workers=COLUMN or nodes=COLUMN to it");
+    else if (counts == 1)
+        text_addf(text, "; add %s=COLUMN to it, or pass --node-workers",
+                  column_of(header, TIMES_NODES) < header->cells ? "workers" : "nodes");
+}
+
+/* A mean with its deviation, or a range, is no time. */
+static void add_crowded_cell(const struct table *table, struct text *text)
+{
+    for (size_t i = 0; i < table->row->cells; i++) {
+        const char *heading = table->row[0].cell[i];
+        const char *rest = table_unit(table->row[1].cell[i]);
+        char unit[UNIT_BYTES];
+        const bool is_time = time_role_of(heading) == TIMES_TIME || find_unit(heading, TIMES_TIME, unit);
+        if (is_time && rest != NULL && strpbrk(rest, "0123456789") != NULL) {
+            text_addf(text, "; also, keep only one number in each cell of column %zu", i + 1);
+            return;
+        }
+    }
+}
+
+static enum status ask(const struct table *table)
+{
+    struct text text = {0};
+    text_add(&text, "no size and time of an allreduce were recognised: if the table has them, pass --headings=");
+    const size_t sizes = propose(table, TIMES_SIZE, &text);
+    text_add(&text, ",");
+    const size_t times = propose(table, TIMES_TIME, &text);
+    if (sizes != 1 || times != 1)
+        text_add(&text, ", with a unit such as B, MiB, us or ms and a column's number");
+    add_missing_counts(table->row, &text);
+    if (sizes == 0)
+        text_add(&text, "; convert a count of elements to bytes");
+    if (times != 1)
+        text_add(&text, "; if a row has several measurements, or no time, write a CSV with one measurement per row and "
+                        "the columns bytes, time_us, nodes and workers instead");
+    add_crowded_cell(table, &text);
+    if (check_widths(table) < 0)
+        text_addf(&text, "; also, %s", status_message());
+    add_columns(table->row, &text);
+    (void)fail(STATUS_FORMAT, "%s", text_string(&text));
+    text_release(&text);
+    return STATUS_FORMAT;
+}
+
+enum status own_headings_ask(const char *text)
+{
+    struct table table;
+    const bool is_table = find_table(text, &table) >= 0 && table.row[1].cells == table.row[0].cells;
+    const bool is_mostly_table = is_table && 2 * table_misfits(&table) < table.rows;
+    const enum status status = is_mostly_table ? ask(&table) : STATUS_OK;
+    table_release(&table);
+    return status;
+}

@@ -1,0 +1,33 @@
+/* time_headings.h - what the headings of a table of times mean. docs/tables.md lists them.
+ *
+ * Sizes are in bytes, and times in seconds. A row is a record of records.h. The functions keep no state. */
+#ifndef CHORALE_SIM_LOGS_TIME_HEADINGS_H
+#define CHORALE_SIM_LOGS_TIME_HEADINGS_H
+
+#include "base/formats/records.h"
+
+#define HEADINGS_WORKERS "workers|ranks|gpus|world_size|nranks"
+#define HEADINGS_NODES "nodes|num_nodes|nnodes"
+#define HEADINGS_PER_NODE "ranks_per_node|gpus_per_node|workers_per_node|ppn"
+#define HEADINGS_ALGORITHM "allreduce|algorithm"
+
+enum time_role { TIMES_SIZE, TIMES_TIME, TIMES_WORKERS, TIMES_NODES, TIMES_PER_NODE, TIMES_ALGORITHM, TIMES_NO_ROLE };
+
+struct time_cell {
+    const char *heading; /* belongs to the row; NULL if no column has a value */
+    double value;        /* NaN in that case */
+};
+
+enum time_role time_role_of(const char *heading);
+/* True if the numbers of this column are used. */
+bool time_has_figures(const char *heading);
+/* Return the value of a text such as "4KiB" in the dimension "B", "s" or "B/s", or NaN. */
+double time_parse_as(const char *word, const char *dimension);
+
+/* Return the first value in a column called one of `names`. Its unit is that of the cell, as in "4.07ms", or that of
+ * the heading, or else `usual`. */
+struct time_cell time_quantity(const json_t *row, const char *names, const char *dimension, double usual);
+struct time_cell time_bytes(const json_t *row);
+struct time_cell time_seconds(const json_t *row);
+
+#endif
