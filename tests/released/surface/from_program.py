@@ -215,8 +215,8 @@ class Program:
             text = self.run(command, "--help=all").stdout or self.run(command, "--help").stdout
             for words in re.findall(rf"^(?:usage:)? +chorale {command} ([a-z|]+) ", text, re.M):
                 yield from (f"command {command} {word}" for word in words.split("|"))
-            if re.search(r"also\s+--allreduce", text):  # The help lists it under --method.
-                yield f"flag {command} --allreduce"
+            for synonym in re.findall(r"also\s+(--[a-z]+)\)", text):
+                yield f"flag {command} {synonym}"
             for letter, flag, bare, value in re.findall(
                 r"^ {2,6}(?:(-\w), )?(--[a-z0-9-]+)(\[?)=?([^\s\]]*)", text, re.M
             ):
