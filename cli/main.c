@@ -67,6 +67,13 @@ static enum status seek_key(const struct option_values *values)
     return STATUS_OK;
 }
 
+static bool can_be_diverted(int command)
+{
+    int (*const run)(int, char **) = commands[command].run;
+    const bool is_script = run == cmd_sweep || run == cmd_study || run == cmd_plot;
+    return !is_script && run != cmd_parse;
+}
+
 /* A diverted command shows its table without running. No command can run afterwards, so this is only for refusals. */
 static void add_owners(const char *key, struct text *names)
 {
@@ -74,8 +81,7 @@ static void add_owners(const char *key, struct text *names)
     program_divert(seek_key);
     for (int i = 0; i < COMMANDS; i++) {
         int (*const run)(int, char **) = commands[i].run;
-        const bool is_script = run == cmd_sweep || run == cmd_study || run == cmd_plot;
-        if (is_script || run == cmd_parse)
+        if (!can_be_diverted(i))
             continue;
         const bool has_subcommand = run == cmd_sim;
         sought.key = key;
@@ -86,8 +92,17 @@ static void add_owners(const char *key, struct text *names)
     }
 }
 
-static int unknown(const char *word)
+/* Return the index of the command that an unknown word may mean, or -1. */
+static int meant_command(const char *word)
 {
+    static const char *const other_words[][2] = {
+        {"describe|info|show|ls|methods|algorithms|platforms|profiles", "list"},
+        {"predict|estimate", "sim"},
+        {"rank|recommend", "plan"},
+        {"compare", "sweep"},
+        {"fit", "calibrate"},
+        {"launch", "run"},
+    };
     const char *names[COMMANDS];
     for (int i = 0; i < COMMANDS; i++)
         names[i] = commands[i].name;
@@ -95,16 +110,38 @@ static int unknown(const char *word)
     for (int i = 0; i < COMMANDS; i++)
         if (name_begins(word, names[i])) /* such as benchmark */
             near = names[i];
+    for (size_t i = 0; i < sizeof other_words / sizeof *other_words; i++)
+        if (choice_index(other_words[i][0], word) >= 0)
+            near = other_words[i][1];
+    return near != NULL ? name_find(near, names, COMMANDS) : -1;
+}
+
+/* The message also has the faults that the right command would find in the options. */
+static int suggest(int command, int argc, char **argv)
+{
+    static char question[160];
+    (void)snprintf(question, sizeof question, "unknown command %.80s: did you mean %s?", argv[0],
+                   commands[command].name);
+    program_set_first_fault(question);
+    program_divert(program_check_line);
+    const bool can_check = can_be_diverted(command) && argc > 1 && option_help_topic(argc, argv) == NULL;
+    const bool is_reported = can_check && commands[command].run(argc, argv) != 0;
+    if (!is_reported)
+        fprintf(stderr, "chorale: %s\n", question);
+    return 2;
+}
+
+static int unknown(int argc, char **argv)
+{
+    const char *word = argv[0];
+    const char *cure = "chorale --help lists the commands, and chorale COMMAND --help their options";
     if (strcmp(word, "version") == 0)
-        near = "--version";
-    if (strcmp(word, "test") == 0)
-        fputs("chorale: unknown command test: chorale verify proves an algorithm, and tests/run.sh runs the tests\n",
-              stderr);
-    else if (near != NULL)
-        fprintf(stderr, "chorale: unknown command %s: did you mean %s?\n", word, near);
-    else
-        fprintf(stderr, "chorale: unknown command %s: try list, bench, train, sim or study; chorale --help has all\n",
-                word);
+        cure = "did you mean --version?";
+    else if (strcmp(word, "test") == 0)
+        cure = "chorale verify proves an algorithm, and tests/run.sh runs the tests";
+    else if (meant_command(word) >= 0)
+        return suggest(meant_command(word), argc, argv);
+    fprintf(stderr, "chorale: unknown command %s: %s\n", word, cure);
     return 2;
 }
 
@@ -161,5 +198,5 @@ int main(int argc, char **argv)
     for (int i = 0; i < COMMANDS; i++)
         if (strcmp(argv[1], commands[i].name) == 0)
             return end(commands[i].run(argc - 1, argv + 1));
-    return unknown(argv[1]);
+    return unknown(argc - 1, argv + 1);
 }

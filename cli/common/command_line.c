@@ -156,6 +156,14 @@ enum status program_check_needs(const struct option_values *values)
     return refuse_faults(&faults);
 }
 
+enum status program_check_line(const struct option_values *values)
+{
+    struct text faults = {0};
+    add_unmet(needs, values, &faults);
+    (void)add_wrong_names(values, &faults);
+    return refuse_faults(&faults);
+}
+
 /* Name all faults at once, so that the next try can succeed. `strays` has room for argc words. */
 static enum status parse_words(struct option_values *values, int argc, char **words, char **rest, char **strays)
 {

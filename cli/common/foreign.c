@@ -31,6 +31,7 @@ static const struct foreign {
     {" --minbytes --min-bytes ", "begin", NULL, "did you mean -b?"},
     {" --maxbytes --max-bytes -M --mem-limit ", "end", NULL, "set the largest size with -e"},
     {" -i --stepbytes ", "iters", NULL, "use -f for the factor between sizes, or --iters=N for iterations"},
+    {" --count --numel --elements ", "sizes", NULL, "use --bytes=4K for 1024 elements of f32"},
     {" --stepfactor ", "factor", NULL, "did you mean -f?"},
     {" --iterations --steps ", "iters", NULL, "did you mean --iters=N?"},
     {" -x --skip --warmup-iters -u --validation-warmup ", "warmup", NULL, "did you mean --warmup=N?"},

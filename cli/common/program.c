@@ -20,9 +20,16 @@
 #define REFUSAL_SECONDS 3.0
 #define NOTE_MS 100 /* how long a warning waits for stderr to become writable */
 
+static const char *first_fault = "";
+
+void program_set_first_fault(const char *message)
+{
+    first_fault = message;
+}
+
 int program_error(enum status status)
 {
-    fprintf(stderr, "chorale: %s\n", status_message());
+    fprintf(stderr, "chorale: %s%s%s\n", first_fault, first_fault[0] != '\0' ? "; " : "", status_message());
     return status_exit_code(status);
 }
 

@@ -60,6 +60,10 @@ struct need {
 void program_set_needs(const struct need *list);
 /* Return STATUS_USAGE with the messages of all unmet needs. */
 enum status program_check_needs(const struct option_values *values) MUST_CHECK;
+/* The same, but an unknown method, wire format, platform or profile is a fault even if nothing is missing. */
+enum status program_check_line(const struct option_values *values) MUST_CHECK;
+/* Begin every later error line with this message, which must stay valid. */
+void program_set_first_fault(const char *message);
 /* Append the faults of a command line's options to this thread's latest error. Returns STATUS_USAGE. */
 enum status program_add_faults(const struct option *const *tables, int argc, char **argv) MUST_CHECK;
 

@@ -108,12 +108,25 @@ class Words(unittest.TestCase):
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
+            ("simulate train -n 2 --platform=ideal", "did you mean sim?; the model is missing"),
+            ("benchmark --count=8", "did you mean bench?; unknown option --count: use --bytes"),
+            ("trian --method=rong", "did you mean train?; unknown algorithm rong"),
+            ("describe ring", "did you mean list?"),
             ("benchmark", "did you mean bench?"),
             ("list gosip", "chorale list"),
         ):
             lines = self.chorale(command, 2).stderr.splitlines()
             self.assertEqual(len(lines), 1, command)
             self.assertIn(hint, lines[0], command)
+
+    def test_a_misspelt_command_never_runs(self):
+        overview = self.chorale("--help").stdout.split("commands:\n")[1].split("\n\n")[0]
+        for command in (line.split()[0] for line in overview.splitlines()):
+            for options in "", "--json", "--help", "-n 1 -- touch a", "info a", "help":
+                done = self.chorale(f"{command}x {options}", 2)
+                self.assertEqual(done.stdout, "", (command, options))
+                self.assertRegex(done.stderr, rf"\A.*did you mean {command}\?.*\n\Z")
+        self.assertEqual(list(self.folder.iterdir()), [])
 
     def cured(self, command):
         """Return the command after doing literally what its refusal says."""
