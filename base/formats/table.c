@@ -84,6 +84,20 @@ static void undouble_bars(struct table_row *row, const struct table_row *next)
         row->cell[i] = row->cell[2 * i];
 }
 
+/* A bar at the start of every line is a border, so the first column follows it. */
+static void remove_border(struct table *table)
+{
+    for (size_t i = 0; i < table->rows; i++)
+        if (table->row[i].cells > 1 && table->row[i].cell[0][0] != '\0')
+            return;
+    for (struct table_row *row = table->row; row < table->row + table->rows; row++) {
+        if (row->cells > 1) {
+            row->cell++;
+            row->cells--;
+        }
+    }
+}
+
 /* Read the row at reader->at. A row without content gets 0 cells. The next call overwrites row->cell. */
 static enum status read_row(struct reader *reader, struct table_row *row)
 {
@@ -291,8 +305,10 @@ static enum status read_rows(struct reader *reader, const char *name)
         TRY(GROW_IN(&table->memory, table->row, table->capacity, table->rows + 1));
         table->row[table->rows++] = row;
     }
-    if (table->separator == '|' && table->rows > 1)
+    if (table->separator == '|' && table->rows > 1) {
         undouble_bars(&table->row[0], &table->row[1]);
+        remove_border(table);
+    }
     return STATUS_OK;
 }
 

@@ -246,18 +246,19 @@ static void add_crowded_cell(const struct table *table, struct text *text)
 static enum status ask(const struct table *table)
 {
     struct text text = {0};
-    text_add(&text, "no size and time of an allreduce were recognised: if the table has them, pass --headings=");
+    text_add(&text, "the size and the time of an allreduce need known headings and units: if each row is one "
+                    "measurement, pass --headings=");
     const size_t sizes = propose(table, TIMES_SIZE, &text);
     text_add(&text, ",");
     const size_t times = propose(table, TIMES_TIME, &text);
     if (sizes != 1 || times != 1)
-        text_add(&text, ", with a unit such as B, MiB, us or ms and a column's number");
+        text_add(&text, ", where UNIT is B, KiB, MiB, us, ms or s");
     add_missing_counts(table->row, &text);
     if (sizes == 0)
-        text_add(&text, "; convert a count of elements to bytes");
+        text_add(&text, "; convert other sizes, such as elements or decimal megabytes, to bytes");
     if (times != 1)
-        text_add(&text, "; if a row has several measurements, or no time, write a CSV with one measurement per row and "
-                        "the columns bytes, time_us, nodes and workers instead");
+        text_add(&text, "; for any other layout, write a CSV with one measurement per row and "
+                        "the columns bytes, time_us, nodes and workers");
     add_crowded_cell(table, &text);
     if (check_widths(table) < 0)
         text_addf(&text, "; also, %s", status_message());

@@ -210,10 +210,26 @@ static void note_doubts(const json_t *row, struct measurements *list)
     }
 }
 
+static bool has_decimal_prefix(const char *text)
+{
+    for (; text != NULL && *text != '\0'; text++)
+        if (strchr("kmg", name_lower(text[0])) != NULL && name_lower(text[1]) == 'b')
+            return true;
+    return false;
+}
+
+static bool may_mean_powers_of_ten(const json_t *row)
+{
+    const char *heading = time_bytes(row).heading;
+    const char *cell = json_string_value(json_object_get(row, heading));
+    return has_decimal_prefix(cell != NULL ? cell : heading);
+}
+
 static enum status read_rows(const json_t *rows, struct measurements *list)
 {
     const json_t *first = NULL;
     const char *library = NULL;
+    bool has_doubtful_size = false;
     list->unit = "row";
     if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
         memset(list->skipped, 0, sizeof list->skipped);
@@ -233,7 +249,13 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
         TRY(check_alike(first, row));
         TRY(check_library(row, &library, list));
         TRY(read_record(row, "a table", list));
+        has_doubtful_size = has_doubtful_size || may_mean_powers_of_ten(row);
     }
+    if (has_doubtful_size)
+        text_addf(&list->notes,
+                  "%.200s: KB, MB and GB count as powers of 1024, as in nccl-tests: if yours are powers of 1000, write "
+                  "bytes\n",
+                  list->name);
     if (first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
         return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
     return STATUS_OK;

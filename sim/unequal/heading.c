@@ -23,6 +23,7 @@
 #define EXTREME "min|max|minimum|maximum|best|worst|peak"
 #define OTHER_FIGURE                                                                                                   \
     "jitter|std|stdev|stddev|mdev|sd|deviation|var|variance|loss|error|errors|retransmit|retransmits|count|samples"
+#define PACKETS "packets|sent|transmitted|received|recv|lost|hops|ttl"
 #define OTHER_TIME "duration|elapsed|interval|timeout|timestamp|start|end"
 
 enum { WORDS_MOST = 24, WORD_BYTES = 32 };
@@ -247,7 +248,7 @@ struct heading heading_read(const char *text)
     }
     const int sender = find(&words, FROM "|" OTHER_FROM);
     heading.names_receiver_first = sender < words.count && find(&words, TO "|" OTHER_TO) < sender;
-    heading.names_other_figure = has(&words, OTHER_FIGURE);
+    heading.names_other_figure = has(&words, OTHER_FIGURE "|" PACKETS);
     heading.is_upload = has(&words, UPLOAD) && !has(&words, DOWNLOAD);
     heading.is_download = has(&words, DOWNLOAD) && !has(&words, UPLOAD);
     return heading;

@@ -135,6 +135,10 @@ class Headings(Case):
         )
         self.assertEqual(self.pairs(self.parse(table, options)), PARIS_TOKYO)
 
+    def test_the_border_of_a_table_is_no_column(self):
+        table = "| von | nach | rtt_ms | mbps |\n|-|-|-|-|\n| paris | tokyo | 210 | 400 |\n"
+        self.assertEqual(self.pairs(self.parse(table, "from=1 to=2")), PARIS_TOKYO)
+
     def test_a_comma_in_a_heading_is_no_separator(self):
         table = "von;nach;Ping, ms;Tempo, Mbit/s\nparis;tokyo;210,0;400,0\n"
         self.assertEqual(self.pairs(self.parse(table, "from=1 to=2")), PARIS_TOKYO)
@@ -144,8 +148,8 @@ class Headings(Case):
         self.assertIn("below a header such as", self.parse(table).stderr)
 
     def test_no_warning_offers_a_column_that_is_something_else(self):
-        done = self.parse("from,to,rtt_ms,p99_rtt_ms,retransmits,tempo\na,b,8,9,3,400\n")
-        self.assertIn("add rate=6", done.stdout)
+        done = self.parse("from,to,rtt_ms,p99_rtt_ms,retransmits,sent,tempo\na,b,8,9,3,5,400\n")
+        self.assertIn("add rate=7", done.stdout)
         done = self.parse("day,ip,from,to,rtt_ms,link\n2026-01-05,10.0.0.1,a,b,8,100G\n")
         self.assertRegex(done.stdout, "add rate=6 .* like 12 Mbit/s")
 
@@ -391,6 +395,12 @@ class Times(Case):
     def test_a_time_with_its_deviation_is_named(self):
         done = self.calibrate("nodes,gpus,bytes,time_us\n3,6,4096,250 ± 4\n")
         self.assertIn("only one number in each cell of column 4", done.stderr)
+
+    def test_a_size_with_two_meanings_gets_a_warning(self):
+        for heading, cell, warns in ("size_kB", "4", 1), ("size", "4 KB", 1), ("size_KiB", "4", 0):
+            table = f"nodes,gpus,{heading},time_us\n3,6,{cell},250\n"
+            self.assertEqual(self.rows(table), [self.ROW])
+            self.assertEqual(self.calibrate(table).stderr.count("powers of 1024"), warns)
 
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
