@@ -17,7 +17,7 @@ static const struct foreign {
     const char *advice;
 } foreign[] = {
     /* chorale's other commands */
-    {" --wire --bucket --overlap ", "measured-step", NULL,
+    {" --wire --bucket --bucket-cap-mb --overlap ", "measured-step", NULL,
      "plan chooses it: leave it out, or set it in chorale sim train"},
     {" --from --log --logs ", "measured-step", NULL,
      "run chorale calibrate --from=LOG --out=mine.txt, and pass --platform=mine.txt"},

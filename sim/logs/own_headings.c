@@ -251,8 +251,11 @@ static enum status ask(const struct table *table)
     const size_t sizes = propose(table, TIMES_SIZE, &text);
     text_add(&text, ",");
     const size_t times = propose(table, TIMES_TIME, &text);
-    if (sizes != 1 || times != 1)
-        text_add(&text, ", where UNIT is B, KiB, MiB, us, ms or s");
+    text_add(&text, " (each number is a column)");
+    if (sizes != 1)
+        text_add(&text, "; the size's UNIT is B, KiB, MiB or GiB");
+    if (times != 1)
+        text_add(&text, "; the time's UNIT is us, ms or s");
     add_missing_counts(table->row, &text);
     if (sizes == 0)
         text_add(&text, "; convert other sizes, such as elements or decimal megabytes, to bytes");

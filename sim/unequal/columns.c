@@ -30,8 +30,8 @@ static enum status ask(enum status status, struct questions *questions, struct c
     columns->are_tentative = status >= 0 && questions->doubts.length > 0;
     if (columns->are_tentative)
         status =
-            fail(STATUS_FORMAT, "%s: add%s" TO_LINE ", or what is right instead:%s", text_string(&questions->doubts),
-                 text_string(&questions->answers), text_string(&questions->others));
+            fail(STATUS_FORMAT, "%s: add%s" TO_LINE " if that is right; other answers are%s",
+                 text_string(&questions->doubts), text_string(&questions->answers), text_string(&questions->others));
     else if (status >= 0)
         status = text_check(&questions->doubts);
     text_release(&questions->doubts);

@@ -248,7 +248,7 @@ struct heading heading_read(const char *text)
     }
     const int sender = find(&words, FROM "|" OTHER_FROM);
     heading.names_receiver_first = sender < words.count && find(&words, TO "|" OTHER_TO) < sender;
-    heading.names_other_figure = has(&words, OTHER_FIGURE "|" PACKETS);
+    heading.names_other_figure = has(&words, OTHER_FIGURE "|" PACKETS) || (words.count == 1 && is_extreme(&words));
     heading.is_upload = has(&words, UPLOAD) && !has(&words, DOWNLOAD);
     heading.is_download = has(&words, DOWNLOAD) && !has(&words, UPLOAD);
     return heading;

@@ -86,7 +86,9 @@ static enum status find_table(const char *text, const char *name, const struct p
     const bool has_header = table->separator != 0 && (status < 0 || table->rows > 0);
     if (!has_header && (status >= 0 || status == STATUS_FORMAT))
         return fail(STATUS_FORMAT,
-                    "%s:1: the columns from and to are missing, and it is no square matrix: " OTHER_HEADINGS, name);
+                    "%s:1: the columns from and to are missing, and it is no square matrix (JSON, YAML and LaTeX are "
+                    "not read): " OTHER_HEADINGS,
+                    name);
     TRY(status);
     table->decimal = options->decimal;
     remove_tildes(table);

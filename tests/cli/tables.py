@@ -148,8 +148,10 @@ class Headings(Case):
         self.assertIn("below a header such as", self.parse(table).stderr)
 
     def test_no_warning_offers_a_column_that_is_something_else(self):
-        done = self.parse("from,to,rtt_ms,p99_rtt_ms,retransmits,sent,tempo\na,b,8,9,3,5,400\n")
-        self.assertIn("add rate=7", done.stdout)
+        done = self.parse(
+            "from,to,rtt_ms,p99_rtt_ms,retransmits,sent,min,tempo\na,b,8,9,3,5,7,400\n"
+        )
+        self.assertIn("add rate=8", done.stdout)
         done = self.parse("day,ip,from,to,rtt_ms,link\n2026-01-05,10.0.0.1,a,b,8,100G\n")
         self.assertRegex(done.stdout, "add rate=6 .* like 12 Mbit/s")
 
