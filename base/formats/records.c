@@ -308,9 +308,11 @@ enum status records_of_cells(struct table *table, struct records_style style, js
     return add_table_rows(table, style, *rows);
 }
 
+#define WITH_UNITS(name)                                                                                               \
+    name "_b|" name "_bytes|" name "_kb|" name "_kib|" name "_mb|" name "_mib|" name "_gb|" name "_gib"
 #define OTHER_SIZES                                                                                                    \
-    "size|nbytes|message_size|msg_size|payload|size_b|size_bytes|size_kb|size_kib|size_mb|size_mib|size_gb|size_gib|"  \
-    "message_size_bytes|msg_size_bytes"
+    "size|nbytes|message_size|msg_size|payload|" WITH_UNITS("size") "|" WITH_UNITS("message_size") "|" WITH_UNITS(     \
+        "msg_size") "|" WITH_UNITS("payload")
 
 /* Benchmarks of other collectives print aligned columns too, but below a title or in a comment. */
 static enum status add_aligned_rows(const char *text, struct records_style style, json_t *rows)

@@ -13,10 +13,18 @@
 
 enum { UNIT_BYTES = 24, COLUMNS_SHOWN = 12 };
 
-static bool is_number(const char *cell)
+static double value_of_unit(const char *unit, const char *ending, const char *dimension)
+{
+    char one[2 * UNIT_BYTES];
+    (void)snprintf(one, sizeof one, "1%.*s%s", UNIT_BYTES, unit, ending);
+    return unit[0] == '\0' || table_unit(unit) != NULL ? (double)NAN : time_parse_as(one, dimension);
+}
+
+/* True for a number, a size or a time. "8 GPUs" can be a heading. */
+static bool is_figure(const char *cell)
 {
     const char *rest = table_unit(cell);
-    return rest != NULL && *rest == '\0';
+    return rest != NULL && (*rest == '\0' || value_of_unit(rest, "", "B") > 0 || value_of_unit(rest, "", "s") > 0);
 }
 
 static bool heads_numbers(const struct table_row *row, const struct table_row *next, const void *context)
@@ -26,7 +34,7 @@ static bool heads_numbers(const struct table_row *row, const struct table_row *n
     if (next->cells != row->cells)
         return false;
     for (size_t i = 0; i < row->cells; i++) {
-        if (is_number(row->cell[i]))
+        if (is_figure(row->cell[i]))
             return false;
         headed_numbers += row->cell[i][0] != '\0' && table_unit(next->cell[i]) != NULL;
     }
@@ -121,13 +129,6 @@ enum status own_headings_parse(const char *text, const char *headings, struct ta
 }
 
 /* ---- asking ---- */
-
-static double value_of_unit(const char *unit, const char *ending, const char *dimension)
-{
-    char one[2 * UNIT_BYTES];
-    (void)snprintf(one, sizeof one, "1%.*s%s", UNIT_BYTES, unit, ending);
-    return unit[0] == '\0' || table_unit(unit) != NULL ? (double)NAN : time_parse_as(one, dimension);
-}
 
 /* In a heading, "min" is a minimum and "t" is no terabyte. */
 static bool is_unit(const char *word, enum time_role role)

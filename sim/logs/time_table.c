@@ -210,6 +210,19 @@ static void note_doubts(const json_t *row, struct measurements *list)
     }
 }
 
+/* A row without the first row's time uses its next best one. Returns true after a warning. */
+static bool note_other_time(const json_t *first, const json_t *row, struct measurements *list)
+{
+    const char *usual = time_seconds(first).heading;
+    const char *own = time_seconds(row).heading;
+    if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
+        return false;
+    text_addf(&list->notes,
+              "%.200s: the time of row %zu is \"%s\": --headings=time_UNIT=COLUMN reads only one column\n", list->name,
+              list->at, own);
+    return true;
+}
+
 static bool has_decimal_prefix(const char *text)
 {
     for (; text != NULL && *text != '\0'; text++)
@@ -230,6 +243,7 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
     const json_t *first = NULL;
     const char *library = NULL;
     bool has_doubtful_size = false;
+    bool has_other_time = false;
     list->unit = "row";
     if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
         memset(list->skipped, 0, sizeof list->skipped);
@@ -250,6 +264,7 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
         TRY(check_library(row, &library, list));
         TRY(read_record(row, "a table", list));
         has_doubtful_size = has_doubtful_size || may_mean_powers_of_ten(row);
+        has_other_time = has_other_time || note_other_time(first, row, list);
     }
     if (has_doubtful_size)
         text_addf(&list->notes,

@@ -404,6 +404,21 @@ class Times(Case):
             self.assertEqual(self.rows(table), [self.ROW])
             self.assertEqual(self.calibrate(table).stderr.count("powers of 1024"), warns)
 
+    def test_every_name_of_a_size_takes_a_unit(self):
+        for name in "size", "message_size", "msg_size", "payload":
+            for unit, cell in ("_KiB", 4), (" (KiB)", 4), ("_bytes", 4096), ("_gib", 2**-18):
+                table = f"nodes,gpus,{name}{unit},time_us\n3,6,{cell},250\n"
+                self.assertEqual(self.rows(table), [self.ROW])
+
+    def test_a_first_row_of_figures_is_no_header(self):
+        done = self.calibrate("4K,1 ms\n8K,2 ms\n", "--headings=size=1,time=2")
+        self.assertIn("needs a table with a header", done.stderr)
+
+    def test_no_other_time_silently_replaces_a_missing_one(self):
+        table = "nodes,gpus,bytes,avg_us,elapsed_s\n3,6,4096,250,9\n3,6,8192,N/A,9\n"
+        self.assertIn('the time of row 2 is "elapsed_s"', self.calibrate(table).stderr)
+        self.assertEqual(self.rows(table, "--headings=time_us=4"), [self.ROW])
+
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
         option = "--headings=size_kib=KiB,time_ms=7,nodes=hosts"
