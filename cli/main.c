@@ -96,10 +96,10 @@ static void add_owners(const char *key, struct text *names)
 static int meant_command(const char *word)
 {
     static const char *const other_words[][2] = {
-        {"describe|info|show|ls|methods|algorithms|platforms|profiles", "list"},
+        {"describe|info|show|ls", "list"},
         {"predict|estimate", "sim"},
         {"rank|recommend", "plan"},
-        {"compare", "sweep"},
+
         {"fit", "calibrate"},
         {"launch", "run"},
     };
@@ -139,6 +139,11 @@ static int unknown(int argc, char **argv)
         cure = "did you mean --version?";
     else if (strcmp(word, "test") == 0)
         cure = "chorale verify proves an algorithm, and tests/run.sh runs the tests";
+    else if (choice_index("algorithms|methods|platforms|profiles", word) >= 0)
+        cure = "put list before it, as in chorale list platforms";
+    else if (strcmp(word, "compare") == 0)
+        cure = "chorale bench --method=ring,rhd -n 2 times algorithms, and chorale sweep --method=ring,rhd ranks them "
+               "in training";
     else if (meant_command(word) >= 0)
         return suggest(meant_command(word), argc, argv);
     fprintf(stderr, "chorale: unknown command %s: %s\n", word, cure);

@@ -1,4 +1,5 @@
 /* command_line.c - reads a command's options, prints its help, and names all faults of a refused line (program.h). */
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -80,13 +81,10 @@ static bool is_given(const struct option_values *values, const char *key)
 }
 
 /* Name each wrong entry of --method, and return their number. A list with settings is checked as a whole. */
-static size_t add_wrong_methods(const struct option_values *values, struct text *faults)
+static size_t add_wrong_methods(const char *text, struct text *faults)
 {
     struct text_list list = {0};
     size_t wrong = 0;
-    if (!is_given(values, "allreduce"))
-        return 0;
-    const char *text = option_text(values, "allreduce");
     const bool is_split = strpbrk(text, ":=[") == NULL && list_split(text, &list) >= 0;
     for (size_t i = 0; i < (is_split ? list.count : 1); i++) {
         struct spec *specs = NULL;
@@ -130,13 +128,31 @@ static size_t add_wrong_wire(const struct option_values *values, struct text *fa
     return 0;
 }
 
+static size_t add_wrong_nodes(const struct option_values *values, struct text *faults)
+{
+    struct layout layout;
+    long long workers = 0;
+    const bool has_both = is_given(values, "nodes") && is_given(values, "workers");
+    if (!has_both || parse_int(option_text(values, "workers"), &workers) < 0 || workers < 1 || workers > INT_MAX)
+        return 0;
+    if (program_nodes(option_text(values, "nodes"), (int)workers, &layout) < 0) {
+        add_fault(faults, status_message());
+        return 1;
+    }
+    layout_release(&layout);
+    return 0;
+}
+
 /* The option tables cannot check these names. Returns the number of wrong ones. */
 static size_t add_wrong_names(const struct option_values *values, struct text *faults)
 {
     size_t wrong = add_unknown_file(values, "platform", "platforms", faults);
     wrong += add_unknown_file(values, "profile", "profiles", faults);
     wrong += add_wrong_wire(values, faults);
-    return wrong + add_wrong_methods(values, faults);
+    wrong += add_wrong_nodes(values, faults);
+    if (is_given(values, "allreduce"))
+        wrong += add_wrong_methods(option_text(values, "allreduce"), faults);
+    return wrong;
 }
 
 /* Fail if there are any faults, and release them. */
@@ -169,12 +185,15 @@ static enum status parse_words(struct option_values *values, int argc, char **wo
 {
     const struct need *own_needs = needs; /* foreign_options() consults other commands, which set theirs. */
     struct text faults = {0};
+    const char *meant_methods = foreign_methods(values->table, argc, words);
     foreign_options(values->table, &argc, words, &faults);
     const bool has_unknown = faults.length > 0; /* The value of an unknown option may be left as a stray word. */
     if (option_parse(values, argc, words, has_unknown ? strays : rest) < 0)
         add_fault(&faults, status_message());
     struct text names = {0};
-    const size_t wrong_names = add_wrong_names(values, &names);
+    size_t wrong_names = add_wrong_names(values, &names);
+    if (meant_methods != NULL)
+        wrong_names += add_wrong_methods(meant_methods, &names);
     const bool is_refused =
         faults.length > 0 || wrong_names > 1; /* The command reports a lone one, with its context. */
     /* Only a line that can be read to its end shows what is missing. */

@@ -9,6 +9,7 @@
 #include "base/names.h"
 
 #define ANY "*"
+#define LIKE_METHOD " --algorithm --algorithms --algo --algos --methods --communicator "
 
 static const struct foreign {
     const char *names;    /* option names, each with a space on both sides; '-' also matches '_' */
@@ -91,7 +92,7 @@ static const struct foreign {
      "did you mean --accumulate=N?"},
     {" --model-ema --model-ema-decay ", "ema", NULL, "did you mean --ema=DECAY?"},
     {" --wd ", "weight-decay", NULL, "did you mean --weight-decay=RATE?"},
-    {" --algorithm --algo --communicator ", "allreduce", NULL, "did you mean --method=SPEC?"},
+    {LIKE_METHOD, "allreduce", NULL, "did you mean --method=SPEC?"},
     {" --backend --dist-backend ", "allreduce", NULL, "use --method=ring, or another name from chorale list"},
     {" --bucket-cap-mb --bucket-size ", "bucket", NULL, "use --bucket=25M, with the unit"},
     {" --checkpoint --weights ", "init", NULL, "did you mean --init=FILE?"},
@@ -182,6 +183,22 @@ static enum status check_argument(const struct option *table, const char *text, 
         return fail(STATUS_USAGE, "unknown option %s: %s", name, row->advice);
     *dropped = text[length] == '\0' ? 2 : 1;
     return STATUS_OK;
+}
+
+const char *foreign_methods(const struct option *table, int argc, char **argv)
+{
+    for (int i = 1; i < argc && strcmp(argv[i], "--") != 0; i++) {
+        char name[48];
+        const size_t length = strcspn(argv[i], "=");
+        (void)snprintf(name, sizeof name, "%.*s", (int)length, argv[i]);
+        const struct foreign *row = strncmp(name, "--", 2) == 0 ? find_foreign(table, name) : NULL;
+        if (row == NULL || strcmp(row->names, LIKE_METHOD) != 0)
+            continue;
+        if (argv[i][length] == '=')
+            return argv[i] + length + 1;
+        return i + 1 < argc && argv[i + 1][0] != '-' ? argv[i + 1] : NULL;
+    }
+    return NULL;
 }
 
 static foreign_owners_fn *add_owners;

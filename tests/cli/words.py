@@ -112,6 +112,11 @@ class Words(unittest.TestCase):
             ("benchmark --count=8", "did you mean bench?; unknown option --count: use --bytes"),
             ("trian --method=rong", "did you mean train?; unknown algorithm rong"),
             ("describe ring", "did you mean list?"),
+            ("bench --algo tree", "did you mean double-binary-tree?"),
+            ("verify --methods=ring,rong", "unknown algorithm rong"),
+            ("plan --platform=ideal --nodes 2 --gpus 4 --model=resnet50", "--nodes=2x2"),
+            ("platforms", "chorale list platforms"),
+            ("compare ring rhd", "chorale bench --method="),
             ("benchmark", "did you mean bench?"),
             ("list gosip", "chorale list"),
         ):
