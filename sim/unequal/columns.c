@@ -154,7 +154,11 @@ static void take_best(const struct table *table, const struct pairs_options *opt
     text_addf(next_doubt(questions), "both \"%.60s\" and \"%.60s\" can be \"%s\"", header->cell[best],
               header->cell[rival], role_keys[role]);
     text_addf(&questions->answers, " %s=%zu", role_keys[role], best + 1);
-    text_addf(&questions->others, " %s=%zu", role_keys[role], rival + 1);
+    for (size_t i = best + 1; i <= rival; i++)
+        if (!columns_is_taken(columns, i) && fit_of(table, i, options, role) == best_fit)
+            text_addf(&questions->others, " %s=%zu", role_keys[role], i + 1);
+    if (role >= ROLE_DELAY)
+        text_add(&questions->doubts, " (only one column is read, so replace repeated runs by their mean)");
 }
 
 static void add_subject(const char *heading, const struct columns *columns, struct text *text)

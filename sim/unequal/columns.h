@@ -9,9 +9,9 @@
 #define TO_LINE " to the line \"table\""
 #define WITHOUT_DELAYS "named sites without delays also need a line such as \"link far latency=20ms\""
 #define OTHER_HEADINGS                                                                                                 \
-    "write one row per pair, with commas and plain numbers, below a header such as from,to,rtt_ms,gbit_s; if only "    \
-    "the headings of your CSV differ, describe them in the line \"table\", like from=1 to=2 delay=3 "                  \
-    "delay-unit=ms delays=round-trip rate=4 rate-unit=Mbit/s; " WITHOUT_DELAYS
+    "write one row per pair, with a cell for each end and each number, below a header such as from,to,rtt_ms,gbit_s "  \
+    "(or one_way_ms); if only the headings of your CSV differ, describe them in the line \"table\", like from=1 to=2 " \
+    "delay=3 delay-unit=ms delays=round-trip rate=4 rate-unit=Mbit/s; " WITHOUT_DELAYS
 
 extern const char *const role_keys[ROLES]; /* the options that name the columns */
 

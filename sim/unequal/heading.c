@@ -23,7 +23,7 @@
 #define EXTREME "min|max|minimum|maximum|best|worst|peak"
 #define OTHER_FIGURE                                                                                                   \
     "jitter|std|stdev|stddev|mdev|sd|deviation|var|variance|loss|error|errors|retransmit|retransmits|count|samples"
-#define PACKETS "packets|sent|transmitted|received|recv|lost|hops|ttl"
+#define PACKETS "packets|bytes|sent|transmitted|received|recv|lost|hops|ttl"
 #define OTHER_TIME "duration|elapsed|interval|timeout|timestamp|start|end"
 
 enum { WORDS_MOST = 24, WORD_BYTES = 32 };

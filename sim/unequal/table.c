@@ -11,13 +11,18 @@
 
 /* ---- preparing the rows ---- */
 
-static bool holds_only_units(const struct table_row *row)
+/* Above a figure, any word can be a unit, such as the "km" of an ignored column. Above a name, "us-east" is none. */
+static bool holds_only_units(const struct table_row *row, const struct table_row *below)
 {
     size_t units = 0;
     for (size_t i = 0; i < row->cells; i++) {
         const struct heading heading = heading_read(row->cell[i]);
         const bool is_unit = heading.unit[ROLE_DELAY] > 0 || heading.unit[ROLE_RATE] > 0;
-        if (table_unit(row->cell[i]) != NULL || (!is_unit && !shape_is_missing(row->cell[i])))
+        const bool is_above_name = i < below->cells && shape_is_name(below->cell[i]);
+        const bool is_bare_unit =
+            heading_unit(row->cell[i], ROLE_DELAY) > 0 || heading_unit(row->cell[i], ROLE_RATE) > 0;
+        const bool is_name = is_above_name && shape_is_name(row->cell[i]) && !is_bare_unit;
+        if (table_unit(row->cell[i]) != NULL || is_name)
             return false;
         units += is_unit;
     }
@@ -28,10 +33,10 @@ static bool holds_only_units(const struct table_row *row)
 static enum status join_units(struct table *table)
 {
     struct table_row *header = table->row;
-    if (table->rows < 2 || header[1].cells > header->cells || !holds_only_units(&header[1]))
+    if (table->rows < 3 || header[1].cells > header->cells || !holds_only_units(&header[1], &header[2]))
         return STATUS_OK;
     const bool may_be_shifted = table->separator == ALIGNED_SEPARATOR[0] && header[1].cells < header->cells;
-    if (may_be_shifted)
+    if (may_be_shifted || table_repeats_header(header, &header[1]))
         return STATUS_OK;
     for (size_t i = 0; i < header[1].cells; i++) {
         const char *heading = header->cell[i];

@@ -74,6 +74,8 @@ class Headings(Case):
                 " src | dst | rtt_ms | mbps\n-----+-----+--------+-----",
                 " paris | tokyo | 210 | 400",
             ),
+            ("from,to,Distance,RTT,Loss,Speed\n,,km,ms,%,MB/s", "paris,tokyo,9700,210,0,50"),
+            ("from,to,rtt_ms,mbps\nus-east,us-west,N/A,", "paris,tokyo,210,400"),
             ("from,to,rtt_ms,gbit_s", "paris,tokyo,0.21s,50MB/s"),
             ("from,to,Two-way delay (ms),mbit_per_s", "paris,tokyo,210,400"),
             ("from,to,half_rtt_ms,gbit_per_s", "paris,tokyo,105,0.4"),
@@ -115,6 +117,10 @@ class Headings(Case):
             self.assertEqual(
                 self.pairs(self.parse(table, answer)), {("paris", "tokyo"): expected}, table
             )
+
+    def test_a_question_offers_every_rival(self):
+        done = self.parse("from,to,run1 Gbps,run2 Gbps,rtt_ms,run3 Gbps\na,b,1,2,8,3\n")
+        self.assertRegex(done.stderr, "their mean.*add rate=3 .* rate=4 rate=6$")
 
     def test_a_title_chooses_the_first_answer(self):
         for title, expected in (
@@ -200,6 +206,10 @@ class Rows(Case):
             "1 row with the header",
         ):
             self.assertIn(words, warnings)
+
+    def test_a_repeated_header_is_no_row_of_units(self):
+        done = self.parse("from,to,rtt_ms\n" * 2 + "0,1,8\n")
+        self.assertEqual(self.pairs(done), {("0", "1"): (4, "")})
 
     def test_a_list_without_its_header_is_no_matrix(self):
         for table in "a,b,20,400\nb,a,22,300\n", "0,1,20,400\n1,0,22,300\n", "a,b,2 ms\nb,a,3 ms\n":
