@@ -44,7 +44,7 @@ static const struct option options_table[] = {
      .group = "logs",
      .repeats = true,
      .type = OPTION_STRING,
-     .help = "what a table's columns mean, as in size_mib=2,time_ms=p50,workers=4"},
+     .help = "meanings of a table's columns, as in size_mib=2,time_ms=p50,workers=4"},
     {.key = "decimal",
      .group = "logs",
      .type = OPTION_CHOICE,

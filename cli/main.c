@@ -99,7 +99,6 @@ static int meant_command(const char *word)
         {"describe|info|show|ls", "list"},
         {"predict|estimate", "sim"},
         {"rank|recommend", "plan"},
-
         {"fit", "calibrate"},
         {"launch", "run"},
     };

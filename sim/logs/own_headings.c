@@ -50,6 +50,31 @@ static enum status find_table(const char *text, struct table *table)
     return status;
 }
 
+static bool is_as_wide(const struct table_row *row, const struct table_row *next, const void *context)
+{
+    const struct table_row *header = context;
+    size_t filled = 0;
+    (void)next;
+    for (size_t i = 0; i < row->cells; i++)
+        filled += row->cell[i][0] != '\0';
+    return filled >= 2 && row->cells >= header->cells;
+}
+
+/* A row of units or a repeated header can be mistaken for the header. The rows above it would then be lost. */
+static enum status check_title(const char *text, const struct table *table)
+{
+    struct table earlier;
+    const bool is_found = table_parse_by(text, "", is_as_wide, table->row, &earlier) >= 0 && earlier.rows > 0;
+    const size_t first_line = is_found ? earlier.row->line : table->row->line;
+    table_release(&earlier);
+    if (first_line >= table->row->line)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "both line %zu and line %zu can be the header: begin with one header that includes the units, directly "
+                "above a row with all its numbers",
+                first_line, table->row->line);
+}
+
 /* ---- renaming ---- */
 
 static enum status find_column(const struct table_row *header, const char *name, size_t *column)
@@ -59,8 +84,8 @@ static enum status find_column(const struct table_row *header, const char *name,
     *column = is_numbered ? (size_t)number - 1 : table_column(header, name);
     if (*column < header->cells && name[0] != '\0')
         return STATUS_OK;
-    return fail(STATUS_USAGE, "--headings: \"%.60s\" names no column: give a heading, or a number from 1 to %zu", name,
-                header->cells);
+    return fail(STATUS_USAGE, "\"%.60s\" in --headings names no column: give a heading, or a number from 1 to %zu",
+                name, header->cells);
 }
 
 /* `renamed` begins as a copy of the header's cells. */
@@ -85,7 +110,7 @@ static enum status rename_column(struct table *table, const char *entry, char **
         const bool is_replaced = i == column || time_role_of(renamed[i]) == role;
         const bool has_entry = renamed[i] != header->cell[i] && renamed[i] != unused;
         if (is_replaced && has_entry)
-            return fail(STATUS_USAGE, "--headings: %.60s repeats a column or a meaning: correct it", entry);
+            return fail(STATUS_USAGE, "%.60s in --headings repeats a column or a meaning: correct it", entry);
         if (is_replaced)
             renamed[i] = i == column ? heading : unused;
     }
@@ -120,6 +145,7 @@ enum status own_headings_parse(const char *text, const char *headings, struct ta
 {
     struct text_list entries;
     TRY(find_table(text, table));
+    TRY(check_title(text, table));
     TRY(check_widths(table));
     if (list_split(headings, &entries) < 0)
         return fail_context(STATUS_USAGE, "--headings");
@@ -244,7 +270,7 @@ static void add_crowded_cell(const struct table *table, struct text *text)
     }
 }
 
-static enum status ask(const struct table *table)
+static enum status ask(const char *contents, const struct table *table)
 {
     struct text text = {0};
     text_add(&text, "the size and the time of an allreduce need known headings and units: if each row is one "
@@ -266,6 +292,8 @@ static enum status ask(const struct table *table)
     add_crowded_cell(table, &text);
     if (check_widths(table) < 0)
         text_addf(&text, "; also, %s", status_message());
+    if (check_title(contents, table) < 0)
+        text_addf(&text, "; also, %s", status_message());
     add_columns(table->row, &text);
     (void)fail(STATUS_FORMAT, "%s", text_string(&text));
     text_release(&text);
@@ -277,7 +305,7 @@ enum status own_headings_ask(const char *text)
     struct table table;
     const bool is_table = find_table(text, &table) >= 0 && table.row[1].cells == table.row[0].cells;
     const bool is_mostly_table = is_table && 2 * table_misfits(&table) < table.rows;
-    const enum status status = is_mostly_table ? ask(&table) : STATUS_OK;
+    const enum status status = is_mostly_table ? ask(text, &table) : STATUS_OK;
     table_release(&table);
     return status;
 }

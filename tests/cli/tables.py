@@ -429,6 +429,18 @@ class Times(Case):
         self.assertIn('the time of row 2 is "elapsed_s"', self.calibrate(table).stderr)
         self.assertEqual(self.rows(table, "--headings=time_us=4"), [self.ROW])
 
+    def test_no_part_of_a_table_is_taken_for_its_title(self):
+        for table, line in (
+            ("msg,p50\n4,N/A\n8,1\nmsg,p50\n32,3\n", 4),
+            ("size,time,algorithm\nKiB,ms,\n4,1,ring\n", 2),
+        ):
+            for separator in ",", ";", "  ":
+                text = table.replace(",\n", ",-\n").replace(",", separator)
+                for options in [], ["--headings=size_kib=1,time_ms=2"]:
+                    done = self.calibrate(text, *options)
+                    self.assertEqual(done.stdout, "")
+                    self.assertIn(f"both line 1 and line {line} can be the header", done.stderr)
+
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
         option = "--headings=size_kib=KiB,time_ms=7,nodes=hosts"
