@@ -26,6 +26,7 @@ static const struct foreign {
     {" --method --methods --algorithms --platforms --profiles ", "canonical", NULL,
      "list takes plain words, as in chorale list methods platforms profiles ring"},
     {" --inner-steps --local-steps ", "allreduce", NULL, "write it like --method=diloco:period=50"},
+    {" --sync-every --sync-period ", "allreduce", NULL, "give the method a period, as in --method=local:period=8"},
     {" --collective ", "extended", NULL, "bench times only an allreduce: leave it out, or use chorale explain"},
     {" --csv ", "columns", NULL, "did you mean --format=csv?"},
     /* nccl-tests and OSU */
@@ -45,7 +46,7 @@ static const struct foreign {
     {" -N --run-cycles ", "repeats", "1", "did you mean --repeats=N?"},
     {" -p --parallel-init -r --root ", "iters", ANY, "it has no effect; leave it out"},
     {" -G --cudagraph -C --report-cputime -R --local-register -y --stream-null ", "iters", "0", "it is not supported"},
-    {" -J --out --output --output-file ", "extended", NULL, "did you mean --json --rows=FILE?"},
+    {" -J --out --output --output-file ", "extended", NULL, "use --format=csv >FILE, or --json --rows=FILE"},
     {" --full --tail-lat ", "extended", NULL, "did you mean --extended?"},
     {" --validation ", "check", NULL, "did you mean --check?"},
     {" -l ", "in-place", NULL, "did you mean --in-place=only?"},

@@ -105,6 +105,8 @@ class Words(unittest.TestCase):
             ("sim step --method=rong", "--profile=a100-amp; unknown algorithm rong"),
             ("train train.py", "chorale.launch"),
             ("study --dataset=a", "--data: put that after --"),
+            ("train --sync-every=8", "--method=local:period=8"),
+            ("bench --output=a.csv", "--format=csv >FILE"),
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
