@@ -410,8 +410,10 @@ enum status table_number(const struct table *table, const char *cell, double *va
     const bool has_two_meanings = point && comma && with_point != with_comma;
     const char decimal = has_two_meanings ? decimal_for(table, cell) : '\0';
     if (has_two_meanings && decimal == '\0')
-        return fail(STATUS_USAGE, "\"%s\" is ambiguous: the %s can mark decimals or thousands", cell,
-                    strchr(cell, ',') != NULL ? "comma" : "point");
+        return fail(STATUS_USAGE,
+                    "\"%s\" is ambiguous: the %s can mark decimals or thousands (it is %g with a decimal "
+                    "point, and %g with a decimal comma)",
+                    cell, strchr(cell, ',') != NULL ? "comma" : "point", with_point, with_comma);
     *value = point && decimal != ',' ? with_point : with_comma;
     return STATUS_OK;
 }

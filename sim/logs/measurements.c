@@ -179,6 +179,13 @@ static enum status read_log(const char *text, enum status (*reader)(struct log_l
     return status;
 }
 
+static const char *cure_of(size_t skip)
+{
+    if (skip == SKIP_UNTITLED)
+        return ": add that line, and pass -n and --node-workers";
+    return skip == SKIP_UNREADABLE ? ": write these headings in one row, and one measurement in each further row" : "";
+}
+
 static enum status explain_nothing(const char *text, const struct measurements *list)
 {
     size_t most = 0;
@@ -193,8 +200,7 @@ static enum status explain_nothing(const char *text, const struct measurements *
         TRY(own_headings_ask(text));
     if (list->skipped[most] > 0)
         return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s%s",
-                    list->skipped[most], plural(list->skipped[most]), skip_reasons[most],
-                    most == SKIP_UNTITLED ? ": add that line, and pass -n and --node-workers" : "");
+                    list->skipped[most], plural(list->skipped[most]), skip_reasons[most], cure_of(most));
     return fail(STATUS_FORMAT,
                 "no finished allreduce on several workers was found, and no table with a heading for the size: "
                 "pass the output of all_reduce_perf, osu_allreduce, "

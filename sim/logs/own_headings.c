@@ -20,6 +20,30 @@ static double value_of_unit(const char *unit, const char *ending, const char *di
     return unit[0] == '\0' || table_unit(unit) != NULL ? (double)NAN : time_parse_as(one, dimension);
 }
 
+static bool is_unit(const char *word, enum time_role role)
+{
+    return !isnan(time_unit(word, role));
+}
+
+/* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none. */
+static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_BYTES])
+{
+    bool has_amount = false;
+    unit[0] = '\0';
+    for (const char *at = heading; *at != '\0'; at += strspn(at, BETWEEN_WORDS)) {
+        char word[UNIT_BYTES];
+        const size_t length = strcspn(at, BETWEEN_WORDS);
+        (void)snprintf(word, sizeof word, "%.*s", (int)length, at);
+        if (has_amount && is_unit(word, TIMES_TIME))
+            return false;
+        has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
+        if (is_unit(word, role))
+            (void)snprintf(unit, UNIT_BYTES, "%s", word);
+        at += length;
+    }
+    return unit[0] != '\0';
+}
+
 /* True for a number, a size or a time. "8 GPUs" can be a heading. */
 static bool is_figure(const char *cell)
 {
@@ -88,6 +112,27 @@ static enum status find_column(const struct table_row *header, const char *name,
                 name, header->cells);
 }
 
+/* A new heading replaces the old one, whose unit must not get lost. */
+static enum status check_units(const struct table_row *header, char *const *renamed)
+{
+    struct text entries = {0};
+    for (size_t i = 0; i < header->cells; i++) {
+        const enum time_role role = time_role_of(renamed[i]);
+        const bool is_renamed = renamed[i] != header->cell[i];
+        char unit[UNIT_BYTES];
+        if (is_renamed && find_unit(header->cell[i], role, unit) && time_unit_differs(unit, renamed[i]))
+            text_addf(&entries, "%s%s_%s=%zu", entries.length > 0 ? "," : "", role == TIMES_SIZE ? "size" : "time",
+                      unit, i + 1);
+    }
+    enum status status = text_check(&entries);
+    if (entries.length > 0)
+        status =
+            fail(STATUS_USAGE, "--headings lacks a unit of the table's header: write %s in it, or correct the header",
+                 text_string(&entries));
+    text_release(&entries);
+    return status;
+}
+
 /* `renamed` begins as a copy of the header's cells. */
 static enum status rename_column(struct table *table, const char *entry, char **renamed)
 {
@@ -125,6 +170,7 @@ static enum status rename_columns(struct table *table, const struct text_list *e
     memcpy(renamed, header.cell, header.cells * sizeof *renamed);
     for (size_t i = 0; i < entries->count; i++)
         TRY(rename_column(table, entries->item[i], renamed));
+    TRY(check_units(&header, renamed));
     for (struct table_row *row = table->row; row < table->row + table->rows; row++)
         if (table_repeats_header(&header, row))
             *row = (struct table_row){.cell = renamed, .cells = header.cells, .line = row->line};
@@ -155,33 +201,6 @@ enum status own_headings_parse(const char *text, const char *headings, struct ta
 }
 
 /* ---- asking ---- */
-
-/* In a heading, "min" is a minimum and "t" is no terabyte. */
-static bool is_unit(const char *word, enum time_role role)
-{
-    if (role == TIMES_TIME)
-        return value_of_unit(word, "", "s") <= 1;
-    return strpbrk(word, "bB") != NULL && value_of_unit(word, "", "B") > 0;
-}
-
-/* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none. */
-static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_BYTES])
-{
-    bool has_amount = false;
-    unit[0] = '\0';
-    for (const char *at = heading; *at != '\0'; at += strspn(at, BETWEEN_WORDS)) {
-        char word[UNIT_BYTES];
-        const size_t length = strcspn(at, BETWEEN_WORDS);
-        (void)snprintf(word, sizeof word, "%.*s", (int)length, at);
-        if (has_amount && is_unit(word, TIMES_TIME))
-            return false;
-        has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
-        if (is_unit(word, role))
-            (void)snprintf(unit, UNIT_BYTES, "%s", word);
-        at += length;
-    }
-    return unit[0] != '\0';
-}
 
 /* Append an entry of --headings if the column shows a unit of this role. A size without one is in bytes. */
 static bool propose_column(const struct table *table, size_t column, enum time_role role, struct text *entry)

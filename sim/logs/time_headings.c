@@ -5,11 +5,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/formats/table.h"
 #include "base/text.h"
 
 /* The names of the columns with quantities. A unit may follow each. An earlier list wins over a later one. */
 #define BYTES "bytes|nbytes"
-#define SIZE "size|message_size|msg_size|payload"
 #define TIME "time|median|latency"
 #define MEAN_TIME "avg|mean|t_avg|avg_latency|avg_time"
 #define OTHER_TIME "duration|elapsed"
@@ -26,7 +26,7 @@ double time_parse_as(const char *word, const char *dimension)
 }
 
 /* Return true if a heading is one of `names`, alone or with a unit, as in "time_us", "Time (ms)" or "t_avg[usec]".
- * *scale is the value of that unit, or `usual` if there is none. */
+ * *scale is the value of that unit, or `usual` for a heading without one. */
 static bool is_heading_of(const char *key, const char *names, const char *dimension, double usual, double *scale)
 {
     const char *heading = key + (key[0] == '#');
@@ -64,21 +64,50 @@ struct time_cell time_quantity(const json_t *row, const char *names, const char 
     return (struct time_cell){NULL, NAN};
 }
 
-enum time_role time_role_of(const char *heading)
+/* For a size or a time, *scale is the value of the number 1. It is NaN for a time without a unit. */
+static enum time_role role_and_scale(const char *heading, double *scale)
 {
     static const char *const plain[] = {[TIMES_WORKERS] = HEADINGS_WORKERS,
                                         [TIMES_NODES] = HEADINGS_NODES,
                                         [TIMES_PER_NODE] = HEADINGS_PER_NODE,
                                         [TIMES_ALGORITHM] = HEADINGS_ALGORITHM};
-    double scale;
-    if (is_heading_of(heading, BYTES "|" SIZE, "B", 1, &scale))
+    if (is_heading_of(heading, BYTES "|" HEADINGS_SIZE, "B", 1, scale))
         return TIMES_SIZE;
-    if (is_heading_of(heading, TIME "|" MEAN_TIME "|" OTHER_TIME, "s", 1, &scale))
+    if (is_heading_of(heading, TIME "|" MEAN_TIME "|" OTHER_TIME, "s", NAN, scale))
         return TIMES_TIME;
     for (enum time_role role = TIMES_WORKERS; role < TIMES_NO_ROLE; role++)
         if (record_is_called(heading, plain[role]))
             return role;
     return TIMES_NO_ROLE;
+}
+
+enum time_role time_role_of(const char *heading)
+{
+    double scale;
+    return role_and_scale(heading, &scale);
+}
+
+double time_unit(const char *word, enum time_role role)
+{
+    char one[NAME_BYTES];
+    if (word == NULL || (role != TIMES_SIZE && role != TIMES_TIME))
+        return NAN;
+    const char *unit = word + strspn(word, "([");
+    const size_t length = strcspn(unit, ")]");
+    if (length == 0 || length > NAME_MOST || table_unit(unit) != NULL)
+        return NAN;
+    (void)snprintf(one, sizeof one, "1%.*s", (int)length, unit);
+    const double value = time_parse_as(one, role == TIMES_SIZE ? "B" : "s");
+    /* In a table, "min" is a minimum and "t" is no terabyte. */
+    const bool is_unit = role == TIMES_SIZE ? strpbrk(one, "bB") != NULL : value <= 1;
+    return is_unit ? value : (double)NAN;
+}
+
+bool time_unit_differs(const char *word, const char *heading)
+{
+    double scale = NAN;
+    const double unit = time_unit(word, role_and_scale(heading, &scale));
+    return !isnan(unit) && unit != scale;
 }
 
 bool time_has_figures(const char *heading)
@@ -92,7 +121,7 @@ bool time_has_figures(const char *heading)
 struct time_cell time_bytes(const json_t *row)
 {
     const struct time_cell bytes = time_quantity(row, BYTES, "B", 1);
-    return bytes.heading != NULL ? bytes : time_quantity(row, SIZE, "B", 1);
+    return bytes.heading != NULL ? bytes : time_quantity(row, HEADINGS_SIZE, "B", 1);
 }
 
 struct time_cell time_seconds(const json_t *row)

@@ -6,6 +6,7 @@
 
 #include "base/formats/records.h"
 
+#define HEADINGS_SIZE "size|message_size|msg_size|payload"
 #define HEADINGS_WORKERS "workers|ranks|gpus|world_size|nranks"
 #define HEADINGS_NODES "nodes|num_nodes|nnodes"
 #define HEADINGS_PER_NODE "ranks_per_node|gpus_per_node|workers_per_node|ppn"
@@ -23,6 +24,10 @@ enum time_role time_role_of(const char *heading);
 bool time_has_figures(const char *heading);
 /* Return the value of a text such as "4KiB" in the dimension "B", "s" or "B/s", or NaN. */
 double time_parse_as(const char *word, const char *dimension);
+/* Return the value of a unit of this role, such as "KiB" or "(ms)". Other words, other roles and NULL give NaN. */
+double time_unit(const char *word, enum time_role role);
+/* True if `word` is a unit of the heading's role, but not the one that the heading gives to a plain number. */
+bool time_unit_differs(const char *word, const char *heading);
 
 /* Return the first value in a column called one of `names`. Its unit is that of the cell, as in "4.07ms", or that of
  * the heading, or else `usual`. */

@@ -8,6 +8,7 @@
 #include "base/names.h"
 #include "sim/logs/own_headings.h"
 #include "sim/logs/readers.h"
+#include "sim/logs/time_doubts.h"
 #include "sim/logs/time_headings.h"
 
 /* Some columns may name a benchmark, as in "osu_allgather". In the others, only the name of a collective counts. */
@@ -187,63 +188,11 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     return measurements_add(list, allreduce, bytes, made);
 }
 
-/* Releases have read tables with two times, so such a doubt is a warning. chorale bench's columns leave none. */
-static void note_doubts(const json_t *row, struct measurements *list)
-{
-    const char *time = time_seconds(row).heading;
-    const char *key;
-    json_t *cell;
-    if (record_word(row, "transport") != NULL)
-        return;
-    json_object_foreach((json_t *)row, key, cell)
-    {
-        const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
-        const bool may_be_algorithm = record_is_called(key, "method") && record_word(row, HEADINGS_ALGORITHM) == NULL;
-        if (is_other_time)
-            text_addf(&list->notes,
-                      "%.200s: the time is \"%s\", not \"%s\": --headings=time_UNIT=COLUMN chooses another\n",
-                      list->name, time, key);
-        if (may_be_algorithm)
-            text_addf(&list->notes,
-                      "%.200s: \"%s\" is ignored: if it names chorale's algorithms, pass --headings=allreduce=method\n",
-                      list->name, key);
-    }
-}
-
-/* A row without the first row's time uses its next best one. Returns true after a warning. */
-static bool note_other_time(const json_t *first, const json_t *row, struct measurements *list)
-{
-    const char *usual = time_seconds(first).heading;
-    const char *own = time_seconds(row).heading;
-    if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
-        return false;
-    text_addf(&list->notes,
-              "%.200s: the time of row %zu is \"%s\": --headings=time_UNIT=COLUMN reads only one column\n", list->name,
-              list->at, own);
-    return true;
-}
-
-static bool has_decimal_prefix(const char *text)
-{
-    for (; text != NULL && *text != '\0'; text++)
-        if (strchr("kmg", name_lower(text[0])) != NULL && name_lower(text[1]) == 'b')
-            return true;
-    return false;
-}
-
-static bool may_mean_powers_of_ten(const json_t *row)
-{
-    const char *heading = time_bytes(row).heading;
-    const char *cell = json_string_value(json_object_get(row, heading));
-    return has_decimal_prefix(cell != NULL ? cell : heading);
-}
-
 static enum status read_rows(const json_t *rows, struct measurements *list)
 {
     const json_t *first = NULL;
     const char *library = NULL;
-    bool has_doubtful_size = false;
-    bool has_other_time = false;
+    struct time_doubts doubts = {0};
     list->unit = "row";
     if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
         memset(list->skipped, 0, sizeof list->skipped);
@@ -252,25 +201,19 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
         const bool sized = !isnan(time_bytes(row).value), selected = is_selected(row, list->select);
         if (!sized && time_seconds(row).value > 0)
             return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", list->at);
+        if (!sized)
+            time_doubts_keep_units(&doubts, row, list->at);
         if (!sized || !selected || is_other_collective(row)) {
             TRY(measurements_skip(list, !sized ? SKIP_UNREADABLE : !selected ? SKIP_UNSELECTED : SKIP_OTHER, 1));
             continue;
         }
-        if (first == NULL) {
+        if (first == NULL)
             first = row;
-            note_doubts(row, list);
-        }
+        TRY(time_doubts_check(&doubts, first, row, list));
         TRY(check_alike(first, row));
         TRY(check_library(row, &library, list));
         TRY(read_record(row, "a table", list));
-        has_doubtful_size = has_doubtful_size || may_mean_powers_of_ten(row);
-        has_other_time = has_other_time || note_other_time(first, row, list);
     }
-    if (has_doubtful_size)
-        text_addf(&list->notes,
-                  "%.200s: KB, MB and GB count as powers of 1024, as in nccl-tests: if yours are powers of 1000, write "
-                  "bytes\n",
-                  list->name);
     if (first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
         return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
     return STATUS_OK;

@@ -1,4 +1,4 @@
-/* notes.h - tells the user how a table of pairs was read. Only files in sim/unequal/ use it.
+/* notes.h - reports how a table of pairs was read. Only files in sim/unequal/ use it.
  *
  * The functions append whole lines to the caller's texts, and keep no state. */
 #ifndef CHORALE_SIM_UNEQUAL_NOTES_H

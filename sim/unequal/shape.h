@@ -1,4 +1,4 @@
-/* shape.h - recognises the header of a table of pairs, and tells a list from a matrix. Only files in sim/unequal/ use
+/* shape.h - recognises the header of a table of pairs, and distinguishes a list from a matrix. Only files in sim/unequal/ use
  * it. The functions are pure. */
 #ifndef CHORALE_SIM_UNEQUAL_SHAPE_H
 #define CHORALE_SIM_UNEQUAL_SHAPE_H

@@ -432,7 +432,7 @@ class Times(Case):
     def test_no_part_of_a_table_is_taken_for_its_title(self):
         for table, line in (
             ("msg,p50\n4,N/A\n8,1\nmsg,p50\n32,3\n", 4),
-            ("size,time,algorithm\nKiB,ms,\n4,1,ring\n", 2),
+            ("msg,time,algorithm\nKiB,ms,\n4,1,ring\n", 2),
         ):
             for separator in ",", ";", "  ":
                 text = table.replace(",\n", ",-\n").replace(",", separator)
@@ -440,6 +440,49 @@ class Times(Case):
                     done = self.calibrate(text, *options)
                     self.assertEqual(done.stdout, "")
                     self.assertIn(f"both line 1 and line {line} can be the header", done.stderr)
+
+    def test_no_unit_outside_a_heading_is_silently_lost(self):
+        for table, words in (
+            ("size,time_us,nodes,gpus\nKiB,,,\n4,250,3,6\n", "row 1 has the unit KiB"),
+            ("size,time,nodes,gpus\n[KiB],[us],,\n4,250,3,6\n", "row 1 has the unit [KiB]"),
+            (
+                "bytes,time_us,nodes,gpus\n8,9,3,6\n,ms,,\n-,-,,\n64,1,3,6\n",
+                "row 2 has the unit ms",
+            ),
+            ("size,unit,time_us,nodes,gpus\n8,B,9,3,6\n4,KiB,250,3,6\n", "row 2 has the unit KiB"),
+        ):
+            for separator in ",;\t":
+                done = self.calibrate(table.replace(",", separator))
+                self.assertEqual(done.stdout, "", table)
+                self.assertIn(words, done.stderr)
+
+    def test_units_that_change_no_number_are_accepted(self):
+        for table in (
+            "size,time_us,nodes,gpus\n(B),(usec),,\n4096,250,3,6\n",
+            "size,time_us,nodes,gpus\nKiB,µs,,\n4K,250,3,6\n",
+            "bytes,size,time_us,nodes,gpus\nB,KiB,min,,\n4096,4,250,3,6\n",
+            "bytes,size,unit,time_us,nodes,gpus\n4096,4,KiB,250,3,6\n",
+            "size,time,algbw,nodes,gpus\n(B),(us),(GB/s),,\n4096,250,0.02,3,6\n",
+        ):
+            self.assertEqual(self.rows(table), [self.ROW], table)
+
+    def test_a_size_without_a_unit_gets_one_warning(self):
+        for heading, cell, warnings in ("Size", "4", 1), ("size", "4K", 0), ("bytes", "4", 0):
+            table = f"Monday\nnodes,gpus,{heading},time_us\n" + f"3,6,{cell},250\n" * 2
+            self.assertEqual(self.calibrate(table).stderr.count("counts bytes"), warnings)
+
+    def test_a_new_heading_must_keep_the_unit(self):
+        table = "msg_KiB,p50 (ms),nodes,gpus\n4,0.25,3,6\n"
+        for entries in "size=1,time=2", "bytes=1,time_us=2":
+            done = self.calibrate(table, f"--headings={entries}")
+            self.assertEqual(done.returncode, 2)
+            cure = re.search(r"write (\S+) in it", done.stderr).group(1)
+            self.assertEqual(self.rows(table, f"--headings={cure}"), [self.ROW])
+
+    def test_an_ambiguous_number_is_shown_in_both_meanings(self):
+        table = 'nodes,gpus,bytes,time_us\n3,6,4096,"1,250"\n'
+        self.assertRegex(self.calibrate(table).stderr, r"1250 with a decimal point, and 1\.25 with")
+        self.assertEqual(self.rows(table, "--decimal=point"), ["nccl,3,6,4096,1250,"])
 
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"

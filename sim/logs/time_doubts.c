@@ -1,0 +1,145 @@
+/* time_doubts.c - see time_doubts.h. */
+#include "sim/logs/time_doubts.h"
+
+#include <math.h>
+#include <string.h>
+
+#include "base/names.h"
+#include "sim/logs/time_headings.h"
+
+/* ---- contradictions ---- */
+
+void time_doubts_keep_units(struct time_doubts *doubts, const json_t *row, size_t at)
+{
+    const char *key;
+    json_t *cell;
+    json_object_foreach((json_t *)row, key, cell)
+    {
+        if (isnan(time_unit(json_string_value(cell), time_role_of(key))))
+            continue;
+        doubts->units = row;
+        doubts->units_at = at;
+    }
+}
+
+/* A cell with its own unit leaves no doubt. */
+static bool has_plain_number(const json_t *row, const char *heading)
+{
+    return heading != NULL && !isnan(record_number(row, heading));
+}
+
+static enum status check_row_of_units(const struct time_doubts *doubts, const json_t *row, const char *heading)
+{
+    if (doubts->units == NULL || !has_plain_number(row, heading))
+        return STATUS_OK;
+    const char *unit = json_string_value(json_object_get(doubts->units, heading));
+    if (!time_unit_differs(unit, heading))
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "row %zu has the unit %.20s, but the heading \"%s\" does not: write the units only in the headings or "
+                "in the cells, as in size (MiB) and time (ms)",
+                doubts->units_at, unit, heading);
+}
+
+static bool has_bare_size(const json_t *row)
+{
+    const char *heading = time_bytes(row).heading;
+    return has_plain_number(row, heading) && record_is_called(heading, HEADINGS_SIZE);
+}
+
+static enum status check_column_of_units(const json_t *row, size_t at)
+{
+    const char *unit = record_word(row, "size_unit|unit|units");
+    if (unit == NULL || !has_bare_size(row) || !time_unit_differs(unit, time_bytes(row).heading))
+        return STATUS_OK;
+    return fail(
+        STATUS_FORMAT,
+        "row %zu has the unit %.20s in a column of its own: write each size and time with its unit, as in 4 MiB", at,
+        unit);
+}
+
+/* ---- warnings ---- */
+
+/* Releases have read tables with two times, so such a doubt is a warning. chorale bench's columns leave none. */
+static void note_columns(const json_t *row, struct measurements *list)
+{
+    const char *time = time_seconds(row).heading;
+    const char *key;
+    json_t *cell;
+    if (record_word(row, "transport") != NULL)
+        return;
+    json_object_foreach((json_t *)row, key, cell)
+    {
+        const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
+        const bool may_be_algorithm = record_is_called(key, "method") && record_word(row, HEADINGS_ALGORITHM) == NULL;
+        if (is_other_time)
+            text_addf(&list->notes,
+                      "%.200s: the time is \"%s\", not \"%s\"; --headings=time_UNIT=COLUMN chooses another\n",
+                      list->name, time, key);
+        if (may_be_algorithm)
+            text_addf(&list->notes,
+                      "%.200s: \"%s\" is ignored; if it names chorale's algorithms, pass --headings=allreduce=method\n",
+                      list->name, key);
+    }
+}
+
+/* A row without the first row's time uses its next best one. Returns true after a warning. */
+static bool note_other_time(const json_t *first, const json_t *row, struct measurements *list)
+{
+    const char *usual = time_seconds(first).heading;
+    const char *own = time_seconds(row).heading;
+    if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
+        return false;
+    text_addf(&list->notes,
+              "%.200s: the time of row %zu is \"%s\"; --headings=time_UNIT=COLUMN reads only one column\n", list->name,
+              list->at, own);
+    return true;
+}
+
+static bool has_decimal_prefix(const char *text)
+{
+    for (; text != NULL && *text != '\0'; text++)
+        if (strchr("kmg", name_lower(text[0])) != NULL && name_lower(text[1]) == 'b')
+            return true;
+    return false;
+}
+
+/* Returns true after a warning. */
+static bool note_prefix(const json_t *row, struct measurements *list)
+{
+    const char *heading = time_bytes(row).heading;
+    const char *cell = json_string_value(json_object_get(row, heading));
+    if (!has_decimal_prefix(cell != NULL ? cell : heading))
+        return false;
+    text_addf(&list->notes,
+              "%.200s: KB, MB and GB count as powers of 1024, as in nccl-tests; if yours are powers of 1000, write "
+              "bytes\n",
+              list->name);
+    return true;
+}
+
+/* The unit may stand in a title, or nowhere. The sizes of nccl-tests are bytes. Returns true after a warning. */
+static bool note_bare_size(const json_t *row, struct measurements *list)
+{
+    const bool is_from_nccl_tests = record_member(row, "algbw") != NULL;
+    if (is_from_nccl_tests || !has_bare_size(row))
+        return false;
+    text_addf(&list->notes,
+              "%.200s: \"%s\" has no unit, so it counts bytes; a heading such as size_mib names another\n", list->name,
+              time_bytes(row).heading);
+    return true;
+}
+
+enum status time_doubts_check(struct time_doubts *doubts, const json_t *first, const json_t *row,
+                              struct measurements *list)
+{
+    TRY(check_row_of_units(doubts, row, time_bytes(row).heading));
+    TRY(check_row_of_units(doubts, row, time_seconds(row).heading));
+    TRY(check_column_of_units(row, list->at));
+    if (row == first)
+        note_columns(row, list);
+    doubts->noted_bare_size = doubts->noted_bare_size || note_bare_size(row, list);
+    doubts->noted_prefix = doubts->noted_prefix || note_prefix(row, list);
+    doubts->noted_other_time = doubts->noted_other_time || note_other_time(first, row, list);
+    return STATUS_OK;
+}
