@@ -321,9 +321,17 @@ static enum status calibrate(const struct option_values *options, char **argv, c
 
 int cmd_calibrate(int argc, char **argv)
 {
+    /* A refused command line reads no log, so it can only name the condition. */
+    static const struct need needs[] = {
+        {.key = "node-workers",
+         .other_key = "bench",
+         .message = "a log that names no hosts or nodes also needs -n and --node-workers"},
+        {.key = NULL},
+    };
     struct option_values options;
     char **rest = NULL;
     int exit_code = 0;
+    program_set_needs(needs);
     if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, &rest, &exit_code))
         return exit_code;
     const enum status status = calibrate(&options, argv, rest, &exit_code);

@@ -87,7 +87,7 @@ static const struct foreign {
     {" --params --num-params ", "parameters", NULL, "did you mean --parameters=N?"},
     {" --step-time ", "parameters", NULL, "use --pass for one worker's time"},
     {" --amp --dtype --fp16 --bf16 ", "precision", NULL, "did you mean --precision=bf16?"},
-    {" --dataset --data-path --data-dir --train-dir ", "data", NULL, "did you mean --data=PATH?"},
+    {" --dataset --data-path --data-dir --train-dir ", "data", NULL, "did you mean --data=PATH, or --data=synthetic?"},
     {" -j --num-workers ", "loaders", NULL, "did you mean --loaders=N?"},
     {" --gradient-accumulation-steps --accumulate-grad-batches --batches-per-allreduce ", "accumulate", NULL,
      "did you mean --accumulate=N?"},
@@ -98,7 +98,9 @@ static const struct foreign {
     {" --bucket-cap-mb --bucket-size ", "bucket", NULL, "use --bucket=25M, with the unit"},
     {" --checkpoint --weights ", "init", NULL, "did you mean --init=FILE?"},
     {" --dtype --fp16 --bf16 --compression ", "wire", NULL, "use --wire=f16, or a name from chorale list wires"},
-    {" -o --output --output-dir --save-dir ", "out", NULL, "did you mean --out=PATH?"},
+    {" -o --output --output-dir --out-dir --outdir --save-dir --checkpoint-dir --checkpoint-path --ckpt-dir --log-dir "
+     "--logdir ",
+     "out", NULL, "did you mean --out=PATH?"},
 };
 
 static bool has_letter(const struct option *table, char letter)
