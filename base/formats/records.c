@@ -270,6 +270,8 @@ static enum status add_column(const struct table *table, struct section section,
         if (column >= line->cells)
             continue;
         const char *cell = cell_below(section.head, line, column);
+        if (has_figures && json_object_get(row, key) != NULL)
+            (void)json_object_set_new(row, RECORD_REPEATED, json_name(key));
         if (!has_figures)
             add_other(key, cell, row);
         else if (add_figure(table, key, cell, row) < 0)

@@ -11,6 +11,9 @@
 
 struct table;
 
+/* Of two columns of figures with one heading, a row has the last. This member then names the heading. */
+#define RECORD_REPEATED "#repeated"
+
 /* Read the JSON or the CSV of chorale bench. A CSV needs the columns allreduce, workers, bytes and time_us, and keeps
  * only these and wrong, wire, dtype and inject. Its header may repeat, and rows without a time or with `refused` are
  * dropped. Returns STATUS_FORMAT for other text and for truncated rows. Messages begin with `name`. */

@@ -178,6 +178,14 @@ static bool confirms_header(const struct table_row *header, const struct table_r
     return has_number ? next->cells == header->cells : looks_like_units(next);
 }
 
+/* True if another separator follows the unit of a heading, as in "Size (MiB);Time". */
+static bool has_further_cells(const char *heading)
+{
+    const char *bracket = strpbrk(heading, ")]");
+    const char *separator = bracket != NULL ? strpbrk(bracket, ";\t|") : NULL;
+    return separator != NULL && separator[strspn(separator, " \t")] != '\0';
+}
+
 /* True if `line` has the cell `column` among others. */
 static bool has_column(struct reader *reader, const char *line, char separator)
 {
@@ -187,7 +195,7 @@ static bool has_column(struct reader *reader, const char *line, char separator)
         at += strspn(at, " ");
         if (csv_next(&at, separator, &reader->field, &last) < 0)
             break;
-        if (reader->field.length == 0)
+        if (reader->field.length == 0 || has_further_cells(reader->field.data))
             continue;
         reader->field.data[strcspn(reader->field.data, "([")] = '\0'; /* A unit may follow. */
         found = found || name_choose(name_trim(reader->field.data), reader->column, NULL) >= 0;
@@ -502,4 +510,13 @@ void table_release(struct table *table)
 {
     region_release(&table->memory);
     *table = (struct table){0};
+}
+
+const char *table_counted_unit(const char *heading)
+{
+    const char *bracket = strpbrk(heading, "([");
+    if (bracket == NULL)
+        return NULL;
+    const char *number = bracket + 1 + strspn(bracket + 1, "x* ");
+    return strncmp(number, "1 ", 2) == 0 ? NULL : table_unit(number);
 }

@@ -63,5 +63,8 @@ enum status table_number(const struct table *table, const char *cell, double *va
 enum status table_quantity(const struct table *table, const char *cell, double *value, const char **unit) MUST_CHECK;
 /* Return the text that follows a cell's number, or NULL if the cell does not begin with one. */
 const char *table_unit(const char *cell);
+/* In "rate (100 Mbit/s)", the number may be a factor or a remark, so the unit is not that of the cells. Return the text
+ * that follows such a number in a heading's first brackets, or NULL. The number 1 leaves no doubt. */
+const char *table_counted_unit(const char *heading);
 
 #endif

@@ -37,7 +37,7 @@ static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_B
         if (has_amount && is_unit(word, TIMES_TIME))
             return false;
         has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
-        if (is_unit(word, role))
+        if (is_unit(word, role) && at != table_counted_unit(heading))
             (void)snprintf(unit, UNIT_BYTES, "%s", word);
         at += length;
     }
@@ -309,6 +309,9 @@ static enum status ask(const char *contents, const struct table *table)
         text_add(&text, "; for any other layout, write a CSV with one measurement per row and "
                         "the columns bytes, time_us, nodes and workers");
     add_crowded_cell(table, &text);
+    for (size_t i = 0; i < table->row->cells; i++)
+        if (record_is_called(table->row->cell[i], "size_unit|time_unit|" HEADINGS_UNIT))
+            text_addf(&text, "; also, move the units of column %zu into the cells of their numbers", i + 1);
     if (check_widths(table) < 0)
         text_addf(&text, "; also, %s", status_message());
     if (check_title(contents, table) < 0)

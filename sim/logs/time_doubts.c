@@ -47,10 +47,10 @@ static bool has_bare_size(const json_t *row)
     return has_plain_number(row, heading) && record_is_called(heading, HEADINGS_SIZE);
 }
 
-static enum status check_column_of_units(const json_t *row, size_t at)
+static enum status check_column_of_units(const json_t *row, const char *heading, const char *columns, size_t at)
 {
-    const char *unit = record_word(row, "size_unit|unit|units");
-    if (unit == NULL || !has_bare_size(row) || !time_unit_differs(unit, time_bytes(row).heading))
+    const char *unit = record_word(row, columns);
+    if (!has_plain_number(row, heading) || !time_unit_differs(unit, heading))
         return STATUS_OK;
     return fail(
         STATUS_FORMAT,
@@ -68,6 +68,10 @@ static void note_columns(const json_t *row, struct measurements *list)
     json_t *cell;
     if (record_word(row, "transport") != NULL)
         return;
+    const char *repeated = json_string_value(json_object_get(row, RECORD_REPEATED));
+    if (repeated != NULL)
+        text_addf(&list->notes, "%.200s: several columns are called \"%s\", and only the last one counts\n", list->name,
+                  repeated);
     json_object_foreach((json_t *)row, key, cell)
     {
         const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
@@ -94,6 +98,21 @@ static bool note_other_time(const json_t *first, const json_t *row, struct measu
               "%.200s: the time of row %zu is \"%s\"; --headings=time_UNIT=COLUMN reads only one column\n", list->name,
               list->at, own);
     return true;
+}
+
+/* A spreadsheet saves merged cells as one value and empty cells below it. Returns true after a warning. */
+static bool note_gap(const json_t *first, const json_t *row, struct measurements *list)
+{
+    static const char *const columns[] = {HEADINGS_ALGORITHM, HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE};
+    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
+        if (record_member(row, columns[k]) != NULL || record_member(first, columns[k]) == NULL)
+            continue;
+        text_addf(&list->notes,
+                  "%.200s: row %zu names no %.*s, and does not inherit the cell above; fill all such cells\n",
+                  list->name, list->at, (int)strcspn(columns[k], "|"), columns[k]);
+        return true;
+    }
+    return false;
 }
 
 static bool has_decimal_prefix(const char *text)
@@ -135,10 +154,16 @@ enum status time_doubts_check(struct time_doubts *doubts, const json_t *first, c
 {
     TRY(check_row_of_units(doubts, row, time_bytes(row).heading));
     TRY(check_row_of_units(doubts, row, time_seconds(row).heading));
-    TRY(check_column_of_units(row, list->at));
+    /* A unit in the table's own heading wins, because a column of units may belong to another figure. */
+    const bool is_renamed = list->headings != NULL;
+    if (is_renamed || has_bare_size(row))
+        TRY(check_column_of_units(row, time_bytes(row).heading, "size_unit|" HEADINGS_UNIT, list->at));
+    if (is_renamed)
+        TRY(check_column_of_units(row, time_seconds(row).heading, "time_unit|" HEADINGS_UNIT, list->at));
     if (row == first)
         note_columns(row, list);
     doubts->noted_bare_size = doubts->noted_bare_size || note_bare_size(row, list);
+    doubts->noted_gap = doubts->noted_gap || note_gap(first, row, list);
     doubts->noted_prefix = doubts->noted_prefix || note_prefix(row, list);
     doubts->noted_other_time = doubts->noted_other_time || note_other_time(first, row, list);
     return STATUS_OK;

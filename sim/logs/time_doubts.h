@@ -10,7 +10,7 @@
 struct time_doubts {
     const json_t *units; /* the latest row of units, or NULL */
     size_t units_at;     /* its number, from 1 */
-    bool noted_bare_size, noted_prefix, noted_other_time;
+    bool noted_bare_size, noted_prefix, noted_other_time, noted_gap;
 };
 
 /* Pass each row that has no size. If it holds units, the later rows must agree with them. */

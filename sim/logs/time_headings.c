@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/formats/table.h"
+#include "base/names.h"
 #include "base/text.h"
 
 /* The names of the columns with quantities. A unit may follow each. An earlier list wins over a later one. */
@@ -39,6 +40,9 @@ static bool is_heading_of(const char *key, const char *names, const char *dimens
         if (!record_is_called(name, names))
             continue;
         (void)snprintf(one, sizeof one, "1%.*s", (int)strcspn(unit, ")]"), unit);
+        /* "time_min" is a minimum, and the number of "time (10 us)" may be a factor or a remark. */
+        if (name_same(one, "1min") || table_unit(unit) != NULL)
+            continue;
         *scale = *unit != '\0' ? time_parse_as(one, dimension) : usual;
         if (*unit == '\0' || !isnan(*scale))
             return true;

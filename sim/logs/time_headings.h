@@ -7,6 +7,7 @@
 #include "base/formats/records.h"
 
 #define HEADINGS_SIZE "size|message_size|msg_size|payload"
+#define HEADINGS_UNIT "unit|units"
 #define HEADINGS_WORKERS "workers|ranks|gpus|world_size|nranks"
 #define HEADINGS_NODES "nodes|num_nodes|nnodes"
 #define HEADINGS_PER_NODE "ranks_per_node|gpus_per_node|workers_per_node|ppn"

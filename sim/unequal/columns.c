@@ -195,11 +195,26 @@ static bool has_units(const struct table *table, const struct columns *columns, 
     return false;
 }
 
+/* Return a column such as "unit" that has units of this role, or NO_COLUMN. */
+static size_t column_of_units(const struct table *table, enum role role)
+{
+    for (size_t i = 0; i < table->row->cells; i++) {
+        if (!heading_read(table->row->cell[i]).names_units)
+            continue;
+        for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++)
+            if (i < row->cells && heading_unit(row->cell[i], role) > 0)
+                return i;
+    }
+    return NO_COLUMN;
+}
+
 static enum status find_meaning(const struct table *table, const struct pairs_options *options, enum role role,
                                 struct columns *columns, struct questions *questions)
 {
     const char *heading = table->row->cell[columns->index[columns->is_matrix ? ROLE_FROM : role]];
     columns->unit[role] = options->unit[role] > 0 ? options->unit[role] : heading_read(heading).unit[role];
+    if (heading_read(heading).unit[role] == 0)
+        columns->units_index[role] = column_of_units(table, role);
     if (columns->unit[role] == 0 && !has_units(table, columns, role)) {
         add_subject(heading, columns, next_doubt(questions));
         text_add(&questions->doubts, " has no clear unit");
@@ -297,6 +312,7 @@ enum status columns_find(const struct table *table, const struct pairs_options *
 {
     struct questions questions = {0};
     *columns = (struct columns){.index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
+                                .units_index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
                                 .download = NO_COLUMN,
                                 .is_matrix = shape_is_matrix(table, options)};
     const enum status status =

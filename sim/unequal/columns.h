@@ -7,7 +7,7 @@
 #include "sim/unequal/shape.h"
 
 #define TO_LINE " to the line \"table\""
-#define WITHOUT_DELAYS "named sites without delays also need a line such as \"link far latency=20ms\""
+#define WITHOUT_DELAYS "unless every pair of named sites has a delay, add a line such as \"link far latency=20ms\""
 #define OTHER_HEADINGS                                                                                                 \
     "write one row per pair, with a cell for each end and each number, below a header such as from,to,rtt_ms,gbit_s "  \
     "(or one_way_ms); if only the headings of your CSV differ, describe them in the line \"table\", like from=1 to=2 " \
@@ -18,8 +18,9 @@ extern const char *const role_keys[ROLES]; /* the options that name the columns 
 /* In a matrix, ROLE_FROM is the column of the rows' names, and all later columns have the one role that is set. */
 struct columns {
     size_t index[ROLES];
-    double unit[ROLES]; /* of cells without their own; 0 if it is unknown */
-    size_t download;    /* the column of the opposite direction's rate, or NO_COLUMN */
+    double unit[ROLES];        /* of cells without their own; 0 if it is unknown */
+    size_t units_index[ROLES]; /* the column that has the units of a role, or NO_COLUMN */
+    size_t download;           /* the column of the opposite direction's rate, or NO_COLUMN */
     double download_unit;
     int ways;
     bool is_matrix;

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/formats/table.h"
 #include "base/names.h"
 #include "base/option.h"
 
@@ -174,6 +175,22 @@ static double time_unit(const struct words *words)
     return 0;
 }
 
+/* Return a heading's words, without the unit of a quantity such as "(10 s)". */
+static struct words without_counted_unit(const char *text)
+{
+    char unit[WORD_BYTES];
+    char rest[LINE_BYTES];
+    const char *counted = table_counted_unit(text);
+    if (counted == NULL)
+        return split(text);
+    const size_t length = strcspn(counted, " ,)]");
+    (void)snprintf(unit, sizeof unit, "%.*s", (int)length, counted);
+    if (heading_unit(unit, ROLE_DELAY) == 0 && heading_unit(unit, ROLE_RATE) == 0)
+        return split(text);
+    (void)snprintf(rest, sizeof rest, "%.*s%s", (int)(counted - text), text, counted + length);
+    return split(rest);
+}
+
 /* ---- roles ---- */
 
 /* Beside the word for an end, a heading may name only the kind of place. "Site A" and "host2" name ends too. */
@@ -236,7 +253,7 @@ static enum fit fit_of_rate(const struct words *words, bool has_unit)
 
 struct heading heading_read(const char *text)
 {
-    const struct words words = split(text);
+    const struct words words = without_counted_unit(text);
     struct heading heading = {.ways = ways_of(text, &words), .unit[ROLE_RATE] = rate_unit(&words)};
     const bool has_rate_unit = heading.unit[ROLE_RATE] > 0 || has_doubtful_rate(&words);
     heading.fit[ROLE_FROM] = fit_of_end(&words, FROM, OTHER_FROM, "a|1");
@@ -249,6 +266,7 @@ struct heading heading_read(const char *text)
     const int sender = find(&words, FROM "|" OTHER_FROM);
     heading.names_receiver_first = sender < words.count && find(&words, TO "|" OTHER_TO) < sender;
     heading.names_other_figure = has(&words, OTHER_FIGURE "|" PACKETS) || (words.count == 1 && is_extreme(&words));
+    heading.names_units = has(&words, "unit|units") && !heading.names_other_figure;
     heading.is_upload = has(&words, UPLOAD) && !has(&words, DOWNLOAD);
     heading.is_download = has(&words, DOWNLOAD) && !has(&words, UPLOAD);
     return heading;

@@ -24,6 +24,7 @@ struct heading {
     int ways;           /* 1, 2, WAYS_CONTRADICT, or 0 if it does not tell */
     bool names_receiver_first;
     bool names_other_figure; /* such as a loss */
+    bool names_units;        /* The cells are the units of another column. */
     bool is_upload, is_download;
 };
 

@@ -9,8 +9,9 @@
 
 /* The cells of one direction of a pair. */
 struct entry {
-    const char *cell[ROLES]; /* "" for a figure that the table lacks */
-    double unit[ROLES];      /* of a cell without its own */
+    const char *cell[ROLES];   /* "" for a figure that the table lacks */
+    double unit[ROLES];        /* of a cell without its own */
+    double stated_unit[ROLES]; /* from a column of units, or 0 */
     size_t line;
 };
 
@@ -41,6 +42,11 @@ static enum status parse_figure(const struct pairs_reading *reading, const struc
     if (unit == 0)
         return fail(STATUS_FORMAT, "the %s \"%s\" has no clear unit: add one such as %s-unit=%s to the line \"table\"",
                     key, cell, key, example);
+    const bool is_contradicted = entry->stated_unit[role] > 0 && entry->stated_unit[role] != unit;
+    if (is_contradicted && own_unit[0] == '\0')
+        return fail(STATUS_FORMAT,
+                    "the %s \"%s\" has another unit in a column of its own: write each such cell like 12 %s", key, cell,
+                    example);
     *value *= unit;
     const bool in_bounds =
         role == ROLE_RATE ? *value >= 1 && *value <= FASTEST_RATE : *value >= 0 && *value <= LONGEST_LATENCY;
@@ -157,6 +163,9 @@ static void visit_list_row(struct pairs_reading *reading, const struct table_row
     for (int role = 0; role < ROLES; role++)
         if (columns->index[role] != NO_COLUMN)
             entry.cell[role] = row->cell[columns->index[role]];
+    for (enum role role = ROLE_DELAY; role < ROLES; role++)
+        if (columns->units_index[role] != NO_COLUMN)
+            entry.stated_unit[role] = heading_unit(row->cell[columns->units_index[role]], role);
     visit(reading, &entry);
     const bool has_download = columns->download != NO_COLUMN && !shape_is_missing(row->cell[columns->download]);
     if (!has_download || site_names_are_same(entry.cell[ROLE_FROM], entry.cell[ROLE_TO]))

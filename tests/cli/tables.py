@@ -61,6 +61,24 @@ class Case(unittest.TestCase):
 
 
 class Headings(Case):
+    def test_a_quantity_in_brackets_is_no_unit(self):
+        done = self.parse("from,to,rtt_ms (10 s),mbps (10 Gbit/s link)\nparis,tokyo,210,400\n")
+        self.assertEqual(self.pairs(done), PARIS_TOKYO)
+        done = self.parse("from,to,delay (2 way ms),rate (1 Mbit/s)\nparis,tokyo,210,400\n")
+        self.assertEqual(self.pairs(done), PARIS_TOKYO)
+        done = self.parse("from,to,rtt (0.1 ms),rate [x100 Mbit/s]\nparis,tokyo,2100,4\n")
+        self.assertEqual(done.stderr.count("has no clear unit"), 2)
+
+    def test_no_option_overrules_a_column_of_units(self):
+        table = "from,to,rtt,unit,mbps\nparis,tokyo,210,ms,400\n"
+        self.assertEqual(self.pairs(self.parse(table, "delay-unit=ms")), PARIS_TOKYO)
+        for options in "", "delay-unit=ms":
+            done = self.parse(f"{table}tokyo,paris,900,us,400\n", options)
+            self.assertEqual(done.returncode, 2)
+            self.assertIn('"900" has another unit', done.stderr)
+        done = self.parse("from,to,rtt_ms,jitter,unit,mbps\nparis,tokyo,210,9,us,400\n")
+        self.assertEqual(self.pairs(done), PARIS_TOKYO)
+
     def test_ordinary_headings(self):
         for header, row in (
             (",from,to,rtt_ms,mbit_s", "0,paris,tokyo,210,400"),
@@ -483,6 +501,34 @@ class Times(Case):
         table = 'nodes,gpus,bytes,time_us\n3,6,4096,"1,250"\n'
         self.assertRegex(self.calibrate(table).stderr, r"1250 with a decimal point, and 1\.25 with")
         self.assertEqual(self.rows(table, "--decimal=point"), ["nccl,3,6,4096,1250,"])
+
+    def test_neither_a_minimum_nor_a_quantity_is_a_unit(self):
+        for heading in "time_min", "Time (Min)", "time (10 us)", "time [0.1ms]":
+            done = self.calibrate(f"nodes,gpus,bytes,{heading}\n3,6,4096,25\n")
+            self.assertIn("time_UNIT=COLUMN", done.stderr, heading)
+            self.assertEqual(done.stdout, "")
+        table = "nodes,gpus,bytes_2,bytes,time_min,time_us\n3,6,7,4096,200,250\n"
+        self.assertEqual(self.rows(table), [self.ROW])
+
+    def test_no_new_heading_overrules_a_column_of_units(self):
+        table = "nodes,gpus,bytes,time,unit\n3,6,4096,250,us\n"
+        self.assertIn("units of column 5", self.calibrate(table).stderr)
+        self.assertEqual(self.rows(table, "--headings=time_us=4"), [self.ROW])
+        done = self.calibrate(f"{table}3,6,8192,1,ms\n", "--headings=time_us=4")
+        self.assertIn("row 2 has the unit ms", done.stderr)
+
+    def test_repeated_headings_and_merged_cells_get_a_warning(self):
+        table = "nodes,gpus,bytes,time_us,time_us\n3,6,4096,9,250\n"
+        self.assertEqual(self.rows(table), [self.ROW])
+        self.assertIn('several columns are called "time_us"', self.calibrate(table).stderr)
+        table = "algorithm,nodes,gpus,bytes,time_us\nring,3,6,8,9\n,3,6,16,9\n,3,6,32,9\n"
+        self.assertEqual(self.calibrate(table).stderr.count("names no allreduce"), 1)
+
+    def test_a_comma_beside_semicolons_is_no_separator(self):
+        table = "Size (KiB);time_us;nodes;gpus;host, rack\n4;250,0;3;6;a\n"
+        self.assertEqual(self.rows(table), [self.ROW])
+        transposed = "Size (MiB);0,5;4\nTime (ms);0,31;1,4\n"
+        self.assertIn("one measurement in each further row", self.calibrate(transposed).stderr)
 
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
