@@ -567,7 +567,7 @@ static enum status refuse_word(const struct option *table, const char *word)
                     "--method=ring train.py",
                     word);
     return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --%s", word,
-                takes_method ? ", as in --method=ring" : "");
+                takes_method ? ", as in --method=ring; leave it out if it names no allreduce or training method" : "");
 }
 
 enum status option_parse(struct option_values *values, int argc, char **argv, char **rest)

@@ -108,6 +108,7 @@ class Words(unittest.TestCase):
             ("train --sync-every=8", "--method=local:period=8"),
             ("bench --output=a.csv", "--format=csv >FILE"),
             ("calibrate osu.log --ranks=8", "-n and --node-workers"),
+            ("bench all_gather", "leave it out if it names no allreduce"),
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
