@@ -62,19 +62,28 @@ static enum status next_workers(const char *path, const struct option_values *op
     return STATUS_OK;
 }
 
+static bool have_equal_nodes(const struct measurements *list, size_t first)
+{
+    for (size_t i = first; i < list->count; i++)
+        if (list->row[i].nodes != list->row[first].nodes)
+            return false;
+    return true;
+}
+
 /* Complete a file's rows from the options, and drop those outside --smallest and --largest. A --node-workers that
  * differs from the log's hosts is refused without --force, because a wrong layout would spoil every prediction. */
 static enum status complete_rows(const char *path, const struct option_values *options, size_t first, size_t *used,
                                  struct measurements *list)
 {
     const int per_node = (int)option_int(options, "node-workers"), last = list->row[list->count - 1].workers;
+    const bool count_fits_all = option_given(options, "workers") && have_equal_nodes(list, first);
     size_t kept = first, alone = 0;
     int workers = 0;
     for (size_t i = first; i < list->count; i++) {
         struct measurement row = list->row[i];
         if (row.workers == 0 && row.nodes > 0 && per_node > 0)
             row.workers = (int)fmin((double)row.nodes * per_node, MEASURED_WORKERS_MOST);
-        if (row.workers == 0 && row.nodes == 0 && workers == 0)
+        if (row.workers == 0 && (row.nodes == 0 || count_fits_all) && workers == 0)
             TRY(next_workers(path, options, used, &workers, list));
         row.workers = row.workers > 0 ? row.workers : workers;
         if (row.workers > 0 && row.nodes > row.workers)

@@ -25,7 +25,7 @@ static bool is_unit(const char *word, enum time_role role)
     return !isnan(time_unit(word, role));
 }
 
-/* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none. */
+/* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none, and two count as none. */
 static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_BYTES])
 {
     bool has_amount = false;
@@ -37,7 +37,10 @@ static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_B
         if (has_amount && is_unit(word, TIMES_TIME))
             return false;
         has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
-        if (is_unit(word, role) && at != table_counted_unit(heading))
+        const bool is_wanted = is_unit(word, role) && at != table_counted_unit(heading);
+        if (is_wanted && unit[0] != '\0' && time_unit(unit, role) != time_unit(word, role))
+            return false;
+        if (is_wanted)
             (void)snprintf(unit, UNIT_BYTES, "%s", word);
         at += length;
     }

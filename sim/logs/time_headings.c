@@ -40,9 +40,13 @@ static bool is_heading_of(const char *key, const char *names, const char *dimens
         if (!record_is_called(name, names))
             continue;
         (void)snprintf(one, sizeof one, "1%.*s", (int)strcspn(unit, ")]"), unit);
-        /* "time_min" is a minimum, and the number of "time (10 us)" may be a factor or a remark. */
-        if (name_same(one, "1min") || table_unit(unit) != NULL)
+        if (table_unit(unit) != NULL) /* The number of "time (10 us)" may be a factor or a remark. */
             continue;
+        const bool is_minimum = strcmp(dimension, "s") == 0 && name_same(one, "1min");
+        if (is_minimum) {
+            *scale = NAN;
+            return true;
+        }
         *scale = *unit != '\0' ? time_parse_as(one, dimension) : usual;
         if (*unit == '\0' || !isnan(*scale))
             return true;

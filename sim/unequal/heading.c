@@ -85,6 +85,8 @@ static struct words split(const char *text)
             words.lower[words.count][i] = name_lower(word[i]);
         }
         words.count++;
+        if (strncmp(text, "'s ", 3) == 0) /* This "s" is no second. */
+            text += 2;
     }
     return words;
 }
@@ -114,6 +116,11 @@ static bool has_phrase(const struct words *words, const char *first, const char 
         if (is_one_of(words, index, first) && is_one_of(words, index + 1, second))
             return true;
     return false;
+}
+
+static bool follows_number(const struct words *words, int index)
+{
+    return index > 0 && is_digit(words->lower[index - 1][0]);
 }
 
 bool heading_is(const char *text, const char *other)
@@ -155,24 +162,41 @@ static bool has_doubtful_rate(const struct words *words)
     return has(words, "kbps|mbps|gbps");
 }
 
-static double rate_unit(const struct words *words)
+/* No delay is given in minutes, so "min" is the minimum. The second of "packets per second" is no unit of time, and
+ * neither is the country of "to US" or "us_east". */
+static double time_unit_at(const struct words *words, int index)
 {
-    for (int index = words->count; index-- > 0;)
-        if (rate_unit_at(words, index) > 0)
-            return rate_unit_at(words, index);
-    return 0;
+    const double unit = heading_unit(words->typed[index], ROLE_DELAY);
+    const bool follows_per = index > 0 && is_one_of(words, index - 1, "per");
+    const bool follows_direction = index > 0 && is_one_of(words, index - 1, "from|to");
+    const bool begins_region = is_one_of(words, index + 1, "east|west|central");
+    const bool is_country = is_one_of(words, index, "us") && (follows_direction || begins_region);
+    return unit <= 1 && !follows_per && !is_country ? unit : 0;
 }
 
-/* No delay is given in minutes, so "min" is the minimum. The second of "packets per second" is no unit of time. */
-static double time_unit(const struct words *words)
+struct found_unit {
+    bool exists;
+    double value; /* 0 if the heading has two different ones */
+};
+
+static void add_unit(struct found_unit *found, double value)
 {
-    for (int index = words->count; index-- > 0;) {
-        const double unit = heading_unit(words->typed[index], ROLE_DELAY);
-        const bool follows_per = index > 0 && is_one_of(words, index - 1, "per");
-        if (unit > 0 && unit <= 1 && !follows_per)
-            return unit;
+    found->value = !found->exists || found->value == value ? value : 0;
+    found->exists = true;
+}
+
+/* A unit after a number, as in "over 10 s", counts only if the heading has no other. The same holds for "US". */
+static struct found_unit find_unit(const struct words *words, enum role role)
+{
+    struct found_unit plain = {0};
+    struct found_unit doubtful = {0};
+    for (int index = 0; index < words->count; index++) {
+        const double value = role == ROLE_RATE ? rate_unit_at(words, index) : time_unit_at(words, index);
+        const bool may_be_country = strcmp(words->typed[index], "US") == 0;
+        if (value > 0)
+            add_unit(follows_number(words, index) || may_be_country ? &doubtful : &plain, value);
     }
-    return 0;
+    return plain.exists ? plain : doubtful;
 }
 
 /* Return a heading's words, without the unit of a quantity such as "(10 s)". */
@@ -212,7 +236,7 @@ static int ways_of(const char *text, const struct words *words)
     const bool round_trip = has(words, ROUND_TRIP) || has_phrase(words, "two|2|both", "way|ways");
     if ((round_trip || has(words, PING)) && strstr(text, "/2") != NULL)
         return 1;
-    if (has(words, "half"))
+    if (has(words, "half") && !has_phrase(words, "half", "duplex"))
         return round_trip || has(words, PING) ? 1 : WAYS_CONTRADICT;
     if (one_way)
         return round_trip ? WAYS_CONTRADICT : 1;
@@ -227,13 +251,29 @@ static bool is_extreme(const struct words *words)
     return has(words, EXTREME);
 }
 
-static enum fit fit_of_delay(const struct words *words, const struct heading *heading)
+/* "Under loss", "100 samples" and "end to end" only describe the measurement. */
+static bool is_remark(const struct words *words, int index)
 {
-    const bool has_unit = heading->unit[ROLE_DELAY] > 0;
+    const bool is_condition = index > 0 && is_one_of(words, index - 1, "no|zero|with|without|under|at|during");
+    const bool is_counted = follows_number(words, index) && is_one_of(words, index, "samples");
+    const bool is_path = is_one_of(words, index, "end") && has_phrase(words, "to", "end");
+    return is_condition || is_counted || is_path;
+}
+
+static bool names(const struct words *words, const char *list)
+{
+    for (int index = 0; index < words->count; index++)
+        if (is_one_of(words, index, list) && !is_remark(words, index))
+            return true;
+    return false;
+}
+
+static enum fit fit_of_delay(const struct words *words, const struct heading *heading, bool has_unit)
+{
     const bool is_numbering = words->count == 1 && has(words, "round|lat"); /* a repetition, or a latitude */
     const bool is_stray_half = has(words, "half") && heading->ways == WAYS_CONTRADICT && !has_unit;
     const bool is_named = has(words, DELAY) || (heading->ways != 0 && !is_stray_half);
-    if (has(words, OTHER_FIGURE) || has(words, OTHER_TIME))
+    if (names(words, OTHER_FIGURE) || names(words, OTHER_TIME))
         return has_unit ? FIT_DOUBTFUL : FIT_NONE;
     if (is_named && !is_numbering)
         return is_extreme(words) ? FIT_WEAK : FIT_NAMED;
@@ -244,7 +284,7 @@ static enum fit fit_of_delay(const struct words *words, const struct heading *he
 
 static enum fit fit_of_rate(const struct words *words, bool has_unit)
 {
-    if (has(words, OTHER_FIGURE) || !(has_unit || has(words, RATE)))
+    if (names(words, OTHER_FIGURE) || !(has_unit || has(words, RATE)))
         return FIT_NONE;
     if (is_extreme(words))
         return FIT_WEAK;
@@ -254,14 +294,16 @@ static enum fit fit_of_rate(const struct words *words, bool has_unit)
 struct heading heading_read(const char *text)
 {
     const struct words words = without_counted_unit(text);
-    struct heading heading = {.ways = ways_of(text, &words), .unit[ROLE_RATE] = rate_unit(&words)};
-    const bool has_rate_unit = heading.unit[ROLE_RATE] > 0 || has_doubtful_rate(&words);
+    const struct found_unit rate = find_unit(&words, ROLE_RATE);
+    struct heading heading = {.ways = ways_of(text, &words), .unit[ROLE_RATE] = rate.value};
+    const bool has_rate_unit = rate.exists || has_doubtful_rate(&words);
     heading.fit[ROLE_FROM] = fit_of_end(&words, FROM, OTHER_FROM, "a|1");
     heading.fit[ROLE_TO] = fit_of_end(&words, TO, OTHER_TO, "b|2");
     heading.fit[ROLE_RATE] = fit_of_rate(&words, has_rate_unit);
     if (!has_rate_unit) {
-        heading.unit[ROLE_DELAY] = time_unit(&words);
-        heading.fit[ROLE_DELAY] = fit_of_delay(&words, &heading);
+        const struct found_unit time = find_unit(&words, ROLE_DELAY);
+        heading.unit[ROLE_DELAY] = time.value;
+        heading.fit[ROLE_DELAY] = fit_of_delay(&words, &heading, time.exists);
     }
     const int sender = find(&words, FROM "|" OTHER_FROM);
     heading.names_receiver_first = sender < words.count && find(&words, TO "|" OTHER_TO) < sender;

@@ -20,7 +20,7 @@ enum { WAYS_CONTRADICT = -1 };
 
 struct heading {
     enum fit fit[ROLES];
-    double unit[ROLES]; /* 0 if it has none */
+    double unit[ROLES]; /* 0 if it has none, or two */
     int ways;           /* 1, 2, WAYS_CONTRADICT, or 0 if it does not tell */
     bool names_receiver_first;
     bool names_other_figure; /* such as a loss */

@@ -63,7 +63,8 @@ static bool may_be_figure(const struct table *table, size_t column, enum role ro
         unit != NULL && !shape_is_name(first->cell[column]) && (*unit == '\0' || shape_is_name(unit));
     const struct heading heading = heading_read(table->row->cell[column]);
     const enum role other = role == ROLE_RATE ? ROLE_DELAY : ROLE_RATE;
-    const bool is_something_else = heading.names_other_figure || heading.fit[other] != FIT_NONE;
+    const bool is_other_figure = heading.names_other_figure && heading.unit[role] == 0;
+    const bool is_something_else = is_other_figure || heading.fit[other] != FIT_NONE;
     return table->row->cell[column][0] != '\0' && has_number && !is_something_else;
 }
 

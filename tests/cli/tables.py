@@ -69,6 +69,34 @@ class Headings(Case):
         done = self.parse("from,to,rtt (0.1 ms),rate [x100 Mbit/s]\nparis,tokyo,2100,4\n")
         self.assertEqual(done.stderr.count("has no clear unit"), 2)
 
+    def test_the_last_of_two_units_does_not_win(self):
+        for headings in (
+            "RTT (ms) from US,mbps",
+            "rtt_ms (US),mbps",
+            "rtt_us_east_ms,mbps",
+            "rtt_ms over 10 s,mbps on 10 Gbit/s link",
+            "rtt (ms) (10 s),rate_mbps (Mbit/s)",
+            "RTT_1_MS,rate_2_mbps",
+        ):
+            done = self.parse(f"from,to,{headings}\nparis,tokyo,210,400\n")
+            self.assertEqual(self.pairs(done), PARIS_TOKYO, headings)
+        for headings in (
+            "ping(s) ms,mbps",
+            "today's ping,mbps",
+            "ping to US,mbps",
+            "rtt_ms,mbps (MB/s)",
+            "rtt_ms,mbps\n,,us,",
+        ):
+            table = f"from,to,{headings}\nparis,tokyo,210,400\n"
+            done = self.parse(table, self.cure(self.parse(table)))
+            self.assertEqual(self.pairs(done), PARIS_TOKYO, headings)
+
+    def test_the_only_rate_is_not_silently_ignored(self):
+        table = "from,to,rtt_ms,mbps (1 % loss)\nparis,tokyo,210,400\n"
+        done = self.parse(table)
+        self.assertIn("gives no rate", done.stdout + done.stderr)
+        self.assertEqual(self.pairs(self.parse(table, "rate=4")), PARIS_TOKYO)
+
     def test_no_option_overrules_a_column_of_units(self):
         table = "from,to,rtt,unit,mbps\nparis,tokyo,210,ms,400\n"
         self.assertEqual(self.pairs(self.parse(table, "delay-unit=ms")), PARIS_TOKYO)
@@ -101,6 +129,9 @@ class Headings(Case):
             ("**from**|**to**|rtt|mbps", "**paris**|tokyo|~210 ms|~ 400\n(1 row)"),
             ("| from | to | rtt_ms | mbps |\n|-|-|:-:|-|", "| paris | tokyo | 210 | 400 |"),
             ("||From||To||RTT||Speed||", "|paris|tokyo|210 ms|400 Mbps|"),
+            ("from,to,End-to-end RTT (ms),mbps without loss", "paris,tokyo,210,400"),
+            ("from,to,RTT (ms) of 10 samples,rtt_samples,mbps", "paris,tokyo,210,10,400"),
+            ("from,to,RTT (ms) half duplex,mbps under loss", "paris,tokyo,210,400"),
             ("from,to,srtt_ms,mbps", "paris,tokyo,210,400"),
             ("from,to,one_way_ping_ms,Mbits/sec", "paris,tokyo,105,400"),
             ("src_region,dst_region,rtt-ms,Throughput [Mbps]", "paris,tokyo,210,400"),
@@ -503,12 +534,22 @@ class Times(Case):
         self.assertEqual(self.rows(table, "--decimal=point"), ["nccl,3,6,4096,1250,"])
 
     def test_neither_a_minimum_nor_a_quantity_is_a_unit(self):
-        for heading in "time_min", "Time (Min)", "time (10 us)", "time [0.1ms]":
+        for heading in "time_min", "Time (Min)", "time (10 us)", "time [0.1ms]", "p50_ms over 10 s":
             done = self.calibrate(f"nodes,gpus,bytes,{heading}\n3,6,4096,25\n")
             self.assertIn("time_UNIT=COLUMN", done.stderr, heading)
             self.assertEqual(done.stdout, "")
         table = "nodes,gpus,bytes_2,bytes,time_min,time_us\n3,6,7,4096,200,250\n"
         self.assertEqual(self.rows(table), [self.ROW])
+
+    def test_a_minimum_may_have_its_unit_in_the_cells(self):
+        self.assertEqual(self.rows("nodes,gpus,bytes,time_min\n3,6,4096,0.25ms\n"), [self.ROW])
+
+    def test_one_worker_count_completes_only_one_node_count(self):
+        table = "nodes,bytes,time_us\n3,4096,250\n"
+        self.assertEqual(self.rows(table, "-n", "6"), [self.ROW])
+        done = self.calibrate(f"{table}2,4096,200\n", "-n", "6")
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("--node-workers", done.stderr)
 
     def test_no_new_heading_overrules_a_column_of_units(self):
         table = "nodes,gpus,bytes,time,unit\n3,6,4096,250,us\n"
