@@ -207,7 +207,8 @@ static enum status complete_sites(struct reading *reading)
     if (reading->far_line != 0 && (reading->platform->site_nodes > 0) == (unequal->sites > 0))
         return fail(STATUS_FORMAT, "%s:%d: %s", reading->lines.name, reading->far_line,
                     unequal->sites > 0 ? "nodes= contradicts the named sites: remove it"
-                                       : "\"link\" lacks nodes=: add it, or lines such as \"site paris nodes=4\"");
+                                       : "\"link\" lacks nodes=: add it, or lines such as \"site paris nodes=4\"; "
+                                         "without sites, remove the line");
     if (reading->far_line == 0 && !unequal->pairs_of_nodes)
         unequal_mirror_delays(unequal);
     for (int a = 0; reading->far_line == 0 && a < unequal->sites; a++) {

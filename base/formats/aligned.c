@@ -80,9 +80,12 @@ static size_t cell_length(const char *cell, size_t least_blanks)
     return (size_t)(word - cell) + word_length(word);
 }
 
-/* The corner of a matrix and the heading of an index are often empty. */
+/* The corner of a matrix and the heading of an index are often empty. A word such as "from\to" is the corner. */
 static bool lacks_first_cell(const char *line, size_t least_blanks)
 {
+    const char *first = line + strspn(line, BLANKS);
+    if (memchr(first, '\\', word_length(first)) != NULL)
+        return false;
     const char *below = next_line(line);
     const size_t length = cell_length(below + strspn(below, BLANKS), least_blanks);
     return length > 0 && *below != '#' && indentation(line) >= indentation(below) + length;

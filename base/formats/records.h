@@ -11,7 +11,7 @@
 
 struct table;
 
-/* Of two columns of figures with one heading, a row has the last. This member then names the heading. */
+/* If two columns of figures have one heading, a row keeps the last. This member then names the heading. */
 #define RECORD_REPEATED "#repeated"
 
 /* Read the JSON or the CSV of chorale bench. A CSV needs the columns allreduce, workers, bytes and time_us, and keeps

@@ -85,7 +85,7 @@ static const struct foreign {
     {" --model ", "profile", NULL,
      "a simulation needs the model's times: use --profile=a100-amp (ResNet-50), or --parameters=1B --pass=0.3s"},
     {" --params --num-params ", "parameters", NULL, "did you mean --parameters=N?"},
-    {" --step-time ", "parameters", NULL, "use --pass for one worker's time"},
+    {" --step-time --compute --compute-time ", "parameters", NULL, "use --pass for one worker's time"},
     {" --amp --dtype --fp16 --bf16 ", "precision", NULL, "did you mean --precision=bf16?"},
     {" --dataset --data-path --data-dir --train-dir ", "data", NULL, "did you mean --data=PATH, or --data=synthetic?"},
     {" -j --num-workers ", "loaders", NULL, "did you mean --loaders=N?"},

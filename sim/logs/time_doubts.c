@@ -137,7 +137,7 @@ static bool note_prefix(const json_t *row, struct measurements *list)
     return true;
 }
 
-/* The unit may stand in a title, or nowhere. The sizes of nccl-tests are bytes. Returns true after a warning. */
+/* The unit may be in a title, or nowhere. The sizes of nccl-tests are bytes. Returns true after a warning. */
 static bool note_bare_size(const json_t *row, struct measurements *list)
 {
     const bool is_from_nccl_tests = record_member(row, "algbw") != NULL;

@@ -7,7 +7,8 @@
 #include "sim/unequal/shape.h"
 
 #define TO_LINE " to the line \"table\""
-#define WITHOUT_DELAYS "unless every pair of named sites has a delay, add a line such as \"link far latency=20ms\""
+#define WITHOUT_DELAYS                                                                                                 \
+    "if the ends are names and not numbers, and any two lack a delay, add a line such as \"link far latency=20ms\""
 #define OTHER_HEADINGS                                                                                                 \
     "write one row per pair, with a cell for each end and each number, below a header such as from,to,rtt_ms,gbit_s "  \
     "(or one_way_ms); if only the headings of your CSV differ, describe them in the line \"table\", like from=1 to=2 " \

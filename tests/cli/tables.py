@@ -97,6 +97,11 @@ class Headings(Case):
         self.assertIn("gives no rate", done.stdout + done.stderr)
         self.assertEqual(self.pairs(self.parse(table, "rate=4")), PARIS_TOKYO)
 
+    def test_the_corner_of_a_matrix_may_be_indented(self):
+        table = "Rates (GB/s)\n   from\\to 0 1\n 0 700 2\n 1 3 700\n"
+        done = self.parse(table, self.cure(self.parse(table)))
+        self.assertEqual(self.pairs(done), {("0", "1"): ("", 16000), ("1", "0"): ("", 24000)})
+
     def test_no_option_overrules_a_column_of_units(self):
         table = "from,to,rtt,unit,mbps\nparis,tokyo,210,ms,400\n"
         self.assertEqual(self.pairs(self.parse(table, "delay-unit=ms")), PARIS_TOKYO)

@@ -109,6 +109,7 @@ class Words(unittest.TestCase):
             ("bench --output=a.csv", "--format=csv >FILE"),
             ("calibrate osu.log --ranks=8", "-n and --node-workers"),
             ("bench all_gather", "leave it out if it names no allreduce"),
+            ("sim train --compute=400ms", "use --pass"),
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
