@@ -1,5 +1,6 @@
 /* command_line.c - reads a command's options, prints its help, and names all faults of a refused line (program.h). */
 #include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -143,6 +144,25 @@ static size_t add_wrong_nodes(const struct option_values *values, struct text *f
     return 0;
 }
 
+/* Slurm's --nodes=4 means four nodes. Here it is one node, so a prediction would leave out the network. A sweep
+ * writes one node in that way on purpose, but it always passes -n too. */
+static void warn_of_one_node(const struct option_values *values)
+{
+    char warning[160];
+    long long workers = 0;
+    if (!is_given(values, "platform") || !is_given(values, "nodes") || is_given(values, "workers"))
+        return;
+    const char *nodes = option_text(values, "nodes");
+    const bool is_one_number = nodes[strspn(nodes, "0123456789")] == '\0' && parse_int(nodes, &workers) >= 0;
+    if (!is_one_number || workers < 2)
+        return;
+    (void)snprintf(
+        warning, sizeof warning,
+        "warning: --nodes=%lld is one node with that many workers; for nodes of one worker each, pass --nodes=%lldx1",
+        workers, workers);
+    program_note(NULL, warning);
+}
+
 /* The option tables cannot check these names. Returns the number of wrong ones. */
 static size_t add_wrong_names(const struct option_values *values, struct text *faults)
 {
@@ -217,8 +237,10 @@ static enum status parse(struct option_values *values, int argc, char **argv, ch
         status = parse_words(values, argc, words, rest, strays);
     free(strays);
     free(words);
-    if (status >= 0 && !job_is_worker())
+    if (status >= 0 && !job_is_worker()) {
         warn_of_gpus(values, argv);
+        warn_of_one_node(values);
+    }
     return status < 0 ? status : spelling_rewrite(values);
 }
 

@@ -51,6 +51,13 @@ class Words(unittest.TestCase):
         self.assertIn("--device=cuda", self.chorale("parse option train --gpus=3").stderr)
         self.assertEqual(self.chorale("parse option train --gpus=3 --device=cuda").stderr, "")
 
+    def test_a_prediction_warns_that_one_number_is_one_node(self):
+        for command in "plan", "sim train":
+            line = f"{command} --platform=ethernet-1g --parameters=1M --pass=1s"
+            self.assertEqual(self.chorale(f"{line} --nodes=3").stderr.count("--nodes=3x1"), 1)
+            for nodes in "1x3", "3x1", "2+1", "3 -n 3":
+                self.assertNotIn("is one node", self.chorale(f"{line} --nodes={nodes}").stderr)
+
     def test_the_sweep_writes_into_out(self):
         self.chorale("sweep --modes=simulated --method=ring -n 2 --out='a b/c'")
         self.assertIn("ring", (self.folder / "a b/c/runs.csv").read_text())
