@@ -34,6 +34,7 @@ _PLACE_BITS = 2  # Each of the places above must fit.
 TIMED_STEPS = 50  # Only the first passes are measured.
 TRIAL_STEPS = 14  # A trial ends after these steps, if it knows the length of the loop.
 WARM_STEPS = 3  # After these steps, the optimizers have allocated their state.
+_CLOCK_TRIES = 8  # A reading of the clock is repeated at most this often.
 
 
 def place_of(wait_state: int) -> int:
@@ -130,6 +131,7 @@ class _PassClock:
     def __init__(self, runs: bool) -> None:
         self.runs = runs  # Otherwise it shows 0, and needs no system call.
         self._excluded = 0.0
+        self._latest = float("-inf")
         self._schedstat: Optional[int] = None
         with contextlib.suppress(OSError):
             self._schedstat = os.open("/proc/self/schedstat", os.O_RDONLY)
@@ -137,12 +139,24 @@ class _PassClock:
     def now(self) -> float:
         if not self.runs:
             return 0.0
-        queued = self._seconds_in_run_queue()
-        return time.perf_counter() - queued - self._excluded
+        # The scheduler has a clock of its own, so the difference can fall slightly.
+        self._latest = max(self._latest, self._seconds_outside_run_queue())
+        return self._latest - self._excluded
 
     def exclude(self, seconds: float) -> None:
         """Set the clock back by a time that was no part of a pass."""
         self._excluded += seconds
+
+    def _seconds_outside_run_queue(self) -> float:
+        """Read both clocks, and read them again if the process has lost its core in between."""
+        queued = self._seconds_in_run_queue()
+        for _ in range(_CLOCK_TRIES):
+            queued_before = queued
+            wall = time.perf_counter()
+            queued = self._seconds_in_run_queue()
+            if queued == queued_before:
+                break
+        return wall - queued
 
     def _seconds_in_run_queue(self) -> float:
         """The file's second number is that time in nanoseconds. Not all kernels provide it."""

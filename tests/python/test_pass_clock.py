@@ -1,0 +1,40 @@
+"""Tests the clock of a simulated worker's passes, with a scripted scheduler."""
+
+import unittest
+from unittest import mock
+
+from chorale.results import _record
+
+
+class Scheduler:
+    """The process does no work, and waits 5 s for a core before one reading of a clock."""
+
+    def __init__(self, delayed_reading, counted_s):
+        self.readings_left = delayed_reading
+        self.counted_s = counted_s
+
+    def has_waited(self):
+        self.readings_left -= 1
+        return self.readings_left < 0
+
+    def wall(self):
+        return 105 if self.has_waited() else 100
+
+    def queued(self):
+        return self.counted_s if self.has_waited() else 0
+
+
+class PassClock(unittest.TestCase):
+    def readings(self, scheduler):
+        with mock.patch("os.open", side_effect=OSError):
+            clock = _record._PassClock(runs=True)
+        clock._seconds_in_run_queue = scheduler.queued
+        with mock.patch.object(_record, "time", perf_counter=scheduler.wall):
+            return [clock.now() for _ in range(3)]
+
+    def test_a_wait_for_a_core_never_counts(self):
+        for reading in range(9):
+            self.assertEqual(self.readings(Scheduler(reading, 5)), [100] * 3, reading)
+
+    def test_an_overstated_wait_does_not_set_the_clock_back(self):
+        self.assertEqual(self.readings(Scheduler(3, 5.5)), [100] * 3)
