@@ -55,6 +55,15 @@ enum status pairs_measure(const struct stopwatch *watch, size_t bytes, struct pl
 
 /* ---- slow.c: no clock and no network ---- */
 
+/* Seconds that a ring of two workers takes. */
+struct pair_times {
+    double round_trip_s; /* with a tiny vector */
+    double vector_s;
+};
+
+/* Add a measurement with a vector of `bytes`, which must be the same each time. Disturbances only add time, so the
+ * link's speed comes from its shortest round trip and its shortest time for the vector. */
+void slow_add_times(struct host_link *link, size_t bytes, struct pair_times times);
 /* Name the slow nodes and pairs of judged links in `report`. Enter them into platform->unequal. Beside a node
  * of less bandwidth, enter the others' into platform->inter. `names` has one host for each node. */
 enum status slow_describe(const struct links *links, host_name *names, struct platform *platform,

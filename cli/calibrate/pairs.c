@@ -13,7 +13,8 @@
  *   little bandwidth, the platform takes the other nodes' rate from these pairs too.
  * - If most nodes or pairs are slow, they count as the usual ones.
  * - Pairs that share an uplink can appear slow, because they run at once.
- * - A rate stays unknown if the vector takes less time than a round trip. */
+ * - A rate is only a lower bound if the vector takes less time than a round trip.
+ * - A large vector can take a second round trip, which counts as transfer. That lowers the rate of distant nodes. */
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
@@ -25,9 +26,10 @@
 #define SLOW 0.75     /* Less of the usual bandwidth is slow. doctor's limit is lower, because it measures only once. */
 #define MARGIN_S 1e-3 /* A worker that shares its core can answer this late. */
 enum { PASSES = 3 };
+enum { FEW_NODES = 4 }; /* So few may have only one healthy pair. If that is disturbed, no node seems slow. */
 
-/* A link keeps the best of its measurements, in the table of rank 0. `all` has room for each worker's speed. */
-static enum status measure_round(const struct stopwatch *watch, size_t bytes, int round, struct link_speed *all,
+/* A link keeps the best of its measurements, in the table of rank 0. `all` has room for each worker's times. */
+static enum status measure_round(const struct stopwatch *watch, size_t bytes, int round, struct pair_times *all,
                                  struct links *links)
 {
     const struct layout *layout = &watch->worker.layout;
@@ -38,19 +40,16 @@ static enum status measure_round(const struct stopwatch *watch, size_t bytes, in
     struct lap small, large;
     TRY(stopwatch_time(watch, group, "ring", 2 * sizeof(float), SMALL_S, &small));
     TRY(stopwatch_time(watch, group, "ring", bytes, LARGE_S, &large));
-    const double transfer_s = large.mean_s - small.least_s; /* Below a round trip, it tells nothing about the rate. */
-    const struct link_speed mine = {small.least_s / 2, transfer_s > small.least_s ? (double)bytes / transfer_s : 0};
+    const struct pair_times mine = {small.least_s, large.mean_s};
     TRY(job_gather(watch->worker.job, &mine, sizeof mine, all));
     for (int a = 0; rank == 0 && a < layout->nodes; a++) {
         const int b = links_partner(layout->nodes, round, a);
         if (b <= a)
             continue;
-        const struct link_speed one = all[links_first_worker(layout, a)], other = all[links_first_worker(layout, b)];
-        struct host_link *link = links_between(links, a, b);
-        link->speed.latency =
-            fmin(link->state == LINK_WORKS ? link->speed.latency : INFINITY, fmax(one.latency, other.latency));
-        link->speed.bandwidth = fmax(link->speed.bandwidth, fmin(one.bandwidth, other.bandwidth));
-        link->state = LINK_WORKS;
+        const struct pair_times one = all[links_first_worker(layout, a)], other = all[links_first_worker(layout, b)];
+        const struct pair_times longer = {fmax(one.round_trip_s, other.round_trip_s),
+                                          fmax(one.vector_s, other.vector_s)};
+        slow_add_times(links_between(links, a, b), bytes, longer);
     }
     return STATUS_OK;
 }
@@ -58,19 +57,22 @@ static enum status measure_round(const struct stopwatch *watch, size_t bytes, in
 static enum status measure_all(const struct stopwatch *watch, size_t bytes, struct links *links, host_name **names)
 {
     const struct layout *layout = &watch->worker.layout;
-    struct link_speed *all = NULL;
+    struct pair_times *all = NULL;
     host_name mine = "";
     TRY(links_create(layout->nodes, links));
     TRY(NEW_IN(&links->memory, all, (size_t)layout->workers));
     TRY(NEW_IN(&links->memory, *names, (size_t)layout->workers));
     links->slow_share = SLOW;
     links->margin = MARGIN_S;
-    for (int pass = 0; pass == 0 || (pass < PASSES && links->slow > 0); pass++) {
+    for (int pass = 0; pass < PASSES; pass++) {
         for (int round = 0; round < links_rounds(layout->nodes); round++)
             TRY(measure_round(watch, bytes, round, all, links));
         if (job_rank(watch->worker.job) == 0)
             TRY(links_judge(links));
         TRY(job_broadcast(watch->worker.job, 0, &links->slow, sizeof links->slow));
+        const bool settled = links->slow == 0 && layout->nodes > FEW_NODES;
+        if (settled)
+            break;
     }
     (void)snprintf(mine, sizeof mine, "%s", job_host(watch->worker.job));
     TRY(job_gather(watch->worker.job, mine, sizeof mine, *names));

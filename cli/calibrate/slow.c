@@ -1,9 +1,24 @@
-/* slow.c - turns judged links into a platform's slow nodes and pairs. */
+/* slow.c - turns the times of pairs into speeds, and judged links into a platform's slow nodes and pairs. */
 #include <math.h>
 
 #include "cli/calibrate/calibrate.h"
 
 enum { NAMED_MOST = 16 };
+
+void slow_add_times(struct host_link *link, size_t bytes, struct pair_times times)
+{
+    if (link->state == LINK_WORKS) {
+        times.round_trip_s = fmin(times.round_trip_s, 2 * link->speed.latency);
+        times.vector_s = fmin(times.vector_s, link->vector_s);
+    }
+    const double transfer_s = times.vector_s - times.round_trip_s;
+    const bool hidden = transfer_s <= times.round_trip_s; /* So small a difference can be noise. */
+    link->state = LINK_WORKS;
+    link->vector_s = times.vector_s;
+    link->speed.latency = times.round_trip_s / 2;
+    link->speed.bandwidth = (double)bytes / (hidden ? times.vector_s : transfer_s);
+    link->speed.at_least = hidden;
+}
 
 /* Only what makes the link slow is kept. The other figure differs from the usual one by noise. */
 static struct link own_link(const struct links *links, struct link_speed speed, struct link_speed usual,
@@ -15,9 +30,10 @@ static struct link own_link(const struct links *links, struct link_speed speed, 
 
 static void add_speed(struct link_speed speed, struct text *report)
 {
-    if (speed.bandwidth > 0)
-        text_add_fixed(report, speed.bandwidth * 8e-6, 1);
-    text_add(report, speed.bandwidth > 0 ? " Mbit/s, latency " : "an unknown rate, latency ");
+    if (speed.at_least)
+        text_add(report, "at least ");
+    text_add_fixed(report, speed.bandwidth * 8e-6, 1);
+    text_add(report, " Mbit/s, latency ");
     text_add_fixed(report, speed.latency * 1e6, 1);
     text_add(report, " us\n");
 }
@@ -25,9 +41,9 @@ static void add_speed(struct link_speed speed, struct text *report)
 /* The slow links are the usual ones if they are the majority, as between sites. */
 static void describe_usual(const struct links *links, struct text *report)
 {
-    struct link_speed best = {INFINITY, 0};
+    struct link_speed best = {.latency = INFINITY};
     for (const struct link_host *host = links->host; host < links->host + links->hosts; host++)
-        best = (struct link_speed){fmin(best.latency, host->best.latency), fmax(best.bandwidth, host->best.bandwidth)};
+        best = links_best(best, host->best);
     text_addf(report, "the median pair of the %d nodes has ", links->hosts);
     add_speed(links->usual, report);
     if (links_is_late(links, links->usual, best) || links_is_narrow(links, links->usual, best)) {

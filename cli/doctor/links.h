@@ -24,13 +24,15 @@ enum link_state {
 
 struct link_speed {
     double latency;   /* seconds */
-    double bandwidth; /* bytes per second; 0 if the latency hides it */
+    double bandwidth; /* bytes per second */
+    bool at_least;    /* The latency hides the rate, so `bandwidth` is only a lower bound. */
 };
 
 struct host_link {
     enum link_state state;
     bool slow; /* set by links_judge(), and only between hosts that are not slow */
     struct link_speed speed;
+    double vector_s; /* calibrate's shortest time for its vector */
 };
 
 /* Set by links_judge(). */
@@ -60,9 +62,12 @@ int links_rounds(int hosts);
 int links_partner(int hosts, int round, int host);
 int links_first_worker(const struct layout *layout, int host);
 
+/* Return the lower latency with the higher bandwidth. */
+struct link_speed links_best(struct link_speed one, struct link_speed other);
 /* A speed is late if it has over three times the usual latency, and `margin` seconds more. */
 bool links_is_late(const struct links *links, struct link_speed speed, struct link_speed usual);
-/* A speed is narrow if it has less than `slow_share` of the usual bandwidth. */
+/* A speed is narrow if it has less than `slow_share` of the usual bandwidth. A lower bound is never narrow, but
+ * it can show that another speed is. */
 bool links_is_narrow(const struct links *links, struct link_speed speed, struct link_speed usual);
 /* A speed is slow if it is late or narrow.
  * A host is slow if even its best link is slow beside `usual_best`. Other links are compared with `usual`.

@@ -47,14 +47,25 @@ int links_first_worker(const struct layout *layout, int host)
 }
 
 struct speeds {
-    double *latency, *bandwidth;
+    struct link_speed *speed;
     size_t count;
 };
 
 static void speeds_add(struct speeds *speeds, struct link_speed speed)
 {
-    speeds->latency[speeds->count] = speed.latency;
-    speeds->bandwidth[speeds->count++] = speed.bandwidth;
+    speeds->speed[speeds->count++] = speed;
+}
+
+static int by_latency(const void *one, const void *other)
+{
+    const struct link_speed *a = one, *b = other;
+    return compare_doubles(&a->latency, &b->latency);
+}
+
+static int by_bandwidth(const void *one, const void *other)
+{
+    const struct link_speed *a = one, *b = other;
+    return compare_doubles(&a->bandwidth, &b->bandwidth);
 }
 
 /* Return the medians, and empty the list. The better of two middle values counts, so that half may be slow. */
@@ -62,11 +73,20 @@ static struct link_speed speeds_take_median(struct speeds *speeds)
 {
     const size_t count = speeds->count;
     if (count == 0)
-        return (struct link_speed){NAN, NAN};
-    qsort(speeds->latency, count, sizeof(double), compare_doubles);
-    qsort(speeds->bandwidth, count, sizeof(double), compare_doubles);
+        return (struct link_speed){.latency = NAN, .bandwidth = NAN};
+    qsort(speeds->speed, count, sizeof *speeds->speed, by_bandwidth);
+    struct link_speed median = speeds->speed[count / 2];
+    qsort(speeds->speed, count, sizeof *speeds->speed, by_latency);
+    median.latency = speeds->speed[(count - 1) / 2].latency;
     speeds->count = 0;
-    return (struct link_speed){speeds->latency[(count - 1) / 2], speeds->bandwidth[count / 2]};
+    return median;
+}
+
+struct link_speed links_best(struct link_speed one, struct link_speed other)
+{
+    struct link_speed best = other.bandwidth > one.bandwidth ? other : one;
+    best.latency = fmin(one.latency, other.latency);
+    return best;
 }
 
 bool links_is_late(const struct links *links, struct link_speed speed, struct link_speed usual)
@@ -76,7 +96,7 @@ bool links_is_late(const struct links *links, struct link_speed speed, struct li
 
 bool links_is_narrow(const struct links *links, struct link_speed speed, struct link_speed usual)
 {
-    return speed.bandwidth > 0 && speed.bandwidth < links->slow_share * usual.bandwidth;
+    return !speed.at_least && speed.bandwidth < links->slow_share * usual.bandwidth;
 }
 
 static bool is_slow(const struct links *links, struct link_speed speed, struct link_speed usual)
@@ -93,8 +113,7 @@ static struct link_host summarise(const struct links *links, int host)
         if (link == NULL || link->state != LINK_WORKS)
             continue;
         summary.working++;
-        summary.best.latency = fmin(summary.best.latency, link->speed.latency);
-        summary.best.bandwidth = fmax(summary.best.bandwidth, link->speed.bandwidth);
+        summary.best = links_best(summary.best, link->speed);
     }
     return summary;
 }
@@ -124,8 +143,7 @@ enum status links_judge(struct links *links)
 {
     const size_t most = (size_t)links->hosts * (size_t)(links->hosts + 1) / 2;
     struct speeds speeds = {.count = 0};
-    TRY(NEW_IN(&links->memory, speeds.latency, most));
-    TRY(NEW_IN(&links->memory, speeds.bandwidth, most));
+    TRY(NEW_IN(&links->memory, speeds.speed, most));
     links->slow = 0;
     judge_hosts(links, &speeds);
     for (int a = 0; a < links->hosts; a++)

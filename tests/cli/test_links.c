@@ -37,7 +37,7 @@ static struct links healthy(int hosts)
         for (int b = 0; b < a; b++) {
             const double noise = 0.9 + 0.05 * ((3 * a + b) % 5);
             *links_between(&links, a, b) =
-                (struct host_link){.state = LINK_WORKS, .speed = {2e-6 * noise, 12e9 * noise}};
+                (struct host_link){.state = LINK_WORKS, .speed = {.latency = 2e-6 * noise, .bandwidth = 12e9 * noise}};
         }
     return links;
 }
@@ -51,7 +51,17 @@ static void set_host(const struct links *links, int host, struct host_link link)
 
 static struct host_link working(double latency, double bandwidth)
 {
-    return (struct host_link){.state = LINK_WORKS, .speed = {latency, bandwidth}};
+    return (struct host_link){.state = LINK_WORKS, .speed = {.latency = latency, .bandwidth = bandwidth}};
+}
+
+enum { VECTOR_BYTES = 250000 };
+
+/* A link as calibrate measures it without disturbance. */
+static struct host_link timed(double latency, double bandwidth)
+{
+    struct host_link link = {.state = LINK_UNTESTED};
+    slow_add_times(&link, VECTOR_BYTES, (struct pair_times){2 * latency, 2 * latency + VECTOR_BYTES / bandwidth});
+    return link;
 }
 
 /* Judge and release the links. */
@@ -181,7 +191,7 @@ Test(links, far_pairs_are_reported_even_if_they_are_the_majority)
     struct links links = healthy(7);
     for (int a = 0; a < 4; a++)
         for (int b = 4; b < 7; b++)
-            *links_between(&links, a, b) = working(0.05, 0);
+            *links_between(&links, a, b) = timed(0.05, 12e9);
     describe(&links, &platform, &report);
     cr_expect_not_null(strstr(text_string(&report), "most pairs are slower"), "%s", text_string(&report));
     cr_expect_null(strstr(text_string(&report), "no node or pair is slow"));
@@ -193,9 +203,54 @@ Test(links, a_node_that_is_only_late_sets_no_bandwidth)
     static struct platform platform;
     struct text report = {0};
     struct links links = healthy(5);
-    set_host(&links, 4, working(0.1, 0));
+    set_host(&links, 4, timed(0.1, 12e9));
     describe(&links, &platform, &report);
     const struct link own = unequal_node(&platform.unequal, 4);
     cr_expect(fabs(own.latency_s - 0.1) < 1e-9 && own.seconds_per_byte == 0 && platform.inter.seconds_per_byte == 0);
     text_release(&report);
+}
+
+/* At 100 Gbit/s the vector takes 20 us, and a round trip 30 us. Together they prove 40 Gbit/s. */
+Test(links, a_slow_node_is_named_beside_pairs_that_are_too_fast_to_time)
+{
+    static struct platform platform;
+    for (int hosts = 3; hosts <= 7; hosts++) {
+        struct text report = {0};
+        struct links links = healthy(hosts);
+        memset(&platform, 0, sizeof platform);
+        for (int host = 0; host < hosts; host++)
+            set_host(&links, host, timed(15e-6, 12.5e9));
+        set_host(&links, 2, timed(15e-6, 12.5e6));
+        describe(&links, &platform, &report);
+        cr_expect_not_null(strstr(text_string(&report), "has at least 40000.0 Mbit/s"), "%s", text_string(&report));
+        cr_expect_float_eq(platform.inter.seconds_per_byte * 5e9, 1, 1e-6);
+        for (int node = 0; node < hosts; node++)
+            cr_expect_float_eq(unequal_node(&platform.unequal, node).seconds_per_byte * 12.5e6, node == 2, 1e-3);
+        cr_expect_eq(platform.unequal.pairs, 0);
+        text_release(&report);
+    }
+}
+
+/* The rates are equal, but the latency of host 1 hides them. Its lower bound is less than half of the rate. */
+Test(links, a_lower_bound_makes_no_host_slow)
+{
+    struct links links = healthy(5);
+    for (int host = 0; host < 5; host++)
+        set_host(&links, host, timed(8e-6, 12.5e9));
+    set_host(&links, 1, timed(15e-6, 12.5e9));
+    expect_verdicts(&links, "");
+}
+
+/* The link has 50 us and 250 MB/s. Each pass has one disturbed time. */
+Test(links, disturbed_passes_give_the_true_speed_in_any_order)
+{
+    const struct pair_times passes[] = {{4e-3, 1.1e-3}, {0.5e-3, 1.1e-3}, {0.1e-3, 0.2}};
+    for (int first = 0; first < 3; first++) {
+        struct host_link link = {.state = LINK_UNTESTED};
+        for (int pass = 0; pass < 3; pass++)
+            slow_add_times(&link, VECTOR_BYTES, passes[(first + pass) % 3]);
+        cr_expect_not(link.speed.at_least);
+        cr_expect_float_eq(link.speed.latency / 50e-6, 1, 1e-9);
+        cr_expect_float_eq(link.speed.bandwidth / 250e6, 1, 1e-9);
+    }
 }
