@@ -11,10 +11,12 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/rng.h"
 #include "base/text.h"
 
 /* A host that loses power or network access sends no FIN. TCP keepalive detects such a host. */
 enum { SILENT_SECONDS = 2, PROBE_SECONDS = 1, PROBES = 2, UNANSWERED_MS = 5000 };
+enum { LISTEN_TRIES = 8, LISTEN_PAUSE_MOST_NS = 1000000 };
 
 enum status address_print(const char *host, int port, char *address)
 {
@@ -84,7 +86,7 @@ bool address_is_loopback(const struct sockaddr *address)
            (IN6_IS_ADDR_V4MAPPED(&v6.sin6_addr) && v6.sin6_addr.s6_addr[12] == 127);
 }
 
-int address_listen(const struct addrinfo *address, int *out)
+static int bind_socket(const struct addrinfo *address, int *out)
 {
     const int on = 1, off = 0;
     int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
@@ -94,13 +96,35 @@ int address_listen(const struct addrinfo *address, int *out)
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
     if (address->ai_family == AF_INET6) /* accept IPv4 on "::" as well */
         (void)setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &off, sizeof off);
-    if (bind(fd, address->ai_addr, address->ai_addrlen) != 0 || listen(fd, SOMAXCONN) != 0) {
+    if (bind(fd, address->ai_addr, address->ai_addrlen) != 0) {
         const int error = errno;
         close(fd);
         return error;
     }
     *out = fd;
     return 0;
+}
+
+/* If two sockets of one port begin to listen at the same moment, Linux can refuse both. Each then tries again after a
+ * random pause. Once one of them listens, the other cannot bind. */
+int address_listen(const struct addrinfo *address, int *out)
+{
+    const uint64_t key = rng_key(clock_ns(), "listen", (uint64_t)getpid(), 0);
+    for (uint64_t turn = 1;; turn++) {
+        int fd = -1;
+        int error = bind_socket(address, &fd);
+        if (error != 0)
+            return error;
+        if (listen(fd, SOMAXCONN) == 0) {
+            *out = fd;
+            return 0;
+        }
+        error = errno;
+        close(fd);
+        if (error != EADDRINUSE || turn == LISTEN_TRIES)
+            return error;
+        clock_sleep_ns(rng_below(key, turn, LISTEN_PAUSE_MOST_NS));
+    }
 }
 
 void address_tune(int fd)
