@@ -13,8 +13,8 @@
  *   little bandwidth, the platform takes the other nodes' rate from these pairs too.
  * - If most nodes or pairs are slow, they count as the usual ones.
  * - Pairs that share an uplink can appear slow, because they run at once.
- * - A rate is only a lower bound if the vector takes less time than a round trip.
- * - A large vector can take a second round trip, which counts as transfer. That lowers the rate of distant nodes. */
+ * - A large vector can take a second round trip. Up to three round trips in all, its rate is therefore only a lower
+ *   bound. Beyond that the second one counts as transfer, which can halve the rate of distant nodes. */
 #include <math.h>
 #include <stdio.h>
 #include <string.h>

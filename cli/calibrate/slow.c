@@ -12,7 +12,8 @@ void slow_add_times(struct host_link *link, size_t bytes, struct pair_times time
         times.vector_s = fmin(times.vector_s, link->vector_s);
     }
     const double transfer_s = times.vector_s - times.round_trip_s;
-    const bool hidden = transfer_s <= times.round_trip_s; /* So small a difference can be noise. */
+    /* A large message waits for a clear-to-send, which can add one round trip. A second one allows for noise. */
+    const bool hidden = transfer_s <= 2 * times.round_trip_s;
     link->state = LINK_WORKS;
     link->vector_s = times.vector_s;
     link->speed.latency = times.round_trip_s / 2;

@@ -210,6 +210,40 @@ Test(links, a_node_that_is_only_late_sets_no_bandwidth)
     text_release(&report);
 }
 
+/* The vector waits one more round trip for its clear-to-send. */
+static struct host_link timed_with_handshake(double latency, double bandwidth)
+{
+    struct host_link link = {.state = LINK_UNTESTED};
+    slow_add_times(&link, VECTOR_BYTES, (struct pair_times){2 * latency, 4 * latency + VECTOR_BYTES / bandwidth});
+    return link;
+}
+
+Test(links, a_handshake_does_not_make_a_distant_node_narrow)
+{
+    static struct platform platform;
+    struct text report = {0};
+    struct links links = healthy(5);
+    set_host(&links, 4, timed_with_handshake(0.03, 12e9));
+    describe(&links, &platform, &report);
+    const struct link own = unequal_node(&platform.unequal, 4);
+    cr_expect_float_eq(own.latency_s, 0.03, 1e-9);
+    cr_expect_eq(own.seconds_per_byte, 0, "%s", text_string(&report));
+    text_release(&report);
+}
+
+/* The vector's bytes take 1 ms. The latencies rise from 1 us to 0.4 s. */
+Test(links, a_rate_is_a_lower_bound_or_at_least_half_the_truth)
+{
+    const double bandwidth = 250e6;
+    for (int k = 0; k <= 32; k++) {
+        const double latency = 1e-6 * pow(1.5, k);
+        const struct link_speed speed = timed_with_handshake(latency, bandwidth).speed;
+        cr_expect_leq(speed.bandwidth, bandwidth, "%g s", latency);
+        cr_expect_eq(speed.at_least, latency > 0.5e-3, "%g s", latency);
+        cr_expect(speed.at_least || speed.bandwidth >= bandwidth / 2, "%g s", latency);
+    }
+}
+
 /* At 100 Gbit/s the vector takes 20 us, and a round trip 30 us. Together they prove 40 Gbit/s. */
 Test(links, a_slow_node_is_named_beside_pairs_that_are_too_fast_to_time)
 {
@@ -236,7 +270,7 @@ Test(links, a_lower_bound_makes_no_host_slow)
 {
     struct links links = healthy(5);
     for (int host = 0; host < 5; host++)
-        set_host(&links, host, timed(8e-6, 12.5e9));
+        set_host(&links, host, timed(4e-6, 12.5e9));
     set_host(&links, 1, timed(15e-6, 12.5e9));
     expect_verdicts(&links, "");
 }
