@@ -21,11 +21,10 @@ endforeach()
 set(data ${prefix}share/chorale)
 install(DIRECTORY convex links platforms profiles recipes sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
-# Of plots/, only the scripts and the report's two files go here. The Python package has the drawing code.
-foreach(script accuracy efficiency scaling plot ranking report)
-    install(PROGRAMS ${CMAKE_SOURCE_DIR}/plots/${script}.py DESTINATION ${data}/plots)
-endforeach()
-install(FILES ${CMAKE_SOURCE_DIR}/plots/report.css ${CMAKE_SOURCE_DIR}/plots/report.js DESTINATION ${data}/plots)
+# Scripts of 0.4.0 find all of plots/ here. Its CSV file is a link, so an installation gets the target.
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
+        REGEX "/(__pycache__|chorale.py)$|\\.(csv|md|png|svg|pdf)$" EXCLUDE)
+install(FILES ${CMAKE_SOURCE_DIR}/python/chorale/results/chainermn-2017.csv DESTINATION ${data}/plots)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
 file(GLOB scripts CONFIGURE_DEPENDS *.py)
 list(FILTER scripts EXCLUDE REGEX "/chorale.py$")
@@ -74,7 +73,7 @@ function(install_python_package folder)
     install(DIRECTORY ${CMAKE_SOURCE_DIR}/python/ DESTINATION ${folder}
             REGEX "/(__pycache__|README.md|chorale/plots)$" EXCLUDE)
     install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${folder}/chorale
-            REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
+            REGEX "/(__pycache__|chorale.py)$|\\.(csv|md|png|svg|pdf)$" EXCLUDE)
 endfunction()
 
 # ---- the wheel ----

@@ -98,12 +98,12 @@ class Network:
     def _cells_of(self, workers: int) -> list[Cell]:
         return [cell for cell in self.cells if cell.workers == workers]
 
-    def field(self, column: str, workers: int | None = None) -> str:
+    def field(self, column: str, workers: int = 0) -> str:
         """Return a column's distinct values, joined by commas, for one worker count or for all.
 
         The control and failed cells count only if there are no others.
         """
-        cells = self.cells if workers is None else self._cells_of(workers)
+        cells = self._cells_of(workers) if workers else self.cells
         typical = [cell for cell in cells if cell.ok and not cell.control]
         return _listed(dict.fromkeys(cell.row[column] for cell in typical or cells))
 

@@ -21,16 +21,16 @@ class Place(NamedTuple):
     """A cell in a ranking."""
 
     cell: Cell
-    best: int | None = None  # The first place is 1. The control and failed cells have none.
+    best: int = 0  # The first place is 1. The control and failed cells have 0.
     ties: tuple[Cell, ...] = ()  # the cells whose intervals overlap this one's, best first
 
     @property
     def is_ranked(self) -> bool:
-        return self.best is not None
+        return self.best > 0
 
     @property
-    def worst(self) -> int | None:
-        return None if self.best is None else self.best + len(self.ties)
+    def worst(self) -> int:
+        return self.best + len(self.ties)
 
     @property
     def text(self) -> str:

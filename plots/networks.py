@@ -1,0 +1,8 @@
+"""Keeps a path of 0.4.0 working. The code is in chorale.results.networks, cells and places."""
+
+from chorale.results import cells, places
+from chorale.results.networks import *  # noqa: F403
+
+LIMITS = cells.MARK_OF_LIMIT
+RESOLUTION = places.RESOLUTION
+UNFITTED_ERROR = cells.UNFITTED_ERROR
