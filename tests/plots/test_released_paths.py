@@ -1,6 +1,9 @@
 """Uses plots/ as a script of 0.4.0 does. These tests also pass on that release."""
 
 import csv
+import importlib
+import inspect
+import operator
 import os
 import pathlib
 import subprocess
@@ -17,8 +20,31 @@ except ImportError:
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TABLE = ROOT / "tests/released/81d4c50/sweep/runs.csv"
+NAMES = ROOT / "tests/plots/names-0.4.0.txt"
 MODULES = """accuracy bench_figure canvas curves efficiency networks plot published ranking released
 report runs simulate_figure spreadsheet step_bars training_figure""".split()
+
+
+class ReleasedNames(unittest.TestCase):
+    def assert_accepts(self, function, arguments):
+        """The old arguments come first and in order, and the shortest old call is complete."""
+        signature = inspect.signature(function)
+        names = [argument.strip("*=") for argument in arguments]
+        self.assertEqual(list(signature.parameters)[: len(names)], names)
+        required = [argument for argument in arguments if argument.isidentifier()]
+        signature.bind(*required)
+        positional = [argument for argument in arguments if not argument.startswith("*")]
+        signature.bind(*positional)
+
+    def test_promised_modules_keep_their_names_and_arguments(self):
+        lines = [line for line in NAMES.read_text().splitlines() if not line.startswith("#")]
+        self.assertTrue(lines)
+        for line in lines:
+            with self.subTest(line):
+                module, name, *call = line.split()
+                found = operator.attrgetter(name)(importlib.import_module(f"chorale.{module}"))
+                if call:
+                    self.assert_accepts(found, call[1:-1])
 
 
 class ReleasedPaths(unittest.TestCase):
@@ -53,6 +79,23 @@ class ReleasedPaths(unittest.TestCase):
         )
         self.assertEqual(places[0].cell.form, ["between workers"])
         self.assertEqual(network.field("batch", 0), "8")
+
+    def test_a_network_is_filled_by_hand_and_its_places_unpack(self):
+        common = dict.fromkeys(runs.COLUMNS, "")
+        common.update(workers="3", batch="8", mode="measured", status="ok", step_ms_ci95="5")
+        network = networks.Network("measured", ".")
+        for spec, step_ms in (("ring", "100"), ("gossip", "101"), ("hierarchical", "200")):
+            network.cells.append(networks.Cell(dict(common, allreduce=spec, step_ms=step_ms)))
+        places = network.rankings[3]
+        self.assertEqual(
+            [(cell.spec, best, worst, len(ties)) for cell, best, worst, ties in places],
+            [("ring", 1, 2, 1), ("gossip", 1, 2, 1), ("hierarchical", 3, 3, 0)],
+        )
+        self.assertEqual(networks.Place(network.cells[0], 2, 4).text, "2-4")
+
+    def test_a_graph_of_the_first_release_joined_workers(self):
+        self.assertEqual(released.upgrade("ring", 1, graph=True), "ring:over=workers")
+        self.assertEqual(released.upgrade("ring", 1), "ring")
 
     def test_missing_files_are_reported_as_before(self):
         with tempfile.TemporaryDirectory() as folder:

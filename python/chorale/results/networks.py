@@ -66,8 +66,9 @@ class Network:
 
     mode: str
     folder: str  # of runs.csv
-    name: str  # names the sweep if a figure has several, and is empty otherwise
-    cells: list[Cell]  # There is at least one. The list must not change, as `rankings` is cached.
+    name: str = ""  # names the sweep if a figure has several, and is empty otherwise
+    # The properties need at least one cell. Add none after reading `rankings`, which is cached.
+    cells: list[Cell] = dataclasses.field(default_factory=list)
 
     @functools.cached_property
     def rankings(self) -> dict[int, list[Place]]:
@@ -205,9 +206,9 @@ class Network:
         for cell in cells:
             for fact in cell.exchange_facts:
                 counts_by_fact.setdefault(fact, []).append(cell.workers)
-        return "; ".join(self._with_counts(fact, counts) for fact, counts in counts_by_fact.items())
+        return "; ".join(self.qualified(fact, counts) for fact, counts in counts_by_fact.items())
 
-    def _with_counts(self, fact: str, counts: list[int]) -> str:
+    def qualified(self, fact: str, counts: list[int]) -> str:
         """Name the worker counts for which a fact holds, unless it holds for all."""
         all_counts = list(self.rankings)
         if counts == all_counts:

@@ -18,10 +18,11 @@ MOST_STEP_ERROR = 0.99  # At 1, a simulated step could take no time, and its sco
 
 
 class Place(NamedTuple):
-    """A cell in a ranking."""
+    """A cell in a ranking. The intervals allow every place from `best` to `worst`."""
 
     cell: Cell
     best: int = 0  # The first place is 1. The control and failed cells have 0.
+    worst: int = 0
     ties: tuple[Cell, ...] = ()  # the cells whose intervals overlap this one's, best first
 
     @property
@@ -29,15 +30,11 @@ class Place(NamedTuple):
         return self.best > 0
 
     @property
-    def worst(self) -> int:
-        return self.best + len(self.ties)
-
-    @property
     def text(self) -> str:
         """The place as in "1" or "2-4"."""
         if not self.is_ranked:
             return ""
-        return f"{self.best}-{self.worst}" if self.ties else str(self.best)
+        return str(self.best) if self.best == self.worst else f"{self.best}-{self.worst}"
 
 
 class Score(NamedTuple):
@@ -102,7 +99,8 @@ def ranked(cells: list[Cell]) -> list[Place]:
     for score in scores:
         beaten_by = sum(other.beats(score) for other in scores)
         ties = [other.cell for other in scores if other is not score and other.overlaps(score)]
-        places.append(Place(score.cell, beaten_by + 1, tuple(ties)))
+        best = beaten_by + 1
+        places.append(Place(score.cell, best, best + len(ties), tuple(ties)))
     places += [Place(cell) for cell in cells if cell.ok and cell.control]
     places += [Place(cell) for cell in cells if not cell.ok]
     return places

@@ -94,18 +94,22 @@ def _upgrade_value(key: str, value: str, layout: int, depth: int) -> str:
     if key == "file":
         return value
     inner = specs.without_brackets(value)
-    upgraded = _upgrade(inner, layout, depth + 1, is_graph=key == "graph")
+    upgraded = upgrade(inner, layout, depth + 1, graph=key == "graph")
     return value if upgraded == inner else f"[{upgraded}]"
 
 
-def _upgrade(spec: str, layout: int, depth: int, is_graph: bool) -> str:
+def upgrade(spec: str, layout: int, depth: int = 0, graph: bool = False) -> str:
+    """Return the spec that means what the canonical `spec` meant in a table of this layout.
+
+    `depth` counts the specs that enclose this one. `graph` says that it names a gossip graph.
+    """
     if depth > MOST_DEPTH:
         return spec
     name, given = specs.parse(spec)
     options = dict(given)
     if layout == 1 and name == "gossip":
         options.setdefault("graph", "one-peer-exponential")
-    if layout == 1 and is_graph:
+    if layout == 1 and graph:
         options.setdefault("over", "workers")
     options = {key: _upgrade_value(key, value, layout, depth) for key, value in options.items()}
     for former in FORMER_DEFAULTS:
@@ -114,11 +118,6 @@ def _upgrade(spec: str, layout: int, depth: int, is_graph: bool) -> str:
     if options == given:
         return spec
     return specs.join(name, dict(sorted(options.items())))
-
-
-def upgrade(spec: str, layout: int) -> str:
-    """Return the spec that means what the canonical `spec` meant in a table of this layout."""
-    return _upgrade(spec, layout, depth=0, is_graph=False)
 
 
 # ---- rows ----
