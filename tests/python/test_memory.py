@@ -24,6 +24,7 @@ MANUAL = Path(__file__).resolve().parents[2] / "docs/pytorch.md"
 LAYERS, WIDTH = 32, 64
 VECTOR = 4 * LAYERS * WIDTH**2
 PIECES = 0.05  # the vectors by which temporary pieces may differ between two phases
+CASES_PER_JOB = 3  # A job must end long before its deadline, on a busy machine too.
 
 
 def train(rank, steps, replicas=None, path=None, resumes=False, rule=torch.optim.AdamW):
@@ -144,8 +145,11 @@ class Methods(unittest.TestCase):
         specs = [spec for spec in specs if spec != "synchronous"]
         cases = [(spec, None) for spec in (*specs, f"{EXAMPLES}/my_diloco.py:period=2")]
         cases += [("gossip", "bf16"), ("local:period=2,late=1", "bf16")]
-        work = functools.partial(every_method, cases=cases, replicas=replicas)
-        launched(workers, work, "local", "--steps=5", "--shared-model", *options)
+        for first in range(0, len(cases), CASES_PER_JOB):
+            some = cases[first : first + CASES_PER_JOB]
+            work = functools.partial(every_method, cases=some, replicas=replicas)
+            with self.subTest(some):
+                launched(workers, work, "local", "--steps=5", "--shared-model", *options)
 
     def test_ddp(self):
         self.run_all(2, None)
