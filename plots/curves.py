@@ -241,7 +241,7 @@ def figure(
 # `logged` is a name of chorale.log(), or None for the evaluations or else the losses.
 
 
-def _label_of(curve: Curve) -> str:
+def label_of(curve: Curve) -> str:
     return curve.method if curve.status == "ok" else f"{curve.method} ({curve.status})"
 
 
@@ -249,16 +249,20 @@ def _point_at(curve: Curve, step: int, value: float = math.nan) -> Point:
     return Point(step, curve.seconds[step], curve.bytes[step], value)
 
 
-def _points_of(curve: Curve, logged: str | None) -> list[Point]:
+def drawn_values(curve: Curve, logged: str | None) -> dict[int, float]:
     """Omit the untrained model, whose loss would squeeze the rest of the axis."""
-    points = [_point_at(curve, step, value) for step, value in curve.values(logged).items()]
-    return [point for point in points if point.step > 0 and math.isfinite(point.value)]
+    values = curve.values(logged)
+    return {step: value for step, value in values.items() if step > 0 and math.isfinite(value)}
+
+
+def _points_of(curve: Curve, logged: str | None) -> list[Point]:
+    return [_point_at(curve, step, value) for step, value in drawn_values(curve, logged).items()]
 
 
 def _line_of_run(curve: Curve, style: Style, logged: str | None, axis: Axis) -> Line:
     points = _points_of(curve, logged)
     xs = [axis.position(point) for point in points]
-    return Line(_label_of(curve), style, xs, [[point.value] for point in points])
+    return Line(label_of(curve), style, xs, [[point.value] for point in points])
 
 
 def _settled_values(curves: Sequence[Curve], logged: str | None) -> list[float]:
@@ -298,7 +302,7 @@ def _charts_of_quantity(
 def simulation_figure(curves: Sequence[Curve], subtitle: str) -> Any:
     """Draw the charts of the loss or the evaluation, and then those of each logged name."""
     styles = _styles([curve.method for curve in curves])
-    styles_by_label = {_label_of(curve): styles[curve.method] for curve in curves}
+    styles_by_label = {label_of(curve): styles[curve.method] for curve in curves}
     keys = [(style, label) for label, style in styles_by_label.items()]
     shown: list[str | None] = []
     if any(curve.values() for curve in curves):

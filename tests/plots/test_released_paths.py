@@ -119,3 +119,9 @@ class ReleasedPaths(unittest.TestCase):
         curve = Curve("ring", "ideal", "ring", "f32", [0, 1, 2], [0, 4, 8], {1: 0.9, 2: 0.5}, {})
         drawing = simulate_figure.figure([curve], "three workers")
         self.assertEqual(drawing.axes[0].lines[0].get_xydata().tolist(), [[1, 0.9], [2, 0.5]])
+
+    def test_a_curve_gives_the_values_and_the_label_for_a_figure_of_ones_own(self):
+        losses = {0: 7.0, 1: 0.9, 2: float("inf")}
+        curve = Curve("ring", "ideal", "ring", "f32", [0, 1, 2], [0, 4, 8], losses, {})
+        self.assertEqual(simulate_figure.shown(curve, None), {1: 0.9})
+        self.assertEqual(simulate_figure.label_of(curve), "ring")
