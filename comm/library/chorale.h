@@ -32,7 +32,7 @@
 extern "C" {
 #endif
 
-#define CHORALE_VERSION "0.5.0"
+#define CHORALE_VERSION "0.6.0"
 
 typedef enum {
     CHORALE_OK = 0,
