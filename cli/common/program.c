@@ -128,6 +128,18 @@ static int is_text(const struct dirent *entry)
     return end != NULL && strcmp(end, ".txt") == 0;
 }
 
+/* Remove the names that end in -even, and return how many remain. A part such as V100 never means such a profile. */
+static size_t remove_even(const char **names, size_t count)
+{
+    size_t kept = 0;
+    for (size_t i = 0; i < count; i++) {
+        const char *last_part = strrchr(names[i], '-');
+        if (last_part == NULL || strcmp(last_part, "-even") != 0)
+            names[kept++] = names[i];
+    }
+    return kept;
+}
+
 /* Find the .txt file in `folder` that `text` means. `kind` names the folder in messages. */
 static enum status find_bundled(const char *folder, const char *kind, const char *text, char path[4096])
 {
@@ -146,10 +158,11 @@ static enum status find_bundled(const char *folder, const char *kind, const char
         text_addf(&all, "%s%s", i > 0 ? ", " : "", names[i]);
     }
     (void)snprintf(typed, sizeof typed, "%s", text);
-    if (strcmp(kind, "recipes") == 0) /* A part such as resnet18 says too little about a recipe. */
-        index = name_find(name_unquote(typed), names, count);
-    else
-        TRY_TO(done, name_find_part(name_unquote(typed), names, count, &index));
+    const char *word = name_unquote(typed);
+    const bool accepts_parts = strcmp(kind, "recipes") != 0; /* A part such as resnet18 says too little about one. */
+    index = name_find(word, names, count);
+    if (index < 0 && accepts_parts)
+        TRY_TO(done, name_find_part(word, names, remove_even(names, count), &index));
     if (index >= 0)
         (void)snprintf(path, 4096, "%s/%s.txt", folder, names[index]);
     else

@@ -29,6 +29,7 @@ Test(values, parse_prints_plain_values)
                   "recursive-halving-doubling\nring\ndiloco:late=1,period=50\ngossip:graph=pair,order=overlapped\n");
     EXPECT_OUTPUT("parse platform 10GbE | sed 's|.*/||'", "ethernet-10g.txt\n");
     EXPECT_OUTPUT("parse profile V100 | sed 's|.*/||'", "v100-fp32.txt\n");
+    EXPECT_OUTPUT("parse profile V100_FP32_even | sed 's|.*/||'", "v100-fp32-even.txt\n");
     expect_script("HOME=/h \"$CHORALE\" parse option train --wire=bfloat16 --eval=1e3 --decay-epochs='30, 60.0' "
                   "--device=CPU --nodes='2 X 4' --data=folder:~/set --platform='a, ~/b' --bucket=25MB | LC_ALL=C sort",
                   "bucket=25M\ndata=folder:/h/set\ndecay-epochs=30,60.0\ndevice=cpu\neval=1000\nnodes=2x4\n"
