@@ -61,7 +61,7 @@ static const struct option auto_options[] = {
     {.key = "release",
      .type = OPTION_CHOICE,
      .default_text = "current",
-     .choices = "current|0.3.0|81d4c50|e98d41f",
+     .choices = "current|0.5.0|0.3.0|81d4c50|e98d41f",
      .help = "choose as an earlier release did, and among its schedules"},
     {.key = NULL},
 };
@@ -79,16 +79,22 @@ static bool is_release(const struct shape_request *request, const char *release)
     return strcmp(option_text(request->options, "release"), release) == 0;
 }
 
+/* 0.4.0 chose as 0.5.0 did. Releases before them ignored sites, and did not prefer `hierarchical`. */
+static bool knows_sites(const struct shape_request *request)
+{
+    return is_release(request, "current") || is_release(request, "0.5.0");
+}
+
 /* The first two releases ignored nodes, and had other default schedules. */
 static bool knows_nodes(const struct shape_request *request)
 {
-    return is_release(request, "current") || is_release(request, "0.3.0");
+    return knows_sites(request) || is_release(request, "0.3.0");
 }
 
 static bool shares_interfaces(const struct shape_request *request)
 {
     const struct layout *layout = request->layout;
-    return is_release(request, "current") && layout->nodes > 1 && layout->workers > layout->nodes;
+    return knows_sites(request) && layout->nodes > 1 && layout->workers > layout->nodes;
 }
 
 /* Parse a candidate, with the meaning that it has in the chosen release. */
@@ -290,7 +296,7 @@ static enum status auto_shape(const struct shape_request *request, struct shape 
     const struct layout *real = request->layout;
     const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     struct shape_request seen = *request;
-    seen.layout = is_release(request, "current") ? real : &nodes;
+    seen.layout = knows_sites(request) ? real : &nodes;
     const enum status status = choose(&seen, choice);
     if (status < 0) {
         auto_release(shape);
