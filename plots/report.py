@@ -49,6 +49,12 @@ def remark(cell: Cell) -> str:
     return "; ".join(part for part in (row["doubt"] and f"uncertain: {row['doubt']}", row["reason"]) if part)
 
 
+def transport(cell: Cell) -> str:
+    if not networks.uses_library(cell.row):
+        return cell.row["transport"]
+    return networks.library_phrase(cell.row) if cell.ok and not cell.simulated else ""
+
+
 COLUMNS = (
     Column("algorithm", "text", lambda cell: cell.label),
     Column("network", "text", where),
@@ -70,7 +76,7 @@ COLUMNS = (
     Column("CPU wait", "machine", number("cores_waited"), 2),
     Column("other load", "machine", number("cores_others"), 2),
     Column("loss", "machine", number("loss"), 3),
-    Column("transport", "text machine", lambda cell: cell.row["transport"]),
+    Column("transport", "text machine", transport),
     Column("device", "text machine", lambda cell: cell.row["device"]),
     Column("remark", "text remark overview", remark),
 )
@@ -154,6 +160,7 @@ def origin(rows: list[Row], path: str) -> str:
     """List the provenance, from provenance.json and from the rows."""
     notes = runs.provenance(path)
     started = sorted(row["started"] for row in rows if row["started"])
+    by_chorale = [row for row in rows if not networks.uses_library(row)]
     facts = [
         ("command", notes.get("command")),
         ("commits of the rows", span(rows, "commit")),
@@ -163,8 +170,9 @@ def origin(rows: list[Row], path: str) -> str:
         ("processor", f"{notes['processor']}, {notes.get('cores')} cores" if notes.get("processor") else None),
         ("system", notes.get("system")),
         ("started", f"{started[0]} to {started[-1]}" if started else None),
-        ("transports", span(rows, "transport")),
-        ("libfabric providers", span(rows, "provider")),
+        ("transports", span(by_chorale, "transport")),
+        ("libfabric providers", span(by_chorale, "provider")),
+        ("networks of libraries", span(rows, "library_network")),
         ("data", span(rows, "data")),
         ("platform file", notes.get("platform")),
         ("profile file", notes.get("profile")),

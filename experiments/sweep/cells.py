@@ -181,7 +181,7 @@ class Settings:
     def origin_parts(self, cell):
         """Return the key parts for build and host. Simulated results do not depend on the host."""
         device = cell.mode == "measured" and self.options["device"] != "cpu"
-        modules = device or (self.kind(cell) == "external" and cell.workers > 1)
+        modules = device or self.uses_library(cell)
         program = f"program={self.program.hash}" + (f"+{self.program.modules_hash}" if modules else "")
         if cell.mode == "simulated":
             return [program]
@@ -192,6 +192,10 @@ class Settings:
     def kind(self, cell):
         """Return the kind of the cell's algorithm: `schedule`, `method` or `external`."""
         return self.kinds.get(cell.spec.partition(":")[0], "")
+
+    def uses_library(self, cell):
+        """True if a library such as NCCL exchanges the gradients, and chorale's transport is idle."""
+        return self.kind(cell) == "external" and cell.workers > 1
 
     def impaired(self, cell):
         """True if --inject applies. It never applies to the one-worker baseline."""
@@ -324,7 +328,7 @@ def common_fields(settings, cell):
         "batch": settings.batch_of(cell),
         "baseline": settings.baseline_text(cell),
         "seed": options["seed"],
-        "transport": "" if simulated else settings.transport(cell),
+        "transport": "" if simulated or settings.uses_library(cell) else settings.transport(cell),
         "platform": second_network.PLATFORM if cell.second else stem(options["platform"]) if simulated else "",
         "nodes": second_network.nodes_of(cell.workers) if cell.second else "",
         "commit": settings.program.commit,
@@ -479,7 +483,8 @@ def result_fields(settings, cell, result):
         return sum(run.summary[name] for run in runs) / len(runs)
 
     first = runs[0].summary
-    remarks = re.findall(r"\((passed over .*)\)", first["versions"]["transport"])
+    by_library = settings.uses_library(cell)
+    remarks = [] if by_library else re.findall(r"\((passed over .*)\)", first["versions"]["transport"])
     remarks += [f"{shared} workers share a GPU"] if (shared := first["workers_per_card"] or 1) > 1 else []
     return {
         "model": first["model"],
@@ -498,14 +503,14 @@ def result_fields(settings, cell, result):
         **{f"cores_{name}": sum(getattr(run, name) for run in runs) / len(runs) for name in turns.CORES},
         "doubt": result.doubts(cell.spec == BASELINE_SPEC and settings.options["scaling"] == "weak", crowd(settings, cell)),
         "limited_by": "processors" if crowd(settings, cell) else "",
-        "provider": first.get("provider") or "",
-        "adapter": first.get("adapter") or "",
+        **{name: "" if by_library else first.get(name) for name in ("transport", "provider", "adapter")},
+        "library_network": first.get("library_network"),
         # The load of other programs is known only on this host.
         **({"hosts": " ".join(first["hosts"]), "cores_others": "", "cores_stolen": ""} if settings.on_cluster(cell) else {}),
         # Loss and consensus are meaningless where workers only sleep.
         **({"loss": first["loss_last"], "consensus": first["consensus"], "precision": first["precision"]} if cell.mode == "measured" else {}),
         "top1": first["top1"],
-        **{name: first[name] for name in ("transport", "nodes", "segment", "window", "bucket_bytes", "overlap", "wire")},
+        **{name: first[name] for name in ("nodes", "segment", "window", "bucket_bytes", "overlap", "wire")},
         **({"reason": "; ".join(remarks)} if remarks else {}),
     }
 

@@ -7,7 +7,7 @@ import sys
 
 from support import ROOT, Folder, call, failed, row
 
-from chorale.plots import ranking
+from chorale.plots import ranking, report
 from chorale.results import networks
 
 
@@ -36,6 +36,17 @@ class Ranking(Folder):
         self.assertRegex(out, r"1-3 +b +77.0 ± 2.0 +130 ± 3 +no difference from a\n")
         self.assertRegex(out, r"2-3 +c .* no difference from b\n +4 +d +50.0 ± 2.0 +200 ± 4\n")
         self.assertIn("2 workers: Fastest exact: a (80 %), no difference from b.", out)
+
+    def test_chorales_network_is_not_presented_as_a_librarys(self):
+        verbs = {"transport": "shm+verbs", "provider": "verbs;ofi_rxm", "adapter": "mlx5_0"}
+        on_one_node = row("nccl", kind="external")
+        on_sockets = row("nccl", kind="external", workers=3, library_network="Socket")
+        out = " ".join(self.printed(row("ring", **verbs), on_one_node, on_sockets).split())
+        self.assertRegex(out, "libfabric verbs;ofi_rxm, nccl over Socket [^,]*:")
+        of_layout_4 = row("nccl", kind="external", **verbs)
+        for text in self.printed(of_layout_4), report.page([of_layout_4], self.path, None):
+            self.assertIn("nccl over its own network", " ".join(text.split()))
+            self.assertNotIn("verbs", text)
 
     def test_any_true_order_within_the_intervals_fits_the_places(self):
         seeded = random.Random(1)

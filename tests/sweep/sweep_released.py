@@ -127,14 +127,14 @@ class Released(unittest.TestCase):
         )
         self.assertEqual(
             [{name: row[name] for name in old[0]} for row in new],
-            [{**row, "table_version": "4"} for row in old],
+            [{**row, "table_version": "5"} for row in old],
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
     def test_a_table_of_0_4_0_is_read_whole(self):
         old, new = raw(stored("0.4.0")), runs.load(stored("0.4.0"))
         self.assertEqual((len(old), list(old[0])), (6, runs.COLUMNS[:68]))
-        self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+        self.assertEqual(new, [{**row, "table_version": "5", "library_network": ""} for row in old])
 
     def test_old_rows_keep_their_schedule_and_their_auto(self):
         folder = self.copy("0.3.0")

@@ -55,6 +55,19 @@ def settings_of(row: Row) -> dict[str, str]:
     return {name: found[name] for name in KEY_SETTINGS if found.get(name, "auto") != "auto"}
 
 
+def uses_library(row: Row) -> bool:
+    """True if a library such as NCCL exchanged the gradients, over a network of its own choice.
+
+    Up to layout 4, such a row has chorale's transport, provider and adapter, which were idle.
+    """
+    return row["kind"] == "external" and row["workers"] != "1"
+
+
+def library_phrase(row: Row) -> str:
+    """Say which network the library of such a row used."""
+    return f"{row['allreduce']} over {row['library_network'] or 'its own network'}"
+
+
 def _listed(phrases: Iterable[str]) -> str:
     """Join the phrases that are not empty."""
     return ", ".join(phrase for phrase in phrases if phrase)
@@ -134,6 +147,7 @@ class Network:
             self._batch_phrase(),
             self._device_phrase(),
             self._transport_phrase(),
+            *self._library_phrases(),
             *self._setting_phrases(),
         ]
         return f"{meaning}; {_listed(phrases)}"
@@ -170,11 +184,23 @@ class Network:
         return f"cpu, {threads} {noun} per worker"
 
     def _transport_phrase(self) -> str:
-        provider = self.field("provider")
+        own_cells = [cell for cell in self.cells if not uses_library(cell.row)]
+        own = dataclasses.replace(self, cells=own_cells)
+        provider = own.field("provider")
         if provider not in ("", "shm"):
             return f"libfabric {provider}"
-        transport = self.field("transport")
+        transport = own.field("transport")
         return f"transport {transport}" if transport else ""
+
+    def _library_phrases(self) -> list[str]:
+        """Name each library's networks. On one node it has none, which needs no phrase."""
+        ran = [cell.row for cell in self.cells if cell.ok and not cell.simulated]
+        rows = [row for row in ran if uses_library(row)]
+        with_network = {row["allreduce"] for row in rows if row["library_network"]}
+        telling = [
+            row for row in rows if row["library_network"] or row["allreduce"] not in with_network
+        ]
+        return list(dict.fromkeys(map(library_phrase, telling)))
 
     def _setting_phrases(self) -> list[str]:
         settings = settings_of(self.cells[0].row)

@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
-VERSION = 4  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+VERSION = 5  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
     "host,started,kind,wire,bucket_bytes,overlap,threads,nodes,warmup_steps,repeats,step_ms_ci95,segment,window,"
     "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
     "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
-    "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults"
+    "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network"
 ).split(",")
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
@@ -136,7 +136,7 @@ def parse(data: bytes) -> Table:
     if "table_version" not in names and "defaults" not in names:
         released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
     elif "defaults" not in names:
-        released.migrate_names([row for row in rows if row["table_version"] != "4"], 3)
+        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5")], 3)
     for row in rows:
         row["table_version"] = str(VERSION)
     extra = [name for name, text in zip(names, sheet.header) if name not in COLUMNS and (text or any(row[name] for row in rows))]
