@@ -171,6 +171,22 @@ Test(released_runs, runs_of_0_4_0_continue_as_in_that_release)
     json_decref(summary);
 }
 
+Test(released_runs, runs_of_0_5_0_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"auto", "auto", false},
+                                               {"trees", "trees:file=slow.trees", false},
+                                               {"local-bf16", "local:period=2", false},
+                                               {"gossip-f16", "gossip", false}};
+    unpack("0.5.0");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 4);
+    cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
+    expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
+}
+
 /* The run has two nodes, which this platform puts into two sites. */
 Test(released_runs, their_runs_ignore_sites)
 {
@@ -242,9 +258,17 @@ Test(released_runs, those_of_0_4_0_and_its_trees_sites_and_tables_give_its_times
     expect_prints_as_released("unequal");
 }
 
-Test(released_runs, a_safetensors_file_of_0_4_0_is_read_whole)
+Test(released_runs, those_of_0_5_0_and_its_profile_with_a_kind_give_its_times)
 {
-    unpack("0.4.0");
+    expect_times_as_in("0.5.0");
+    drop(shell(0, "grep -qx 'kind cpu' profile.txt"));
+    expect_prints_as_released("invented");
+    expect_prints_as_released("unequal");
+}
+
+static void expect_weights_read_whole(const char *release)
+{
+    unpack(release);
     json_t *ours = output_of(shell(0, "\"$CHORALE\" $(cat eval.options)"));
     json_t *theirs = output_of(shell(0, "cat eval.json"));
     expect_close(ours, theirs, "test_loss", 1e-5, "eval");
@@ -254,6 +278,16 @@ Test(released_runs, a_safetensors_file_of_0_4_0_is_read_whole)
     json_decref(theirs);
     drop(shell(0, "\"$CHORALE\" convert --init=model.safetensors --save=again.safetensors && "
                   "cmp model.safetensors again.safetensors"));
+}
+
+Test(released_runs, a_safetensors_file_of_0_4_0_is_read_whole)
+{
+    expect_weights_read_whole("0.4.0");
+}
+
+Test(released_runs, a_safetensors_file_of_0_5_0_is_read_whole)
+{
+    expect_weights_read_whole("0.5.0");
 }
 
 /* The header is the JSON after the first line, which has 62 bytes and states its length. */
@@ -275,6 +309,11 @@ Test(released_runs, headers_of_0_3_0_are_read_whole)
 Test(released_runs, headers_of_0_4_0_are_read_whole)
 {
     expect_headers_read_whole("0.4.0");
+}
+
+Test(released_runs, headers_of_0_5_0_are_read_whole)
+{
+    expect_headers_read_whole("0.5.0");
 }
 
 Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_compared)
@@ -362,6 +401,29 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("0.3.0");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.4.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.5.0");
+}
+
+/* The meetings of a live run depend on timing, so only the stored ones can be compared. */
+Test(released_runs, a_live_run_of_0_5_0_resumes_and_its_list_repeats_it)
+{
+    unpack("0.5.0");
+    drop(shell(0, "head -n 1 live.expected/meetings.txt | grep -q '^chorale-meetings-2 '"));
+    json_t *theirs = output_of(shell(0, "cat live.expected/summary.json"));
+    json_t *repeated = output_of(shell(0, "\"$CHORALE\" train $(cat live/options) --steps=7 --out=new --json "
+                                          "--meetings=live.expected/meetings.txt"));
+    expect_close(repeated, theirs, "bytes_sent", 0, "live");
+    expect_close(repeated, theirs, "steps", 0, "live");
+    cr_expect(json_equal(json_object_get(repeated, "meetings_hash"), json_object_get(theirs, "meetings_hash")));
+    drop(shell(0, "cp live/metrics.jsonl stored.jsonl"));
+    json_t *resumed = output_of(resume(0, "live", "--steps=7"));
+    cr_expect_eq(integer_of(resumed, "resumed_at"), 3);
+    cr_expect_eq(integer_of(resumed, "steps"), 7);
+    drop(shell(0, "head -n 2 stored.jsonl >first.jsonl && head -n 2 live/metrics.jsonl | cmp - first.jsonl"));
+    json_decref(theirs);
+    json_decref(repeated);
+    json_decref(resumed);
 }
 
 Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)

@@ -656,7 +656,10 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     OK(chorale_method_open(group, &options, &before));
     OK(chorale_method_open(group, &options, &after));
     const size_t announced = chorale_method_describe(before)->state_bytes;
-    const size_t bytes = announced - (strcmp(run->file, "local-bf16") == 0 ? model : 0); /* It lacks the reference. */
+    const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
+    const bool rounds_weights = is_half && strcmp(release, "0.4.0") == 0;
+    const bool lacks_reference = rounds_weights && strcmp(run->file, "local-bf16") == 0;
+    const size_t bytes = announced - (lacks_reference ? model : 0);
     MUST(length == STATES_WORKERS * (bytes + model)); /* Programs size their reads by state_bytes. */
     for (int rank = first; rank < end; rank++)
         OK(chorale_method_load(before, rank, stored + (size_t)rank * bytes, bytes));
@@ -674,10 +677,9 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     const bool far = strstr(chorale_method_describe(after)->method, "order=far") != NULL;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     const bool former_auto = strstr(chorale_method_describe(after)->method, release) != NULL;
-    const bool has_todays_auto = strcmp(release, "0.4.0") == 0;
+    const bool has_todays_auto = strcmp(release, "0.4.0") == 0 || strcmp(release, "0.5.0") == 0;
     MUST(former_auto == (strstr(run->file, "auto") != NULL && !has_todays_auto));
-    const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
-    MUST(is_half == (strstr(chorale_method_describe(after)->wire, ":weights=rounded") != NULL));
+    MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, ":weights=rounded") != NULL));
     chorale_method_close(after);
 }
 
@@ -687,9 +689,12 @@ static void resume_every_state(chorale_group *group)
         resume_on(group, NULL, "81d4c50", &released_states[k]);
         resume_on(group, NULL, "0.3.0", &released_states[k]);
         resume_on(group, NULL, "0.4.0", &released_states[k]);
+        resume_on(group, NULL, "0.5.0", &released_states[k]);
     }
-    for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++)
+    for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++) {
         resume_on(group, NULL, "0.4.0", &states_in_16_bits[k]);
+        resume_on(group, NULL, "0.5.0", &states_in_16_bits[k]);
+    }
 }
 
 static void resume_all_released(struct player *p)
@@ -714,6 +719,7 @@ Test(released, their_states_resume_on_sites)
     for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++) {
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
     }
 }
 

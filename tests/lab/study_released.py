@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Resumes and redraws the study that release 0.4.0 wrote (tests/released/RUNS.md)."""
+"""Resumes and redraws the studies that releases wrote (tests/released/RUNS.md)."""
 
 import csv
 import json
@@ -11,7 +11,7 @@ import unittest
 from pathlib import Path
 
 PROGRAM = os.path.abspath(os.environ["CHORALE_PROGRAM"])
-ARCHIVE = Path(__file__).resolve().parents[1] / "released/0.4.0/study.tar.gz"
+RELEASED = Path(__file__).resolve().parents[1] / "released"
 NEUTRAL = ("--out=", "--threads=", "--inject=report=0")  # These options change no result here.
 
 
@@ -25,11 +25,13 @@ def training(words):
 
 
 class ReleasedStudy(unittest.TestCase):
+    release = None
+
     def setUp(self):
         scratch = tempfile.TemporaryDirectory()
         self.addCleanup(scratch.cleanup)
         self.folder = Path(scratch.name)
-        with tarfile.open(ARCHIVE) as archive:
+        with tarfile.open(RELEASED / self.release / "study.tar.gz") as archive:
             archive.extractall(self.folder)
         # The study runs this script, which logs each call and passes it to RELEASE_PROGRAM.
         (self.folder / "program").chmod(0o755)
@@ -46,6 +48,10 @@ class ReleasedStudy(unittest.TestCase):
         )
         self.assertEqual(done.returncode, 0, done.stderr)
         return done
+
+
+class StudyOf040(ReleasedStudy):
+    release = "0.4.0"
 
     def test_a_half_finished_study_repeats_no_run(self):
         stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
@@ -89,6 +95,35 @@ class ReleasedStudy(unittest.TestCase):
         figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
         self.assertIn("gossip", figure)
         self.assertIn("synchronous", figure)
+
+
+class StudyOf050(ReleasedStudy):
+    release = "0.5.0"
+
+    def timing(self, folder):
+        """Return what does not depend on the processor, for each result of the entries."""
+        names = "method", "seed", "spec", "bucket", "steps", "simulated_s", "bytes_per_worker"
+        table = rows(self.folder / folder / "runs.csv")
+        return [[row[name] for name in names] for row in table if row["purpose"] == "result"]
+
+    def test_a_half_finished_study_keeps_its_files_and_its_times(self):
+        stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
+
+        self.chorale(*(self.folder / "options").read_text().format(out="half").split())
+
+        self.assertEqual({path: path.read_bytes() for path in stored}, stored)
+        self.assertEqual(len(self.timing("whole")), 4)
+        self.assertEqual(self.timing("half"), self.timing("whole"))
+        for name in "runs.csv", "controls.csv", "curves.csv", "control-curves.csv":
+            columns = list(rows(self.folder / "whole" / name)[0])
+            resumed = list(rows(self.folder / "half" / name)[0])
+            self.assertEqual(resumed[: len(columns)], columns)
+
+    def test_its_curves_and_controls_are_drawn(self):
+        self.chorale("plot", "whole", "-o", "figure.svg")
+        figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
+        self.assertIn("gossip", figure)
+        self.assertIn("one worker", figure)
 
 
 if __name__ == "__main__":

@@ -60,8 +60,8 @@ class Released(unittest.TestCase):
             entries.append((entry, stored))
         return entries
 
-    def test_optimizer_states_of_0_4_0_resume(self):
-        for entry, stored in self.resume("0.4.0"):
+    def test_optimizer_states_of_0_4_0_and_0_5_0_resume(self):
+        for entry, stored in self.resume("0.4.0") + self.resume("0.5.0"):
             self.assertEqual((stored["layout"], stored["steps"]), (3, 7))
             self.assertEqual({key: entry[key] for key in stored}, stored)
 
@@ -80,8 +80,9 @@ class Released(unittest.TestCase):
             del stored["vectors"][:16], entry["vectors"][:16]
             self.assertEqual({key: entry[key] for key in stored}, stored)
 
-    def test_a_run_of_0_4_0_in_16_bits_keeps_its_rounding_and_says_so(self):
-        folder = SCRIPT.parent / "0.4.0/torch-bf16"
+    def resume_in_16_bits(self, release):
+        """Expect the release's final weights, and return what the job has printed."""
+        folder = SCRIPT.parent / release / "torch-bf16"
 
         def work(rank, _):
             script = runpy.run_path(str(SCRIPT))
@@ -98,13 +99,22 @@ class Released(unittest.TestCase):
         job = Job(3, work, CHORALE_METHOD="local:period=3", CHORALE_WIRE="bf16")
         finals = [torch.load(folder / f"optimizer-{rank}.pt")["final"] for rank in range(3)]
         self.assertEqual(job.results, finals)
-        self.assertIn("continues with wire=bf16:weights=rounded", job.output)
+        return job.output
+
+    def test_a_run_of_0_4_0_in_16_bits_keeps_its_rounding_and_says_so(self):
+        self.assertIn("continues with wire=bf16:weights=rounded", self.resume_in_16_bits("0.4.0"))
+
+    def test_a_run_of_0_5_0_in_16_bits_keeps_its_reference(self):
+        self.assertNotIn("weights=rounded", self.resume_in_16_bits("0.5.0"))
 
     def test_rows_of_0_3_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.3.0/torch")
 
     def test_rows_of_0_4_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.4.0/torch")
+
+    def test_rows_of_0_5_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.5.0/torch")
 
     def compare_rows(self, released):
         def work(*_):

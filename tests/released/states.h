@@ -27,7 +27,7 @@ enum { RELEASED_STATES = sizeof released_states / sizeof released_states[0] };
 /* These ran on the platform sites.txt, which is in the folder of their files. */
 static const struct released_state states_on_sites[] = {{"sites-hierarchical", "hierarchical", NULL},
                                                         {"sites-auto", "auto", NULL}};
-/* 0.4.0 rounded the weights of these. */
+/* 0.4.0 rounded the weights of these, and 0.5.0 did not. */
 static const struct released_state states_in_16_bits[] = {{"local-bf16", "local:period=2", "bf16"},
                                                           {"gossip-f16", "gossip", "f16"}};
 

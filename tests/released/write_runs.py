@@ -5,6 +5,7 @@ import io
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import struct
@@ -50,9 +51,19 @@ RUNS = {
         "auto": f"-n 4 --nodes=2x2 --allreduce=auto {FAST}",
         "trees": f"-n 7 --allreduce=trees:file=slow.trees {FAST}",
     },
+    "0.5.0": {
+        "rhd": "-n 4 --allreduce=rhd --optimizer=adamw --ema=0.9",
+        "diloco": f"-n 2 --allreduce=diloco:period=2,inner=rhd {FAST}",
+        "sgp": SGP,
+        "auto": f"-n 4 --nodes=2x2 --allreduce=auto {FAST}",
+        "trees": f"-n 7 --allreduce=trees:file=slow.trees {FAST}",
+        "local-bf16": f"-n 3 --allreduce=local:period=2 --wire=bf16 {FAST}",
+        "gossip-f16": f"-n 5 --nodes=2+2+1 --allreduce=gossip --wire=f16 {FAST}",
+    },
 }
 ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
+LIVE_RUN = f"-n 3 --allreduce=ad-psgd {FAST}"
 GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
 SWEEP = (
     "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 "
@@ -225,6 +236,8 @@ def write_study(program, work, target):
     shutil.rmtree(work / "whole/runs")
     for path in [*work.glob("*/*/*/result.json"), *work.glob("*/*/*/output.txt")]:
         path.write_text(path.read_text().replace(f"{work}/", ""))
+    for path in work.glob("*/*/*/inputs.json"):  # These name the release's bundled files.
+        path.write_text(re.sub('"/[^"]*/experiments/', '"/chorale/experiments/', path.read_text()))
     pack(work, target / "study.tar.gz", "w:gz")
 
 
@@ -336,7 +349,8 @@ def main():
         write_data(work / "data")
         if "." in release:
             (work / "graph.txt").write_text(GRAPH)
-        if release == "0.4.0":
+        has_sites = release in ("0.4.0", "0.5.0")
+        if has_sites:
             write_unequal(program, work)
         for name, options in RUNS[release].items():
             write_run(program, work, name, options)
@@ -347,9 +361,11 @@ def main():
             write_times(program, work)
             write_sweeps(program, Path(folder, "sweeps"), target)
             write_torch(program, Path(folder, "torch"), target / "torch")
-        if release == "0.3.0":  # 0.4.0 has the same formats for data sets.
+        if release == "0.3.0":  # Later releases have the same formats for data sets.
             write_sets(program, Path(folder, "data"), target / "data")
-        if release == "0.4.0":
+        if release == "0.5.0":
+            write_run(program, work, "live", LIVE_RUN)
+        if has_sites:
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)
             write_weights(program, work)
