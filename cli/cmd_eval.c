@@ -4,6 +4,7 @@
 
 #include "cli/common/program.h"
 #include "cli/train/init.h"
+#include "cli/worker/signal_thread.h"
 #include "cli/worker/worker.h"
 #include "nn/train/train.h"
 
@@ -101,7 +102,10 @@ static int run(struct plan *plan, int argc, char **argv)
         weights_release(&plan->weights); /* each worker reads them itself */
         return worker_launch(&plan->options, workers, argc, argv);
     }
-    const enum status status = worker_open(&plan->options, workers, WORKER_COMPUTES, &plan->accelerator, &worker);
+    enum status status = signal_thread_start();
+    if (status < 0)
+        return program_error(status);
+    status = worker_open(&plan->options, workers, WORKER_COMPUTES, &plan->accelerator, &worker);
     return worker_close(&worker, status == STATUS_OK ? evaluate(plan, &worker) : status);
 }
 

@@ -13,6 +13,7 @@
 #include "cli/train/train_print.h"
 #include "cli/train/train_simulated.h"
 #include "cli/worker/library.h"
+#include "cli/worker/signal_thread.h"
 #include "cli/worker/termination.h"
 #include "nn/train/files/inherit.h"
 
@@ -208,14 +209,21 @@ static enum status train_tolerantly(struct plan *plan, unsigned wants, struct wo
     return status;
 }
 
+static enum status simulate(struct plan *plan)
+{
+    program_warn(plan->settings.options);
+    if (plan->settings.add_times != NULL)
+        return train_add_times(plan->settings.options);
+    TRY(signal_thread_start());
+    return train_simulated(&plan->settings, &plan->halted);
+}
+
 static int run(struct plan *plan, int argc, char **argv)
 {
     const struct option_values *options = plan->settings.options;
     struct worker worker;
     if (plan->settings.platform != NULL) {
-        program_warn(options);
-        const enum status status = plan->settings.add_times != NULL ? train_add_times(options)
-                                                                    : train_simulated(&plan->settings, &plan->halted);
+        const enum status status = simulate(plan);
         return status < 0 ? program_error(status) : 0;
     }
     pass_recipe(plan, argc, argv);
@@ -223,11 +231,14 @@ static int run(struct plan *plan, int argc, char **argv)
         weights_release(&plan->weights); /* each worker reads them itself */
         return worker_launch_catching(options, worker_count(options), plan->settings.saves_on_sigterm, argc, argv);
     }
+    enum status status = signal_thread_start();
+    if (status < 0)
+        return program_error(status);
     struct library library = {.external = NULL};
     const struct external *external = plan->settings.spec.external;
     const unsigned wants =
         WORKER_PROGRESS | WORKER_COMPUTES | (external != NULL && library_is_mpi(external) ? WORKER_EXTERNAL : 0);
-    enum status status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
+    status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
     if (plan->settings.tolerate > 0 && worker.job != NULL)
         return worker_close(&worker, train_tolerantly(plan, wants, &worker, status));
     if (status == STATUS_OK && external != NULL)

@@ -9,6 +9,7 @@
 #include "cli/cmd_script.h"
 #include "cli/common/foreign.h"
 #include "cli/common/program.h"
+#include "cli/worker/signal_thread.h"
 
 static const struct {
     const char *name;
@@ -181,7 +182,7 @@ static int end(int exit_code)
     if (exit_code == 128 + SIGINT) {
         (void)fflush(NULL);
         (void)signal(SIGINT, SIG_DFL);
-        (void)raise(SIGINT); /* if we are PID 1, the signal is ignored and we return normally */
+        signal_raise_unblocked(SIGINT); /* if we are PID 1, the signal is ignored and we return normally */
     }
     return exit_code;
 }

@@ -1,29 +1,28 @@
 /* termination.c - see termination.h. */
 #include "cli/worker/termination.h"
 
-#include <errno.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "cli/worker/signal_thread.h"
 #include "comm/bootstrap/launch.h"
 
 /* termination_catch() sets these two before it installs the handler, which only reads them. */
 static struct sigaction former_action; /* It can be libfabric's handler, which cleans up /dev/shm. */
 static pid_t launcher;                 /* 0 unless the local launcher started this process */
 
-/* The handler can run in several threads at once, so these are atomic. */
+/* The handler runs in another thread than the training (signal_thread.h), so these are atomic. */
 static atomic_bool received;
 static _Atomic uint64_t first_signal_ns; /* when the first signal that is not the launcher's arrived, or 0 */
 
 /* ---- the handler, which may call only async-signal-safe functions ---- */
 
-/* Inside the handler SIGTERM is blocked. So there this call returns, and the signal acts when the handler ends. */
 void termination_obey(void)
 {
     (void)sigaction(SIGTERM, &former_action, NULL);
-    (void)raise(SIGTERM);
+    signal_raise_unblocked(SIGTERM);
 }
 
 static bool is_from_launcher(const siginfo_t *info)
@@ -64,7 +63,6 @@ static void on_other_signal(void)
 
 static void on_signal(int number, siginfo_t *info, void *context)
 {
-    const int saved_errno = errno; /* The interrupted code may be about to read it. */
     (void)number;
     (void)context;
     atomic_store(&received, true);
@@ -72,7 +70,6 @@ static void on_signal(int number, siginfo_t *info, void *context)
         on_launcher_signal(info);
     else
         on_other_signal();
-    errno = saved_errno;
 }
 
 /* ---- outside the handler ---- */
@@ -89,8 +86,7 @@ void termination_catch(void)
     installed = true;
     if (job_is_launched_here())
         launcher = getppid();
-    /* With SA_RESTART, reads and writes resume until training reaches a step at which it can stop. */
-    const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO | SA_RESTART};
+    const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO};
     (void)sigaction(SIGTERM, &action, NULL);
 }
 

@@ -9,7 +9,8 @@
 
 enum { TERMINATED_EXIT_CODE = 143 };
 
-/* Install the handler, unless SIGTERM is ignored. Later calls do nothing. */
+/* Install the handler, unless SIGTERM is ignored. Later calls do nothing. Call signal_thread_start() first, so that
+ * the handler interrupts no other code. */
 void termination_catch(void);
 bool termination_received(void);
 /* End the process as an uncaught SIGTERM would. */

@@ -43,6 +43,22 @@ def terminate(*pids):
             os.kill(pid, signal.SIGTERM)
 
 
+def signals_in(status_file, field):
+    """Return the signals in a mask of /proc, without the two that glibc keeps for itself."""
+    mask = int(re.search(rf"^{field}:\s*(\w+)", status_file.read_text(), re.M)[1], 16)
+    return {number for number in signal.valid_signals() if mask >> (number - 1) & 1}
+
+
+def threads_that_accept(pid, number):
+    """Return the names of the threads of a process that do not block a signal."""
+    names = []
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It may have ended.
+            if number not in signals_in(thread / "status", "SigBlk"):
+                names.append((thread / "comm").read_text().strip())
+    return names
+
+
 def logged():
     return sum(log.read_text().count("\n") for log in Path().glob("results/*/metrics.jsonl"))
 
@@ -209,6 +225,28 @@ class Sigterm(InFolder):
         self.assertEqual(before, {path: path.read_bytes() for path in before})
         self.assertEqual(resume, f"--resume=results/run/checkpoint-{step:09}")
         self.expect_resumes("", step, resume)
+
+    def test_no_handler_can_run_on_a_thread_that_computes(self):
+        """oneDNN moves the stack pointer into the heap, which a handler's frame would corrupt."""
+        faults = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT}
+        for words, is_launcher in (
+            ("--threads=2 --loaders=2", False),
+            ("-n 3 --threads=2 --transport=shm", True),
+            ("-n 3 --threads=2 --transport=tcp --allreduce=ad-psgd", True),
+            ("-n 3 --threads=2 --platform=ethernet-1g", False),
+        ):
+            process = self.start(words)
+            self.await_steps(process)
+            pids = workers_of(process) if is_launcher else [process.pid]
+            self.assertEqual(len(pids), 3 if is_launcher else 1)
+            for pid in pids:
+                caught = signals_in(Path(f"/proc/{pid}/status"), "SigCgt") - faults
+                self.assertIn(signal.SIGTERM, caught)
+                for number in caught | {signal.SIGINT, signal.SIGUSR1, signal.SIGCHLD}:
+                    self.assertEqual(threads_that_accept(pid, number), ["signals"], words)
+            terminate(process.pid)
+            self.saved(process)
+            self.forget()
 
     def test_never_saves_nothing(self):
         launcher = self.start("-n 2 --checkpoint=never")
