@@ -3,8 +3,37 @@
 
 #include "nn/fusion.h"
 
+static bool is_element_wise(const struct layer *layer)
+{
+    return layer->kind == LAYER_BATCH_NORM || layer->kind == LAYER_RELU || layer->kind == LAYER_ADD_RELU;
+}
+
+/* True if the output of layer k has the layout of a convolution that reads the images. */
+static bool has_stem_layout(const struct model *model, int k)
+{
+    while (k >= 0 && is_element_wise(&model->layer[k]))
+        k = model->layer[k].input;
+    return k >= 0 && model->layer[k].kind == LAYER_CONV && model->layer[k].input < 0;
+}
+
+/* Return the largest side of a folded output. A convolution of plain images cannot fold, and both inputs of an addition
+ * need the same layout. So if such an output is added to another one, no output of its size is folded. */
+static int largest_folded_side(const struct plan *plan)
+{
+    const struct model *model = plan->model;
+    int side = FOLD_SIDE;
+    for (int k = 0; plan->plain_images && k < model->layers; k++) {
+        const struct layer *layer = &model->layer[k];
+        if (layer->kind != LAYER_ADD_RELU || layer->out_height > side)
+            continue;
+        if (has_stem_layout(model, layer->input) || has_stem_layout(model, layer->second))
+            side = layer->out_height - 1;
+    }
+    return side;
+}
+
 /* Shape and layout of a layer's output. Element-wise layers keep the layout of their input. */
-static struct value output_of(const struct plan *plan, const struct layer *layer, size_t block)
+static struct value output_of(const struct plan *plan, const struct layer *layer, size_t block, int fold_side)
 {
     const struct value *in = &plan->value[layer->input + 1];
     struct value out = {.images = in->images,
@@ -12,7 +41,7 @@ static struct value output_of(const struct plan *plan, const struct layer *layer
                         .height = (size_t)layer->out_height,
                         .width = (size_t)layer->out_width,
                         .block = block,
-                        .folded = layer->out_height <= FOLD_SIDE && layer->out_width <= FOLD_SIDE};
+                        .folded = layer->out_height <= fold_side && layer->out_width <= fold_side};
     switch (layer->kind) {
     case LAYER_CONV:
         if (layer->input < 0 && plan->plain_images)
@@ -73,9 +102,10 @@ static enum status lay_out(struct plan *plan, size_t batch, size_t block)
     plan->value[0].block = plan->plain_images ? 1 : block;
     plan->value[0].folded = !plan->plain_images && size <= FOLD_SIDE;
     TRY(count_floats(&plan->value[0], "images"));
+    const int fold_side = largest_folded_side(plan);
     for (int k = 0; k < model->layers; k++) {
         TRY(check_layer(plan, &model->layer[k], block));
-        plan->value[k + 1] = output_of(plan, &model->layer[k], block);
+        plan->value[k + 1] = output_of(plan, &model->layer[k], block, fold_side);
         TRY(count_floats(&plan->value[k + 1], model->layer[k].name));
     }
     return STATUS_OK;

@@ -157,6 +157,14 @@ static void basic_block_of_conv(struct build *build, const struct gradient_case 
     basic_block_of(build, build_relu(build, x, "relu"), c);
 }
 
+/* The start of resnet20. Its shortcut comes from a convolution of plain images, whose output is never folded. */
+static void basic_block_of_stem(struct build *build, const struct gradient_case *c)
+{
+    const int x = conv_norm_relu(build, BUILD_IMAGES, c->out, 3, 1);
+    const int y = conv_norm_relu(build, x, c->out, 3, 1);
+    build_add_relu(build, conv_norm(build, y, c->out, 3, 1), x, "add");
+}
+
 static void bottleneck(struct build *build, const struct gradient_case *c)
 {
     int x = conv_norm_relu(build, BUILD_IMAGES, c->channels, 1, 1);
@@ -251,6 +259,7 @@ static const struct gradient_case cases[] = {
     {"basic block", basic_block, 16, 5, 3, 16, 0, 1, .data = NET},
     {"basic block, one image", basic_block, 24, 7, 1, 24, 0, 1, .data = NET},
     {"basic block, downsampling", basic_block, 16, 9, 3, 32, 0, 2, .data = NET},
+    {"basic block after the stem", basic_block_of_stem, 3, 8, 3, 16, 0, 1, .data = NET},
     {"basic block of maxima", basic_block_of_maxima, 24, 9, 3, 24, 0, 1, .data = MAXIMA},
     {"basic block of a convolution with bias", basic_block_of_conv, 24, 5, 3, 24, 0, 1, .data = MAXIMA},
     {"bottleneck", bottleneck, 24, 5, 3, 24, 0, 1, .data = NET},

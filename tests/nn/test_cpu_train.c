@@ -8,6 +8,7 @@
 
 #include "base/formats/profile.h"
 #include "nn/backend.h"
+#include "nn/cpu/plan.h"
 #include "support_golden.h"
 #include "tests/base/sample.h"
 
@@ -255,6 +256,52 @@ Test(cpu_train, gradients_are_the_slopes_of_the_loss)
     train_close(&t);
 }
 
+static void expect_plans(const struct model *model)
+{
+    for (int block = 8; block <= 16; block *= 2) {
+        struct region memory = {0};
+        struct plan *plan = NULL;
+        cr_expect_eq(cpu_plan_create(&memory, model, 3, block, false, &plan), STATUS_OK, "%s, %d pixels: %s",
+                     model->name, model->image_size, status_message());
+        region_release(&memory);
+    }
+}
+
+Test(cpu_train, every_model_has_a_plan_at_every_size_that_it_accepts)
+{
+    enum { LARGEST = 1024 };
+    static const char *const names[] = {"resnet18",  "resnet20", "resnet34", "resnet50", "resnet101",
+                                        "resnet152", "vgg16",    "cnn",      "lenet"};
+    for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
+        int accepted = 0;
+        for (int size = 1; size <= LARGEST; size++) {
+            struct model *model = NULL;
+            const enum status status = model_create(names[k], 10, size, &model);
+            cr_assert(status == STATUS_OK || status == STATUS_USAGE, "%s", status_message());
+            if (status == STATUS_USAGE)
+                continue;
+            expect_plans(model);
+            model_destroy(model);
+            accepted++;
+        }
+        cr_expect_gt(accepted, LARGEST - 32, "%s", names[k]);
+    }
+}
+
+Test(cpu_train, the_small_models_train_at_every_size_up_to_32_pixels)
+{
+    static const char *const names[] = {"resnet20", "cnn", "lenet"};
+    for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
+        for (int size = 8; size <= 32; size++) {
+            struct trainee t = train_open(names[k], size, 3, 1);
+            const double first = step(&t).loss;
+            update(&t, 1e-3, 0, 0);
+            cr_expect_lt(step(&t).loss, first, "%s, %d pixels", names[k], size);
+            train_close(&t);
+        }
+    }
+}
+
 /* Hash parameters and state after three steps. */
 static uint64_t fingerprint(const char *name, int size, int batch, int threads)
 {
@@ -462,10 +509,8 @@ Test(cpu_isa, every_size_of_image_and_batch_has_fast_kernels)
         const char *name;
         int size[6];
     } networks[] = {
-        {"resnet50", {32, 64, 96, 128, 224}},
-        {"resnet18", {32, 64, 96, 128, 224}},
-        {"vgg16", {32, 45, 224}},
-        {"cnn", {8, 28, 32, 45, 64}},
+        {"resnet50", {32, 64, 96, 128, 224}}, {"resnet18", {32, 64, 96, 128, 224}}, {"vgg16", {32, 45, 224}},
+        {"cnn", {8, 28, 32, 45, 64}},         {"resnet20", {8, 14, 15, 32}},
     };
     static const int batches[] = {1, 2, 3, 4, 8, 16, 32};
     for (size_t k = 0; k < sizeof networks / sizeof networks[0]; k++) {
