@@ -201,9 +201,14 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
 
 /* ---- running ---- */
 
+static bool has_statistics_to_average(const struct trainer *trainer)
+{
+    return trainer_averages_statistics(trainer) && trainer->model->state > 0;
+}
+
 static enum status average_statistics(struct trainer *trainer)
 {
-    if (!trainer_averages_statistics(trainer))
+    if (!has_statistics_to_average(trainer))
         return STATUS_OK;
     TRY(repeat_barrier(trainer));
     return exchanges_mean(trainer->exchanges, "mean of the running statistics", trainer->state, trainer->model->state);
@@ -244,7 +249,8 @@ static enum status halt(const struct trainer *trainer, uint64_t steps, struct ru
     return STATUS_OK;
 }
 
-static enum status average_and_evaluate(struct trainer *trainer, struct run *run, uint64_t step)
+/* Without `pauses`, the models are not evaluated, not even compared. */
+static enum status average_and_evaluate(struct trainer *trainer, struct run *run, uint64_t step, bool pauses)
 {
     const bool epoch_ends = trainer_epoch_ends(trainer, step), tests = evaluate_due(trainer, step);
     run->averaged = epoch_ends;
@@ -252,7 +258,7 @@ static enum status average_and_evaluate(struct trainer *trainer, struct run *run
         TRY(average_statistics(trainer));
     /* The last evaluation is left to finish() if the model can still change, or if only finish() would test it. */
     const bool final = epoch_ends && !trainer->ending.has_acts && (tests || trainer->settings->eval == EVAL_NEVER);
-    run->evaluated = step + 1 == trainer->steps ? final : epoch_ends || tests;
+    run->evaluated = step + 1 == trainer->steps ? final : pauses && (epoch_ends || tests);
     return run->evaluated ? evaluate_model(trainer, step, tests) : STATUS_OK;
 }
 
@@ -263,25 +269,60 @@ static enum status save_and_halt(struct trainer *trainer, struct run *run, uint6
     return halts ? halt(trainer, steps, run) : STATUS_OK;
 }
 
+/* True if the clock stops after `step`, for an evaluation or a checkpoint. */
+static bool pauses_after(const struct trainer *trainer, uint64_t step)
+{
+    return evaluate_due(trainer, step) || checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
+}
+
+/* True if the first timed step takes over what the untimed step before it has left in flight. */
+static bool timing_begins_in_flight(const struct trainer *trainer)
+{
+    const uint64_t timed_from = first_timed_step(trainer);
+    return timed_from > trainer->first && !pauses_after(trainer, timed_from - 1);
+}
+
+/* N timed steps must hold the exchanges of N steps. So no exchange may run on into a pause. The last step leaves its
+ * exchanges out only if the first timed step has taken over those of an untimed one. */
+static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
+{
+    if (step + 1 == trainer->steps)
+        return timing_begins_in_flight(trainer) ? STEP_END_COMPUTED : STEP_END_COMPLETE;
+    if (pauses_after(trainer, step))
+        return STEP_END_COMPLETE;
+    const bool averages = trainer_epoch_ends(trainer, step) && has_statistics_to_average(trainer);
+    return averages || tolerance_snapshot_due(trainer, step + 1) ? STEP_END_COMPUTED : STEP_END_EARLY;
+}
+
+static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
+{
+    const bool epoch_ends = trainer_epoch_ends(trainer, step);
+    const bool saves = checkpoint_due(trainer, step + 1, epoch_ends);
+    const bool last = step + 1 == trainer->steps;
+    const bool pauses = last || pauses_after(trainer, step);
+    bool halts;
+    TRY(steps_run(trainer, step, end_of_step(trainer, step)));
+    if (last)
+        TRY(acts_settle(trainer->acts));
+    /* The mean of the running statistics is left out of the times only where that can hide no other wait. */
+    const bool has_no_wait = trainer->exact && acts_are_settled(trainer->acts);
+    const bool averages_untimed = epoch_ends && has_statistics_to_average(trainer) && has_no_wait;
+    TRY(average_and_evaluate(trainer, run, step, pauses));
+    TRY(check_sigterm(trainer, step, &halts));
+    TRY(save_and_halt(trainer, run, step + 1, saves, halts));
+    if (pauses || averages_untimed)
+        steps_restart_clock(trainer);
+    return run->halted ? STATUS_OK : tolerance_step(trainer, step + 1, saves || halts);
+}
+
 static enum status run_steps(struct trainer *trainer, struct run *run)
 {
     const uint64_t timed_from = first_timed_step(trainer);
     struct worker_time start = {NAN, NAN, NAN};
     for (uint64_t step = trainer->first; step < trainer->steps && !run->halted; step++) {
-        bool halts;
-        const bool epoch_ends = trainer_epoch_ends(trainer, step), tests = evaluate_due(trainer, step);
-        const bool last = step + 1 == trainer->steps, saves = checkpoint_due(trainer, step + 1, epoch_ends);
         if (step == trainer->first || step == timed_from)
             start = trainer_time_since((struct worker_time){0});
-        TRY(steps_run(trainer, step,
-                      epoch_ends || tests || last || saves || tolerance_snapshot_due(trainer, step + 1)));
-        TRY(average_and_evaluate(trainer, run, step));
-        TRY(check_sigterm(trainer, step, &halts));
-        TRY(save_and_halt(trainer, run, step + 1, saves, halts));
-        if (run->evaluated || saves)
-            steps_restart_clock(trainer);
-        if (!run->halted)
-            TRY(tolerance_step(trainer, step + 1, saves || halts));
+        TRY(run_step(trainer, run, step));
     }
     run->used = trainer_time_since(start);
     return STATUS_OK;
@@ -299,7 +340,7 @@ static uint64_t next_pause(const struct trainer *trainer, uint64_t steps)
 {
     const struct train_settings *settings = trainer->settings;
     const bool can_test = trainer->data != NULL && data_test_count(trainer->data) > 0;
-    const bool averages = trainer_averages_statistics(trainer) && trainer->model->state > 0;
+    const bool averages = has_statistics_to_average(trainer);
     uint64_t end = trainer->steps;
     if ((can_test && settings->eval == EVAL_EPOCH) || averages || strcmp(settings->checkpoint, "epoch") == 0)
         stop_at_multiple(steps, data_order_batches(&trainer->order), &end);
@@ -315,7 +356,7 @@ static enum status run_live(struct trainer *trainer, struct run *run)
     while (pause.steps < trainer->steps && !run->halted) {
         TRY(live_run(trainer, next_pause(trainer, pause.steps), &pause));
         const bool saves = checkpoint_due(trainer, pause.steps, trainer_epoch_ends(trainer, pause.steps - 1));
-        TRY(average_and_evaluate(trainer, run, pause.steps - 1));
+        TRY(average_and_evaluate(trainer, run, pause.steps - 1, true));
         TRY(save_and_halt(trainer, run, pause.steps, saves, pause.halts));
     }
     run->used = trainer_time_since(start);

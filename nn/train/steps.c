@@ -495,7 +495,14 @@ static enum status collect_finite(struct trainer *trainer, uint64_t step, bool d
     return finite ? STATUS_OK : not_finite(trainer, applied - (applied > 0 && report->late_gradient));
 }
 
-enum status steps_run(struct trainer *trainer, uint64_t step, bool drain)
+/* Workers with unequal models can be many steps apart. Without the barrier, the pause would hide that wait. */
+static enum status complete(struct trainer *trainer)
+{
+    TRY(acts_settle(trainer->acts));
+    return trainer->exact ? STATUS_OK : job_barrier(trainer->job);
+}
+
+enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end)
 {
     const struct stepper *stepper = trainer->stepper;
     const struct plan_step when = {.step = step, .rate = learning_rate_at(&trainer->rate, step)};
@@ -504,11 +511,13 @@ enum status steps_run(struct trainer *trainer, uint64_t step, bool drain)
     TRY(run_acts(trainer, when));
     if (trainer->ema != NULL && acts_report(trainer->acts)->finite)
         TRY(update_ema(trainer, step));
-    TRY(collect_finite(trainer, step, drain));
+    TRY(collect_finite(trainer, step, end != STEP_END_EARLY));
+    if (end == STEP_END_COMPLETE)
+        TRY(complete(trainer));
     TRY(measure_step(trainer, step));
     TRY(record(trainer));
     timeline_add(trainer->timeline, "records", TIMELINE_STEPS, step, stepper->start_ns, clock_ns());
-    return drain ? acts_settle(trainer->acts) : STATUS_OK;
+    return STATUS_OK;
 }
 
 enum status steps_drain(struct trainer *trainer, uint64_t step)

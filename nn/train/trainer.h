@@ -126,10 +126,15 @@ struct worker_time trainer_time_since(struct worker_time start);
 
 enum status steps_open(struct trainer *trainer) MUST_CHECK;
 void steps_close(struct trainer *trainer); /* close the backend first: it might still be reading a batch */
-/* Run one step. The GPU and exchanges can still be working when this returns, unless `drain` is set. A non-finite
- * gradient is an error. */
-enum status steps_run(struct trainer *trainer, uint64_t step, bool drain) MUST_CHECK;
-/* Complete the latest step as `drain` would have. */
+/* What a step waits for before its time is taken. */
+enum step_end {
+    STEP_END_EARLY,    /* nothing more than the next step needs; a GPU and exchanges can still be working */
+    STEP_END_COMPUTED, /* also the GPU */
+    STEP_END_COMPLETE, /* also all exchanges and all other workers, so that a pause can follow */
+};
+/* Run one step. A non-finite gradient is an error. */
+enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end) MUST_CHECK;
+/* Wait for the GPU and the exchanges of the latest step, outside its time. */
 enum status steps_drain(struct trainer *trainer, uint64_t step) MUST_CHECK;
 /* Run the acts that follow the last step, such as applying the last gradient of double buffering. */
 enum status steps_finish(struct trainer *trainer) MUST_CHECK;

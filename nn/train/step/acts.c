@@ -257,6 +257,11 @@ enum status acts_settle(struct acts *acts)
     return run_until(acts, agenda_is_idle);
 }
 
+bool acts_are_settled(const struct acts *acts)
+{
+    return agenda_is_idle(acts->agenda);
+}
+
 static enum status perform_pass(struct acts *acts, const struct act_task *task)
 {
     acts->pass = *task;

@@ -52,6 +52,7 @@ void acts_destroy(struct acts *acts, bool in_flight);
 enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context) MUST_CHECK;
 /* Collective. Complete all acts that are still in flight. This does not change the results of later steps. */
 enum status acts_settle(struct acts *acts) MUST_CHECK;
+bool acts_are_settled(const struct acts *acts); /* no act is in flight */
 /* Run one pass, update or sum on whole vectors. A run uses either this function or acts_step(). Here vectors never
  * share memory, so the caller may write them between acts. */
 enum status acts_perform(struct acts *acts, const struct act *act, struct plan_step when, acts_pass *pass,
