@@ -33,6 +33,7 @@ from . import options as options_of
 from . import origin
 from . import preflight
 from . import second_network
+from . import slow_paths
 from .cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
@@ -192,10 +193,11 @@ class Sweep:
         work = [cell for cell in planned if not self.shared(cell)]
         done = len(work) - len(pending)
         log(f"{len(work)} cells, {done} done before, about {duration(self.clock.left(pending))} for the others")
+        guard = slow_paths.Guard(self, planned)
         for cell in work:
             runs = cell in pending
             if runs:
-                preflight.check_fallbacks(self, planned, cell)
+                guard.check(cell, pending)
                 self.run_one(cell, len(work), pending)
             self.share(cell)
             if runs and pending and pending[0].mode != cell.mode:

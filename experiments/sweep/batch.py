@@ -1,6 +1,6 @@
 """Submits batch jobs to Slurm, and collects their rows. See docs/cluster.md.
 
-job.py describes a job's folder, and login.py decides which jobs to submit.
+job.py describes a job's folder, and job_plan.py decides which jobs to submit.
 """
 
 from __future__ import annotations
@@ -197,7 +197,8 @@ class Batch:
         words += self.placement
         if after:
             # These override the user's dependency and list of clusters, which `after` has obeyed.
-            number = after.number or "FIRST_JOB"  # In a dry run, no job has a number.
+            # In a dry run, no job has a number.
+            number = after.number or ("FIRST_JOB" if after.nodes == 1 else "TWO_NODE_JOB")
             words += [f"--dependency=afterok:{number}", "--kill-on-invalid-dep=yes"]
             words += slurm.cluster_option(after.cluster)
         return [*words, job.path("job.sh")]

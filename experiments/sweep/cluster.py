@@ -29,6 +29,9 @@ VISIBLE_S = 70  # NFS caches a folder's entries for up to 60 s.
 VISIBLE_POLL_S = 0.5
 # A core decodes about 430 of ImageNet's images per second, and an A100 trains on about 2500.
 LOADER_CORES = 6
+FEEDING_CORES = (
+    2  # These drive the GPU and the exchanges, and load no images (nn/train/settings.c).
+)
 TRANSPORTS_WITHOUT_RDMA = ("tcp", "net", "shm+tcp")
 
 # This script starts one worker. It reads the job's secret from a file, because other users can see
@@ -157,9 +160,27 @@ class Cluster:
         # Slurm may confine a task to its share of the node. Other launchers show the whole node.
         if self.launcher.cpus_per_node:
             return self.launcher.cpus_per_node
+        return max(1, min(len(node.cores) for node in self._full_nodes()))
+
+    def _full_nodes(self) -> list[probe.Node]:
         most_on_a_node = max(node.workers for node in self.found)
-        full_nodes = [node for node in self.found if node.workers == most_on_a_node]
-        return max(1, min(len(node.cores) for node in full_nodes))
+        return [node for node in self.found if node.workers == most_on_a_node]
+
+    def _advice_on_cores(self) -> str:
+        """Warn of too few cores to decode images. Slurm and the kernel count hyperthreads too."""
+        fullest = self._full_nodes()
+        workers = fullest[0].workers
+        # A step that does not fill its node is given only its workers' share of the cores.
+        allocated = max(1, self.cores * workers // self.launcher.per_node)
+        cores = min(allocated, *(node.physical_cores() or allocated for node in fullest))
+        wanted = LOADER_CORES + FEEDING_CORES
+        if cores >= wanted * workers:
+            return ""
+        return (
+            f"{plural(workers, 'worker')} on a node have {plural(cores, 'core')}, "
+            f"but a fast GPU needs about {wanted} without hyperthreads, "
+            f"{LOADER_CORES} of them to decode JPEG: allocate whole nodes, or use --data=synthetic"
+        )
 
     def check_again(self) -> None:
         """Raise Failure if a node is lost or the job has expired, as further cells would fail."""
@@ -182,12 +203,8 @@ class Cluster:
         notes = [f"{self.name}: {nodes} of {self.kind}, --gpus-per-node={per_node}"]
         if len(self._kinds()) > 1:
             notes.append("the nodes differ, so the slowest sets the pace: choose nodes of one kind")
-        if self.cuda and self.data_path and self.cores < LOADER_CORES * per_node:
-            notes.append(
-                f"{plural(per_node, 'worker')} on a node have {plural(self.cores, 'core')}, "
-                f"but a fast GPU needs about {LOADER_CORES} to decode JPEG: "
-                "allocate whole nodes, or use --data=synthetic"
-            )
+        if self.cuda and self.data_path and (too_few_cores := self._advice_on_cores()):
+            notes.append(too_few_cores)
         could_use_rdma = len(self.found) > 1 and all(node.adapter for node in self.found)
         if could_use_rdma and transport in TRANSPORTS_WITHOUT_RDMA:
             notes.append(

@@ -13,7 +13,7 @@ from typing import Any, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from . import cells, estimate, login, preflight
+from . import cells, estimate, job_plan, preflight, slow_paths, trial
 from .batch import Batch
 from .cells import Cell
 from .cluster import UNKNOWN
@@ -46,7 +46,9 @@ def show(work: Work, missing: Sequence[Cell], batch: Batch | None, folder: str) 
     if batch is not None:
         printer.print_jobs(remote, batch)
     elif remote:
-        printer.print_group(remote, _nodes_held(settings.cluster, remote))
+        most_nodes = max(slow_paths.nodes_of(settings, cell) for cell in remote)
+        tries_network = slow_paths.needs_trial(settings, most_nodes)
+        printer.print_group(remote, _nodes_held(settings.cluster, most_nodes), (), tries_network)
     print(
         f"# {plural(len(missing), 'cell')} to run: about {printer.node_hours:.2f} node-hours, "
         f"or {printer.noisy_node_hours:.2f} if all are noisy and repeat"
@@ -77,9 +79,8 @@ def _compare_with_chainermn(settings: Any) -> str:
     return f"# The precision is {precision}. {verdict}."
 
 
-def _nodes_held(cluster: Any, remote: Sequence[Cell]) -> int:
+def _nodes_held(cluster: Any, needed: int) -> int:
     """Return the nodes to pay for. An allocation holds all its nodes during every run."""
-    needed = max(len(cluster.nodes(cell.workers)) for cell in remote)
     if cluster.name == "slurm" and cluster.launcher.available_nodes:
         return int(max(needed, cluster.launcher.available_nodes))
     return needed
@@ -119,23 +120,32 @@ class Printer:
 
     def print_jobs(self, remote: Sequence[Cell], batch: Batch) -> None:
         """Print the batch jobs that would run these cells."""
-        jobs = login.plan_jobs(batch, self.settings, remote)
-        for job in jobs:
-            waits_for_first = job.nodes > 1 and jobs[0].nodes == 1
-            sbatch = batch.command(job, after=jobs[0] if waits_for_first else None)
+        for job, after in job_plan.submissions(batch, self.settings, remote):
             members = [cell for cell in remote if self.settings.key(cell) in job.keys]
-            self.print_group(members, job.nodes, sbatch)
+            self.print_group(members, job.nodes, batch.command(job, after), job.tries_network)
 
-    def print_group(self, members: Sequence[Cell], nodes: int, sbatch: Sequence[str] = ()) -> None:
+    def print_group(
+        self,
+        members: Sequence[Cell],
+        nodes: int,
+        sbatch: Sequence[str] = (),
+        tries_network: bool = False,
+    ) -> None:
         """Print cells that hold `nodes` nodes while they run, below their job's command if any."""
         commands = [_first_command(self.settings, cell) for cell in members]
         seconds = [self.estimator.seconds(cell) for cell in members if cell.mode != "simulated"]
-        quiet_s = sum(seconds)
-        noisy_s = sum(max(each, self.settings.options["cell-seconds"]) for each in seconds)
+        trials = len(trial.network_specs(self.settings)) if tries_network else 0
+        trials_s = trials * estimate.CLUSTER_START_S
+        quiet_s = trials_s + sum(seconds)
+        noisy_s = trials_s + sum(
+            max(each, self.settings.options["cell-seconds"]) for each in seconds
+        )
         self.node_hours += nodes * quiet_s / SECONDS_PER_HOUR
         self.noisy_node_hours += nodes * noisy_s / SECONDS_PER_HOUR
 
         size = f"{plural(len(members), 'cell')} on {plural(nodes, 'node')}"
+        if tries_network:
+            size += ", and a trial of the network"
         print(f"# {size}: {_minutes(quiet_s, noisy_s)}")
         indent = ""
         if sbatch:

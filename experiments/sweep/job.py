@@ -47,7 +47,8 @@ class Outcome(NamedTuple):
     state: str = ""
     kind: str = ""  # the processors and GPUs of its nodes
     error: str = ""  # why it could not start its cells
-    flaw: str = ""  # why larger jobs must not start after it
+    flaw: str = ""  # why larger jobs must not start after it, or why a large job stopped early
+    slow_network: str = ""  # the slow path that its trial of the network took
 
 
 @dataclasses.dataclass
@@ -71,8 +72,9 @@ class Job:
     cluster: str = ""
     # The identity of the data set, if the login node sees it. dataset.py reads it from job.json.
     data: str = UNKNOWN
-    after: str = ""  # the name of the job on one node that must pass first
+    after: str = ""  # the name of the job on one or two nodes that must pass first
     defaults: str = FORMER  # the release whose defaults apply, which that one did not store
+    tries_network: bool = False  # It begins with a trial of the network, for the large jobs.
     folder: str = dataclasses.field(default="", compare=False)
 
     @property
@@ -114,6 +116,13 @@ class Job:
 
     def title(self) -> str:
         return f"job {self.number or self.name} ({plural(self.nodes, 'node')})"
+
+    def contents(self) -> str:
+        """Say what the job runs, as in "3 cells"."""
+        parts = ["a trial of the network"] if self.tries_network else []
+        if self.cells:
+            parts.append(plural(len(self.cells), "cell"))
+        return " and ".join(parts)
 
     def owns(self, row: Mapping[str, str]) -> bool:
         """True if the row is a result of one of this job's cells."""

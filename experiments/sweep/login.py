@@ -1,7 +1,6 @@
 """The sweep on a Slurm login node: collects its jobs' rows, and submits the missing cells.
 
-Each node count gets one job. The job on one node goes first, and the larger ones start only if it
-passes, so that a mistake costs few node-hours. in_job.py is what a job runs.
+job_plan.py groups the cells into jobs, and in_job.py is what a job runs.
 """
 
 from __future__ import annotations
@@ -13,11 +12,13 @@ from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
 from chorale.results import released
 
-from . import preflight
+from . import job_plan, preflight, slow_paths
 from .batch import Batch, start_error
 from .cells import Cell
-from .job import DONE, CellName, Job
+from .job import DONE, Job
+from .job_plan import Submission
 from .running import log
+from .trial import NETWORK_NODES
 from .work import Work
 
 # The pause between two questions to Slurm grows, so that a long wait does not load the scheduler.
@@ -40,24 +41,6 @@ def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
         if options[name]:
             job_argv.append(f"--{name}={options[name]}")
     return Batch(options, job_argv, folder, per_node)
-
-
-def plan_jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
-    """Group cells into one job per node count, in rising order."""
-    by_nodes: dict[int, list[Cell]] = {}
-    for cell in cells:
-        nodes = len(settings.cluster.nodes(cell.workers))
-        by_nodes.setdefault(nodes, []).append(cell)
-    jobs = []
-    for nodes, group in sorted(by_nodes.items()):
-        names = [_name_of(cell) for cell in group]
-        keys = [settings.key(cell) for cell in group]
-        jobs.append(batch.plan(nodes, names, keys, settings.data))
-    return jobs
-
-
-def _name_of(cell: Cell) -> CellName:
-    return CellName(cell.mode, cell.spec, cell.workers)
 
 
 def run_by_jobs(work: Work, planned: Sequence[Cell], batch: Batch) -> int:
@@ -88,36 +71,60 @@ class Login:
         self.work = work
         self.batch = batch
         # collect() sorts the jobs that have just left the queue into these lists. A job in one of
-        # the last two is called lost.
+        # the last three is called lost.
         self.finished: list[Job] = []  # They ran all their cells, of which some may have failed.
         self.cut_short: list[Job] = []  # They were cancelled, ran out of time or lost a node.
-        self.held_back: list[Job] = []  # Slurm cancelled them, as the job on one node did not pass.
+        self.held_back: list[Job] = []  # Slurm cancelled them, as a smaller job did not pass.
+        self.stopped: list[Job] = []  # They are large, and ended at a cell that took a slow path.
 
     def collect(self) -> None:
         """Copy new rows into the table. Raises Failure if a job could not start its cells."""
         ended = self.batch.collect(self.work.table)
         self.work.kinds = self.batch.kinds()
         held_back = [job for job in ended if self._was_held_back(job)]
-        if held_back:
-            self.held_back += held_back
-            titles = ", ".join(job.title() for job in held_back)
-            log(f"{titles} did not start, because the job on one node did not pass")
+        self.held_back += held_back
+        self._report_held_back(held_back)
         for job in ended:
             if job in held_back:
                 continue
             error = start_error(job)
             if error:
                 raise Failure(f"{job.title()}: {error}")
-            if job.outcome().state == DONE:
-                self.finished.append(job)
-            else:
-                self.cut_short.append(job)
+            self._sort_ended(job)
+
+    def _sort_ended(self, job: Job) -> None:
+        outcome = job.outcome()
+        if outcome.slow_network:
+            log(f"{job.title()}: {outcome.slow_network}")
+        if outcome.state != DONE:
+            self.cut_short.append(job)
+        elif outcome.flaw and slow_paths.is_large(job.nodes):
+            log(f"{job.title()} stopped early: {outcome.flaw}")
+            self.stopped.append(job)
+        else:
+            self.finished.append(job)
+
+    def _awaited(self, job: Job) -> Job | None:
+        return next((other for other in self.batch.jobs if other.name == job.after), None)
 
     def _was_held_back(self, job: Job) -> bool:
         """True if this ended job never started, and the one that it waited for did not pass."""
         if job.has_log() or job.after in self.batch.active:
             return False
-        return any(other.name == job.after and not other.passed() for other in self.batch.jobs)
+        awaited = self._awaited(job)
+        return awaited is not None and not awaited.passed()
+
+    def _report_held_back(self, jobs: Sequence[Job]) -> None:
+        """Name the first job of each chain that did not pass."""
+        titles: dict[int, list[str]] = {}
+        for job in jobs:
+            cause = job
+            while self._was_held_back(cause) and (awaited := self._awaited(cause)):
+                cause = awaited
+            titles.setdefault(cause.nodes, []).append(job.title())
+        for nodes, names in titles.items():
+            size = "one node" if nodes == 1 else "two nodes"
+            log(f"{', '.join(names)} did not start, because the job on {size} did not pass")
 
     def submit(self, planned: Sequence[Cell]) -> None:
         """Submit the missing cells that no job has. Raises Failure.
@@ -138,21 +145,21 @@ class Login:
         # The cells of the jobs that were lost so far are among the new ones, so that loss is over.
         self.cut_short = []
         self.held_back = []
+        self.stopped = []
         if not new:
             return
 
         settings = self.work.settings
-        jobs = plan_jobs(self.batch, settings, new)
-        most_nodes = jobs[-1].nodes
+        submissions = job_plan.submissions(self.batch, settings, new, list(queued.values()))
+        most_nodes = submissions[-1].job.nodes
         preflight.check_build(settings, new)
         self.batch.check(most_nodes)
-        if most_nodes > 1:
-            self._check_one_node(planned, pending=[*new, *queued])
-        self._submit_jobs(jobs, list(queued.values()))
+        self._check_finished(planned, [*new, *queued], most_nodes)
+        self._submit_jobs(submissions)
 
     def _job_with(self, cell: Cell, jobs: Sequence[Job]) -> Job | None:
         """Return the first of these jobs that has the cell."""
-        name = _name_of(cell)
+        name = job_plan.name_of(cell)
         key = self.work.settings.key(cell)
         for job in jobs:
             for job_cell, job_key in zip(job.cells, job.keys):
@@ -169,29 +176,38 @@ class Login:
             return False
         return bool(released.same_cell({"key": job_key}, key, settings.aliases))
 
-    def _check_one_node(self, planned: Sequence[Cell], pending: Sequence[Cell]) -> None:
-        """Raise Failure if the finished cells on one node rule out larger jobs."""
-        flaw = preflight.flaw(self.work, planned, pending)
-        if flaw:
-            cure = "correct it or leave it out, and run the command again"
-            raise Failure(f"{flaw}: larger jobs need that to work: {cure}")
+    def _check_finished(self, planned: Sequence[Cell], pending: Sequence[Cell], nodes: int) -> None:
+        """Raise Failure if the finished cells or the last trial rule out a job of this size."""
+        for small in range(1, min(nodes - 1, NETWORK_NODES) + 1):
+            flaw = preflight.flaw(self.work, planned, small, pending)
+            if flaw:
+                cure = "correct it or leave it out, and run the command again"
+                raise Failure(f"{flaw}: larger jobs need that to work: {cure}")
+        slow_paths.check_rows(self.work, planned, pending, nodes)
+        settings = self.work.settings
+        is_slow = any(job.outcome().slow_network for job in self.finished)
+        if is_slow and slow_paths.needs_trial(settings, nodes) and not settings.options["retry"]:
+            cure = "cure its cause, and run the command again"
+            raise Failure(f"larger jobs would time that slow path too: {cure}")
 
-    def _submit_jobs(self, jobs: Sequence[Job], queued: Sequence[Job]) -> None:
-        """Submit jobs of rising size. The larger ones wait for a new or queued job on one node."""
-        small = [job for job in jobs if job.nodes == 1]
-        large = [job for job in jobs if job.nodes > 1]
-        for job in small:
-            self._submit_job(job, after=None)
-        first = next((job for job in (*small, *queued) if job.nodes == 1), None)
-        # A dependency needs the number, which is unknown if a sweep was killed during sbatch.
-        after = first if first and first.number else None
-        # The largest job goes next, because it is the one that Slurm is most likely to refuse.
-        for job in reversed(large):
+    def _submit_jobs(self, planned: Sequence[Submission]) -> None:
+        """Submit jobs, which are in rising order."""
+        small = [each for each in planned if not slow_paths.is_large(each.job.nodes)]
+        large = [each for each in planned if slow_paths.is_large(each.job.nodes)]
+        # The largest job goes early, because it is the one that Slurm is most likely to refuse.
+        for job, after in (*small, *reversed(large)):
             self._submit_job(job, after)
 
     def _submit_job(self, job: Job, after: Job | None) -> None:
-        self.batch.submit(job, after, self.work.settings.program.path, self.work.table)
-        message = f"submitted {job.title()} with {plural(len(job.cells), 'cell')}"
+        settings = self.work.settings
+        # A dependency needs the number, which is unknown if a sweep was killed during sbatch.
+        if after and not after.number:
+            if slow_paths.needs_trial(settings, job.nodes):
+                cause = "sbatch printed no job number, so no job can wait for the network's trial"
+                raise Failure(f"{cause}: sweep inside an allocation, or add --allow-fallbacks")
+            after = None
+        self.batch.submit(job, after, settings.program.path, self.work.table)
+        message = f"submitted {job.title()} with {job.contents()}"
         if after:
             message += f", to start when job {after.number} has passed"
         log(message)
@@ -209,7 +225,7 @@ class Login:
 
     def has_lost_jobs(self) -> bool:
         """True if a job has ended since submit() without running all its cells."""
-        return bool(self.cut_short or self.held_back)
+        return bool(self.cut_short or self.held_back or self.stopped)
 
     def report_cut_short(self, cure: str = "") -> None:
         """Name the jobs that were cut short."""

@@ -165,7 +165,7 @@ GROUPS = {
         Option("results", "results", "folder that holds the output folder", FILE),
         Option("keep", None, "reuse rows that another build of the program produced", FLAG),
         Option("defaults", None, "release whose default algorithms, schedules, buckets, steps and links apply (default: current; with --keep, that of the latest row)", choice("current", PREVIOUS, FORMER)),
-        Option("allow-fallbacks", None, "on a cluster, run larger cells although a smaller one took a slow path, such as no CUDA IPC", FLAG),
+        Option("allow-fallbacks", None, "on a cluster, skip the network's trial, and go on after a slow path, such as no CUDA IPC", FLAG),
         Option("retry", None, "measure uncertain cells again", FLAG),
     ],
     "timing": [

@@ -1,8 +1,8 @@
 """Checks that stop a cluster's sweep before it spends queue time or node-hours.
 
 check_build() needs no node. check_nodes() and check_gpus() need the nodes. flaw() judges the runs
-on one node, for which all larger batch jobs wait. `settings` is always a cells.Settings. See
-docs/cluster.md.
+on one or two nodes, for which the larger batch jobs wait. `settings` is always a cells.Settings.
+See docs/cluster.md.
 """
 
 from __future__ import annotations
@@ -12,10 +12,9 @@ import os
 from typing import Any, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
-from chorale._common.text import plural
 
-from . import running
-from .cells import BASELINE_SPEC, FALLBACK, Cell
+from . import running, slow_paths, trial
+from .cells import BASELINE_SPEC, Cell
 from .cluster import UNKNOWN
 from .running import log
 from .work import Row, Work
@@ -44,10 +43,6 @@ MPI = Module(
     file_pattern="chorale-external-*mpi*.so",
     cure="load an MPI and run experiments/setup.sh, or leave mpi out of --method",
 )
-TRIAL_STEP = (
-    "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=1 --threads=1 "
-    "--eval=never --checkpoint=never --timing-skip=0"
-).split()
 
 
 def check_allocation(work: Work, planned: Sequence[Cell]) -> None:
@@ -98,15 +93,17 @@ def _absolute_path_in(data: str) -> str:
     return ""
 
 
-def check_nodes(settings: Any, planned: Sequence[Cell]) -> None:
+def check_nodes(settings: Any, planned: Sequence[Cell], least_workers: int = 1) -> None:
     """Inspect the cluster's nodes, and put the facts about them into the settings. Raises Failure.
 
     These facts are part of the row keys, so this must precede any search for a cell's row. A dry
     run and a login node cannot reach the nodes, so the facts stay UNKNOWN there.
+    `least_workers` covers a trial that is larger than the cells.
     """
     cluster = settings.cluster
     options = settings.options
-    most_workers = max(cell.workers for cell in planned if settings.on_cluster(cell))
+    counts = [cell.workers for cell in planned if settings.on_cluster(cell)]
+    most_workers = max([least_workers, *counts])
     cluster.launcher.check_size(most_workers)
     data_path = _absolute_path_in(options["data"] or "")
     if data_path and "data" not in options["given"]:
@@ -137,7 +134,7 @@ def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
     most_of_sweep = max(options["gpus"] or counts)
     most_per_node = min(cluster.launcher.per_node, most_of_sweep)
     workers = max(*counts, most_per_node)
-    summary = _train_one_step(settings, workers)
+    summary = trial.of_gpus(settings, workers)
     # With --device=cuda:NUMBER, the user has put all workers on one GPU.
     may_share = options["share-gpus"] or options["device"] != "cuda"
     if summary["workers_per_card"] > 1 and not may_share:
@@ -145,59 +142,15 @@ def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
         raise Failure(f"a node has fewer GPUs than its {cluster.nodes(workers)[0]} workers: {cure}")
 
 
-def _train_one_step(settings: Any, workers: int) -> Any:
-    """Return the summary of a trial step. Raises Failure."""
-    # With one GPU per node, no cell on one node would load NCCL.
-    spec = "nccl" if workers == 1 and "nccl" in settings.specs else BASELINE_SPEC
-    out = os.path.join(os.path.dirname(settings.program.path), "gpus")
-    words = ["train", f"--allreduce={spec}", *TRIAL_STEP, f"--out={out}", "--json"]
-    for name in ("device", "precision", "transport", "provider", "interface"):
-        if settings.options[name]:
-            words.append(f"--{name}={settings.options[name]}")
-    command = settings.cluster.command(settings.program.path, words, workers)
-    try:
-        return settings.cluster.run(command, out, workers)
-    except Failure as failure:
-        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
+def flaw(work: Work, cells: Sequence[Cell], nodes: int, pending: Sequence[Cell] = ()) -> str:
+    """Return why the cells on so many nodes did not pass, or "". The `pending` ones are to run.
 
-
-def _fallback_among(work: Work, cells: Sequence[Cell]) -> str:
-    """Describe the first of these cells whose workers took a slow path, or return ""."""
-    if work.settings.options["allow-fallbacks"]:
-        return ""
-    for row in work.rows(cells):
-        if row["limited_by"] == FALLBACK:
-            cell = f"{row['allreduce']} on {row['workers']}"
-            options = "--retry measures it again, and --allow-fallbacks accepts it"
-            return f"{cell} took a slow path ({row['doubt']}; {options})"
-    return ""
-
-
-def check_fallbacks(work: Work, planned: Sequence[Cell], cell: Cell) -> None:
-    """Raise Failure instead of running a cell, if one on fewer nodes has taken a slow path."""
-    settings = work.settings
-    if not settings.on_cluster(cell):
-        return
-
-    def nodes_of(one: Cell) -> int:
-        return len(settings.cluster.nodes(one.workers))
-
-    remote = [other for other in planned if settings.on_cluster(other)]
-    smaller = [other for other in remote if nodes_of(other) < nodes_of(cell)]
-    fallback = _fallback_among(work, smaller)
-    if fallback:
-        raise Failure(f"{fallback}: larger cells would time that path too: cure its cause")
-
-
-def flaw(work: Work, cells: Sequence[Cell], pending: Sequence[Cell] = ()) -> str:
-    """Return why the cells on one node did not pass, or "". The `pending` ones are still to run.
-
-    Some algorithms need certain worker counts. So refused cells pass, unless the baseline or all
-    the algorithms were refused. A slow path, such as a lack of CUDA IPC, does not pass. Copies of
-    another cell's row do not count, so work.missing() or work.run() must have seen these cells.
+    A failed cell and a slow path do not pass. Some algorithms need certain worker counts, so
+    refused cells pass, unless the baseline or all the algorithms on one node were refused. Copies
+    of another cell's row do not count, so work.missing() or work.run() must have seen these cells.
     """
-    on_one_node = [cell for cell in cells if len(work.settings.cluster.nodes(cell.workers)) == 1]
-    with_own_run = [cell for cell in on_one_node if not work.shared(cell)]
+    of_size = [cell for cell in cells if slow_paths.nodes_of(work.settings, cell) == nodes]
+    with_own_run = [cell for cell in of_size if not work.shared(cell)]
     finished = [cell for cell in with_own_run if cell not in pending]
     not_ok = [row for row in work.rows(finished) if row["status"] != "ok"]
     for row in not_ok:
@@ -206,9 +159,9 @@ def flaw(work: Work, cells: Sequence[Cell], pending: Sequence[Cell] = ()) -> str
             return _describe(row)
     exchanging = [cell for cell in with_own_run if cell.spec != BASELINE_SPEC]
     all_were_refused = len(not_ok) == len(exchanging)  # The loop has ruled out failed cells.
-    if not_ok and all_were_refused:
+    if nodes == 1 and not_ok and all_were_refused:
         return _describe(not_ok[0])
-    return _fallback_among(work, finished)
+    return slow_paths.in_rows(work, finished)
 
 
 def _describe(row: Row) -> str:

@@ -34,6 +34,8 @@ if [ -e "$marker" ]; then sees_results=yes; else sees_results=no; fi
 if [ -z "$data" ] || [ -e "$data" ]; then sees_data=yes; else sees_data=no; fi
 
 cores=$(sed -n 's/^Cpus_allowed_list:[[:space:]]*//p' /proc/self/status)
+siblings=$(cat /sys/devices/system/cpu/cpu*/topology/thread_siblings_list 2>/dev/null |
+    sort -u | tr '\n' ' ')
 processor=$(sed -n 's/^model name[^:]*: *//p' /proc/cpuinfo | head -n 1)
 [ -n "$processor" ] || processor=$(uname -m)
 gpus=$(nvidia-smi --query-gpu=name --format=csv,noheader 2>/dev/null) || gpus=
@@ -47,11 +49,11 @@ else
 fi
 error=$(echo "$error" | head -n 1)
 
-printf 'chorale-node|%s|%s|%s|%s|%s|%s|%s|%s\n' "$(uname -n)" "$sees_results" "$sees_data" \
-    "$cores" "$processor" "$gpu" "$adapter" "$error"
+printf 'chorale-node|%s|%s|%s|%s|%s|%s|%s|%s|%s\n' "$(uname -n)" "$sees_results" "$sees_data" \
+    "$cores" "$siblings" "$processor" "$gpu" "$adapter" "$error"
 """
 LINE_START = "chorale-node|"
-FIELD_COUNT = 8
+FIELD_COUNT = 9
 
 
 @dataclass
@@ -66,7 +68,13 @@ class Node:
     adapter: str  # its first RDMA adapter
     error: str  # why the program does not start
     workers: int = 0
-    cores: set[int] = field(default_factory=set)  # on which its workers may run
+    cores: set[int] = field(default_factory=set)  # the CPUs on which its workers may run
+    siblings: list[set[int]] = field(default_factory=list)  # the CPUs of each physical core
+
+    def physical_cores(self) -> int:
+        """Count the workers' cores without their hyperthreads, as far as the kernel shows them."""
+        used = [group for group in self.siblings if group & self.cores]
+        return len(used) or len(self.cores)
 
 
 def sorted_hosts(names: Iterable[str]) -> list[str]:
@@ -141,7 +149,7 @@ def _parse_nodes(output: str) -> list[Node]:
         fields = line.partition(LINE_START)[2].split("|", FIELD_COUNT - 1)
         if len(fields) != FIELD_COUNT:
             continue
-        name, sees_results, sees_data, cores, processor, gpu, adapter, error = fields
+        name, sees_results, sees_data, cores, siblings, processor, gpu, adapter, error = fields
         if name not in nodes:
             nodes[name] = Node(
                 name=name,
@@ -151,6 +159,7 @@ def _parse_nodes(output: str) -> list[Node]:
                 gpu=gpu,
                 adapter=adapter,
                 error=error,
+                siblings=[_parse_cores(group) for group in siblings.split()],
             )
         nodes[name].workers += 1
         nodes[name].cores |= _parse_cores(cores)

@@ -48,6 +48,7 @@ holds "rules" "${PYTHON:-python3}" tests/sweep/sweep.py >"$folder/log" 2>&1
 holds "folders of the releases" "${PYTHON:-python3}" -B tests/sweep/sweep_released.py >"$folder/log" 2>&1
 holds "data sets" "${PYTHON:-python3}" -B tests/sweep/sweep_data.py >"$folder/log" 2>&1
 holds "launchers" "${PYTHON:-python3}" -B tests/sweep/sweep_cluster.py >"$folder/log" 2>&1
+holds "slow networks" "${PYTHON:-python3}" -B tests/sweep/sweep_network.py >"$folder/log" 2>&1
 
 # The remaining checks use a locale with a decimal comma.
 mkdir "$folder/locales"

@@ -281,10 +281,11 @@ class Commands(Folder):
                 {"--model=resnet50", "--image-size=224", "--batch=32", "--overlap=none"}, set(words)
             )
         # A cell takes two starts of 15 s, and 220 steps of 0.16 s and of 0.32 s.
-        # The baseline alone takes 50.2 s.
-        self.assertIn(
-            f"about {(50.2 + 135.6 * 2 * (2 + 2 + 4 + 8 + 16 + 32)) / 3600:.2f} node-hours",
-            done.stdout,
+        # The baseline alone takes 50.2 s. The trials of ring and nccl are two starts on two nodes.
+        seconds = 50.2 + 135.6 * 2 * (2 + 2 + 4 + 8 + 16 + 32) + 2 * 15 * 2
+        self.assertIn(f"about {seconds / 3600:.2f} node-hours", done.stdout)
+        self.assertEqual(
+            re.findall(r"afterok:(\w+)", done.stdout), ["FIRST_JOB", *["TWO_NODE_JOB"] * 4]
         )
         self.assertEqual(os.listdir(self.folder), [])
 
@@ -417,13 +418,16 @@ class Login(Folder):
                 )
                 self.assertEqual(self.submitted(), [])
 
-    def test_large_jobs_wait_for_one_node(self):
+    def test_large_jobs_wait_for_one_node_and_then_for_two(self):
         self.sweep(*self.WORDS)
         self.sweep(*self.WORDS, "--gpus=2,4,8,16")
-        after = ["--dependency=afterok:1", "--kill-on-invalid-dep=yes"]
+        waiting = [
+            [f"--nodes={nodes}", f"--dependency=afterok:{number}", "--kill-on-invalid-dep=yes"]
+            for nodes, number in ((2, 1), (4, 2), (2, 2), (8, 4))
+        ]
         self.assertEqual(
             [re.findall(r"--(?:nodes|dependency|kill)\S+", line) for line in self.submitted()],
-            [["--nodes=1"], *([f"--nodes={nodes}", *after] for nodes in (4, 2, 8))],
+            [["--nodes=1"], *waiting],
         )
 
     def test_a_fast_gpu_gets_a_schedule_that_follows_its_nodes(self):

@@ -185,10 +185,20 @@ esac
 exec "\$@"
 FAULT
     chmod +x fault
-    local submit=("${sweep[@]}" --name=held --launcher=slurm "--launcher-options=$folder/fault" "--gpus=2,4")
+    local submit=("${sweep[@]}" --name=held --launcher=slurm "--launcher-options=$folder/fault" "--gpus=2,4,8")
     on_login "${submit[@]}" && no_large_job held && ! on_login "${submit[@]}" && queue_has 0 &&
-        grep -q '(2 nodes) did not start, because' out && grep -q 'ring on 2 failed: a planted fault: larger jobs' out &&
-        touch repaired && on_login "${submit[@]}" --wait && table held "[row['status'] for row in rows] == ['ok'] * 3"
+        grep -q '(4 nodes) did not start, because the job on one node' out &&
+        grep -q 'ring on 2 failed: a planted fault: larger jobs' out &&
+        touch repaired && on_login "${submit[@]}" --wait && table held "[row['status'] for row in rows] == ['ok'] * 4"
+}
+
+# The workers get an adapter that fails the transport's probe, so they fall back to tcp. No cell has two nodes.
+slow_network() {
+    local submit=(env "LD_LIBRARY_PATH=${program%/*}/tests/limited${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}" LIMITED_ADAPTERS=efa0
+                  LIMITED_GARBLES=efa0 CHORALE_DEADLINE=20 "${sweep[@]}" --name=slow --launcher=slurm "--gpus=2,8" --wait)
+    ! on_login "${submit[@]}" && grep -q 'a trial step on two nodes took a slow path' out &&
+        grep -q '(4 nodes) did not start, because the job on two nodes' out && queue_has 0 &&
+        ! compgen -G "$results/slow/jobs/4-nodes-*/log" >/dev/null
 }
 
 # ---- GPUs ----
@@ -267,11 +277,15 @@ gpus_unfit() {
     ! on_login "${submit[@]}" && grep -q 'a node has fewer GPUs than its 2 workers: ' out
 }
 
-[[ ${#checks[@]} -gt 0 ]] || checks=(no_launcher too_few_nodes not_shared by_srun by_sbatch by_mpirun held_back gpus_unfit
-                                     gpus_by_sbatch gpus_in_total gpus_per_node gpus_by_gres lost_node)
+[[ ${#checks[@]} -gt 0 ]] || checks=(no_launcher too_few_nodes not_shared by_srun by_sbatch by_mpirun held_back slow_network
+                                     gpus_unfit gpus_by_sbatch gpus_in_total gpus_per_node gpus_by_gres lost_node)
 for name in "${checks[@]}"; do
     if [[ $name == gpus_* && ! -r $fake/chorale-external-nccl.so ]]; then
         printf 'skipped: %s: the fake device needs the CUDA toolkit and NCCL\n' "${name//_/ }"
+        continue
+    fi
+    if [[ $name == slow_network && ! -d ${program%/*}/tests/limited ]]; then
+        printf 'skipped: slow network: the mock of libfabric is not built\n'
         continue
     fi
     if [[ $name == by_mpirun ]] && ! has_open_mpi; then

@@ -1,0 +1,68 @@
+"""A trial is one small training step on a cluster's nodes. It tests them, and gives no row.
+
+`settings` is always a cells.Settings, for which preflight.check_nodes() has run.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from chorale._common.errors import Failure
+from chorale._common.text import plural
+
+from .cells import BASELINE_SPEC
+
+STEP = (
+    "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=1 --threads=1 "
+    "--eval=never --checkpoint=never --timing-skip=0"
+).split()
+NETWORK_NODES = 2  # the fewest nodes that need the network
+NETWORK_OPTIONS = ("transport", "provider", "interface")
+GPU_OPTIONS = ("device", "precision")
+
+
+def _train(settings: Any, spec: str, workers: int, folder_name: str) -> Any:
+    """Return the summary of the step. Raises Failure."""
+    out = os.path.join(os.path.dirname(settings.program.path), folder_name)
+    words = ["train", f"--allreduce={spec}", *STEP, f"--out={out}", "--json"]
+    names = (*GPU_OPTIONS, *NETWORK_OPTIONS) if settings.cluster.cuda else NETWORK_OPTIONS
+    words += [f"--{name}={settings.options[name]}" for name in names if settings.options[name]]
+    command = settings.cluster.command(settings.program.path, words, workers)
+    return settings.cluster.run(command, out, workers)
+
+
+def of_gpus(settings: Any, workers: int) -> Any:
+    """Return the summary of a step on so many GPUs. Raises Failure."""
+    # With one GPU per node, no cell on one node would load NCCL.
+    spec = "nccl" if workers == 1 and "nccl" in settings.specs else BASELINE_SPEC
+    try:
+        return _train(settings, spec, workers, "gpus")
+    except Failure as failure:
+        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
+
+
+def network_workers(settings: Any) -> int:
+    """The nodes are full, because some slow paths show only if workers share the adapters."""
+    return int(NETWORK_NODES * settings.cluster.launcher.per_node)
+
+
+def network_specs(settings: Any) -> list[str]:
+    """Return one spec for each network that the sweep uses: chorale's own, and NCCL's."""
+    uses_nccl = "nccl" in settings.specs and settings.cluster.cuda
+    if not uses_nccl:
+        return ["ring"]
+    has_other_specs = bool(set(settings.specs) - {"nccl", BASELINE_SPEC})
+    return ["ring", "nccl"] if has_other_specs else ["nccl"]
+
+
+def of_network(settings: Any) -> list[str]:
+    """Exchange gradients between two nodes, and return the slow paths taken. Raises Failure."""
+    fallbacks: list[str] = []
+    for spec in network_specs(settings):
+        try:
+            summary = _train(settings, spec, network_workers(settings), f"network-{spec}")
+        except Failure as failure:
+            raise Failure(f"a trial step of {spec} on two nodes failed: {failure}") from None
+        fallbacks += summary.get("fallbacks", ())
+    return list(dict.fromkeys(fallbacks))
