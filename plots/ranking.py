@@ -10,7 +10,7 @@ import os
 import sys
 
 from chorale._common.errors import WRONG_USAGE, Failure
-from chorale.results import networks, ranking
+from chorale.results import networks, pending, ranking
 
 
 def encodable(text: str, encoding: str) -> str:
@@ -34,7 +34,8 @@ def main(arguments: list[str]) -> int:
     if os.path.isdir(table):
         table = os.path.join(table, "runs.csv")
     try:
-        text = ranking.text(networks.group(networks.rows_of(table)))
+        rows = networks.rows_of(table)
+        text = ranking.text(networks.group(rows), pending.of_table(table, rows))
     except Failure as error:
         print(f"ranking.py: {error}", file=sys.stderr)
         return error.code

@@ -12,11 +12,11 @@ import os
 import pathlib
 import sys
 from html import escape
-from typing import Callable, Iterable, NamedTuple
+from typing import Callable, Iterable, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
-from chorale.results import networks, ranking, runs
-from chorale.results.conclusion import heading, sentences
+from chorale.results import networks, pending, ranking, runs
+from chorale.results.conclusion import verdicts
 from chorale.results.cells import Cell, Row
 from chorale.results.networks import Network
 
@@ -135,9 +135,8 @@ def rankings(found: list[Network]) -> str:
     return "\n".join([*parts, f'<p class="note">{"<br>".join(map(escape, ranking.notes(found)))}</p>'])
 
 
-def conclusion(found: list[Network]) -> str:
-    verdicts = [(heading(network), " ".join(sentences(network))) for network in found]
-    items = "".join(f"<li><strong>{escape(title)}.</strong> {escape(text)}</li>" for title, text in verdicts if text)
+def conclusion(found: list[Network], awaited: Sequence[Network] = ()) -> str:
+    items = "".join(f"<li><strong>{escape(title)}.</strong> {escape(text)}</li>" for title, text in verdicts(found, awaited))
     return f"""{f"<ul>{items}</ul>" if items else "<p>No worker count has two algorithms to compare.</p>"}
 <p>Efficiency per step does not rank methods by accuracy. A method with * changes what is learnt, and may need more
 steps. <code>chorale study</code> compares accuracies after equal times.</p>"""
@@ -192,7 +191,7 @@ def page(rows: list[Row], path: str, png: bytes | None, scaling: bytes | None = 
 <meta name="viewport" content="width=device-width, initial-scale=1"><style>{style}</style></head><body>
 <h1>Parallel efficiency by algorithm</h1>
 <h2>Conclusion</h2>
-{conclusion(found)}
+{conclusion(found, pending.of_table(path, rows))}
 {picture(scaling, "Parallel efficiency by worker count") if scaling else ""}
 {picture(png)}
 <h2>Ranking</h2>

@@ -39,6 +39,7 @@ from chorale import _places
 from chorale.lab import emulated
 from chorale.lab.machine import CORES
 from chorale.results import networks, released
+from chorale.results.pending import entry_of
 from .cluster import UNKNOWN, Cluster
 from .job import Job
 from .json_files import store
@@ -234,8 +235,8 @@ class Sweep:
         return [row for row in found if row is not None]
 
 
-def write_provenance(settings, argv, rows):
-    """Record the command, build and host for the report."""
+def write_provenance(settings, argv, rows, pending):
+    """Record the command, build and host for the report, and the cells that have no row yet."""
     remote = [row for row in rows if settings.cluster and row["mode"] != "simulated"]
     by_script = argv[:1] == [f"--results={os.path.join(ROOT, 'results')}"]
     document = {
@@ -252,6 +253,7 @@ def write_provenance(settings, argv, rows):
         "profile": settings.prints["profile"],
         "keys": [row["key"] for row in rows],  # keys of the runs.csv rows that belong to this sweep
         "written": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+        "pending": [entry_of(cells.common_fields(settings, cell)) for cell in pending if cell.workers > 1],
     }
     store(os.path.join(settings.folder, "provenance.json"), document)
 
@@ -378,7 +380,8 @@ def run_and_report(work, planned, batch, argv):
     settings, code = work.settings, 0
 
     def record():
-        write_provenance(settings, argv, [row for row in map(work.row, planned) if row is not None])
+        found = {cell: work.row(cell) for cell in planned}
+        write_provenance(settings, argv, list(filter(None, found.values())), [cell for cell in found if not found[cell]])
 
     def show():
         record()
@@ -390,9 +393,10 @@ def run_and_report(work, planned, batch, argv):
     try:
         if batch is None:
             preflight.check_allocation(work, planned)
+            record()  # A sweep that is killed cannot say later what it had planned.
             work.run(planned, show)
         else:
-            code = login.run_by_jobs(work, planned, batch)
+            code = login.run_by_jobs(work, planned, batch, record)
     except Interrupted as stop:
         log("interrupted: run the same command to resume")
         code = 128 + stop.number

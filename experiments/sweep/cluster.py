@@ -19,12 +19,13 @@ from typing import Any, Mapping
 from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._common.text import plural
+from chorale.results import pending
 
 from . import allocation, hostfile, launchers, probe, running
 from .launchers import Launcher
 from .site_commands import gist
 
-UNKNOWN = "unknown"  # In a key, this stands for a fact that only the nodes know.
+UNKNOWN = pending.UNKNOWN
 VISIBLE_S = 70  # NFS caches a folder's entries for up to 60 s.
 VISIBLE_POLL_S = 0.5
 # A core decodes about 430 of ImageNet's images per second, and an A100 trains on about 2500.

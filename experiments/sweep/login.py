@@ -6,7 +6,7 @@ job_plan.py groups the cells into jobs, and in_job.py is what a job runs.
 from __future__ import annotations
 
 import time
-from typing import Any, Sequence
+from typing import Any, Callable, Sequence
 
 from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
@@ -43,13 +43,19 @@ def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
     return Batch(options, job_argv, folder, per_node)
 
 
-def run_by_jobs(work: Work, planned: Sequence[Cell], batch: Batch) -> int:
-    """Collect and submit batch jobs, and run the simulated cells here. Return the exit code."""
+def run_by_jobs(
+    work: Work, planned: Sequence[Cell], batch: Batch, record: Callable[[], None]
+) -> int:
+    """Collect and submit batch jobs, and run the simulated cells here. Return the exit code.
+
+    record() stores which cells are pending, in case the sweep is killed while it waits.
+    """
     remote = [cell for cell in planned if work.settings.on_cluster(cell)]
     simulated = [cell for cell in planned if not work.settings.on_cluster(cell)]
     login = Login(work, batch)
     login.collect()  # Without this, submit() would take the cells of all jobs for missing.
     login.submit(remote)
+    record()
     if simulated:
         work.run(simulated)
     code = 0

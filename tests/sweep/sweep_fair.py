@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -43,11 +44,11 @@ class Sweeps(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.folder = folder.name
 
-    def sweep(self, *words):
+    def sweep(self, *words, code=0):
         done = subprocess.run(
             [PROGRAM, "sweep", *words], cwd=self.folder, capture_output=True, text=True, timeout=900
         )
-        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertEqual(done.returncode, code, done.stderr)
         return done
 
     def rows(self):
@@ -138,6 +139,29 @@ class Sweeps(unittest.TestCase):
         log = self.sweep(*words.split(), "--profile=a100-amp", "--cell-seconds=0").stderr
         self.assertRegex(log, r"the picture so far: results/default/scaling.png\n(.*\n)*.*replayed")
         self.assertNotIn("ethernet-10g", {row["platform"] for row in self.rows()})
+
+    def test_an_interrupted_sweep_names_what_is_missing(self):
+        """The launcher signals the sweep when DiLoCo is about to run."""
+        launcher = os.path.join(self.folder, "launcher")
+        with open(launcher, "w", encoding="utf-8") as file:
+            file.write(
+                '[ -z "$SIGNAL" ] || case "$*" in *=diloco*) exec kill -$SIGNAL $PPID; esac\n'
+            )
+            file.write(f'exec {shlex.quote(str(PROGRAM))} run "$@"\n')
+        words = [*TINY, f"--launcher=sh {launcher} -n {{workers}} --", "--data=synthetic"]
+        words += ["--method=gossip double-buffered diloco:period=2"]
+        missing = "No winner of all yet. Not run yet: diloco:period=2 on 2 workers."
+
+        def printed_again():
+            script = [sys.executable, EXPERIMENTS.parent / "plots/ranking.py", "results/default"]
+            return subprocess.check_output(script, cwd=self.folder, text=True)
+
+        for number, code in (signal.SIGKILL, -signal.SIGKILL), (signal.SIGTERM, 143):
+            with mock.patch.dict(os.environ, SIGNAL=str(int(number))):
+                done = self.sweep(*words, code=code)
+            self.assertIn(missing, " ".join(printed_again().split()))
+        self.assertIn(missing, " ".join(done.stdout.split()))
+        self.assertNotIn(" yet", self.sweep(*words).stdout + printed_again())
 
     def test_the_defaults_of_0_4_0_keep_small_buckets(self):
         words = "--modes=simulated", "--allreduce=ring", "--gpus=5"

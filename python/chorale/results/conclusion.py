@@ -1,16 +1,18 @@
 """Sums a network's ranking up in a few sentences: which algorithm wins, and why.
 
 Exact algorithms come first, because only they are sure to learn the same per step. No winner is
-named while a rival's run is marked as doubtful: a disturbed run can be the fastest one.
+named while a rival has not run yet, or while an uncertain run could be the fastest one.
 """
 
 from __future__ import annotations
 
 import math
+from typing import NamedTuple, Sequence
 
+from chorale.results import doubts, networks
 from chorale.results.cells import Cell
 from chorale.results.networks import Network
-from chorale.results.places import Place
+from chorale.results.places import Place, scores_of
 
 MOST_NAMES = 3  # A longer list of specs ends in "and 5 more".
 CLEARLY_FEWER = 0.9  # Below this share of the rival's bytes, they count as the reason.
@@ -18,20 +20,31 @@ BYTES_PER_MB = 1e6
 CAVEAT = "A method with * may need more steps: chorale study compares accuracies."
 
 
+class Verdict(NamedTuple):
+    """The conclusion for one network."""
+
+    heading: str
+    text: str
+
+
+def _joined(words: Sequence[str]) -> str:
+    """List words, as in "a, b and c"."""
+    *first, last = words
+    return ", ".join(first) + " and " + last if first else last
+
+
 def _names(cells: list[Cell]) -> str:
-    """List specs, as in "a, b and c"."""
     specs = [cell.spec for cell in cells]
     if len(specs) > MOST_NAMES:
         named = specs[: MOST_NAMES - 1]
         specs = [*named, f"{len(specs) - len(named)} more"]
-    *first, last = specs
-    return ", ".join(first) + " and " + last if first else last
+    return _joined(specs)
 
 
 def _with_efficiency(cell: Cell) -> str:
     if math.isnan(cell.efficiency):
         return cell.label
-    return f"{cell.label} ({100 * cell.efficiency:.0f} %)"
+    return f"{cell.label} ({100 * cell.efficiency:.0f} %{', uncertain' if cell.mark else ''})"
 
 
 def _amount(value: float) -> str:
@@ -66,7 +79,13 @@ def _reason(winner: Cell, rival: Cell) -> str:
 
 
 def _doubted(places: list[Place]) -> list[Cell]:
-    return [place.cell for place in places if place.cell.mark]
+    """Return the uncertain runs that leave open which of these places is the first."""
+    first, *others = scores_of([place.cell for place in places])
+    doubted = [
+        score.cell for score in others if score.cell.mark and doubts.best_case(score) >= first.low
+    ]
+    leads_clearly = doubts.interval_holds(first.cell) and all(map(first.beats, others))
+    return [first.cell, *doubted] if first.cell.mark and not leads_clearly else doubted
 
 
 def _no_winner(among: str, doubted: list[Cell]) -> str:
@@ -75,10 +94,14 @@ def _no_winner(among: str, doubted: list[Cell]) -> str:
 
 
 def _fastest(heading: str, places: list[Place], explains: bool = True) -> str:
-    """Name the first of these places, those that it does not beat, and why it beats the next."""
+    """Name the first of these places, those that it does not beat, and why it beats the next.
+
+    The figures of an uncertain run explain nothing.
+    """
     first, *others = places
     tied = [place.cell for place in others if place.cell in first.ties]
-    beaten = [place.cell for place in others if place.cell not in first.ties]
+    certain = [place.cell for place in others if not place.cell.mark]
+    beaten = [cell for cell in certain if cell not in first.ties]
     sentence = f"{heading}: {_with_efficiency(first.cell)}"
     if tied:
         sentence += f", no difference from {_names(tied)}"
@@ -88,9 +111,9 @@ def _fastest(heading: str, places: list[Place], explains: bool = True) -> str:
 
 def _about_exact(exact: list[Place], is_alone: bool) -> str:
     """Beside methods, a tie needs no reason, which keeps the conclusion short."""
-    doubted = _doubted(exact)
     if len(exact) == 1:
-        return f"Exact: {_with_efficiency(exact[0].cell)}{', uncertain' if doubted else ''}."
+        return f"Exact: {_with_efficiency(exact[0].cell)}."
+    doubted = _doubted(exact)
     if doubted:
         return _no_winner("among the exact algorithms", doubted)
     has_tie = exact[1].cell in exact[0].ties
@@ -102,7 +125,7 @@ def _about_inexact(places: list[Place], exact: list[Place]) -> str:
     inexact = [place for place in places if place.cell.inexact]
     doubted = _doubted(places)
     if doubted:
-        has_been_said = len(exact) > 1 and _doubted(exact) and not _doubted(inexact)
+        has_been_said = len(exact) > 1 and set(doubted) <= set(_doubted(exact))
         return "" if has_been_said else _no_winner("of all", doubted)
     if not exact:
         return _fastest("Fastest", inexact)
@@ -123,17 +146,66 @@ def compared(network: Network) -> tuple[int, list[Place]]:
     return 0, []
 
 
-def sentences(network: Network) -> list[str]:
-    """Return a statement about the exact algorithms and one about the others, if any ran."""
-    _, places = compared(network)
+def _missing(pending: Sequence[Cell]) -> str:
+    """Name every pending cell. Algorithms that lack the same worker counts share a phrase."""
+    counts_by_spec: dict[str, set[int]] = {}
+    for cell in pending:
+        counts_by_spec.setdefault(cell.spec, set()).add(cell.workers)
+    specs_by_counts: dict[tuple[int, ...], list[str]] = {}
+    for spec, counts in counts_by_spec.items():
+        specs_by_counts.setdefault(tuple(sorted(counts)), []).append(spec)
+    phrases = [
+        f"{_joined(specs)} on {_joined([str(count) for count in counts])} workers"
+        for counts, specs in sorted(specs_by_counts.items())
+    ]
+    return f"Not run yet: {'; '.join(phrases)}."
+
+
+def _about_places(places: list[Place], awaited: list[Cell]) -> list[str]:
+    """Name the winners, as far as the `awaited` rivals cannot change them."""
+    if any(not cell.inexact for cell in awaited):
+        return ["No winner yet."]
     exact = [place for place in places if not place.cell.inexact]
     found = [_about_exact(exact, is_alone=len(exact) == len(places))] if exact else []
-    if len(exact) < len(places):
+    if awaited:
+        found.append("No winner of all yet.")
+    elif len(exact) < len(places):
         found.append(_about_inexact(places, exact))
     return [sentence for sentence in found if sentence]
 
 
+def sentences(network: Network, pending: Sequence[Cell] = ()) -> list[str]:
+    """Return statements about the exact algorithms, the others, and the cells without a result.
+
+    `pending` has the network's cells that are still to run.
+    """
+    count, places = compared(network)
+    found = []
+    if places:
+        awaited = [cell for cell in pending if cell.workers == count and not cell.control]
+        found += _about_places(places, awaited)
+        rivals = [place.cell for place in network.rankings[count] if not place.cell.control]
+        failed = [cell.spec for cell in rivals if cell.row["status"] == "failed"]
+        if failed:
+            found.append(f"Failed, and so not compared: {_joined(failed)}.")
+    if pending:
+        found.append(_missing(pending))
+    return found
+
+
 def heading(network: Network) -> str:
-    """Name the network and the worker count that sentences() is about."""
+    """Name the network and the worker count that sentences() compares, if there is one."""
     count, _ = compared(network)
-    return f"{network.title}, {network.team(count)}"
+    return f"{network.title}, {network.team(count)}" if count else network.title
+
+
+def verdicts(found: list[Network], pending: Sequence[Network] = ()) -> list[Verdict]:
+    """Conclude for each network that has something to say. `pending` is from pending.of_table()."""
+    said = []
+    for network in found:
+        cells = networks.cells_of(filter(network.has_conditions_of, pending))
+        said.append(Verdict(heading(network), " ".join(sentences(network, cells))))
+    for network in pending:
+        if not any(map(network.has_conditions_of, found)):
+            said.append(Verdict(network.title, _missing(network.cells)))
+    return [verdict for verdict in said if verdict.text]

@@ -109,6 +109,10 @@ class Network:
         """True if the global batch is the same for all worker counts."""
         return self.cells[0].row["scaling"] == "strong"
 
+    def has_conditions_of(self, other: Network) -> bool:
+        """True if the cells of both would form one network."""
+        return _conditions_of(self.cells[0]) == _conditions_of(other.cells[0])
+
     def _cells_of(self, workers: int) -> list[Cell]:
         return [cell for cell in self.cells if cell.workers == workers]
 

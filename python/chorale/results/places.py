@@ -79,7 +79,7 @@ def _score(cell: Cell, value: float, measured_error: float) -> Score:
     return Score(cell, value, value - measured_error, value + measured_error)
 
 
-def _scores(cells: list[Cell]) -> list[Score]:
+def scores_of(cells: list[Cell]) -> list[Score]:
     """Score by efficiency, or else by the speed relative to the quickest cell."""
     if not any(map(_needs_ranking_by_time, cells)):
         return [_score(cell, cell.efficiency, cell.error) for cell in cells]
@@ -94,7 +94,7 @@ def _scores(cells: list[Cell]) -> list[Score]:
 def ranked(cells: list[Cell]) -> list[Place]:
     """Return the best cell first. The control and the cells without a result come last."""
     rivals = [cell for cell in cells if cell.ok and not cell.control]
-    scores = sorted(_scores(rivals), key=lambda score: score.value, reverse=True)
+    scores = sorted(scores_of(rivals), key=lambda score: score.value, reverse=True)
     places = []
     for score in scores:
         beaten_by = sum(other.beats(score) for other in scores)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import textwrap
-from typing import NamedTuple
+from typing import NamedTuple, Sequence
 
 from chorale.results import conclusion, networks
 from chorale.results.cells import Cell, rounded_up
@@ -206,19 +206,17 @@ def _printable(text: str) -> str:
     return "".join(each if each.isprintable() or each == "\n" else " " for each in text)
 
 
-def _conclusion(found: list[Network]) -> list[str]:
+def _conclusion(found: list[Network], pending: Sequence[Network]) -> list[str]:
     lines = []
-    for network in found:
-        sentences = conclusion.sentences(network)
-        if sentences:
-            lines += _wrapped(f"{conclusion.heading(network)}: {' '.join(sentences)}")
+    for verdict in conclusion.verdicts(found, pending):
+        lines += _wrapped(f"{verdict.heading}: {verdict.text}")
     if lines and "*" in networks.marks_of(found):
         lines += _wrapped(conclusion.CAVEAT)
     return ["", "Conclusion", *lines] if lines else []
 
 
-def text(found: list[Network]) -> str:
-    """Return the rankings of all networks, followed by the notes and the conclusion."""
+def text(found: list[Network], pending: Sequence[Network] = ()) -> str:
+    """Return the rankings, the notes and the conclusion. `pending` is from pending.of_table()."""
     lines: list[str] = []
     for network in found:
         if lines:
@@ -230,5 +228,5 @@ def text(found: list[Network]) -> str:
             lines += _wrapped(sentence, INDENT)
     for note in notes(found):
         lines += _wrapped(note)
-    lines += _conclusion(found)
+    lines += _conclusion(found, pending)
     return _printable("\n".join(lines)) + "\n"
