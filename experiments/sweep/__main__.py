@@ -29,6 +29,7 @@ from . import dry_run
 from . import forms
 from . import in_job
 from . import login
+from . import model_size
 from . import options as options_of
 from . import origin
 from . import preflight
@@ -325,6 +326,10 @@ def fill_in(options, specs, counts):
             options_of.usage_error("--scaling=strong: these worker counts share no small global batch: name one with --batch")
         options["batch"] = math.ceil(LEAST_DEFAULT_BATCH / multiple) * multiple
         log(f"the global batch is {options['batch']}; --batch sets it")
+    sleeping = [count for mode in cells.SLEEPING_MODES for count in counts.get(mode, ())]
+    if model_size.is_given(options) and sleeping and options["launcher"] == "local" and not options["dry-run"]:
+        if lack := model_size.lack_of_memory(options, max(sleeping)):
+            options_of.usage_error(lack)
     kinds = cells.list_catalogue(origin.BUILT)
     external = [spec for spec in specs if kinds.get(spec) == "external" and not (spec == "nccl" and defaults.are_for_gpus(options))]
     if external and len(specs) > len(external) and options["overlap"] is None:

@@ -18,6 +18,7 @@ from . import dataset
 from . import defaults
 from . import forms
 from . import interval
+from . import model_size
 from . import origin
 from . import second_network
 from . import turns
@@ -71,12 +72,18 @@ class Settings:
         # For specs that name files: the spec plus a hash of those files.
         self.identity = {spec: name for spec, name in identities(self.program.path, specs).items() if "#" in name}
         self.host, self.processor, self.cores = socket.gethostname(), machine.processor()["model name"], machine.CORES
-        self.files = {key: self.program.keep(key, options[key]) for key in ("platform", "profile")}
+        self.files = {"platform": self.program.keep("platform", options["platform"]), "profile": self.keep_profile()}
         self.prints = {key: origin.fingerprint(path) for key, path in self.files.items()}
         self.second_file = self.program.keep("second", file_of("platform")(second_network.PLATFORM)) if second_network.is_wanted(options) else None
         self.aliases = released.aliases({self.prints[key]: origin.read(path) for key, path in self.files.items()})
         self.data, former = dataset.identify(options) if "measured" in options["modes"] else ("", {})
         self.aliases.update(former)
+
+    def keep_profile(self):
+        """Put the profile beside the copy of the program, and return its path."""
+        if model_size.is_given(self.options):
+            return self.program.keep_profile(model_size.profile_name(self.options), model_size.profile_text(self.options).encode())
+        return self.program.keep("profile", self.options["profile"])
 
     def batch(self, mode):
         """Return the batch size of one worker that trains alone."""
@@ -119,7 +126,9 @@ class Settings:
 
     def model_words(self, cell):
         """Return all options of `chorale sim train` for the cell, except the spec and the gradient options."""
-        words = [f"--profile={self.files['profile']}", f"--seed={self.options['seed']}", f"--batch={self.batch_of(cell)}"]
+        by_size = [f"--{word}" for word in model_size.settings(self.options) if cell.mode == "simulated"]
+        words = by_size or [f"--profile={self.files['profile']}"]
+        words += [f"--seed={self.options['seed']}", f"--batch={self.batch_of(cell)}"]
         return [*self.layout_words(cell), *words]
 
     def full_spec(self, cell):
@@ -176,6 +185,7 @@ class Settings:
             platform = origin.fingerprint(self.second_file) if cell.second else self.prints["platform"]
             parts += [f"profile={self.prints['profile']}", f"platform={platform}", f"seed={options['seed']}"]
             parts += [f"nodes={second_network.nodes_of(cell.workers)}"] if cell.second else []
+        parts += model_size.settings(options)
         return stored_text(" ".join([*parts, f"batch={self.batch(cell.mode)}", *network, *self.origin_parts(cell)]))
 
     def origin_parts(self, cell):
@@ -318,13 +328,14 @@ def step_times(folder, skip):
 def common_fields(settings, cell):
     """Fields that are known before anything has run."""
     options, simulated = settings.options, cell.mode == "simulated"
-    device = {"measured": options["device"], **dict.fromkeys(SLEEPING_MODES, f"replay:{stem(options['profile'])}")}
+    profile = stem(settings.files["profile"])
+    device = {"measured": options["device"], **dict.fromkeys(SLEEPING_MODES, f"replay:{profile}")}
     return {
         "key": settings.key(cell),
         "allreduce": cell.spec,
         "workers": cell.workers,
         "mode": cell.mode,
-        "device": device.get(cell.mode, stem(options["profile"])),
+        "device": device.get(cell.mode, profile),
         "batch": settings.batch_of(cell),
         "baseline": settings.baseline_text(cell),
         "seed": options["seed"],

@@ -10,7 +10,7 @@ from typing import Any
 
 from chorale._common.errors import Failure
 
-from . import cells
+from . import cells, model_size
 from .cells import Cell
 from .origin import GENERATED
 from .work import Work
@@ -76,6 +76,8 @@ class Estimator:
         row = self.work.row(self.settings.baseline(cell))
         if row and row["status"] == "ok":
             return float(row["images_per_s"])
+        if model_size.is_given(self.settings.options):
+            return float(self.settings.batch_of(cell) / self.settings.options["pass"])
         # The other modes sleep for the compute times of a GPU.
         on_cpu = cell.mode == "measured" and self.settings.options["device"] == "cpu"
         return CPU_IMAGES_PER_S if on_cpu else GPU_IMAGES_PER_S

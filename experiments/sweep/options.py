@@ -5,9 +5,9 @@ import re
 import shlex
 import sys
 
-from . import launchers
+from . import launchers, model_size
 from chorale import _places
-from chorale.lab.options import FILE, FLAG, Command, Option, choice, plain, whole
+from chorale.lab.options import FILE, FLAG, Command, Option, Type, choice, plain, whole
 
 # The folder that holds plots/: the checkout, or PREFIX/share/chorale.
 ROOT = str(_places.EXPERIMENTS if _places.INSTALLED else _places.ROOT)
@@ -27,6 +27,7 @@ LINKED_CELL_SECONDS = 20  # With this limit for repeats, the default sweep ends 
 # With more workers, a measurement reflects the OS scheduler rather than the algorithm.
 MOST_WORKERS_PER_CORE = {"measured": 4, "emulated": 16, "replayed": 16}
 MOST_WORKERS = 16384
+MOST_PARAMETERS = 10**13  # as in chorale sim
 LINK_RANGE = (1e6, 1e12)  # bit/s
 SPECS = "ring rhd rd hierarchical binomial naive double-buffered gossip gossip:order=overlapped diloco:period=2 diloco:period=8 none"
 # Without --method and --modes, only these really run, so that the sweep ends within minutes.
@@ -123,6 +124,14 @@ def time_limit(text):
     return str(max(1, -int(-float(plain("time", text)[0]) // 60)))
 
 
+def pass_time(text):
+    """Parse a time into seconds, within the limits of chorale sim."""
+    seconds = float(plain("time", text)[0])
+    if not 1e-6 <= seconds <= 1e6:
+        raise ValueError("use a time from 1us to 1000000s")
+    return seconds
+
+
 def located(text):
     """Return the absolute path of a file in the current folder or else in the checkout, or None."""
     paths = (os.path.expanduser(text), os.path.join(ROOT, text))
@@ -154,6 +163,8 @@ GROUPS = {
         Option("link", "1Gbit/s", "rates of an emulated host's link, in each direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s has a slow first host", links),
         Option("platform", "fdr-4gpu", "name or file of the simulated cluster; on a real one, it selects the methods' schedules", file_of("platform")),
         Option("profile", "p100-fp32", "compute times for all but measured cells", file_of("profile")),
+        Option("parameters", None, "instead of a profile: the model's parameters, such as 7B; the default mode is then simulated, or replayed on a cluster", whole(1, MOST_PARAMETERS)),
+        Option("pass", None, "with --parameters: one worker's time for forward and backward, such as 1.2s", Type("seconds", pass_time)),
         Option("model", "resnet50", "neural network for measured cells (see chorale train --help)"),
         Option("device", "cpu", "device for measured cells: cpu, cuda or cuda:NUMBER; workers may share a GPU", device),
         Option("batch", None, "batch size per worker (default 16 if measured, 128 if emulated, else 32)", whole(1, 65536)),
@@ -251,6 +262,15 @@ def apply_launcher(options, given):
         usage_error("the mode emulated creates its hosts on this machine: leave it out of --modes, or leave out --launcher")
 
 
+def apply_model_size(options, given):
+    """Check --parameters and --pass, and let them replace the profile."""
+    if "modes" not in given:
+        options["modes"] = model_size.default_modes(options, given)
+    if misuse := model_size.misuse(options, given):
+        usage_error(misuse)
+    options["profile"] = None
+
+
 def parse(argv):
     """Parse the command line into a dict with a value for every option, and the set `given` of the typed ones."""
     options = COMMAND.parse(argv, lenient="check-options" in dict(COMMAND.pairs(argv)))
@@ -262,6 +282,8 @@ def parse(argv):
         usage_error("--out is the path of the output folder: give a path, and leave --name out")
     options["out"] = options["out"] or os.path.join(options["results"], options["name"])
     apply_launcher(options, given)
+    if "parameters" in given or "pass" in given:
+        apply_model_size(options, given)
     size = given.get("bucket", "")
     if re.fullmatch("[0-9]+", size) and 0 < int(size) < 1024 and "check-options" not in given:
         print(f"sweep: warning: --bucket={size} means {size} bytes, but PyTorch counts MB: did you mean {size}M?", file=sys.stderr)
@@ -284,7 +306,7 @@ def apply_defaults(options, rows):
     if former and "allreduce" not in given:
         options["allreduce"] = FORMER_SPECS
     if options["measured-link"] is None:
-        plain_run = options["launcher"] == "local" and options["device"] == "cpu" and not given & {"modes", "transport"}
+        plain_run = options["launcher"] == "local" and options["device"] == "cpu" and not given & {"modes", "transport", "parameters"}
         plain_run = plain_run and (options["gpus-per-node"] or 1) == 1  # Otherwise two workers would share a host.
         options["measured-link"] = MEASURED_LINK if plain_run and not former else 0.0
         if options["measured-link"] and "cell-seconds" not in given:

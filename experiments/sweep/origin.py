@@ -79,6 +79,14 @@ class Program:
             file.write("\n".join([*lines, ""]))
         return copy
 
+    def keep_profile(self, name, data):
+        """Store a profile's bytes under this name, and return its path."""
+        path = os.path.join(os.path.dirname(self.path), "profile", f"{name}.txt")
+        os.makedirs(os.path.dirname(path))
+        with open(path, "wb") as file:
+            file.write(data)
+        return path
+
     @staticmethod
     def _hash(ours, others):
         total = hashlib.sha256()

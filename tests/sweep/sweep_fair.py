@@ -19,7 +19,7 @@ from sweep import main_module
 
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab import emulated
-from experiments.sweep import cells, turns
+from experiments.sweep import cells, model_size, turns
 
 TINY = (
     "--modes=measured",
@@ -162,6 +162,66 @@ class Sweeps(unittest.TestCase):
             self.assertIn(missing, " ".join(printed_again().split()))
         self.assertIn(missing, " ".join(done.stdout.split()))
         self.assertNotIn(" yet", self.sweep(*words).stdout + printed_again())
+
+    def test_a_model_by_size_is_simulated_as_sim_train_does(self):
+        common = "--platform=100Gbit/s", "-n3", "--method=ring db"
+        for size in "--parameters=130M --pass=100ms", "--parameters=70M --pass=100ms":
+            done = self.sweep(*common, *size.split())
+            self.assertIn("3 cells, 0 done before", done.stderr)
+            for row in self.rows()[-2:]:
+                spec = f"db:inner=[{row['schedule']}]" if row["schedule"] else "ring"
+                wanted = query("sim", "train", *common[:2], *size.split(), f"--method={spec}")
+                self.assertAlmostEqual(float(row["step_ms"]) / wanted["step_ms"], 1, 5)
+        self.assertIn("; 70M-parameters, batch 32 per worker, 0.1s-per-pass", done.stdout)
+        self.assertNotIn("130M", done.stdout)
+        again = self.sweep(*common, "--parameters=7e7", "--pass=0.1s")
+        self.assertIn("3 cells, 3 done before", again.stderr)
+        slower = self.sweep(*common, "--parameters=7e7", "--pass=0.2s")
+        self.assertIn("3 cells, 0 done before", slower.stderr)
+
+    def test_the_schedule_follows_the_models_size(self):
+        def schedule(parameters):
+            words = "--platform=ethernet-10g", "-n16", "--method=db", "--pass=1us"
+            return self.commands(*words, f"--parameters={parameters}")[1]["allreduce"]
+
+        rings = "double-buffered", "double-buffered:inner=multi-ring"
+        self.assertIn(schedule("10M"), rings)  # A ring sends the fewest bytes,
+        self.assertNotIn(schedule("100"), rings)  # but has the most rounds.
+
+    def test_sleeping_workers_exchange_a_model_of_that_size(self):
+        words = "--parameters=300003 --pass=9ms -n3 --method=ring --bucket=128K --cell-seconds=0"
+        self.sweep(*words.split(), "--modes=simulated,emulated,replayed", "--emulate=loopback")
+        simulated, *real = (row for row in self.rows() if row["workers"] == "3")
+        self.assertEqual([row["model"] for row in real], ["300.003k-parameters"] * 2)
+        for row in real:
+            sent = int(row["bytes_sent_per_step"]) / (2 * 2 / 3 * 4 * 300003)
+            self.assertAlmostEqual(sent, 1, 3)
+            self.assertGreaterEqual(float(row["compute_ms"]), 8.99)
+        # The written profile hides as much of the exchange as the options do.
+        profile = os.path.join(self.folder, "written.txt")
+        with open(profile, "w", encoding="ascii") as file:
+            file.write(model_size.profile_text({"parameters": 300003, "pass": 0.009}))
+        words = "sim train -n3 --platform=2Gbit/s --bucket=128K".split()
+        by_size = query(*words, "--parameters=300003", "--pass=9ms")
+        self.assertAlmostEqual(
+            query(*words, f"--profile={profile}")["step_ms"] / by_size["step_ms"], 1, delta=0.03
+        )
+        self.assertEqual(simulated["compute_ms"], "9")
+
+    def test_a_model_by_size_is_refused_where_it_has_no_meaning(self):
+        for words, cause in (
+            ("--parameters=1M", "use --pass="),
+            ("--pass=1s", "add --parameters="),
+            ("--parameters=1M --pass=0s", "use a time from"),
+            ("--parameters=1M --pass=1s --profile=a100-amp", "given twice"),
+            ("--parameters=1M --pass=1s --model=cnn", "given twice"),
+            ("--parameters=1M --pass=1s --modes=simulated,measured", "measured cannot train"),
+            ("--parameters=1M --pass=1s --scaling=strong", "time of each batch size"),
+            ("--parameters=9000B --pass=1s --modes=replayed -n3", "need up to 648000 GB"),
+        ):
+            said = self.sweep(*words.split(), code=2).stderr
+            self.assertRegex(said, f"^sweep: [^\n]*{cause}[^\n]*\n$")
+        self.assertEqual(os.listdir(self.folder), [])
 
     def test_the_defaults_of_0_4_0_keep_small_buckets(self):
         words = "--modes=simulated", "--allreduce=ring", "--gpus=5"

@@ -156,6 +156,14 @@ class FromALoginNode(Cluster):
         self.submit("-n3,5")
         self.assertEqual(self.rows()["measured", "ring", 5]["transport"], "shm+efa")
 
+    def test_jobs_replay_a_model_that_is_given_by_its_size(self):
+        words = "--launcher=slurm --parameters=5k --pass=2ms -n3 --method=ring --cell-seconds=0"
+        self.sweep(*words.split(), f"--gpus-per-node={PER_NODE}")
+        self.assertEqual(self.drain(), [1, 2])
+        self.sweep(*words.split(), f"--gpus-per-node={PER_NODE}")
+        self.assertEqual(self.rows()["replayed", "ring", 3]["model"], "5k-parameters")
+        self.assertEqual(self.drain(), [])
+
     def test_a_large_job_ends_at_its_own_slow_path(self):
         words = "-n5", "--allreduce=naive"
         self.garble(from_workers=5)

@@ -41,9 +41,19 @@ KEY_SETTINGS = (
     "bucket",
     "emulate",
     "defaults",
+    "parameters",
+    "pass",
 )
 # Network.setup has phrases for these or omits them. It lists other KEY_SETTINGS as name=value.
-SETTINGS_WITH_PHRASES = ("model", "image-size", "transport", "emulate", "defaults")
+SETTINGS_WITH_PHRASES = (
+    "model",
+    "image-size",
+    "transport",
+    "emulate",
+    "defaults",
+    "parameters",
+    "pass",
+)
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
 PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffered", "gossip")
