@@ -72,8 +72,13 @@ enum op_flag {
     OP_MORE = 1,         /* This op and the next op form one message. Their kind, peer, lane and round must match. */
     OP_FINAL = 2,        /* This reduction completes the sum in `dst`, so an averaging allreduce divides here. */
     OP_ROUND_SOURCE = 4, /* This OP_SCALE only rounds `dst` to the precision used for sending, such as f16. */
-    OP_BLEND =
-        8 /* This OP_RECV_REDUCE first multiplies `dst` by dst_weight. It saves an OP_SCALE's pass over memory. */
+    /* This OP_RECV_REDUCE first multiplies `dst` by dst_weight. It saves an OP_SCALE's pass over memory. */
+    OP_BLEND = 8,
+    /* The last three let gossip keep the error of a wire format's rounding q in the sender's vector. Without a wire
+     * format they have no effect. */
+    OP_SPARE = 16,      /* This OP_SCALE or OP_BLEND computes dst + (w - 1) q(dst) instead of w dst. */
+    OP_REPAY = 32,      /* This OP_SCALE by 1 computes dst + dst_weight (dst - q(dst)). It needs a scratch plane. */
+    OP_KEEP_SOURCE = 64 /* This OP_SEND leaves `src` unrounded, against rule 7. */
 };
 
 struct op {
@@ -84,7 +89,7 @@ struct op {
     int32_t peer;       /* the rank to send to or receive from */
     struct range src, dst;
     double weight;       /* factor applied to the data; only gossip uses values other than 1 */
-    double dst_weight;   /* only with OP_BLEND */
+    double dst_weight;   /* only with OP_BLEND or OP_REPAY */
     uint32_t round;      /* the round that emitted this op */
     uint32_t wait_round; /* WAIT: the last round to wait for, at most `round` */
 };
@@ -277,6 +282,19 @@ static inline bool op_has_dst(const struct op *op)
 static inline double op_dst_weight(const struct op *op)
 {
     return (op->flags & OP_BLEND) != 0 ? op->dst_weight : 1;
+}
+
+static inline bool op_keeps_error(const struct op *op)
+{
+    return (op->flags & (OP_SPARE | OP_REPAY)) != 0;
+}
+
+/* For an op that keeps the error: return the factor on q(dst), or on dst - q(dst) with OP_REPAY. */
+static inline double op_error_weight(const struct op *op)
+{
+    if ((op->flags & OP_REPAY) != 0)
+        return op->dst_weight;
+    return (op->kind == OP_SCALE ? op->weight : op_dst_weight(op)) - 1;
 }
 
 static inline bool op_is_message(const struct op *op)

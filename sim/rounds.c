@@ -156,11 +156,11 @@ static enum status take_op(struct sink *sink, const struct op *op)
     const struct range *range = op->kind == OP_SEND ? &op->src : &op->dst;
     const bool reduces = op->kind == OP_RECV_REDUCE;
     const size_t end = (size_t)range->chunk + range->chunks;
-    sweep->declined |= !op_is_message(op) || (op->flags & ~(reduces ? OP_FINAL | OP_BLEND : 0)) != 0 ||
-                       (!reduces && op->weight != 1) || op->lane != 0 || op->round != sink->round || op->peer < 0 ||
-                       op->peer >= shape->workers || op->peer == sweep->rank || range->buffer != BUFFER_VECTOR ||
-                       range->chunks == 0 || end > shape->chunks ||
-                       sweep->items - sweep->worker[sweep->rank].first_item == ROUND_OPS;
+    sweep->declined |=
+        !op_is_message(op) || (op->flags & ~(reduces ? OP_FINAL | OP_BLEND | OP_SPARE : OP_KEEP_SOURCE)) != 0 ||
+        (!reduces && op->weight != 1) || op->lane != 0 || op->round != sink->round || op->peer < 0 ||
+        op->peer >= shape->workers || op->peer == sweep->rank || range->buffer != BUFFER_VECTOR || range->chunks == 0 ||
+        end > shape->chunks || sweep->items - sweep->worker[sweep->rank].first_item == ROUND_OPS;
     if (sweep->declined)
         return STATUS_OK;
     struct item *item = &sweep->item[sweep->items];

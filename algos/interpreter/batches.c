@@ -103,12 +103,52 @@ static struct batch_step addition(const struct walk *walk, const struct action *
                                .divisor = (action->op.flags & OP_FINAL) != 0 ? walk->request->divisor : 1};
 }
 
+static struct batch_step copy_step(struct batch_place to, struct batch_place from, size_t count)
+{
+    return (struct batch_step){.kind = BATCH_COPY, .to = to, .from = from, .count = count};
+}
+
+static struct batch_step add_step(struct batch_place to, double weight, struct batch_place from, size_t count)
+{
+    return (struct batch_step){
+        .kind = BATCH_ADD, .to = to, .from = from, .count = count, .own = 1, .weight = weight, .divisor = 1};
+}
+
+static bool keeps_error(const struct walk *walk, const struct action *action)
+{
+    return walk->request->rounds && op_keeps_error(&action->op);
+}
+
+/* List the steps of OP_SPARE or OP_REPAY. A copy into the mail rounds the values. */
+static enum status keep_error(struct walk *walk, struct party *party, const struct action *action)
+{
+    const size_t count = action->dst.count;
+    const struct batch_place vector = place_of(&action->dst);
+    struct transfer rounded;
+    TRY(take_slot(walk, party, &rounded, count));
+    party->slot_is_taken[rounded.slot] = false; /* The following steps are its only users. */
+    struct batch_place term = mail_of(&rounded);
+    TRY(note(walk, party, copy_step(term, vector, count)));
+    if ((action->op.flags & OP_REPAY) != 0) {
+        const struct batch_place error = {BATCH_SCRATCH, action->dst.offset};
+        TRY(note(walk, party, copy_step(error, vector, count)));
+        TRY(note(walk, party, add_step(error, -1, term, count)));
+        term = error;
+    }
+    return note(walk, party, add_step(vector, op_error_weight(&action->op), term, count));
+}
+
 static enum status reduce_received(struct walk *walk, struct party *party, const struct action *action)
 {
     struct transfer *receive = find_receive(party, action->op.peer, action);
     if (receive == NULL)
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
-    TRY(note(walk, party, addition(walk, action, mail_of(receive))));
+    struct batch_step sum = addition(walk, action, mail_of(receive));
+    if (keeps_error(walk, action)) {
+        TRY(keep_error(walk, party, action));
+        sum.own = 1;
+    }
+    TRY(note(walk, party, sum));
     remove_transfer(party, receive);
     return STATUS_OK;
 }
@@ -138,8 +178,12 @@ static enum status advance(struct walk *walk, struct party *party)
             party->transfer[party->transfers++] = (struct transfer){.action = action, .slot = NO_SLOT};
             continue;
         }
-        TRY(action.kind == ACTION_REDUCE ? reduce_received(walk, party, &action)
-                                         : note(walk, party, local_step(walk, &action)));
+        if (action.kind == ACTION_REDUCE)
+            TRY(reduce_received(walk, party, &action));
+        else if (keeps_error(walk, &action))
+            TRY(keep_error(walk, party, &action));
+        else
+            TRY(note(walk, party, local_step(walk, &action)));
         progression_complete(party->progression, &action);
     }
     return status < 0 ? status : STATUS_OK;
@@ -155,8 +199,7 @@ static enum status add_send(struct walk *walk, struct party *party, struct trans
     send->matched = true;
     if (walk->request->rounds) {
         TRY(take_slot(walk, party, send, step.count));
-        TRY(note(walk, party,
-                 (struct batch_step){.kind = BATCH_COPY, .to = mail_of(send), .from = step.from, .count = step.count}));
+        TRY(note(walk, party, copy_step(mail_of(send), step.from, step.count)));
         step.from = mail_of(send);
     }
     return note(walk, party, step);
@@ -204,11 +247,8 @@ static enum status end_transfer(struct walk *walk, struct party *party, struct t
     progression_complete(party->progression, &action);
     if (action.op.kind == OP_RECV_REDUCE)
         return STATUS_OK;
-    if (action.op.kind == OP_RECV && transfer->slot != NO_SLOT) {
-        const struct batch_step copy = {
-            .kind = BATCH_COPY, .to = place_of(&action.dst), .from = mail_of(transfer), .count = action.dst.count};
-        TRY(note(walk, party, copy));
-    }
+    if (action.op.kind == OP_RECV && transfer->slot != NO_SLOT)
+        TRY(note(walk, party, copy_step(place_of(&action.dst), mail_of(transfer), action.dst.count)));
     remove_transfer(party, transfer);
     return STATUS_OK;
 }

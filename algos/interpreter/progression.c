@@ -213,6 +213,15 @@ static enum status check_joined(struct progression *p, const struct op *op)
     return malformed(p, &p->previous, FLAW_BAD_OP, "OP_MORE is set, but the next op does not continue the message");
 }
 
+static bool may_keep_error(const struct shape *shape, const struct op *op)
+{
+    const bool scales = op->kind == OP_SCALE, blends = (op->flags & OP_BLEND) != 0;
+    const bool mixes_vector = (shape->traits & TRAIT_MIXING) != 0 && op->dst.buffer == BUFFER_VECTOR;
+    if ((op->flags & OP_REPAY) != 0)
+        return mixes_vector && scales && op->weight == 1 && shape->scratch > 0;
+    return mixes_vector && (scales || blends);
+}
+
 static enum status check_op(struct progression *p, const struct op *op)
 {
     const struct shape *shape = p->shape;
@@ -242,6 +251,8 @@ static enum status check_op(struct progression *p, const struct op *op)
         return malformed(p, op, FLAW_BAD_OP, "a weight is not allowed on SEND, RECV or COPY");
     if ((op->flags & OP_BLEND) && op->kind != OP_RECV_REDUCE)
         return malformed(p, op, FLAW_BAD_OP, "OP_BLEND is allowed only on RECV_REDUCE");
+    if (op_keeps_error(op) && !may_keep_error(shape, op))
+        return malformed(p, op, FLAW_BAD_OP, "OP_SPARE or OP_REPAY on an op that cannot keep a rounding error");
     if ((op->flags & OP_MORE) && !op_is_message(op))
         return malformed(p, op, FLAW_BAD_OP, "OP_MORE on an op that is not a message");
     return check_joined(p, op);

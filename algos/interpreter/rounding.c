@@ -202,7 +202,7 @@ static enum status walk_op(struct sink *sink, const struct op *op)
     if (op->kind == OP_RECV_REDUCE || op->kind == OP_REDUCE || op->kind == OP_SCALE)
         read_range(w, &op->dst);
     if (op->kind == OP_SEND)
-        return send_range(w, op);
+        return (op->flags & OP_KEEP_SOURCE) != 0 ? STATUS_OK : send_range(w, op);
     if (op->kind == OP_COPY)
         copy_range(w, op);
     else if (op_has_dst(op))

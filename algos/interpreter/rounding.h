@@ -2,7 +2,7 @@
  *
  * A receiver decodes rounded values. If the sender kept its exact values, the workers would end with different results.
  * So a rounding op (OP_ROUND_SOURCE) is inserted before each SEND whose data the sender uses again. Data that was
- * received or rounded earlier needs no such op.
+ * received or rounded earlier needs no such op. A SEND with OP_KEEP_SOURCE gets none.
  */
 #ifndef CHORALE_ALGOS_ROUNDING_H
 #define CHORALE_ALGOS_ROUNDING_H

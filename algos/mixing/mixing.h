@@ -41,7 +41,7 @@ enum status mixing_schedule(const struct mixing *mixing, uint64_t turn, struct s
  * worker's own weight takes the rest. The graph must be row-stochastic. */
 void mixing_round_weights(struct shape *shape);
 /* Adapt such a schedule to a wire format that rounds by element. Each worker then keeps its rounding errors in its own
- * vector, so the workers' sum does not change, and no small update is lost. The schedule needs one scratch plane. Its
+ * vector, so the workers' sum does not change, and no small update is lost. Groups need one scratch plane. The
  * messages stay the same, except that the allgather in a group of more than 8 workers sends each share twice. */
 void mixing_spare_weights(struct shape *shape);
 /* Create a schedule of that kind for the mean of all `workers`. Their results differ by their rounding errors. */

@@ -9,11 +9,14 @@
  *
  * Each edge of the graph therefore carries one vector, for any node size.
  *
- * A wire format rounds what a worker sends (rule 7 of schedule.h). To spare its weights, a worker sends a copy from
- * scratch memory, and subtracts from its vector exactly what the others add to theirs. So every rounding error stays
- * with the worker that made it, and the workers' sum does not change. With the rounding q, a turn between workers is
+ * A wire format rounds what a worker sends (rule 7 of schedule.h). To spare its weights, a worker subtracts from its
+ * vector exactly what the others add to theirs. So every rounding error stays with the worker that made it, and the
+ * workers' sum does not change. With the rounding q, a turn between workers is
  *
  *   x_i <- x_i - (1 - w_ii) q(x_i) + sum_j w_ij q(x_j)
+ *
+ * The subtraction is part of the next reduction into the same range (OP_SPARE). Passes of its own over the f32 vector
+ * would cost a CPU more time than the 16 bits save on a network of 10 Gbit/s.
  */
 #include "algos/mixing/mixing_ops.h"
 
@@ -80,15 +83,44 @@ static enum status emit_op(struct sink *sink, struct op op)
     return sink->op(sink, &op);
 }
 
-static enum status emit_send_of(struct sink *sink, int peer, struct range from)
+/* If `spares`, a wire format leaves the sender's values as they are. */
+static enum status emit_send_of(struct sink *sink, int peer, struct range from, bool spares)
 {
-    return emit_op(sink, (struct op){.kind = OP_SEND, .peer = peer, .src = from, .weight = 1});
+    const uint8_t flags = spares ? OP_KEEP_SOURCE : 0;
+    return emit_op(sink, (struct op){.kind = OP_SEND, .flags = flags, .peer = peer, .src = from, .weight = 1});
 }
 
 static enum status emit_copy_to_scratch(struct sink *sink, struct share share)
 {
     const struct range from = range_of(share, BUFFER_VECTOR), to = range_of(share, BUFFER_SCRATCH);
     return emit_op(sink, (struct op){.kind = OP_COPY, .src = from, .dst = to, .weight = 1});
+}
+
+/* Like emit_recv_mix() from the owner of `share`. If `spares`, own_weight applies only to the part that was sent. */
+static enum status emit_mix(struct sink *sink, struct share share, double own_weight, double weight, bool spares)
+{
+    if (!spares)
+        return emit_recv_mix(sink, share.rank, share.chunk, share.chunks, own_weight, weight);
+    return emit_op(sink, (struct op){.kind = OP_RECV_REDUCE,
+                                     .flags = OP_BLEND | OP_SPARE,
+                                     .peer = share.rank,
+                                     .dst = range_of(share, BUFFER_VECTOR),
+                                     .weight = weight,
+                                     .dst_weight = own_weight});
+}
+
+static enum status emit_scale_spared(struct sink *sink, struct share share, double weight)
+{
+    const struct range range = range_of(share, BUFFER_VECTOR);
+    return emit_op(sink, (struct op){.kind = OP_SCALE, .flags = OP_SPARE, .dst = range, .weight = weight});
+}
+
+/* vector += times * its rounding error */
+static enum status emit_repay(struct sink *sink, struct share share, int times)
+{
+    const struct range range = range_of(share, BUFFER_VECTOR);
+    return emit_op(sink,
+                   (struct op){.kind = OP_SCALE, .flags = OP_REPAY, .dst = range, .weight = 1, .dst_weight = times});
 }
 
 /* vector += weight * scratch */
@@ -108,14 +140,6 @@ static enum status emit_error_in_scratch(struct sink *sink, struct share share)
 
 /* ---- inside a group: the mean of each share ---- */
 
-/* Leave only the rounding error of a share that goes to its owner. */
-static enum status emit_give_spared(struct sink *sink, struct share other)
-{
-    TRY(emit_copy_to_scratch(sink, other));
-    TRY(emit_send_of(sink, other.rank, range_of(other, BUFFER_SCRATCH)));
-    return emit_add_scratch(sink, other, -1);
-}
-
 /* This round computes means rather than sums, which could overflow an f16 wire format. */
 static enum status emit_reduce_scatter(const struct matrix *matrix, struct share own, struct sink *sink)
 {
@@ -124,7 +148,7 @@ static enum status emit_reduce_scatter(const struct matrix *matrix, struct share
     const double weight = matrix->rounded ? mixing_round_weight(1.0 / size) : 1.0 / size;
     for (int i = 1; i < size; i++) {
         const struct share other = share_at(groups, own.group, own.index + i);
-        TRY(matrix->spares ? emit_give_spared(sink, other) : emit_send(sink, other.rank, other.chunk, other.chunks));
+        TRY(emit_send_of(sink, other.rank, range_of(other, BUFFER_VECTOR), matrix->spares));
     }
     const double own_weight = matrix->rounded ? 1 - (size - 1) * weight : weight;
     for (int i = size - 1; i > 0; i--)
@@ -144,24 +168,24 @@ static struct share overlap_of(struct share own, struct share other)
     return (struct share){.rank = other.rank, .chunk = first, .chunks = first < end ? end - first : 0};
 }
 
-static enum status emit_sends_to(const struct groups *groups, struct share own, int group, enum buffer from,
+static enum status emit_sends_to(const struct groups *groups, struct share own, int group, bool spares,
                                  struct sink *sink)
 {
     for (int i = 0; i < group_size(groups, group); i++) {
         const struct share common = overlap_of(own, share_at(groups, group, i));
         if (common.chunks > 0)
-            TRY(emit_send_of(sink, common.rank, range_of(common, from)));
+            TRY(emit_send_of(sink, common.rank, range_of(common, BUFFER_VECTOR), spares));
     }
     return STATUS_OK;
 }
 
 static enum status emit_receives_from(const struct groups *groups, struct share own, struct graph_edge edge,
-                                      double own_weight, struct sink *sink)
+                                      double own_weight, bool spares, struct sink *sink)
 {
     for (int i = 0; i < group_size(groups, edge.peer); i++) {
         const struct share common = overlap_of(own, share_at(groups, edge.peer, i));
         if (common.chunks > 0)
-            TRY(emit_recv_mix(sink, common.rank, common.chunk, common.chunks, own_weight, edge.weight));
+            TRY(emit_mix(sink, common, own_weight, edge.weight, spares));
     }
     return STATUS_OK;
 }
@@ -169,22 +193,18 @@ static enum status emit_receives_from(const struct groups *groups, struct share 
 static enum status emit_gossip(const struct matrix *matrix, struct share own, struct sink *sink)
 {
     const size_t first_receiver = matrix->column[own.group], end_of_receivers = matrix->column[own.group + 1];
-    const bool sends_copy = matrix->spares && first_receiver < end_of_receivers;
-    double own_weight = matrix->self[own.group];
-    if (sends_copy)
-        TRY(emit_copy_to_scratch(sink, own));
-    for (size_t i = first_receiver; i < end_of_receivers; i++)
-        TRY(emit_sends_to(&matrix->groups, own, matrix->receivers[i], sends_copy ? BUFFER_SCRATCH : BUFFER_VECTOR,
-                          sink));
-    if (sends_copy) {
-        TRY(emit_add_scratch(sink, own, own_weight - 1));
-        own_weight = 1;
-    }
     const size_t first = matrix->row[own.group], end = matrix->row[own.group + 1];
-    if (first == end && own_weight != 1)
-        TRY(emit_scale(sink, own.chunk, own.chunks, own_weight));
-    for (size_t i = first; i < end; i++)
-        TRY(emit_receives_from(&matrix->groups, own, matrix->edges[i], i == first ? own_weight : 1, sink));
+    const bool spares = matrix->spares && first_receiver < end_of_receivers;
+    const double own_weight = matrix->self[own.group];
+    for (size_t i = first_receiver; i < end_of_receivers; i++)
+        TRY(emit_sends_to(&matrix->groups, own, matrix->receivers[i], spares, sink));
+    if (first == end && spares)
+        return emit_scale_spared(sink, own, own_weight);
+    if (first == end)
+        return own_weight != 1 ? emit_scale(sink, own.chunk, own.chunks, own_weight) : STATUS_OK;
+    TRY(emit_receives_from(&matrix->groups, own, matrix->edges[first], own_weight, spares, sink));
+    for (size_t i = first + 1; i < end; i++)
+        TRY(emit_receives_from(&matrix->groups, own, matrix->edges[i], 1, false, sink));
     return STATUS_OK;
 }
 
@@ -201,31 +221,41 @@ static enum status emit_allgather(const struct groups *groups, struct share own,
     return STATUS_OK;
 }
 
-/* Send the own share of the scratch memory to all members, and add theirs to the vector. */
-static enum status emit_spread_scratch(const struct groups *groups, struct share own, struct sink *sink)
+/* Send the own share of `from` to all members, and add theirs to the vector. If `replaces`, theirs take the place of
+ * what the reduce-scatter has sent. A wire format rounds a share in scratch memory, but not one in the vector. */
+static enum status emit_spread(const struct groups *groups, struct share own, enum buffer from, bool replaces,
+                               struct sink *sink)
 {
     const int size = group_size(groups, own.group);
     for (int i = 1; i < size; i++) {
         const struct share other = share_at(groups, own.group, own.index + size - i);
-        TRY(emit_send_of(sink, share_at(groups, own.group, own.index + i).rank, range_of(own, BUFFER_SCRATCH)));
-        TRY(emit_recv_mix(sink, other.rank, other.chunk, other.chunks, 1, 1));
+        const int receiver = share_at(groups, own.group, own.index + i).rank;
+        TRY(emit_send_of(sink, receiver, range_of(own, from), from == BUFFER_VECTOR));
+        TRY(emit_mix(sink, other, replaces ? 0 : 1, 1, replaces));
     }
     return STATUS_OK;
 }
 
-static enum status emit_allgather_spared(const struct groups *groups, struct share own, struct sink *sink)
+static enum status emit_allgather_twice(const struct groups *groups, struct share own, struct sink *sink)
 {
-    const int size = group_size(groups, own.group), receivers = size - 1;
-    if (receivers == 0)
-        return STATUS_OK;
+    const int receivers = group_size(groups, own.group) - 1;
     TRY(emit_copy_to_scratch(sink, own));
-    TRY(emit_spread_scratch(groups, own, sink));
+    TRY(emit_spread(groups, own, BUFFER_SCRATCH, true, sink));
     TRY(emit_error_in_scratch(sink, own));
     TRY(emit_add_scratch(sink, own, receivers));
-    if (size <= LARGEST_GROUP_OF_ONE_MESSAGE)
-        return STATUS_OK;
-    TRY(emit_spread_scratch(groups, own, sink));
+    TRY(emit_spread(groups, own, BUFFER_SCRATCH, false, sink));
     return emit_add_scratch(sink, own, -receivers);
+}
+
+static enum status emit_allgather_spared(const struct groups *groups, struct share own, struct sink *sink)
+{
+    const int size = group_size(groups, own.group);
+    if (size == 1)
+        return STATUS_OK;
+    if (size > LARGEST_GROUP_OF_ONE_MESSAGE)
+        return emit_allgather_twice(groups, own, sink);
+    TRY(emit_spread(groups, own, BUFFER_VECTOR, true, sink));
+    return emit_repay(sink, own, size - 1);
 }
 
 enum status mixing_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)

@@ -130,7 +130,7 @@ void mixing_spare_weights(struct shape *shape)
 {
     struct matrix *matrix = shape->state;
     matrix->spares = true;
-    shape->scratch = shape->rounds > 0;
+    shape->scratch = matrix->groups.largest > 1;
     shape->traits &= ~(unsigned)TRAIT_WHOLE_INPUTS;
 }
 

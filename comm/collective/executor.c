@@ -220,6 +220,33 @@ static enum status chain_close(struct collective *c, struct chain *chain)
     return STATUS_OK;
 }
 
+static bool keeps_error(const struct collective *c, const struct action *action)
+{
+    return c->wire != NULL && op_keeps_error(&action->op);
+}
+
+static enum status keep_error(struct collective *c, const struct action *action)
+{
+    if (c->on_device)
+        return device_keep_error(c, action);
+    float *to = (float *)(void *)span_write(c, &action->dst);
+    const float *from = (const float *)(const void *)span_read(c, &action->operand);
+    return wire_state_keep_error(c->wire, &action->op, to, from, action->dst.offset, action->dst.count);
+}
+
+static enum status chain_open(struct collective *c, struct chain *chain, const struct action *action)
+{
+    const bool spares = keeps_error(c, action);
+    if (spares)
+        TRY(keep_error(c, action));
+    chain->open = true;
+    chain->dst = action->dst;
+    chain->first = span_read(c, spares ? &action->dst : &action->operand);
+    chain->first_weight = spares ? 1 : op_dst_weight(&action->op);
+    chain->terms = chain->tasks = 0;
+    return STATUS_OK;
+}
+
 /* Add a reduction to `chain`, a batch of reductions that run in one pass over memory. If the new reduction does not
  * accumulate onto the batch's result, run the batch and start a new one. */
 static enum status chain_add(struct collective *c, struct chain *chain, const struct action *action,
@@ -232,11 +259,7 @@ static enum status chain_add(struct collective *c, struct chain *chain, const st
                          (task != NULL || !overlap(data, bytes, span_write(c, &chain->dst), bytes));
     if (!extends) {
         TRY(chain_close(c, chain));
-        chain->open = true;
-        chain->dst = action->dst;
-        chain->first = span_read(c, &action->operand);
-        chain->first_weight = op_dst_weight(&action->op);
-        chain->terms = chain->tasks = 0;
+        TRY(chain_open(c, chain, action));
     }
     chain->term[chain->terms].data = data;
     chain->term[chain->terms].weight = action->op.weight;
@@ -265,9 +288,11 @@ static enum status do_local(struct collective *c, struct chain *chain, const str
     if (action->op.kind == OP_REDUCE)
         return chain_add(c, chain, action, span_read(c, &action->src), NULL);
     TRY(chain_close(c, chain));
-    if (c->on_device)
+    if (keeps_error(c, action))
+        TRY(keep_error(c, action));
+    else if (c->on_device)
         return device_local(c, action);
-    if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
+    else if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
         TRY(wire_state_round(c->wire, (float *)(void *)span_write(c, &action->dst),
                              (const float *)(const void *)span_read(c, &action->operand), action->dst.offset,
                              action->dst.count));

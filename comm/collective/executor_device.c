@@ -123,15 +123,45 @@ enum status device_compute(struct collective *c, struct chain *chain)
     return STATUS_OK;
 }
 
-/* Round the sender's own data to half precision, so that it has the same values as the receivers. */
-static enum status round_source(struct collective *c, const struct action *action)
+/* Round the action's operand to half precision, so that `to` has the same values as the receivers. */
+static enum status round_operand(struct collective *c, const struct action *action, void *to)
 {
     const enum dtype half = c->wire->half;
     void *half_buffer = c->link->half_buffer[SIDE_WORK];
     TRY(ops_of(c)->convert(queue(c, SIDE_WORK), half, half_buffer, DTYPE_F32, span_read(c, &action->operand),
                            action->dst.count));
-    return ops_of(c)->convert(queue(c, SIDE_WORK), DTYPE_F32, span_write(c, &action->dst), half, half_buffer,
-                              action->dst.count);
+    return ops_of(c)->convert(queue(c, SIDE_WORK), DTYPE_F32, to, half, half_buffer, action->dst.count);
+}
+
+/* to = the action's operand + weight * term */
+static enum status add_to_operand(struct collective *c, const struct action *action, void *to, double weight,
+                                  const void *term)
+{
+    const struct device_term weighted = {.data = term, .weight = weight, .divisor = 1};
+    return ops_of(c)->mix(queue(c, SIDE_WORK), DTYPE_F32, to, span_read(c, &action->operand), &weighted, 1,
+                          action->dst.count);
+}
+
+static enum status keep_error_in(struct collective *c, const struct action *action, const struct device_buffer *slot)
+{
+    TRY(device_after(c->link, SIDE_WORK, c->link->vector_copy));
+    TRY(device_after(c->link, SIDE_WORK, slot->mark));
+    TRY(round_operand(c, action, slot->memory));
+    if ((action->op.flags & OP_REPAY) != 0)
+        TRY(add_to_operand(c, action, slot->memory, -1, slot->memory));
+    return add_to_operand(c, action, span_write(c, &action->dst), op_error_weight(&action->op), slot->memory);
+}
+
+enum status device_keep_error(struct collective *c, const struct action *action)
+{
+    struct device_buffer *slot = NULL;
+    struct device_mark *last_use = NULL;
+    TRY(device_buffer_take(c->link, SHELF_SLOT, &slot));
+    enum status status = keep_error_in(c, action, slot);
+    if (status >= 0)
+        status = device_mark_take(c->link, SIDE_WORK, &last_use);
+    device_buffer_give(c->link, slot, last_use);
+    return status;
 }
 
 enum status device_local(struct collective *c, const struct action *action)
@@ -139,7 +169,7 @@ enum status device_local(struct collective *c, const struct action *action)
     void *to = span_write(c, &action->dst);
     TRY(device_after(c->link, SIDE_WORK, c->link->vector_copy));
     if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
-        TRY(round_source(c, action));
+        TRY(round_operand(c, action, to));
     else if (action->op.kind == OP_COPY)
         TRY(copy(c, SIDE_WORK, to, span_read(c, &action->src), action->dst.count * c->size));
     else if (!c->mixes)

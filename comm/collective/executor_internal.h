@@ -78,6 +78,8 @@ enum status device_start(struct collective *c) MUST_CHECK;
 bool device_orphan(struct collective *c); /* like mail_orphan(), for tasks that wait for the device */
 enum status device_compute(struct collective *c, struct chain *chain) MUST_CHECK; /* also releases the chain's tasks */
 enum status device_local(struct collective *c, const struct action *action) MUST_CHECK;
+/* Enqueue what wire_state_keep_error() computes on the host. The action is not completed. */
+enum status device_keep_error(struct collective *c, const struct action *action) MUST_CHECK;
 enum status device_start_send(struct collective *c, const struct action *action) MUST_CHECK;
 enum status device_granted(struct collective *c, struct task *task) MUST_CHECK;
 enum status device_deliver(struct collective *c, struct task *task, const void *payload, size_t bytes) MUST_CHECK;

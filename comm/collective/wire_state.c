@@ -8,6 +8,7 @@
 
 #include "algos/interpreter/rounding.h"
 #include "base/rng.h"
+#include "comm/kernels/kernels.h"
 
 enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
                               struct wire_state **out)
@@ -104,6 +105,19 @@ enum status wire_state_round(struct wire_state *state, float *to, const float *f
     if (state->residual != NULL)
         keep_residual(state, values, state->decoded, offset, count);
     memcpy(to, state->decoded, count * sizeof(float));
+    return STATUS_OK;
+}
+
+/* The send has counted the losses. One segment stays in the cache, so this is one pass over memory. */
+enum status wire_state_keep_error(struct wire_state *state, const struct op *op, float *to, const float *from,
+                                  size_t offset, size_t count)
+{
+    float *term = state->decoded;
+    const size_t length = encode(state, from, offset, count, state->buffer);
+    TRY(wire_format_decode(&state->format, state->buffer, length, term, count));
+    if ((op->flags & OP_REPAY) != 0)
+        kernel_axpy(DTYPE_F32, term, from, term, 1, -1, count);
+    kernel_axpy(DTYPE_F32, to, from, term, 1, op_error_weight(op), count);
     return STATUS_OK;
 }
 

@@ -37,6 +37,10 @@ size_t wire_state_encode(struct wire_state *state, const float *values, size_t o
  * OP_ROUND_SOURCE. The two buffers must be identical or must not overlap. */
 enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset,
                              size_t count) MUST_CHECK;
+/* Store in `to` what an op with OP_SPARE or OP_REPAY makes of the segment `from`, before it adds any message. The two
+ * buffers must be identical or must not overlap. */
+enum status wire_state_keep_error(struct wire_state *state, const struct op *op, float *to, const float *from,
+                                  size_t offset, size_t count) MUST_CHECK;
 /* Round a whole vector of `count` elements, cut into the same slices, chunks and segments as its messages. */
 enum status wire_state_round_all(struct wire_state *state, float *to, const float *from, size_t count,
                                  size_t slice) MUST_CHECK;

@@ -77,7 +77,7 @@ enum status method_next_acts(chorale_method *method)
 /* ---- the list ---- */
 
 /* A schedule that the user has named is the library's to run, and so is compression. A graph that spares the weights
- * needs scratch memory, which a plain list of messages cannot describe. */
+ * keeps rounding errors, which a plain list of messages cannot describe. */
 static chorale_carrier carrier_of(const chorale_method *method, const struct act *act)
 {
     const struct carrier *carrier = plan_carrier(method->plan, act->by);

@@ -62,12 +62,25 @@ static void take_losses(struct wire_state *wire, struct codec_statistics *sum)
 
 /* ---- local operations ---- */
 
+static bool keeps_error(const struct joint *joint, const struct action *action)
+{
+    return joint->wire != NULL && op_keeps_error(&action->op);
+}
+
+static enum status keep_error(const struct joint *joint, struct party *party, const struct action *action)
+{
+    float *to = place(party, &action->dst);
+    return wire_state_keep_error(joint->wire, &action->op, to, to, action->dst.offset, action->dst.count);
+}
+
+/* If the op keeps the error, keep_error() has applied the weight of its destination. */
 static void reduce(const struct joint *joint, struct party *party, const struct action *action, const float *term)
 {
     float *to = place(party, &action->dst);
+    const double own = keeps_error(joint, action) ? 1 : op_dst_weight(&action->op);
     const double divisor = joint->scales ? mean_divisor(joint->workers) : joint->workers;
     if (joint->mixes)
-        kernel_axpy(DTYPE_F32, to, to, term, op_dst_weight(&action->op), action->op.weight, action->dst.count);
+        kernel_axpy(DTYPE_F32, to, to, term, own, action->op.weight, action->dst.count);
     else
         kernel_reduce(DTYPE_F32, REDUCE_AVG, to, to, term, action->dst.count,
                       action->op.flags & OP_FINAL ? divisor : 1);
@@ -89,6 +102,8 @@ static enum status run_local(const struct joint *joint, struct party *party, con
         reduce(joint, party, action, place(party, &action->src));
     else if ((action->op.flags & OP_ROUND_SOURCE) && joint->wire != NULL)
         TRY(round_source(joint, party, &action->dst));
+    else if (keeps_error(joint, action))
+        TRY(keep_error(joint, party, action));
     else if (action->op.kind == OP_COPY)
         memmove(to, place(party, &action->src), action->dst.count * sizeof *to);
     else if (joint->mixes)
@@ -147,6 +162,8 @@ static enum status consume(const struct joint *joint, struct party *party, const
     if (message == NULL)
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
     struct payload *payload = message->payload;
+    if (keeps_error(joint, action))
+        TRY(keep_error(joint, party, action));
     if (action->kind == ACTION_REDUCE)
         reduce(joint, party, action, payload->value);
     else

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/mixing/mixing.h"
 #include "algos/spec.h"
 #include "base/half.h"
 #include "base/rng.h"
@@ -417,7 +418,7 @@ Test(device, matches_the_host_with_half_precision_on_the_wire)
     wire_format_release(&format[1]);
 }
 
-static void check_gossip(struct call call, const char *nodes)
+static void check_gossip(struct call call, const char *nodes, bool spares)
 {
     struct spec spec;
     struct layout layout;
@@ -425,6 +426,8 @@ static void check_gossip(struct call call, const char *nodes)
     EXPECT_OK(spec_parse(call.spec, &spec));
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, call.seed, call.count, &shape));
+    if (spares)
+        mixing_spare_weights(shape);
     call.workers = layout.workers;
     check_shape(&call, shape);
     shape_destroy(shape);
@@ -455,7 +458,28 @@ Test(device, matches_the_host_when_mixing)
                                       .way = &ways[w],
                                       .seed = g * WAYS + w,
                                       .runs = 1};
-            check_gossip(call, cases[g][1]);
+            check_gossip(call, cases[g][1], false);
+        }
+    wire_format_release(&half);
+}
+
+Test(device, matches_the_host_when_mixing_keeps_rounding_errors)
+{
+    static const char *const cases[][2] = {{"gossip:graph=ring", "1x5"}, {"gossip", "2x3"}, {"gossip", "3+2+1"}};
+    struct wire_format half;
+    EXPECT_OK(wire_format_parse("bf16", &half));
+    for (size_t g = 0; g < sizeof cases / sizeof *cases; g++)
+        for (size_t w = 0; w < WAYS; w++) {
+            const struct call call = {.spec = cases[g][0],
+                                      .count = 5003,
+                                      .dtype = DTYPE_F32,
+                                      .wire = &half,
+                                      .op = REDUCE_SUM,
+                                      .in_place = (g + w) % 2 == 0,
+                                      .way = &ways[w],
+                                      .seed = g * WAYS + w,
+                                      .runs = 1};
+            check_gossip(call, cases[g][1], true);
         }
     wire_format_release(&half);
 }
