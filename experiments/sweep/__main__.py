@@ -85,6 +85,8 @@ def specs_of(options):
             specs[mark.replace("inner=naive", f"inner={forms.Forms(origin.BUILT).schedule(spec)}")] = False
         else:
             specs[spec] = spec in free
+    if defaults.are_earlier(options) and defaults.version_of(origin.BUILT) >= (0, 6):
+        return {defaults.spelling(spec, options["defaults"]): is_free for spec, is_free in specs.items()}
     return specs
 
 
@@ -345,12 +347,14 @@ def sweep(options, argv):
     """Open the results folder, run what the options ask for, and return the exit code."""
     job = Job.load(options["job"]) if options["job"] else None
     folder = job.folder if job else os.path.abspath(options["out"])
-    if options["defaults"] is None and (job or options["keep"]):  # The table lacks the rows of uncollected jobs.
+    if job:  # In its script, --defaults=current means the release that submitted it.
+        options["defaults"] = job.release_of_defaults
+    elif options["defaults"] is None and options["keep"]:  # The table lacks the rows of uncollected jobs.
         paths = sorted(glob.glob(os.path.join(glob.escape(folder), "jobs", "*", "job.json")))
-        jobs = [job] if job else [other for other in map(Job.load, map(os.path.dirname, paths)) if not other.closed]
+        jobs = [other for other in map(Job.load, map(os.path.dirname, paths)) if not other.closed]
         options["defaults"] = jobs[0].release_of_defaults if jobs else None
     options_of.apply_defaults(options, read(os.path.join(folder, "runs.csv"))[1].rows if options["keep"] else [])
-    implied = [f"--defaults={options['defaults']}"] if not defaults.are_for_gpus(options) and "defaults" not in options["given"] else []
+    implied = [f"--defaults={options['defaults']}"] if defaults.are_earlier(options) and "defaults" not in options["given"] else []
     if implied:
         log(f"this sweep continues with the defaults of release {options['defaults']}; --defaults=current changes that")
     specs = specs_of(options)
@@ -412,7 +416,7 @@ def run_and_report(work, planned, batch, argv):
         signal.signal(number, signal.SIG_IGN)  # The remaining work takes only seconds.
     rows = work.rows(planned)
     if batch is not None:  # A cell that a job is repeating has not failed yet.
-        again = {(mode, spec, str(count)) for job in batch.jobs if job.name in batch.active for mode, spec, count in job.cells}
+        again = {(mode, spec, str(count)) for job in batch.jobs if job.name in batch.active for mode, spec, count in job.current_cells()}
         rows = [row for row in rows if row["status"] != "failed" or (row["mode"], row["allreduce"], row["workers"]) not in again]
     if settings.cluster and not rows:
         return code

@@ -160,7 +160,7 @@ class Batch:
             sys.exit(f"sweep: {error}")
         if job.closed and len(data) == job.collected:
             return
-        for row in job_table.rows:
+        for row in map(job.current_row, job_table.rows):
             if job.owns(row) and _supersedes(row, table.by_key.get(row["key"])):
                 table.put(row)
         job.collected = len(data)

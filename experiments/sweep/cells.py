@@ -66,7 +66,7 @@ class Settings:
         self.cluster, self.specs = cluster, specs
         self.program = origin.Program(os.path.join(folder, "program"), local=cluster is None)
         self.kinds = list_catalogue(self.program.path)
-        self.program_has_gpu_defaults = defaults.are_for_gpus(options) or defaults.program_has_them(self.program.path)
+        self.program_version = defaults.version_of(self.program.path)
         self.forms = forms.Forms(self.program.path, [spec for spec in specs if specs[spec]])
         self.cached_steps = {}  # maps a worker count to the number of steps whose images have been read before
         # For specs that name files: the spec plus a hash of those files.
@@ -83,7 +83,8 @@ class Settings:
         """Put the profile beside the copy of the program, and return its path."""
         if model_size.is_given(self.options):
             return self.program.keep_profile(model_size.profile_name(self.options), model_size.profile_text(self.options).encode())
-        return self.program.keep("profile", self.options["profile"])
+        # The copy has the name that the user knows, so that it gets the fingerprint of the stored keys.
+        return self.program.keep_profile(stem(self.options["profile"]), origin.read(defaults.profile_source(self.options)))
 
     def batch(self, mode):
         """Return the batch size of one worker that trains alone."""
@@ -127,7 +128,7 @@ class Settings:
     def model_words(self, cell):
         """Return all options of `chorale sim train` for the cell, except the spec and the gradient options."""
         by_size = [f"--{word}" for word in model_size.settings(self.options) if cell.mode == "simulated"]
-        words = by_size or [f"--profile={self.files['profile']}"]
+        words = [*(by_size or [f"--profile={self.files['profile']}"]), *defaults.sum_words(self, cell)]
         words += [f"--seed={self.options['seed']}", f"--batch={self.batch_of(cell)}"]
         return [*self.layout_words(cell), *words]
 
@@ -161,7 +162,7 @@ class Settings:
         options, parts = self.options, [self.identity.get(cell.spec, cell.spec), cell.mode, f"workers={cell.workers}"]
         network = [f"{name}={options[name] or 'auto'}" for name in ("bucket", "overlap", "segment", "window")]
         network += [f"wire={options['wire']}"] if options["wire"] else []
-        network += [f"defaults={defaults.CURRENT}"] if defaults.apply_to(self, cell) else []
+        network += [f"defaults={defaults.release_of(options)}"] if defaults.apply_to(self, cell) else []
         network += ["scaling=strong"] if options["scaling"] == "strong" else []
         network += [f"{name}={options[name]}" for name in CLUSTER_NETWORK if options[name] and self.on_cluster(cell)]
         if cell.mode != "simulated":

@@ -1,19 +1,28 @@
-"""What the value of --defaults means for a cell's buckets and schedule.
+"""What the value of --defaults means for a cell's buckets, schedule, profile and simulation.
 
 Release 0.5.0 gave GPUs larger buckets, let NCCL overlap, and began to charge the host's cost of a
-message when it chooses a schedule. A sweep that began earlier continues without these changes.
+message when it chooses a schedule. Release 0.6.0 gave the bundled profiles layers, let simulated
+GPUs do their own sums, and changed the choices of `auto`. A sweep that began before a release
+continues without its changes.
+
 `settings` is always a cells.Settings, and `cell` a cells.Cell.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Any, Mapping
 
+from chorale._places import EXPERIMENTS
+from chorale.results import released
+
 from . import running
 
-CURRENT = "0.5.0"  # the release whose defaults --defaults=current selects
+CURRENT = "0.6.0"  # the release whose defaults --defaults=current selects
 WITH_SMALL_BUCKETS = ("0.3.0", "0.4.0")
+EARLIER = (*WITH_SMALL_BUCKETS, "0.5.0")
+LAYOUT_OF_0_5_0 = 4  # of runs.csv
 # Each send and each receive makes a GPU's host issue copies, kernels and events. This is an
 # estimate from the number of CUDA calls, which nothing has timed (docs/gpu.md).
 HOST_OVERHEAD = "7us"
@@ -28,11 +37,30 @@ def are_for_gpus(options: Mapping[str, Any]) -> bool:
     return options["defaults"] not in WITH_SMALL_BUCKETS
 
 
-def program_has_them(program: str) -> bool:
-    """False for the copy of an earlier release, which a batch job of that release still runs."""
+def are_earlier(options: Mapping[str, Any]) -> bool:
+    return options["defaults"] in EARLIER
+
+
+def version_of(program: str) -> tuple[int, int]:
+    """Return (major, minor). A batch job of an earlier release still runs its own copy."""
     version = running.check(running.run_query([program, "--version"]))
     major, minor = re.findall(r"\d+", version)[:2]
-    return (int(major), int(minor)) >= (0, 5)
+    return int(major), int(minor)
+
+
+def spelling(spec: str, release: str) -> str:
+    """Return the canonical spec that means today what this one meant with a release's defaults."""
+    return released.upgrade(spec, LAYOUT_OF_0_5_0) if release in EARLIER else spec
+
+
+def profile_source(options: Mapping[str, Any]) -> str:
+    """Return the file that has the contents of --profile. A bundled one used to have no layers."""
+    path: str = options["profile"]
+    name, extension = os.path.splitext(os.path.basename(path))
+    bundled = EXPERIMENTS / "profiles"
+    even = bundled / f"{name}-even{extension}"
+    has_even_form = even.is_file() and os.path.samefile(os.path.dirname(path), bundled)
+    return str(even) if are_earlier(options) and has_even_form else path
 
 
 def _trains_on_cpu(settings: Any, cell: Any) -> bool:
@@ -49,11 +77,20 @@ def choice_words(settings: Any, cell: Any) -> list[str]:
     return [f"--host-overhead={HOST_OVERHEAD}"] if apply_to(settings, cell) else []
 
 
+def sum_words(settings: Any, cell: Any) -> list[str]:
+    """Return the options of `chorale sim` that charge the CPU for the cell's sums, if it must."""
+    is_on_gpus = cell.mode == "measured" and not _trains_on_cpu(settings, cell)
+    may_add_on_gpus = cell.mode == "simulated" or is_on_gpus
+    keeps_default = may_add_on_gpus and not are_earlier(settings.options)
+    charges_cpu_anyway = settings.program_version < (0, 6)
+    return [] if keeps_default or charges_cpu_anyway else ["--reduce-on=platform"]
+
+
 def former_words(settings: Any, cell: Any) -> list[str]:
     """Return the options with which `train` and `sim` exchange as release 0.4.0 did, if needed."""
     options = settings.options
     is_unchanged = _trains_on_cpu(settings, cell) or cell.workers == 1
-    if are_for_gpus(options) or is_unchanged or not settings.program_has_gpu_defaults:
+    if are_for_gpus(options) or is_unchanged or settings.program_version < (0, 5):
         return []
     words = ["--tiny-buckets=keep"]
     calls_library = settings.kind(cell) == "external" and cell.mode != "simulated"

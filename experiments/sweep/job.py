@@ -20,7 +20,7 @@ from chorale._common.text import plural
 from chorale.results import released
 from chorale.results.runs import json_object
 
-from . import slurm
+from . import defaults, slurm
 from .cluster import UNKNOWN
 from .json_files import store
 from .options import FORMER, PREVIOUS
@@ -124,11 +124,28 @@ class Job:
             parts.append(plural(len(self.cells), "cell"))
         return " and ".join(parts)
 
+    # A job of an earlier release runs that release's program, so its files keep the specs of that
+    # time. The next three methods give these their current spelling.
+
+    def current_cells(self) -> list[CellName]:
+        release = self.release_of_defaults
+        return [cell._replace(spec=defaults.spelling(cell.spec, release)) for cell in self.cells]
+
+    def current_keys(self) -> list[str]:
+        rows = ({"allreduce": cell.spec, "key": key} for cell, key in zip(self.cells, self.keys))
+        return [self.current_row(row)["key"] for row in rows]
+
+    def current_row(self, row: Mapping[str, str]) -> dict[str, str]:
+        renamed = dict(row)
+        if self.release_of_defaults in defaults.EARLIER:
+            released.rename(renamed, defaults.LAYOUT_OF_0_5_0)
+        return renamed
+
     def owns(self, row: Mapping[str, str]) -> bool:
-        """True if the row is a result of one of this job's cells."""
+        """True if the row, in its current spelling, is a result of one of this job's cells."""
         if row["launcher"] != "slurm":
             return False
-        return CellName(row["mode"], row["allreduce"], int(row["workers"])) in self.cells
+        return CellName(row["mode"], row["allreduce"], int(row["workers"])) in self.current_cells()
 
     def outcome(self) -> Outcome:
         stored = json_object(self.path("outcome.json"))

@@ -168,7 +168,7 @@ class Login:
         name = job_plan.name_of(cell)
         key = self.work.settings.key(cell)
         for job in jobs:
-            for job_cell, job_key in zip(job.cells, job.keys):
+            for job_cell, job_key in zip(job.current_cells(), job.current_keys()):
                 if job_cell == name and self._counts_as(job_key, key):
                     return job
         return None

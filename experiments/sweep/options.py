@@ -5,7 +5,7 @@ import re
 import shlex
 import sys
 
-from . import launchers, model_size
+from . import defaults, launchers, model_size
 from chorale import _places
 from chorale.lab.options import FILE, FLAG, Command, Option, Type, choice, plain, whole
 
@@ -175,7 +175,7 @@ GROUPS = {
         Option("name", "default", "instead of --out: name of the output folder in --results", name),
         Option("results", "results", "folder that holds the output folder", FILE),
         Option("keep", None, "reuse rows that another build of the program produced", FLAG),
-        Option("defaults", None, "release whose default algorithms, schedules, buckets, steps and links apply (default: current; with --keep, that of the latest row)", choice("current", PREVIOUS, FORMER)),
+        Option("defaults", None, "release whose default algorithms, schedules, buckets, steps, links, profiles and costs apply (default: current; with --keep, that of the latest row)", choice("current", *reversed(defaults.EARLIER))),
         Option("allow-fallbacks", None, "on a cluster, skip the network's trial, and go on after a slow path, such as no CUDA IPC", FLAG),
         Option("retry", None, "measure uncertain cells again", FLAG),
     ],
@@ -301,7 +301,7 @@ def apply_defaults(options, rows):
     if options["defaults"] is None:
         latest = max(rows, key=lambda row: row["started"], default=None)
         release = (latest["defaults"] or PREVIOUS) if options["keep"] and latest else None
-        options["defaults"] = release if release in (FORMER, PREVIOUS) else "current"
+        options["defaults"] = release if release in defaults.EARLIER else "current"
     former = options["defaults"] == FORMER
     if former and "allreduce" not in given:
         options["allreduce"] = FORMER_SPECS

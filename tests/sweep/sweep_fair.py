@@ -100,6 +100,7 @@ class Sweeps(unittest.TestCase):
                     f"--nodes={nodes}",
                     "--segment=128K",
                     "--window=32",
+                    "--reduce-on=platform",
                 ]
             chosen = query(*words, f"--allreduce={cell['allreduce']}")
             best_ms = chosen["compute_ms"]
@@ -223,6 +224,23 @@ class Sweeps(unittest.TestCase):
             self.assertRegex(said, f"^sweep: [^\n]*{cause}[^\n]*\n$")
         self.assertEqual(os.listdir(self.folder), [])
 
+    def test_only_sums_that_a_gpu_would_do_cost_a_gpus_time(self):
+        def charges_cpu(mode, *words):
+            main = main_module()
+            options = main.options_of.parse([*words, "--data=synthetic"])
+            main.options_of.apply_defaults(options, [])
+            with mock.patch.dict(os.environ):
+                settings = cells.Settings(options, main.specs_of(options), 1, self.folder)
+            return "--reduce-on=platform" in settings.model_words(cells.Cell(mode, "ring", 3))
+
+        modes = "simulated", "emulated", "replayed", "measured"
+        self.assertEqual([charges_cpu(mode) for mode in modes], [False, True, True, True])
+        on_gpus = [charges_cpu(mode, "--device=cuda") for mode in modes]
+        self.assertEqual(on_gpus, [False, True, True, False])
+        self.assertTrue(
+            all(charges_cpu(mode, "--device=cuda", "--defaults=0.5.0") for mode in modes)
+        )
+
     def test_the_defaults_of_0_4_0_keep_small_buckets(self):
         words = "--modes=simulated", "--allreduce=ring", "--gpus=5"
         self.sweep(*words, "--defaults=0.4.0")
@@ -231,7 +249,7 @@ class Sweeps(unittest.TestCase):
         found = [
             (row["defaults"], row["bucket_bytes"]) for row in self.rows() if row["workers"] == "5"
         ]
-        self.assertEqual(found, [("0.4.0", str(4 << 20)), ("0.5.0", str(25 << 20))])
+        self.assertEqual(found, [("0.4.0", str(4 << 20)), ("0.6.0", str(25 << 20))])
 
     def test_a_named_schedule_stays_even_if_it_is_the_default(self):
         def specs(*words):

@@ -5,11 +5,14 @@ import csv
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 import unittest
+from pathlib import Path
 from unittest import mock
 
 from chorale.lab import machine
@@ -23,6 +26,17 @@ WORDS = (
     "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic "
     "--cell-seconds=0"
 ).split()
+OLD_PROGRAM = """[[ $1 != --version ]] || exec echo chorale 0.5.0
+[[ $* != *release=0.5.0* ]] || exit 2
+echo "$*" >>"$COMMANDS"
+exec {program} "$@"
+"""
+SRUN = """[[ $1 != --mpi=list ]] || exit 0
+workers=${{2#--ntasks=}}
+until [[ $1 == sh ]]; do shift; done
+unset "${{!SLURM_@}}"
+exec {program} run -n "$workers" -- "$@"
+"""
 
 
 def stored(release, name="runs.csv"):
@@ -131,10 +145,75 @@ class Released(unittest.TestCase):
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
-    def test_a_table_of_0_4_0_is_read_whole(self):
-        old, new = raw(stored("0.4.0")), runs.load(stored("0.4.0"))
-        self.assertEqual((len(old), list(old[0])), (6, runs.COLUMNS[:68]))
-        self.assertEqual(new, [{**row, "table_version": "5", "library_network": ""} for row in old])
+    def test_tables_of_layout_4_are_read_whole(self):
+        for release, count in ("0.4.0", 6), ("0.5.0", 8):
+            old, new = raw(stored(release)), runs.load(stored(release))
+            self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:68]))
+            added = {"table_version": "5", "library_network": ""}
+            self.assertEqual(new, [{**row, **added} for row in old])
+
+    def test_the_defaults_of_a_release_repeat_its_simulations(self):
+        columns = "allreduce", "device", "step_ms", "exposed_ms", "bytes_sent_per_step"
+        for release in "0.3.0", "0.4.0", "0.5.0":
+            folder = self.copy(release)
+            table = os.path.join(folder, "runs.csv")
+            old = [row for row in runs.load(table) if row["mode"] == "simulated"]
+            os.remove(table)
+            words = "--modes=simulated", "--allreduce=ring rhd gossip", f"--defaults={release}"
+            self.sweep(folder, *words)
+            self.assertEqual(
+                [[row[name] for name in columns] for row in runs.load(table)],
+                [[row[name] for name in columns] for row in old],
+            )
+
+    def test_the_auto_of_0_5_0_keeps_its_choices(self):
+        folder = self.copy("0.5.0")
+        table = Path(folder, "runs.csv")
+        table.write_text(table.read_text().replace("recursive-halving-doubling", "auto"))
+        words = "--keep", "--modes=simulated,measured", "--allreduce=auto"
+        for _ in "migrated", "read again":
+            said = self.sweep(folder, *words)
+            self.assertRegex(said, "defaults of release 0.5.0(?s:.*)4 cells, 4 done before")
+        # Only the baseline of the training on the CPU is the same with today's defaults.
+        self.assertIn("4 cells, 1 done before", self.sweep(folder, *words, "--defaults=current"))
+        specs = [row["allreduce"] for row in runs.load(table) if "auto" in row["allreduce"]]
+        self.assertEqual(specs, ["auto:release=0.5.0"] * 2 + ["auto"] * 2)
+
+    def test_a_waiting_job_of_0_5_0_keeps_its_meaning(self):
+        """Its program is imitated: it refuses what 0.5.0 does not know, and notes its commands."""
+        folder = Path(self.copy("0.5.0"))
+        (folder / "runs.csv").unlink()
+        job, site = folder / "jobs/old", folder / "site"
+        job.mkdir(parents=True)
+        site.mkdir()
+        fields = json.loads(Path(ROOT, "tests/released/0.5.0/job.json").read_text())
+        fields["cells"] = [["replayed", "none", 1], ["replayed", "auto", 2]]
+        (job / "job.json").write_text(json.dumps(fields))
+        for name, script in {
+            "chorale": OLD_PROGRAM.format(program=shlex.quote(origin.BUILT)),
+            "srun": SRUN.format(program=shlex.quote(origin.BUILT)),
+            "squeue": "[[ $* != *--jobs=* ]] || echo 1",
+            "sbatch": "exit 1",
+        }.items():
+            (site / name).write_text(f"#!/bin/bash\n{script}\n")
+            (site / name).chmod(0o755)
+        outside = {name: text for name, text in os.environ.items() if "SLURM_" not in name}
+        outside["PATH"] = f"{site}:{os.environ['PATH']}"
+        words = ["--launcher=slurm", "--modes=replayed", "--allreduce=auto", "--gpus=2"]
+        words += ["--gpus-per-node=2", f"--profile={ROOT}/experiments/profiles/p100-fp32.txt"]
+        inside = {**outside, "SLURM_JOB_ID": "1", "CHORALE_PROGRAM": str(site / "chorale")}
+        inside["COMMANDS"] = str(site / "commands")
+        command = [sys.executable, "-B", f"{ROOT}/experiments/sweep", *WORDS, *words]
+        subprocess.run([*command, "--defaults=current", f"--job={job}"], env=inside, check=True)
+        self.assertIn("train --allreduce=auto --batch", (site / "commands").read_text())
+
+        with mock.patch.dict(os.environ, outside, clear=True):
+            self.sweep(folder, *words, "--keep")  # This fails if it submits a job.
+        _, row = runs.load(folder / "runs.csv")
+        found = row["allreduce"], row["status"], row["defaults"]
+        self.assertEqual(found, ("auto:release=0.5.0", "ok", "0.5.0"))
+        self.assertIn(" device=replay:p100-fp32@947e2532 ", row["key"])  # as in the stored table
+        self.assertEqual(json.loads((job / "job.json").read_text())["cells"], fields["cells"])
 
     def test_old_rows_keep_their_schedule_and_their_auto(self):
         folder = self.copy("0.3.0")
@@ -159,13 +238,14 @@ class Released(unittest.TestCase):
         self.assertIn("3 cells, 0 done before", self.sweep(folder, *words, "--defaults=current"))
 
     def test_half_finished_sweeps_resume(self):
-        """Since 0.3.0, the sweeps were interrupted after 6 of 8 cells. Older ones are cut there."""
+        """Two of the sweeps were interrupted after 6 of 8 cells. The others are cut there."""
         for release, allreduce, cells, done in (
             # The gossip of e98d41f did not overlap, so that row needs --overlap=none.
             ("e98d41f", "ring rhd:order=far", 6, 5),
             ("81d4c50", "ring rhd:order=far gossip", 8, 6),
             ("0.3.0", "ring rhd gossip", 8, 6),
             ("0.4.0", "ring rhd gossip", 8, 6),
+            ("0.5.0", "ring rhd gossip", 8, 6),
         ):
             with self.subTest(release):
                 folder = self.copy(release)
@@ -185,7 +265,7 @@ class Released(unittest.TestCase):
                 )
 
     def test_batch_jobs_are_collected(self):
-        for release in "0.3.0", "0.4.0":
+        for release in "0.3.0", "0.4.0", "0.5.0":
             with self.subTest(release):
                 self.collect_job(release)
 
@@ -211,7 +291,7 @@ class Released(unittest.TestCase):
         renamed = released.aliases(
             {
                 "p100-fp32@new": origin.read(
-                    os.path.join(ROOT, "experiments", "profiles", "p100-fp32.txt")
+                    os.path.join(ROOT, "experiments", "profiles", "p100-fp32-even.txt")
                 )
             }
         )
@@ -234,9 +314,10 @@ class Released(unittest.TestCase):
     def test_specs_are_upgraded_as_the_program_does(self):
         source = origin.read(os.path.join(ROOT, "algos", "compat", "spec_upgrade.c")).decode()
         table = re.findall(r'\{SPEC_OF_(\w+), "(.*?)", "(.*?)", "(.*?)"\}', source)
-        layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3}
+        layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3, "0_5_0": 4}
         self.assertEqual(
-            [(layouts[last], *rest) for last, *rest in table], list(released.FORMER_DEFAULTS)
+            [(layouts[last], *rest) for last, *rest in table],
+            list(released.FORMER_DEFAULTS[: len(table)]),
         )
         self.assertEqual(
             released.upgrade("hierarchical:inter=recursive-halving-doubling", 2),
@@ -246,7 +327,7 @@ class Released(unittest.TestCase):
             "gossip:graph=ring",
             "hierarchical:inter=multi-ring",
         ]
-        upgraded = [released.upgrade(spec, layout) for spec in specs for layout in (1, 2, 3)]
+        upgraded = [released.upgrade(spec, layout) for spec in specs for layout in (1, 2, 3, 4)]
         listed = subprocess.run(
             [origin.BUILT, "list", "--canonical=" + " ".join(upgraded)],
             capture_output=True,
@@ -256,7 +337,8 @@ class Released(unittest.TestCase):
         self.assertEqual(set(listed.stdout.split()), set(upgraded))
 
     def test_stored_provenance_selects_all_rows(self):
-        for release, count in ("e98d41f", 8), ("81d4c50", 8), ("0.3.0", 6), ("0.4.0", 6):
+        counts = {"e98d41f": 8, "81d4c50": 8, "0.3.0": 6, "0.4.0": 6, "0.5.0": 8}
+        for release, count in counts.items():
             with open(stored(release, "provenance.json"), encoding="utf-8") as file:
                 self.assertEqual(
                     len(runs.chosen(runs.load(stored(release)), json.load(file))), count

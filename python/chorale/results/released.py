@@ -51,6 +51,7 @@ FORMER_DEFAULTS = (
     FormerDefault(1, "auto", "release", "e98d41f"),
     FormerDefault(2, "auto", "release", "81d4c50"),
     FormerDefault(3, "auto", "release", "0.3.0"),
+    FormerDefault(4, "auto", "release", "0.5.0"),
 )
 # The fingerprints of the bundled platforms and profiles in old keys, and values_checksum() of
 # those files.

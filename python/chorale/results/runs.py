@@ -138,6 +138,9 @@ def parse(data: bytes) -> Table:
     elif "defaults" not in names:
         released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5")], 3)
     for row in rows:
+        version = number(row["table_version"])  # The user may have removed that column.
+        if version < 5 or math.isnan(version) and "library_network" not in names:
+            released.rename(row, 4)
         row["table_version"] = str(VERSION)
     extra = [name for name, text in zip(names, sheet.header) if name not in COLUMNS and (text or any(row[name] for row in rows))]
     rows = [{name: row[name] for name in (*COLUMNS, *extra)} for row in rows]
