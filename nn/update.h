@@ -14,7 +14,8 @@
  *   u = m * u + (1 - m) * s * g,   v = b * v + (1 - b) * (s * g)^2
  *   w = (1 - lr * d) * w - lr / (1 - m^t) * u / (sqrt(v / (1 - b^t)) + 1e-8)
  *
- * d is the weight decay for the tensor's kind. s is 1, or min(1, clip / (|whole gradient| + 1e-6)) with clipping.
+ * d is the weight decay for the tensor's kind. s is 1, or 1 / n if g is the sum of n gradients. Clipping multiplies s by
+ * min(1, clip / (s * |whole gradient| + 1e-6)).
  * Arithmetic is elementwise f32 without fused multiply-add, so equal inputs give equal bits on all workers.
  */
 #ifndef CHORALE_NN_UPDATE_H
@@ -35,7 +36,14 @@ struct optimizer_settings {
     double weight_decay, norm_decay, bias_decay; /* for weights, batch norms and biases */
     double clip;                                 /* 0 = off */
     int threads;                                 /* CPU threads, where 0 means 1; does not affect the result */
+    int summands; /* a gradient is the sum of this many, and an update applies their mean; 0 means 1 */
 };
+
+/* The factor s before clipping. */
+static inline float gradient_scale_of(const struct optimizer_settings *settings)
+{
+    return settings->summands > 1 ? 1 / (float)settings->summands : 1;
+}
 
 /* One optimizer step on a range of whole tensors. The pointers are the starts of four different arenas. */
 struct update {

@@ -201,6 +201,7 @@ int cuda_unpack_gradient(cuda_stream stream, enum dtype type, const void *from, 
 struct cuda_update {
     const float *gradients;
     float *parameters, *momentum; /* `momentum` is the optimizer's velocity buffer */
+    float gradient_scale;         /* g is this times an element of `gradients`; 1 changes no bit */
     float rate, momentum_factor;
     float weight_decay, norm_decay, bias_decay;
     uint32_t nesterov;    /* 1: Nesterov momentum; ignored by cuda_lars() */

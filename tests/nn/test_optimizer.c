@@ -288,6 +288,38 @@ Test(rules, the_number_of_threads_changes_no_bit)
     }
 }
 
+static void expect_mean_of_three(enum update_rule rule, double clip)
+{
+    struct optimizer_settings by = {.rule = rule, .momentum = 0.9, .beta2 = 0.99, .weight_decay = 0.1, .clip = clip};
+    struct rig of_mean = rig_open(&model, &by);
+    by.summands = 3;
+    struct rig of_sum = rig_open(&model, &by);
+    float mean[ALL], sum[ALL], wanted[ALL], found[ALL];
+    make(wanted, 0);
+    make(found, 0);
+    for (int step = 1; step <= 3; step++) {
+        make(mean, step);
+        for (int i = 0; i < ALL; i++)
+            sum[i] = 3 * mean[i];
+        cr_assert(finite_step(&of_mean, 0.5, mean, wanted));
+        cr_assert(finite_step(&of_sum, 0.5, sum, found));
+    }
+    for (int i = 0; i < ALL; i++)
+        cr_expect_float_eq(found[i], wanted[i], 1e-5F, "rule %d, clip %g, element %d", (int)rule, clip, i);
+    rig_close(&of_mean);
+    rig_close(&of_sum);
+}
+
+/* The mean's norm is below the last limit, and the sum's is above it. */
+Test(rules, a_sum_of_gradients_acts_as_their_mean)
+{
+    for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_ADAMW; rule++) {
+        expect_mean_of_three(rule, 0);
+        expect_mean_of_three(rule, 0.1);
+        expect_mean_of_three(rule, sqrt(ALL));
+    }
+}
+
 /* Clipping needs the norm of the whole gradient before any update. */
 Test(rules, clipping_takes_no_parts)
 {

@@ -151,6 +151,7 @@ template <enum update_rule RULE> struct update_step {
         bool finite = true;
         for (int k = 0; k < count; k++) {
             finite = finite && element_is_finite(g[k]);
+            g[k] = in.gradient_scale * g[k];
             if constexpr (RULE == UPDATE_ADAMW)
                 element_adamw(g[k], &w[k], &u[k], &v[k], in.rate, &adamw, decay);
             else if constexpr (RULE == UPDATE_LARS)
@@ -206,7 +207,8 @@ __global__ void rates_kernel(struct cuda_arena arena, struct cuda_update in, str
         return;
     }
     const double *const part = static_cast<const double *>(lars.workspace) + ((size_t)t * NORM_PARTS + threadIdx.x) * 2;
-    const double w = sqrt(block_sum(part[0], shared)), g = sqrt(block_sum(part[1], shared));
+    const double w = sqrt(block_sum(part[0], shared));
+    const double g = (double)in.gradient_scale * sqrt(block_sum(part[1], shared));
     if (threadIdx.x == 0) {
         const double local = (double)lars.trust * w / (g + (double)in.weight_decay * w);
         lars.rates[t] = w > 0 && g > 0 ? (float)((double)in.rate * local) : in.rate;

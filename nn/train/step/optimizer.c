@@ -231,13 +231,15 @@ static double squares(const float *values, size_t count)
     return all;
 }
 
-static float clip_scale(const struct optimizer *optimizer, const float *gradient)
+/* The factor s of nn/update.h. */
+static float gradient_scale(const struct optimizer *optimizer, const float *gradient)
 {
     const double clip = optimizer->settings.clip;
+    const float scale = gradient_scale_of(&optimizer->settings);
     if (clip == 0)
-        return 1;
-    const double norm = sqrt(squares(gradient, optimizer->parameters));
-    return norm + 1e-6 > clip ? (float)(clip / (norm + 1e-6)) : 1; /* PyTorch's clip_grad_norm_ */
+        return scale;
+    const double norm = (double)scale * sqrt(squares(gradient, optimizer->parameters));
+    return norm + 1e-6 > clip ? scale * (float)(clip / (norm + 1e-6)) : scale; /* PyTorch's clip_grad_norm_ */
 }
 
 static float lars_rate(const struct run *run, const struct coefficients *with)
@@ -264,7 +266,7 @@ static bool update_on_host(const struct optimizer *optimizer, const struct updat
     const struct optimizer_settings *settings = &optimizer->settings;
     struct coefficients with = {.rule = settings->rule,
                                 .update = update,
-                                .scale = clip_scale(optimizer, update->gradient),
+                                .scale = gradient_scale(optimizer, update->gradient),
                                 .momentum = (float)settings->momentum};
     bool finite = true;
     if (settings->rule == UPDATE_ADAMW)

@@ -89,6 +89,7 @@ static void pair_open(struct pair *pair)
     pair->update = (struct cuda_update){.gradients = device_f32(pair->gradients, count),
                                         .parameters = device_f32(pair->parameters, count),
                                         .momentum = momentum,
+                                        .gradient_scale = 1,
                                         .rate = 0.05F,
                                         .momentum_factor = 0.9F,
                                         .weight_decay = 1e-4F,
@@ -134,14 +135,15 @@ static struct update update_host(struct pair *pair, struct optimizer *optimizer,
     return update;
 }
 
-static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay, float bias_decay)
+static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay, float bias_decay, int summands)
 {
     const struct optimizer_settings settings = {.rule = rule,
                                                 .beta2 = 0.99,
                                                 .momentum = 0.9,
                                                 .weight_decay = 1e-4,
                                                 .norm_decay = (double)norm_decay,
-                                                .bias_decay = (double)bias_decay};
+                                                .bias_decay = (double)bias_decay,
+                                                .summands = summands};
     EACH_ORDER(order)
     {
         struct pair pair;
@@ -151,6 +153,7 @@ static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay
         cr_assert_geq(optimizer_create(pair.model, &settings, NULL, &optimizer), 0);
         float *squares = memset(device(bytes), 0, bytes);
         pair.update.nesterov = rule == UPDATE_NESTEROV;
+        pair.update.gradient_scale = 1 / (float)summands;
         pair.update.norm_decay = norm_decay;
         pair.update.bias_decay = bias_decay;
         for (int step = 0; step < 3; step++) {
@@ -169,19 +172,20 @@ static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay
 
 Test(kernels_update, sgd_has_the_bits_of_the_optimizer)
 {
-    expect_bits_of_the_optimizer(UPDATE_SGD, 0, 0);
-    expect_bits_of_the_optimizer(UPDATE_SGD, 0.03F, 0.25F);
+    expect_bits_of_the_optimizer(UPDATE_SGD, 0, 0, 1);
+    expect_bits_of_the_optimizer(UPDATE_SGD, 0.03F, 0.25F, 3);
 }
 
 Test(kernels_update, nesterov_has_the_bits_of_the_optimizer)
 {
-    expect_bits_of_the_optimizer(UPDATE_NESTEROV, 0, 0);
-    expect_bits_of_the_optimizer(UPDATE_NESTEROV, 0.03F, 0.25F);
+    expect_bits_of_the_optimizer(UPDATE_NESTEROV, 0, 0, 1);
+    expect_bits_of_the_optimizer(UPDATE_NESTEROV, 0.03F, 0.25F, 3);
 }
 
 Test(kernels_update, adamw_has_the_bits_of_the_optimizer)
 {
-    expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F);
+    expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 1);
+    expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 3);
 }
 
 /* The sum overwrites its last term. Element `bad` of its first term is infinite. */
@@ -226,8 +230,12 @@ Test(kernels_update, sums_have_the_bits_of_the_optimizer)
 /* The norms are summed in different orders, so the bits may differ. */
 Test(kernels_update, lars_is_close_to_the_host_optimizer)
 {
-    const struct optimizer_settings settings = {
-        .rule = UPDATE_LARS, .momentum = 0.9, .weight_decay = 5e-3, .norm_decay = 1e-3, .bias_decay = 2e-3};
+    const struct optimizer_settings settings = {.rule = UPDATE_LARS,
+                                                .momentum = 0.9,
+                                                .weight_decay = 5e-3,
+                                                .norm_decay = 1e-3,
+                                                .bias_decay = 2e-3,
+                                                .summands = 3};
     struct pair pair;
     struct optimizer *optimizer = NULL;
     pair_open(&pair);
@@ -235,6 +243,7 @@ Test(kernels_update, lars_is_close_to_the_host_optimizer)
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
                                    .rates = device((size_t)tensors * sizeof(float)),
                                    .workspace = device(cuda_lars_workspace(tensors))};
+    pair.update.gradient_scale = 1 / 3.0F;
     pair.update.weight_decay = 5e-3F;
     pair.update.norm_decay = 1e-3F;
     pair.update.bias_decay = 2e-3F;
@@ -284,7 +293,7 @@ Test(kernels_update, skips_gaps_in_the_table)
             parameters[i] = (float)i, gradients[i] = 1, momentum[i] = 0;
         memset(copy, 0, 44 * sizeof(float));
         const struct cuda_update update = {
-            .gradients = gradients, .parameters = parameters, .momentum = momentum, .rate = 0.5F};
+            .gradients = gradients, .parameters = parameters, .momentum = momentum, .gradient_scale = 1, .rate = 0.5F};
         DONE(cuda_sgd(NULL, &arena, &update));
         DONE(cuda_pack(NULL, &arena, parameters, DTYPE_F32, copy));
         for (size_t i = 0; i < COUNT; i++) {
