@@ -213,8 +213,8 @@ static enum status choose_all(struct cuda_net *net, void *w, void *dw, uint64_t 
     }
     if (untimed > 0)
         dnn_warn(request->dnn,
-                 "%d convolutions were not timed within %.3g s and use the first engine that runs: raise --deadline= "
-                 "to time them",
+                 "%d convolutions were not timed within %.3g s and use the first engine that runs: to time them, "
+                 "set CHORALE_DEADLINE to more seconds, or raise --deadline= if you pass it",
                  untimed, request->patience);
     return STATUS_OK;
 }
