@@ -196,8 +196,8 @@ static enum status open_transport(struct checkup *checkup)
     }
     const struct transport *transport = checkup->transport;
     transport->ops->describe(transport, &described);
-    report_add(checkup->report, transport->passed_over != NULL ? DOCTOR_NOTE : DOCTOR_OK, "transport", NULL, "%s",
-               text_string(&described));
+    report_add(checkup->report, transport->passed_over != NULL ? DOCTOR_NOTE : DOCTOR_OK, "transport", transport->cure,
+               "%s", text_string(&described));
     text_release(&described);
     return STATUS_OK;
 }

@@ -202,13 +202,19 @@ done:
     return status;
 }
 
-/* The header of the command's output prints this already. */
+/* The header of the command's output prints the cause already. A long cause is cut, so that the fix stays. */
 static void keep_fallback(const struct transport *transport, struct fallbacks *fallbacks)
 {
+    enum { CAUSE_MOST = FALLBACK_BYTES - TRANSPORT_CURE_MOST - 64 };
     char line[FALLBACK_BYTES];
     if (!transport->fell_back || transport->passed_over == NULL)
         return;
-    (void)snprintf(line, sizeof line, "the transport %s passed over %s", transport->name, transport->passed_over);
+    if (transport->cure == NULL)
+        (void)snprintf(line, sizeof line, "the transport %s passed over %s", transport->name, transport->passed_over);
+    else
+        (void)snprintf(line, sizeof line, "the transport %s passed over %.*s%s: %s", transport->name, CAUSE_MOST,
+                       transport->passed_over, strlen(transport->passed_over) > CAUSE_MOST ? "..." : "",
+                       transport->cure);
     fallbacks_keep(fallbacks, line);
 }
 
@@ -275,7 +281,9 @@ static enum status open_comm(const struct option_values *options, double deadlin
                                    .window = (unsigned)option_int(options, "window"),
                                    .deadline = deadline,
                                    .progress_thread = progress_thread};
-    return comm_open(&request, &worker->comm);
+    TRY(comm_open(&request, &worker->comm));
+    worker->transport = transport;
+    return STATUS_OK;
 }
 
 /* Join the job. Use MPI if WORKER_EXTERNAL is set and mpiexec started this process directly. Workers started by
@@ -357,6 +365,7 @@ static void close_generation(struct worker *worker)
     layout_release(&worker->layout);
     free(worker->inject);
     worker->comm = NULL;
+    worker->transport = NULL;
     worker->inject = NULL;
 }
 
@@ -401,6 +410,7 @@ static enum status leave(struct worker *worker)
     TRY(job_barrier(worker->job));
     comm_close(worker->comm);
     worker->comm = NULL;
+    worker->transport = NULL;
     return job_leave(worker->job);
 }
 

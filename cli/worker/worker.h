@@ -36,7 +36,8 @@ struct worker {
     struct job *job;
     struct device *device; /* NULL if the worker uses host memory */
     struct comm *comm;
-    struct layout layout; /* the real node layout, or the one from --nodes */
+    const struct transport *transport; /* `comm` owns it */
+    struct layout layout;              /* the real node layout, or the one from --nodes */
     struct placement placement;
     struct fallbacks fallbacks;
     struct inject *inject; /* NULL without --inject */

@@ -9,7 +9,7 @@
 #include "base/formats/json.h"
 #include "comm/bootstrap/job.h"
 
-enum { FALLBACKS_KEPT = 4, FALLBACK_BYTES = 320 };
+enum { FALLBACKS_KEPT = 4, FALLBACK_BYTES = 512 };
 
 /* A worker's first warnings, truncated. It starts zeroed. */
 struct fallbacks {

@@ -54,12 +54,25 @@ static struct rdma_device read_device(const char *parent, const char *name)
     return device;
 }
 
-enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count)
+static void find_parent(char parent[PARENT_BYTES])
 {
     const char *root = getenv("SYSFS_PATH");
+    (void)snprintf(parent, PARENT_BYTES, "%s/class/infiniband", root != NULL && root[0] != '\0' ? root : "/sys");
+}
+
+bool rdma_has_interface(const char *device, const char *interface)
+{
+    char parent[PARENT_BYTES], path[PATH_MAX];
+    find_parent(parent);
+    (void)snprintf(path, sizeof path, "%s/%.63s/device/net/%.63s", parent, device, interface);
+    return interface[0] != '\0' && access(path, F_OK) == 0;
+}
+
+enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count)
+{
     char parent[PARENT_BYTES];
     struct dirent **entry = NULL;
-    (void)snprintf(parent, sizeof parent, "%s/class/infiniband", root != NULL && root[0] != '\0' ? root : "/sys");
+    find_parent(parent);
     const int entries = scandir(parent, &entry, NULL, alphasort);
     const enum status status = NEW_IN(region, *devices, entries > 0 ? (size_t)entries : 1);
     *count = 0;

@@ -17,5 +17,7 @@ struct rdma_device {
 
 /* List the adapters by name. `region` owns the result. A host without the folder has none. Thread-safe. */
 enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count) MUST_CHECK;
+/* True if the IP interface, such as "ib0", belongs to this adapter. Thread-safe. */
+bool rdma_has_interface(const char *device, const char *interface);
 
 #endif

@@ -13,13 +13,12 @@
 #include "comm/machine/pci.h"
 #include "comm/transport/fabric_inventory.h"
 
-#define NOTES_SHOWN 4 /* different notes of hosts; a large job could have one per host */
-
 /* What a worker would get with each kind of address. */
 struct prospects {
     double bits_per_s[FABRIC_ADDRESSINGS];
     int32_t count[FABRIC_ADDRESSINGS];
-    int32_t offered; /* libfabric has the provider */
+    int32_t offered;  /* libfabric has the provider */
+    int32_t has_link; /* it lists an adapter that is not down */
 };
 
 _Static_assert((int)PCI_FAR >= (int)TOPOLOGY_FAR, "no distance exceeds PCI_FAR");
@@ -30,12 +29,6 @@ struct view {
     int32_t count;
     uint32_t dropped; /* see struct fabric_trial */
     uint8_t distance[FABRIC_ADAPTERS];
-};
-
-/* The adapter that a worker took, and those that no worker of its group uses. */
-struct outcome {
-    int32_t index;
-    char note[FABRIC_REASON_BYTES];
 };
 
 enum status fabric_adapters(const struct job *job, const char *name, struct text *names)
@@ -106,7 +99,7 @@ static void choose_addressing(const struct prospects *all, int size, struct fabr
 static enum status agree_on_addressing(struct job *job, struct inventory *inventory, struct fabric_trial *trial,
                                        struct fabric_verdict *verdict)
 {
-    struct prospects mine = {.offered = inventory->list != NULL}, *all;
+    struct prospects mine = {.offered = inventory->list != NULL, .has_link = inventory_has_link(inventory)}, *all;
     for (enum fabric_addressing kind = 0; kind < FABRIC_ADDRESSINGS; kind++) {
         inventory_choose(inventory, kind);
         mine.bits_per_s[kind] = inventory->bits_per_s;
@@ -114,9 +107,11 @@ static enum status agree_on_addressing(struct job *job, struct inventory *invent
     }
     TRY(NEW_IN(&inventory->memory, all, (size_t)job_size(job)));
     TRY(job_allgather(job, &mine, sizeof mine, all));
-    verdict->absent = true;
-    for (int rank = 0; rank < job_size(job); rank++)
+    verdict->absent = verdict->unlinked = true;
+    for (int rank = 0; rank < job_size(job); rank++) {
         verdict->absent = verdict->absent && !all[rank].offered;
+        verdict->unlinked = verdict->unlinked && !all[rank].has_link;
+    }
     if (verdict->status != STATUS_OK)
         return STATUS_OK;
     choose_addressing(all, job_size(job), trial);
@@ -185,24 +180,8 @@ static int assign(const struct view *all, int size, int rank, int *taken)
     return taken[rank];
 }
 
-/* Every worker collects the notes of all hosts, because only one of them prints. */
-static void join_notes(const struct outcome *all, int size, struct text *text)
-{
-    for (int rank = 0, shown = 0; rank < size && shown <= NOTES_SHOWN; rank++) {
-        int first = 0;
-        while (strcmp(all[first].note, all[rank].note) != 0)
-            first++;
-        if (first < rank || all[rank].note[0] == '\0')
-            continue;
-        text_add(text, shown > 0 ? "; " : "");
-        if (rank > 0 && shown < NOTES_SHOWN)
-            text_addf(text, "on worker %d's host, ", rank);
-        text_add(text, shown++ < NOTES_SHOWN ? all[rank].note : "more on other hosts");
-    }
-}
-
 /* Note who uses which adapter, so that a failure can be traced to one. */
-static enum status fill_seats(const struct view *views, const struct outcome *all, int size, int rank,
+static enum status fill_seats(const struct view *views, const int32_t *all, int size, int rank,
                               struct fabric_trial *trial)
 {
     trial->adapters = views[rank].count;
@@ -210,9 +189,9 @@ static enum status fill_seats(const struct view *views, const struct outcome *al
     TRY(NEW_IN(&trial->memory, trial->seat, (size_t)size));
     for (int r = 0; r < size; r++) {
         int first = 0;
-        while (views[first].group != views[r].group || all[first].index != all[r].index)
+        while (views[first].group != views[r].group || all[first] != all[r])
             first++;
-        trial->seat[r] = (struct fabric_seat){first, views[r].group == views[rank].group ? all[r].index : -1};
+        trial->seat[r] = (struct fabric_seat){first, views[r].group == views[rank].group ? all[r] : -1};
     }
     return STATUS_OK;
 }
@@ -223,35 +202,34 @@ static enum status take_assigned(struct fabric *fabric, const struct fabric_requ
     struct job *job = request->job;
     const int size = job_size(job), rank = job_rank(job);
     struct view view = {.dropped = trial->dropped}, *views;
-    struct outcome mine = {.index = 0}, *all;
-    struct text note = {0};
-    int *taken;
+    struct fabric_idle idle;
+    int32_t *all; /* each worker's index among its chosen adapters */
+    int *taken, members = 0;
     TRY(NEW_IN(&inventory->memory, views, (size_t)size));
     TRY(NEW_IN(&inventory->memory, all, (size_t)size));
     TRY(NEW_IN(&inventory->memory, taken, (size_t)size));
     view_fill(inventory, request->gpu, &view);
     TRY(job_allgather(job, &view, sizeof view, views));
-    mine.index = trial->spread ? assign(views, size, rank, taken) : 0;
-    for (int r = 0; r < size; r++)
-        if (views[r].group == view.group)
-            inventory->chosen[taken[r]]->fate = FATE_USED;
+    const int32_t mine = trial->spread ? assign(views, size, rank, taken) : 0;
+    for (int r = 0; r < size; r++) {
+        if (views[r].group != view.group)
+            continue;
+        inventory->chosen[taken[r]]->fate = FATE_USED;
+        members++;
+    }
     for (int i = 0; i < view.count; i++)
         if (is_dropped(&view, i))
             inventory->chosen[i]->fate = FATE_FAILED;
-    inventory_explain(inventory, &note);
-    const int room = (int)(sizeof mine.note - sizeof "...");
-    (void)snprintf(mine.note, sizeof mine.note, "%.*s%s", room, text_string(&note),
-                   (int)note.length > room ? "..." : "");
-    text_release(&note);
     TRY(job_allgather(job, &mine, sizeof mine, all));
     for (int r = 0; r < size; r++) {
-        trial->spreads = trial->spreads || all[r].index > 0;
+        trial->spreads = trial->spreads || all[r] > 0;
         trial->has_choice = trial->has_choice || (trial->spread && views[r].count > 1);
     }
     if (trial->has_choice)
         TRY(fill_seats(views, all, size, rank, trial));
-    join_notes(all, size, &trial->left_out);
-    fabric->info = fabric->fi.dupinfo(inventory->chosen[mine.index]->info);
+    idle_describe(inventory, members, &idle);
+    TRY(idle_gather(job, &idle, &trial->left_out, &trial->loss));
+    fabric->info = fabric->fi.dupinfo(inventory->chosen[mine]->info);
     return fabric->info != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory: cannot copy libfabric's fi_info");
 }
 

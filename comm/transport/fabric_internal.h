@@ -4,6 +4,7 @@
  *   fabric_choose.c                 lists the candidates for a request
  *   fabric_endpoint.c               opens one candidate on all workers
  *   fabric_adapter.c, _reach.c      choose each worker's RDMA adapter or IP address
+ *   fabric_idle.c                   finds the unused adapters that would make the job faster
  *   fabric_inventory.c              this host's adapters, and why some are left out
  *   fabric_probe.c, _node.c         the test exchange; shared memory beside the network
  *   fabric_blame.c                  finds the adapters that made an attempt fail
@@ -83,12 +84,22 @@ struct fabric_plan {
  * failed. After a negative verdict the job is intact, so the next candidate can be tried. */
 struct fabric_verdict {
     enum status status;
-    bool absent; /* no worker has the provider */
+    bool absent;   /* no worker has the provider */
+    bool unlinked; /* all adapters that the provider lists, on any host, are down */
     char reason[FABRIC_REASON_BYTES + 32];
 };
 
 /* Kinds of address, best first. A native one is the adapter's own, such as InfiniBand's GID. */
 enum fabric_addressing { FABRIC_IPV4, FABRIC_IPV6, FABRIC_NATIVE, FABRIC_ADDRESSINGS };
+
+/* Why an adapter stays idle although the job would be faster with it. */
+enum fabric_loss { LOSS_NONE, LOSS_NO_ADDRESS, LOSS_NOT_OFFERED, LOSS_FILTERED };
+
+/* A host's idle adapters. */
+struct fabric_idle {
+    int32_t loss;                   /* enum fabric_loss */
+    char note[FABRIC_REASON_BYTES]; /* all adapters that no worker uses, with the reasons */
+};
 
 /* The adapter that one worker has taken. */
 struct fabric_seat {
@@ -114,6 +125,7 @@ struct fabric_trial {
     bool ipv4_as_fast;                /* it is not the chosen kind, but only because it has fewer adapters */
     int addressings;                  /* kinds that all workers have and that have not failed */
     struct text left_out;             /* the unused adapters of all hosts, with the reasons */
+    enum fabric_loss loss;            /* the first host's that has one */
     int adapters;                     /* the number of this host's adapters, including the dropped ones */
     struct fabric_seat *seat;         /* by rank; NULL unless `has_choice` */
     struct fabric_outcomes *outcomes; /* that this worker has seen, by fabric_seat.first */
@@ -190,10 +202,10 @@ bool fabric_is_usable(const struct fi_info *info);
 const char *fabric_addressing_name(enum fabric_addressing addressing);
 void fabric_address_text(const void *address, size_t length, uint32_t format, char text[HOST_ADDRESS_BYTES]);
 
-/* ---- fabric_inventory.c ---- */
+/* ---- fabric_idle.c ---- */
 
-/* Append the kernel's RDMA adapters, for a host on which libfabric offers none of them. */
-void fabric_name_hidden(struct text *text);
+/* Return the advice for transport.cure, or NULL for LOSS_NONE. */
+const char *fabric_cure(enum fabric_loss loss);
 
 /* ---- fabric_blame.c ---- */
 
@@ -221,6 +233,10 @@ enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds,
 /* Add the adapters that made the last attempt fail to trial->dropped. This needs trial->has_choice.
  * Sets *dropped to false if no adapter stands out, or if a host would have none left. */
 enum status fabric_drop_adapters(struct job *job, struct fabric_trial *trial, bool *dropped) MUST_CHECK;
+/* For a job that is left with sockets: append the kernel's RDMA adapters of all hosts to `notes`. *loss tells if one of
+ * them is active, unless the request names an interface that belongs to none of them. */
+enum status fabric_find_hidden(const struct fabric_request *request, struct text *notes,
+                               enum fabric_loss *loss) MUST_CHECK;
 /* Add shared memory within each node, and update the transport's name, as in "shm+tcp". */
 enum status fabric_add_node(struct fabric *fabric, struct job *job) MUST_CHECK;
 /* Open a transport without libfabric for a job on one node. If that is impossible, all workers get STATUS_AGAIN. */

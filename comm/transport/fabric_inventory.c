@@ -2,6 +2,7 @@
 #include "comm/transport/fabric_inventory.h"
 
 #include <math.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -50,8 +51,11 @@ static void add_kernel_device(struct inventory *inventory, const struct rdma_dev
         at->port = device->port;
     }
     if (!listed && inventory->spreads)
-        inventory->entry[inventory->entries++] = (struct adapter){
-            .domain = device->name, .device = device->name, .fate = device->active ? FATE_HIDDEN : FATE_DOWN};
+        inventory->entry[inventory->entries++] = (struct adapter){.domain = device->name,
+                                                                  .device = device->name,
+                                                                  .bits_per_s = device->bits_per_s,
+                                                                  .port = device->port,
+                                                                  .fate = device->active ? FATE_HIDDEN : FATE_DOWN};
 }
 
 static enum status add_entries(struct inventory *inventory, const char *provider)
@@ -75,6 +79,11 @@ enum status inventory_read(const struct libfabric *fi, const char *provider, str
 {
     TRY(fabric_query(fi, provider, NULL, &inventory->list));
     return add_entries(inventory, provider);
+}
+
+enum status inventory_read_kernel(struct inventory *inventory)
+{
+    return add_entries(inventory, "");
 }
 
 void inventory_release(const struct libfabric *fi, struct inventory *inventory)
@@ -110,6 +119,36 @@ bool inventory_has(const struct inventory *inventory, const char *names)
     return false;
 }
 
+/* Only the kernel knows the interfaces of an adapter that libfabric does not list. */
+static bool has_named_interface(const struct adapter *adapter, const char *names)
+{
+    char interface[HOST_INTERFACE_BYTES];
+    for (;; names = strchr(names, ',') + 1) {
+        (void)snprintf(interface, sizeof interface, "%.*s", (int)strcspn(names, ","), names);
+        if (rdma_has_interface(adapter->device, interface))
+            return true;
+        if (strchr(names, ',') == NULL)
+            return false;
+    }
+}
+
+bool inventory_wants(const struct inventory *inventory, const struct adapter *adapter)
+{
+    if (adapter->unwanted)
+        return false;
+    if (is_named(adapter, inventory->names))
+        return true;
+    return adapter->info == NULL && has_named_interface(adapter, inventory->names);
+}
+
+bool inventory_has_link(const struct inventory *inventory)
+{
+    for (size_t i = 0; i < inventory->entries; i++)
+        if (inventory->entry[i].info != NULL && inventory->entry[i].fate != FATE_DOWN)
+            return true;
+    return false;
+}
+
 /* An unknown port counts as the first. */
 static bool nccl_allows(const struct adapter *adapter, const char *value)
 {
@@ -123,7 +162,8 @@ void inventory_follow_nccl(struct inventory *inventory, const char *value)
     for (const struct adapter *at = inventory->entry; value != NULL && at < end; at++)
         leaves_one = leaves_one || (at->usable && nccl_allows(at, value));
     for (struct adapter *at = inventory->entry; leaves_one && at < end; at++) {
-        if (!at->usable || nccl_allows(at, value))
+        at->unwanted = !nccl_allows(at, value);
+        if (!at->usable || !at->unwanted)
             continue;
         at->usable = false;
         at->fate = FATE_EXCLUDED;
@@ -219,14 +259,6 @@ void inventory_explain(const struct inventory *inventory, struct text *text)
         text_add(text, ": ");
         add_reason(inventory, first, text);
     }
-}
-
-void fabric_name_hidden(struct text *text)
-{
-    struct inventory inventory = {.spreads = true};
-    if (add_entries(&inventory, "") == STATUS_OK)
-        inventory_explain(&inventory, text);
-    region_release(&inventory.memory);
 }
 
 void inventory_list(const struct inventory *inventory, bool for_people, struct text *text)

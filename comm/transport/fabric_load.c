@@ -1,16 +1,16 @@
 /* fabric_load.c - loads libfabric on demand, and prepares the process: environment variables and limits. */
-#define _GNU_SOURCE /* dlvsym, environ, MAP_ANONYMOUS */
+#define _GNU_SOURCE /* dlvsym */
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/module.h"
 #include "comm/bootstrap/job.h"
 #include "comm/control/auth.h"
+#include "comm/machine/variables.h"
 #include "comm/transport/fabric_internal.h"
 
 #define LIBRARY "libfabric.so.1"
@@ -20,39 +20,16 @@
 
 static const char *const key_variables[] = {"FI_OPX_UUID", "FI_PSM2_UUID", "FI_PSM3_UUID"};
 
-/* Like setenv(name, value, 0), but safe while other threads call getenv(). setenv() may free the list that they are
- * reading. This function publishes a longer copy instead, which lasts as long as the process. */
-static void set_default(const char *name, const char *value)
-{
-    while (getenv(name) == NULL) {
-        char **old = __atomic_load_n(&environ, __ATOMIC_ACQUIRE);
-        size_t count = 0;
-        while (old != NULL && old[count] != NULL)
-            count++;
-        const size_t length = strlen(name) + strlen(value) + sizeof "=", bytes = (count + 2) * sizeof *old + length;
-        char **list = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-        if (list == MAP_FAILED)
-            return; /* Loading libfabric will fail too, and report it. */
-        for (size_t i = 0; i < count; i++)
-            list[i] = old[i];
-        list[count] = (char *)(list + count + 2);
-        (void)snprintf(list[count], length, "%s=%s", name, value);
-        if (__atomic_compare_exchange_n(&environ, &old, list, false, __ATOMIC_RELEASE, __ATOMIC_RELAXED))
-            return;
-        (void)munmap(list, bytes);
-    }
-}
-
 void fabric_set_environment(void)
 {
     /* Otherwise the PSM library replaces the handlers of SIGTERM, SIGINT, SIGSEGV and others when it is loaded. */
-    set_default("IPATH_NO_BACKTRACE", "1");
+    variable_set_default("IPATH_NO_BACKTRACE", "1");
     /* If a socket is full, libfabric would buffer the data and report it as sent. The data would leave only in our
      * next libfabric call, so the peer would stall while we compute. */
-    set_default("FI_NET_STAGING_SBUF_SIZE", "0");
-    set_default("FI_TCP_STAGING_SBUF_SIZE", "0");
+    variable_set_default("FI_NET_STAGING_SBUF_SIZE", "0");
+    variable_set_default("FI_TCP_STAGING_SBUF_SIZE", "0");
     /* Before Linux 5.13 and rdma-core 35, efa otherwise aborts a process that forks, as a data loader does. */
-    set_default("FI_EFA_FORK_SAFE", "1");
+    variable_set_default("FI_EFA_FORK_SAFE", "1");
 }
 
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
@@ -72,7 +49,7 @@ bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
 void fabric_set_key(const char *key)
 {
     for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++)
-        set_default(key_variables[i], key);
+        variable_set_default(key_variables[i], key);
 }
 
 void fabric_raise_memlock(void)
@@ -103,7 +80,7 @@ static void set_universe(const struct job *job)
     const int known = job_universe(job), workers = known > job_size(job) ? known : job_size(job);
     (void)snprintf(text, sizeof text, "%d", workers > SMALLEST_UNIVERSE ? workers : SMALLEST_UNIVERSE);
     if (known > 0 || workers > DEFAULT_UNIVERSE)
-        set_default("FI_UNIVERSE_SIZE", text);
+        variable_set_default("FI_UNIVERSE_SIZE", text);
 }
 
 /* Bind the symbol version that libfabric 1.11 has, so that no later library can change the structs that we read. */
@@ -157,7 +134,7 @@ enum status fabric_load(const struct job *job, struct libfabric *fi)
     else {
         /* Otherwise the EFA provider of 1.11.0 aborts every fork() after fi_getinfo(), even without an adapter. */
         if (fi->version() == FI_VERSION(1, 11))
-            set_default("RDMAV_FORK_SAFE", "1");
+            variable_set_default("RDMAV_FORK_SAFE", "1");
         return STATUS_OK;
     }
     if (load_bundled(fi))

@@ -12,7 +12,8 @@
 /* The providers, addresses and adapters that earlier attempts gave up. */
 struct passed_over {
     struct text text;
-    bool slows; /* the job runs on less than the hosts offer, and not by the user's choice */
+    bool slows;            /* the job runs on less than the hosts offer, and not by the user's choice */
+    enum fabric_loss loss; /* a cause of that which is no failure */
 };
 
 /* Without IPv4, verbs;ofi_rxm fails in many versions of libfabric although it lists the adapter. */
@@ -52,6 +53,7 @@ static void begin_attempt(struct fabric_trial *trial)
     trial->spreads = trial->has_choice = false;
     trial->addressings = 0;
     trial->seat = NULL;
+    trial->loss = LOSS_NONE;
     text_clear(&trial->left_out);
 }
 
@@ -100,7 +102,6 @@ static enum status try_candidate(const struct fabric_request *request, const str
                                  struct passed_over *passed, struct fabric **fabric, struct fabric_verdict *verdict)
 {
     struct fabric_trial trial = {.spread = true};
-    bool lost_faster = false;
     enum status status;
     while ((status = try_addressing(request, plan, index, &trial, passed, fabric, verdict)) == STATUS_OK &&
            *fabric == NULL && has_fallback_address(&trial)) {
@@ -108,9 +109,9 @@ static enum status try_candidate(const struct fabric_request *request, const str
         (void)snprintf(how, sizeof how, " with %s addresses", fabric_addressing_name(trial.addressing));
         pass_over(passed, plan->choice[index].name, how, verdict->reason);
         trial.failed[trial.addressing] = true;
-        lost_faster |= !trial.ipv4_as_fast;
     }
-    passed->slows |= *fabric != NULL && lost_faster;
+    if (*fabric != NULL && trial.loss != LOSS_NONE)
+        passed->loss = trial.loss;
     if (trial.left_out.length > 0)
         text_addf(&passed->text, "%s%s", passed->text.length > 0 ? "; " : "", text_string(&trial.left_out));
     text_release(&trial.left_out);
@@ -133,6 +134,17 @@ static enum status none_works(const struct fabric_request *request, const struct
     return fail(verdict->status, "%s (passed over %s)", verdict->reason, text_string(passed_over));
 }
 
+/* Before sockets, look for adapters that no provider has offered. */
+static enum status pass_over_hidden(const struct fabric_request *request, struct passed_over *passed)
+{
+    struct text notes = {0};
+    const enum status status = fabric_find_hidden(request, &notes, &passed->loss);
+    if (passed->text.length == 0 || passed->loss != LOSS_NONE)
+        text_addf(&passed->text, "%s%s", passed->text.length > 0 ? "; " : "", text_string(&notes));
+    text_release(&notes);
+    return status;
+}
+
 static enum status try_all(const struct fabric_request *request, const struct fabric_plan *plan,
                            struct passed_over *passed, struct fabric **fabric)
 {
@@ -140,8 +152,8 @@ static enum status try_all(const struct fabric_request *request, const struct fa
     for (size_t i = 0;; i++) {
         struct fabric_verdict verdict = {.status = STATUS_OK};
         const bool last = i + 1 == plan->choices;
-        if (last && i > 0 && passed->text.length == 0)
-            fabric_name_hidden(&passed->text);
+        if (last && i > 0 && !adapter_failed)
+            TRY(pass_over_hidden(request, passed));
         TRY(try_candidate(request, plan, i, passed, fabric, &verdict));
         if (*fabric != NULL) {
             passed->slows |= adapter_failed && plan->choice[i].family == FAMILY_IP;
@@ -151,7 +163,8 @@ static enum status try_all(const struct fabric_request *request, const struct fa
             return none_works(request, plan, &verdict, &passed->text);
         if (!verdict.absent)
             pass_over(passed, plan->choice[i].name, "", verdict.reason);
-        adapter_failed |= !verdict.absent && verdict.status != STATUS_USAGE; /* --interface can rule adapters out */
+        const bool ruled_out = verdict.status == STATUS_USAGE; /* by --interface */
+        adapter_failed |= !verdict.absent && !verdict.unlinked && !ruled_out;
     }
 }
 
@@ -169,7 +182,9 @@ static enum status open_libfabric(const struct fabric_request *request, struct t
     }
     fabric->passed_over = passed.text;
     fabric->transport.passed_over = passed.text.length > 0 ? text_string(&fabric->passed_over) : NULL;
-    fabric->transport.fell_back = passed.slows;
+    fabric->transport.uses_rdma = fabric->family == FAMILY_DEVICE;
+    fabric->transport.fell_back = passed.slows || passed.loss != LOSS_NONE;
+    fabric->transport.cure = fabric_cure(passed.loss);
     if (!(fabric->traits & FABRIC_IN_KERNEL) && fabric->transport.size > 1)
         return fabric_keep(&fabric->transport, transport);
     *transport = &fabric->transport;

@@ -18,6 +18,7 @@
 
 #define TRANSPORT_ANY (-1)    /* receive from any peer */
 #define TRANSPORT_TAG_BITS 48 /* the width of tags and masks; Slingshot's provider has no more */
+#define TRANSPORT_CURE_MOST 160
 /* The space in /dev/shm that the shm provider needs per worker, with a margin. */
 #define TRANSPORT_SHM_BYTES ((uint64_t)18 << 20)
 
@@ -64,7 +65,11 @@ struct transport {
     const char *adapter;     /* this worker's RDMA adapter, or its network interface */
     const char *adapters;    /* those of all workers, such as "mlx5_0+mlx5_1" */
     const char *passed_over; /* better providers that were found but not taken, with the reasons */
-    bool fell_back;          /* an adapter failed, so the job uses fewer, slower ones or sockets; see `passed_over` */
+    bool uses_rdma;          /* the provider uses adapters, and not sockets or shared memory */
+    /* An active adapter failed or is out of libfabric's reach, so the job uses fewer or slower ones, or sockets. The
+     * user's own choice does not count. `passed_over` has the cause. Equal on all workers, as is `cure`. */
+    bool fell_back;
+    const char *cure; /* how to avoid that, in at most TRANSPORT_CURE_MOST characters; may be NULL */
     int rank, size;
     size_t eager_limit;     /* largest message to send without a rendezvous, in bytes including our header */
     size_t segment;         /* preferred size in bytes of the pieces of a long message; 0 = no preference */
