@@ -312,6 +312,7 @@ static struct bench_row row_for(const struct subject *s)
                             .transport = comm_transport(s->worker->comm),
                             .provider = comm_network(s->worker->comm).provider,
                             .adapter = comm_network(s->worker->comm).adapters,
+                            .library_network = external_network(s->library.external),
                             .bytes = bytes_of(s),
                             .count = s->count,
                             .settings = s->settings,
@@ -367,7 +368,7 @@ static enum status find_library(struct subject *s)
         return fail(STATUS_REFUSED, "%s: MPI has no %s: use --dtype=f32, f64, i32 or i64", external->name,
                     dtype_name(s->settings->dtype));
     if (s->worker->job != NULL)
-        TRY(library_find(external, s->worker, &s->library));
+        TRY(library_open(external, s->worker, &s->library));
     s->period = 1;
     return STATUS_OK;
 }

@@ -58,6 +58,7 @@ struct bench_row {
     const char *name; /* canonical spec */
     int workers;
     const char *transport, *provider, *adapter; /* the last two are NULL without libfabric */
+    const char *library_network;                /* NCCL's own network between nodes, or NULL */
     size_t bytes, count;
     const struct bench_settings *settings;
     struct bench_half half[2];                /* [0] out of place, [1] in place                  */

@@ -111,10 +111,11 @@ static enum status check_half(struct subject *s, bool in_place, struct bench_hal
     return is_deterministic(s->spec) ? check_part(s, in_place, half) : STATUS_OK;
 }
 
-/* With --op=sum, also check --op=avg, so that the division by the worker count is tested too. */
+/* With --op=sum, also check --op=avg, so that the division by the worker count is tested too. NCCL gets only the
+ * operator that nccl-tests would pass. */
 static enum status check_mean(struct subject *s, struct bench_row *row)
 {
-    if (!spec_is_exact(s->spec) || s->settings->op != REDUCE_SUM)
+    if (!spec_is_exact(s->spec) || s->settings->op != REDUCE_SUM || external_prefers_sums(s->library.external))
         return STATUS_OK;
     subject_drop_collectives(s);
     s->data.op = REDUCE_AVG;

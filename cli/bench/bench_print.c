@@ -268,6 +268,7 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"transport", json_name(row->transport)},
         {"provider", json_name(row->provider)},
         {"adapter", json_name(row->adapter)},
+        {"library_network", json_name(row->library_network)},
         {"bytes", json_count(row->bytes)},
         {"count", json_count(row->count)},
         {"dtype", json_name(dtype_name(settings->dtype))},

@@ -5,6 +5,10 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "cli/common/program.h"
+#include "cli/worker/nccl_log.h"
+#include "cli/worker/nccl_network.h"
+
 bool library_is_mpi(const struct external *external)
 {
     return strcmp(external->stem, "mpi") == 0;
@@ -38,6 +42,7 @@ enum status library_possible(const struct spec *spec, const char *device)
 static void report_and_exit(struct job *job, enum status status)
 {
     fail_context(status, "rank %d on %s", job_rank(job), job_host(job));
+    nccl_log_flush();
     (void)fflush(stdout);
     if (!job_abort(job, status, status_message()))
         fprintf(stderr, "chorale: %s\n", status_message());
@@ -45,7 +50,27 @@ static void report_and_exit(struct job *job, enum status status)
     _exit(status_exit_code(status));
 }
 
-enum status library_find(const struct external *external, const struct worker *worker, struct library *library)
+/* On one node NCCL names a network too, but sends nothing through it. */
+static enum status join_nccl(const struct external *external, const struct worker *worker, struct library *library)
+{
+    const bool uses_network = job_layout(worker->job)->nodes > 1;
+    char network[NCCL_LOG_NAME_BYTES];
+    if (uses_network)
+        nccl_log_begin();
+    const enum status status =
+        external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external);
+    nccl_log_end(network);
+    TRY(status);
+    library->joined = true;
+    if (!uses_network)
+        return STATUS_OK;
+    TRY(nccl_network_judge(worker, network, library->external, library->fallback));
+    if (library->fallback[0] != '\0' && job_rank(worker->job) == 0)
+        program_note(NULL, library->fallback);
+    return STATUS_OK;
+}
+
+enum status library_open(const struct external *external, const struct worker *worker, struct library *library)
 {
     if (worker->inject != NULL)
         return fail(
@@ -54,13 +79,18 @@ enum status library_find(const struct external *external, const struct worker *w
             external->name);
     if (library->external != NULL)
         return STATUS_OK;
-    if (!library_is_mpi(external)) {
-        TRY(external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external));
-        library->joined = true;
-        return STATUS_OK;
-    }
+    if (!library_is_mpi(external))
+        return join_nccl(external, worker, library);
     library->external = worker->library;
     return library->external != NULL ? STATUS_OK : no_mpi(external);
+}
+
+enum status library_find(const struct external *external, struct worker *worker, struct library *library)
+{
+    TRY(library_open(external, worker, library));
+    if (library->fallback[0] != '\0')
+        fallbacks_keep(&worker->fallbacks, library->fallback);
+    return STATUS_OK;
 }
 
 void library_release(struct library *library, bool succeeded)
@@ -69,5 +99,6 @@ void library_release(struct library *library, bool succeeded)
         external_close(library->external);
     else if (library->joined)
         external_abandon(library->external);
+    nccl_log_flush();
     *library = (struct library){.external = NULL};
 }

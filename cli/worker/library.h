@@ -9,8 +9,9 @@
 #include "cli/worker/worker.h"
 
 struct library {
-    struct external_library *external; /* NULL until library_find() */
+    struct external_library *external; /* NULL until library_open() */
     bool joined;                       /* library_release() must close `external` */
+    char fallback[FALLBACK_BYTES];     /* why NCCL's network is slower than it could be, or ""; rank 0 has printed it */
 };
 
 /* Return STATUS_REFUSED if the library does not support `device` (NULL = host memory). Works before workers start. */
@@ -18,8 +19,10 @@ enum status library_possible(const struct spec *spec, const char *device) MUST_C
 /* True for MPI, false for NCCL. To use MPI, workers must run under mpiexec and set the WORKER_EXTERNAL flag. */
 bool library_is_mpi(const struct external *external);
 /* Open the library if needed. All workers must call this. Returns STATUS_REFUSED if the library is unusable. */
-enum status library_find(const struct external *external, const struct worker *worker,
+enum status library_open(const struct external *external, const struct worker *worker,
                          struct library *library) MUST_CHECK;
+/* Like library_open(), and add a slow network of the library to the worker's fallbacks. */
+enum status library_find(const struct external *external, struct worker *worker, struct library *library) MUST_CHECK;
 /* If `succeeded`, close the library collectively. Otherwise leave it open, because closing could hang on dead peers. */
 void library_release(struct library *library, bool succeeded);
 

@@ -22,6 +22,7 @@ struct external_library {
     struct job_manager manager; /* set by external_open() */
     struct device *device;      /* set by external_join() */
     struct job *job;            /* set by external_join() */
+    char network[128];          /* "" = unknown */
 
     /* NCCL's calls have no timeout, so a joined library has a watchdog thread. */
     external_stuck_fn *stuck;
@@ -129,7 +130,8 @@ static void *watch(void *argument)
         if (waited > deadline)
             (void)give_up(library, fail(STATUS_TIMEOUT,
                                         "%s: %s not done within %g s: a worker is stuck, or the GPUs cannot reach each "
-                                        "other: try NCCL_P2P_DISABLE=1, NCCL_DEBUG=INFO or a longer --deadline",
+                                        "other: try NCCL_P2P_DISABLE=1, NCCL_DEBUG=INFO, or a longer CHORALE_DEADLINE "
+                                        "or --deadline",
                                         library->name, atomic_load(&library->call), deadline));
     }
     return NULL;
@@ -202,6 +204,11 @@ enum status external_allreduce(struct external_library *library, const void *inp
     return give_up(library, named(library, status));
 }
 
+bool external_prefers_sums(const struct external_library *library)
+{
+    return library != NULL && library->device != NULL;
+}
+
 enum status external_query(struct external_library *library, struct device_event *event)
 {
     watch_begin(library, "allreduce");
@@ -241,6 +248,16 @@ void external_describe(const struct external_library *library, struct text *text
     char words[256] = "";
     library->module->describe(words, sizeof words);
     text_add(text, words);
+}
+
+void external_set_network(struct external_library *library, const char *name)
+{
+    (void)snprintf(library->network, sizeof library->network, "%s", name);
+}
+
+const char *external_network(const struct external_library *library)
+{
+    return library != NULL && library->network[0] != '\0' ? library->network : NULL;
 }
 
 void external_abort(struct external_library *library, int exit_code)

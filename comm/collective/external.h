@@ -62,12 +62,19 @@ enum status external_join(const char *stem, struct job *job, struct device *devi
  * enqueued on `queue`. `input` may equal `output`. Returns STATUS_IO for library errors and unsupported types. */
 enum status external_allreduce(struct external_library *library, const void *input, void *output, size_t count,
                                enum dtype dtype, enum reduce_op op, struct device_queue *queue) MUST_CHECK;
+/* True for NCCL. Its algorithms that add in the switch (NVLS) accept sums but no averages, so training asks it for the
+ * sum, as PyTorch's DDP does. Accepts NULL. */
+bool external_prefers_sums(const struct external_library *library);
 /* Query an event of the device while the library has work there. Returns STATUS_AGAIN until the event is complete. */
 enum status external_query(struct external_library *library, struct device_event *event) MUST_CHECK;
 /* Wait until one of the events is complete; `other` may be NULL. A dead peer, an error or the deadline calls `stuck`. */
 enum status external_wait(struct external_library *library, struct device_event *event,
                           struct device_event *other) MUST_CHECK;
 void external_describe(const struct external_library *library, struct text *text);
+/* The library's own name of its network between nodes, such as "IB". The caller of external_join() finds that out.
+ * external_network() accepts NULL, and returns NULL if no name was set. */
+void external_set_network(struct external_library *library, const char *name);
+const char *external_network(const struct external_library *library);
 /* Call MPI_Abort(). Does nothing for NCCL. */
 void external_abort(struct external_library *library, int exit_code);
 void external_close(struct external_library *library); /* accepts NULL; collective */

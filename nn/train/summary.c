@@ -134,8 +134,9 @@ static json_t *add_exchange(json_t *object, const struct trainer *trainer, const
         {"meetings_hash", trainer->meetings != NULL ? summary_hash(trainer->meetings_hash) : json_null()},
         {"decided", json_name(trainer->decided.length > 0 ? trainer->decided.data : NULL)},
         {"transport", json_string(comm_transport(comm))}, {"provider", json_name(comm_network(comm).provider)},
-        {"adapter", json_name(comm_network(comm).adapters)}, {"segment", json_count(comm_segment(comm))},
-        {"window", json_count(comm_window(comm))},
+        {"adapter", json_name(comm_network(comm).adapters)},
+        {"library_network", json_name(external_network(trainer->request->library))},
+        {"segment", json_count(comm_segment(comm))}, {"window", json_count(comm_window(comm))},
         {"progress", json_string(comm_has_thread(comm) ? "thread" : "between-layers")},
         {"wire_infinite", json_count(wire->infinite)}, {"wire_nan", json_count(wire->nan)},
         {"wire_flushed", json_count(wire->flushed)}, {"wire_error", json_number(wire->worst)});

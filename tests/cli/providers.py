@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Tests the choice of provider and adapter, and the providers' limits, on the libfabric of
-comm/limited_fabric.c.
+comm/limited_fabric.c. It also tests which slow paths are marked, ours and those of the fake NCCL.
 
     tests/cli/providers.py BUILD [unittest's arguments]
 """
@@ -24,6 +24,11 @@ BUILD = Path(sys.argv.pop(1)).resolve()
 PROGRAM = os.environ.get("CHORALE", str(BUILD / "chorale"))
 BENCH = [PROGRAM, "bench", "--check", "--iters=1", "--warmup=0", "--bind=none", "--in-place=only"]
 SMALL = [*BENCH, "--allreduce=ring", "--sizes=8"]
+TRAIN = [
+    PROGRAM,
+    *"train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2".split(),
+    "--threads=1",
+]
 Endpoint = collections.namedtuple("Endpoint", "rank adapter sent api key")
 
 # Each package has one processor and one adapter.
@@ -125,6 +130,7 @@ class Case(unittest.TestCase):
         )
         if code is not None:
             self.assertEqual(done.returncode, code, done.stdout + done.stderr)
+        self.stdout, self.stderr = done.stdout, done.stderr
         self.endpoints = [Endpoint(*line.split(" ")) for line in log.read_text().splitlines()]
         return done.stdout + done.stderr
 
@@ -133,6 +139,14 @@ class Case(unittest.TestCase):
         row = json.loads(self.job(nodes, [*bench, "--json", *options], before, **limits))["rows"][0]
         self.assertEqual(row["wrong"], 0)
         return row
+
+    def summary(self, nodes, *options, **host):
+        """Return the summary of a short training, which must be all of stdout."""
+        self.job(nodes, [*TRAIN, "--json", *options], **host)
+        return json.loads(self.stdout)
+
+    def fallbacks(self, *options, nodes="aab", **host):
+        return self.summary(nodes, *options, **host)["fallbacks"]
 
     def impatient(self, nodes, *options, **limits):
         """Run a job whose probe times out. A loaded machine can miss a short deadline elsewhere, so
@@ -220,21 +234,6 @@ class Auto(Case):
         output = self.impatient("aabb", adapters="cxi0 cxi1", rails=1)
         self.assertEqual(self.adapters(), ["cxi0"] * 4)
         self.assertIn("passed over cxi on several adapters", output)
-
-    def test_a_summary_lists_only_the_fallbacks_that_slow_the_job(self):
-        train = "train --model=cnn --image-size=8 --data=synthetic --eval=never --batch=2 --steps=2"
-
-        def fallbacks(*options, **host):
-            command = [PROGRAM, *train.split(), "--threads=1", "--json", *options]
-            return json.loads(self.job("aab", command, **host))["fallbacks"]
-
-        self.assertEqual(fallbacks(adapters="cxi0 cxi1 cxi2", slow="cxi1", down="cxi2"), [])
-        self.assertEqual(fallbacks(adapters="efa0 verbs0", garbles="efa0"), [])
-        self.assertEqual(fallbacks("--interface=lo", adapters="efa0"), [])
-        (line,) = fallbacks(adapters="efa0", garbles="efa0")
-        self.assertRegex(line, r"^the transport shm\+tcp passed over efa: .* damaged$")
-        (line,) = fallbacks(adapters="cxi0 cxi1", garbles="cxi0")
-        self.assertIn("cxi0: it failed", line)
 
     def test_leaves_libfabric_alone_on_one_node(self):
         for transport in ("auto", "shm+verbs"):
@@ -514,6 +513,174 @@ class Adapters(Case):
         self.assertEqual(
             self.row("ab", "--interface=lo", "--transport=efa", adapters="efa0")["adapter"], "efa0"
         )
+
+
+class Fallbacks(Case):
+    def test_a_failed_adapter_counts_if_it_slows_the_job(self):
+        self.assertEqual(self.fallbacks(adapters="efa0 verbs0", garbles="efa0"), [])
+        (line,) = self.fallbacks(adapters="efa0", garbles="efa0")
+        self.assertRegex(line, r"^the transport shm\+tcp passed over efa: .* damaged$")
+        (line,) = self.fallbacks(adapters="cxi0 cxi1", garbles="cxi0")
+        self.assertIn("cxi0: it failed", line)
+
+    def test_adapters_that_are_down_or_slower_are_none(self):
+        self.assertEqual(self.fallbacks(adapters="cxi0 cxi1 cxi2", slow="cxi1", down="cxi2"), [])
+        self.kernel_has("verbs0", None)
+        self.assertEqual(self.fallbacks(), [])
+        self.assertEqual(self.fallbacks(adapters="verbs0", down="verbs0"), [])
+
+    def test_a_link_that_is_down_on_one_host_only_is_one(self):
+        before = "[ $RANK != 2 ] || export LIMITED_DOWN=verbs0"
+        (line,) = self.fallbacks(before=before, adapters="verbs0")
+        self.assertRegex(line, "tcp passed over verbs: worker 2: .* the link is down")
+
+    def test_tcp_beside_an_adapter_that_libfabric_does_not_offer(self):
+        self.kernel_has("mlx5_0", 200)
+        cause = r"^the transport shm\+tcp passed over mlx5_0: libfabric does not offer it.*: "
+        (line,) = self.fallbacks()
+        self.assertRegex(line, cause + "install libfabric's provider")
+        (line,) = self.fallbacks(before="export FI_PROVIDER=tcp,net,ofi_rxm")
+        self.assertRegex(line, cause + "unset FI_PROVIDER")
+        (line,) = self.fallbacks(before="[ $RANK = 2 ] || export SYSFS_PATH=nowhere")
+        self.assertIn("on worker 2's host, mlx5_0: libfabric does not offer it", line)
+        (line,) = self.fallbacks(adapters="efa0", down="efa0")
+        self.assertRegex(line, "mlx5_0: libfabric does not offer it.*: install")
+
+    def test_one_node_and_the_users_choice_are_none(self):
+        self.kernel_has("mlx5_0", 200)
+        self.assertEqual(self.fallbacks(nodes="aaa"), [])
+        for choice in ("--transport=tcp", "--transport=shm+tcp", "--interface=lo"):
+            self.assertEqual(self.fallbacks(choice), [], choice)
+        self.assertEqual(self.fallbacks("--interface=lo", adapters="efa0"), [])
+
+    def test_the_interface_of_a_hidden_adapter_is_no_choice_of_tcp(self):
+        self.kernel_has("mlx5_0", 200)
+        (self.folder / "sys/class/infiniband/mlx5_0/device/net/lo").mkdir(parents=True)
+        (line,) = self.fallbacks("--interface=lo")
+        self.assertIn("tcp passed over mlx5_0: libfabric does not offer it", line)
+
+    def test_workers_share_an_adapter_because_others_lack_an_address(self):
+        host = {"adapters": "verbs0 verbs1 verbs2", "no_ip": "verbs0 verbs1", "gid_fails": 1}
+        (line,) = self.fallbacks(**host)
+        self.assertEqual(self.adapters(), ["verbs2"] * 3)
+        self.assertRegex(line, r"verbs0\+verbs1: it has no IPv4 address: give .* IPv4 addresses")
+        self.assertEqual(self.fallbacks("--interface=verbs2", **host), [])
+        self.assertEqual(self.fallbacks(slow="verbs0 verbs1", **host), [])
+
+    def test_an_idle_adapter_counts_only_if_it_would_help(self):
+        host = {"adapters": "verbs0 verbs1 verbs2 verbs3", "no_ip": "verbs0", "gid_fails": 1}
+        self.assertEqual(self.fallbacks(**host), [])
+        (line,) = self.fallbacks(slow="verbs1 verbs2 verbs3", **host)
+        self.assertIn("verbs0: it has no IPv4 address", line)
+
+    def test_libfabric_offers_only_some_adapters(self):
+        self.kernel_has("mlx5_0", 100)
+        self.assertEqual(self.fallbacks(adapters="verbs0"), [])
+        self.kernel_has("mlx5_1", 200)
+        (line,) = self.fallbacks(adapters="verbs0")
+        self.assertRegex(line, "verbs passed over .*mlx5_1: libfabric does not offer it.*: install")
+        self.assertEqual(self.fallbacks(adapters="verbs0 verbs1 verbs2"), [])
+        self.assertEqual(self.fallbacks(before="export NCCL_IB_HCA=verbs", adapters="verbs0"), [])
+
+
+@unittest.skipUnless((BUILD / "fake/chorale-external-nccl.so").exists(), "needs NCCL's header")
+class Nccl(Case):
+    OPTIONS = ("--device=cuda", "--method=nccl")
+    WARNING = "NCCL WARN this NCCL is a fake"
+
+    def job(self, nodes, command, before="", fake="", **more):
+        device = f'export CHORALE_MODULES="{BUILD}/fake" CHORALE_FAKE="gpus=3 {fake}"'
+        return super().job(nodes, command, f"{device}\n{before}", **more)
+
+    def found(self, *options, nodes="aab", **host):
+        summary = self.summary(nodes, *self.OPTIONS, *options, **host)
+        return summary["library_network"], summary["fallbacks"]
+
+    def bench(self, settings, *options, **host):
+        """Run a benchmark with these variables, and return its stdout."""
+        self.job("ab", [*BENCH, "--sizes=8", *self.OPTIONS, *options], f"export {settings}", **host)
+        return self.stdout
+
+    def test_it_is_asked_only_for_sums(self):
+        nccl_sum, nccl_avg = "0", "4"  # ncclRedOp_t
+        log = "NCCL_DEBUG=INFO NCCL_DEBUG_SUBSYS=COLL"
+        operator = re.compile(r"AllReduce: .* op (\d+)")
+        self.assertEqual(set(operator.findall(self.bench(log))), {nccl_sum})
+        self.assertEqual(set(operator.findall(self.bench(log, "--op=avg"))), {nccl_avg})
+
+    def test_three_workers_apply_the_mean(self):
+        for optimizer in ("sgd", "lars"):
+            options = ["--device=cuda", "--precision=f32", f"--optimizer={optimizer}", "--steps=4"]
+            ours = self.summary("aaa", *options, "--method=ring")
+            theirs = self.summary("aaa", *options, "--method=nccl")
+            self.assertAlmostEqual(theirs["loss_last"], ours["loss_last"], delta=1e-5)
+
+    def test_results_record_its_network(self):
+        self.assertEqual(self.found(adapters="verbs0"), ("IB", []))
+        self.assertEqual(self.stderr, "")
+        self.assertEqual(self.found(fake="nccl-net=AWS~Libfabric"), ("AWS Libfabric", []))
+        self.assertEqual(self.found(fake="nccl-net="), (None, []))
+        self.assertIsNone(self.summary("ab")["library_network"])
+        rows = json.loads(self.bench("A=1", "--method=ring,pure_nccl", "--json"))["rows"]
+        self.assertEqual([row["library_network"] for row in rows], ["IB", None, "IB"])
+
+    def test_sockets_beside_an_active_adapter_are_a_fallback(self):
+        self.kernel_has("verbs0", 200)
+        self.assertEqual(self.found(adapters="verbs0"), ("IB", []))
+        network, (line,) = self.found(adapters="verbs0", fake="nccl-net=Socket")
+        self.assertEqual(network, "Socket")
+        self.assertRegex(
+            line, "^NCCL uses .* Socket on worker 0, although verbs0 is active: install"
+        )
+        self.assertEqual(self.stderr.count(line), 1)
+        before = "[ $RANK != 2 ] || export NCCL_IB_DISABLE=1"
+        network, (line,) = self.found(adapters="verbs0", before=before)
+        self.assertEqual(network, "IB+Socket")
+        self.assertRegex(line, "on worker 2, .*: unset NCCL_IB_DISABLE")
+        self.assertEqual(len(self.found("--transport=tcp", fake="nccl-net=Socket")[1]), 1)
+
+    def test_an_adapter_that_only_libfabric_lists_counts(self):
+        _, (line,) = self.found(adapters="cxi0", fake="nccl-net=Socket")
+        self.assertIn("although cxi0 is active", line)
+
+    def test_sockets_are_no_fallback_if_unavoidable_unused_or_chosen(self):
+        self.kernel_has("mlx5_0", None)
+        self.assertEqual(self.found(fake="nccl-net=Socket"), ("Socket", []))
+        self.kernel_has("mlx5_1", 200)
+        self.assertEqual(self.found(nodes="aaa", fake="nccl-net=Socket"), (None, []))
+        chosen = self.found("--transport=tcp", before="export NCCL_NET=Socket")
+        self.assertEqual(chosen, ("Socket", []))
+
+    def test_no_file_is_left_and_an_old_version_keeps_stdout_clean(self):
+        document = self.bench(f"TMPDIR={self.folder}", "--json", fake="nccl-old")
+        self.assertEqual(json.loads(document)["rows"][0]["library_network"], "IB")
+        self.assertEqual([path.name for path in self.folder.iterdir()], ["log"])
+
+    def test_the_user_gets_the_lines_of_their_level(self):
+        marks = ("NCCL version", self.WARNING, "NCCL INFO Using network IB")
+        for shown, level in enumerate(("none", "VERSION", "warn", "INFO")):
+            output = self.bench(f"NCCL_DEBUG={level}")
+            counts = [output.count(mark) for mark in marks]
+            self.assertEqual(counts, [2] * shown + [0] * (3 - shown), level)
+            self.assertEqual("NCCL INFO" in output, level == "INFO")
+
+    def test_the_user_gets_their_file_and_subsystems(self):
+        (self.folder / "nccl.conf").write_text(
+            "#NCCL_DEBUG=WARN\nNCCL_DEBUG_SUBSYS=COLL\nNCCL_DEBUG=INFO\nNCCL_DEBUG_FILE=b%%.%h.%p\n"
+        )
+        host = os.uname().nodename.split(".")[0]
+        for settings, files, wanted in (
+            ("NCCL_DEBUG=WARN NCCL_DEBUG_FILE=a.%p", "a.[0-9]*", self.WARNING),
+            ("NCCL_CONF_FILE=nccl.conf", f"b%.{host}.[0-9]*", "NCCL INFO AllReduce"),
+        ):
+            (row,) = json.loads(self.bench(settings, "--json"))["rows"]
+            self.assertEqual(row["library_network"], "IB")
+            logs = [wanted in path.read_text() for path in self.folder.glob(files)]
+            self.assertEqual(logs, [True, True])
+
+    def test_the_log_of_a_stuck_initialisation_arrives(self):
+        output = self.bench("NCCL_DEBUG=WARN", "--deadline=3", fake="nccl-stuck=1", code=1)
+        self.assertIn(self.WARNING, output)
 
 
 class Limits(Case):

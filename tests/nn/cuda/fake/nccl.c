@@ -1,6 +1,9 @@
 /* nccl.c - a fake NCCL for processes on one machine, built on a mapped file and a barrier. It adds in rank order. Like
  * the real NCCL, it refuses two workers on one GPU. The file lies in /tmp, which emulated hosts share.
  *
+ * It logs as NCCL does: it reads NCCL_DEBUG, NCCL_DEBUG_SUBSYS and NCCL_DEBUG_FILE once, but expands no % in the last.
+ * Of the configuration files, it reads only NCCL_CONF_FILE. Each communicator gives one warning.
+ *
  * It is a separate module, and finds the fake device's module (fake.h) in its own folder.
  */
 #include <dlfcn.h>
@@ -11,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/mman.h>
 #include <time.h>
 #include <unistd.h>
@@ -66,15 +70,107 @@ static const struct fake_control *find_control(void)
     return module != NULL ? dlsym(module, FAKE_CONTROL_SYMBOL) : NULL;
 }
 
+static const char *variable(const char *name)
+{
+    const char *value = getenv(name); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() now */
+    return value != NULL ? value : "";
+}
+
+/* Return what follows this setting in CHORALE_FAKE, or NULL. */
+static const char *after(const char *setting)
+{
+    const char *found = strstr(variable("CHORALE_FAKE"), setting);
+    return found != NULL ? found + strlen(setting) : NULL;
+}
+
 /* Never return if CHORALE_FAKE has this setting. */
 static void stick_with(const char *setting)
 {
-    const char *words = getenv("CHORALE_FAKE"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
-    const bool stuck = words != NULL && strstr(words, setting) != NULL;
-    if (!stuck)
+    if (after(setting) == NULL)
         return;
     for (;;)
         (void)pause();
+}
+
+/* ---- the log ---- */
+
+enum level { LOG_NONE, LOG_VERSION, LOG_WARN, LOG_INFO };
+
+static struct {
+    FILE *file; /* NULL until the settings are read */
+    enum level level;
+    char subsystems[128];
+} debug;
+
+/* The file's lines NAME=VALUE yield to the environment. */
+static void read_configuration(void)
+{
+    FILE *file = fopen(variable("NCCL_CONF_FILE"), "re");
+    char name[128], value[128];
+    if (file == NULL)
+        return;
+    while (fscanf(file, " %127[^=]=%127s", name, value) == 2)
+        (void)setenv(name, value, 0); /* NOLINT(concurrency-mt-unsafe): as NCCL does */
+    (void)fclose(file);
+}
+
+static void read_debug_settings(void)
+{
+    static const char *const names[] = {[LOG_VERSION] = "VERSION", [LOG_WARN] = "WARN", [LOG_INFO] = "INFO"};
+    if (debug.file != NULL)
+        return;
+    read_configuration();
+    const char *subsystems = variable("NCCL_DEBUG_SUBSYS");
+    for (enum level level = LOG_VERSION; level <= LOG_INFO; level++)
+        if (strcasecmp(variable("NCCL_DEBUG"), names[level]) == 0)
+            debug.level = level;
+    snprintf(debug.subsystems, sizeof debug.subsystems, "%s", subsystems[0] != '\0' ? subsystems : "INIT,ENV");
+    debug.file = debug.level > LOG_VERSION ? fopen(variable("NCCL_DEBUG_FILE"), "we") : NULL;
+    if (debug.file == NULL)
+        debug.file = stdout;
+}
+
+/* A NULL subsystem stands for all. */
+static void log_info(const char *subsystem, const char *text)
+{
+    const bool excludes = debug.subsystems[0] == '^';
+    const bool selected = subsystem == NULL || (strstr(debug.subsystems, subsystem) != NULL) != excludes;
+    if (debug.level < LOG_INFO || !selected)
+        return;
+    fprintf(debug.file, "fake:%ld:%ld [%d] NCCL INFO %s\n", (long)getpid(), (long)getpid(), current_gpu, text);
+    (void)fflush(debug.file);
+}
+
+static void log_version(int rank)
+{
+    static const char version[] = "NCCL version 2.28.9+fake";
+    if (after("nccl-old") != NULL && debug.level >= LOG_VERSION && rank == 0) {
+        puts(version);
+        (void)fflush(stdout);
+    } else if (debug.level == LOG_VERSION || debug.level == LOG_WARN) {
+        fprintf(debug.file, "%s\n", version);
+    }
+    log_info(NULL, version);
+}
+
+static void log_initialisation(int rank)
+{
+    const bool only_sockets =
+        strcmp(variable("NCCL_IB_DISABLE"), "1") == 0 || strcasecmp(variable("NCCL_NET"), "Socket") == 0;
+    const char *named = after("nccl-net=");
+    const char *network = only_sockets ? "Socket" : named != NULL ? named : "IB";
+    char line[128];
+    read_debug_settings();
+    log_version(rank);
+    snprintf(line, sizeof line, "Using network %.*s", (int)strcspn(network, " "), network);
+    for (char *at = strchr(line, '~'); at != NULL; at = strchr(at, '~'))
+        *at = ' ';
+    if (strcmp(line, "Using network ") != 0)
+        log_info("INIT", line);
+    if (debug.level >= LOG_WARN)
+        fprintf(debug.file, "\nfake:%ld:%ld [%d] nccl.c:1 NCCL WARN this NCCL is a fake\n", (long)getpid(),
+                (long)getpid(), current_gpu);
+    (void)fflush(debug.file);
 }
 
 /* ---- barrier and initialisation ---- */
@@ -156,6 +252,7 @@ static bool gpus_differ(const struct ncclComm *comm)
 
 ncclResult_t ncclCommInitRankConfig(ncclComm_t *out, int size, ncclUniqueId id, int rank, ncclConfig_t *config)
 {
+    log_initialisation(rank);
     stick_with("nccl-stuck=1");
     struct ncclComm *comm = calloc(1, sizeof *comm);
     if (comm == NULL || config->blocking != 1 || size > RANKS_MOST) {
@@ -265,6 +362,9 @@ static void run(void *argument)
 ncclResult_t ncclAllReduce(const void *input, void *output, size_t count, ncclDataType_t type, ncclRedOp_t op,
                            ncclComm_t comm, cudaStream_t stream)
 {
+    char line[64];
+    snprintf(line, sizeof line, "AllReduce: count %zu datatype %d op %d", count, (int)type, (int)op);
+    log_info("COLL", line);
     stick_with("nccl-stuck=2");
     const struct fake_control *control = find_control();
     if (control == NULL || !control->is_device(input) || !control->is_device(output))
