@@ -11,4 +11,7 @@ if(DNNL_FOUND)
     target_link_libraries(bench_train_cpu PRIVATE chorale_flags chorale_nn OpenMP::OpenMP_C)
 endif()
 
+add_executable(write_layers bench/write_layers.c)
+target_link_libraries(write_layers PRIVATE chorale_flags chorale_nn)
+
 include(package/install.cmake)

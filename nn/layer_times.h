@@ -1,4 +1,4 @@
-/* layer_times.h - collects per-layer times of recent steps and formats them as a profile. */
+/* layer_times.h - writes the layers of a profile: with the times of recent steps, or with their arithmetic. */
 #ifndef CHORALE_NN_LAYER_TIMES_H
 #define CHORALE_NN_LAYER_TIMES_H
 
@@ -20,5 +20,9 @@ void layer_times_add(struct layer_times *times, const double *forward, const dou
  * are ignored once a later step has run. Returns STATUS_REFUSED if no step has run. */
 enum status layer_times_profile(const struct layer_times *times, int batch, const char *kind, const char *device,
                                 struct text *text) MUST_CHECK;
+
+/* Append the layer lines that divide a profile's step by the floating-point operations of the model's backward pass.
+ * Layers with neither parameters nor such operations are left out. */
+void layer_times_by_arithmetic(const struct model *model, struct text *text);
 
 #endif

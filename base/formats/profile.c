@@ -13,6 +13,7 @@
 #define PROFILE_FILE_LIMIT ((size_t)16 << 20)
 #define LARGEST_COUNT 1e15 /* parameter counts up to this are exact in a double */
 #define LONGEST_TIME 1e6   /* seconds */
+#define LARGEST_WORK 1e30
 
 /* Parser state. Each *_line is the line where that keyword appeared, or 0. */
 struct reading {
@@ -20,7 +21,8 @@ struct reading {
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
     bool has_batch;
-    int model_line, device_line, kind_line, step_line, layer_line, scaling_line;
+    int model_line, device_line, kind_line, step_line, scaling_line;
+    int layer_line, work_line; /* of the first layer with times, and of the first with work= */
 };
 
 static enum status read_model(struct reading *reading)
@@ -81,8 +83,8 @@ static bool is_cpu_without_kind(const char *device)
 static enum status refuse_both(struct reading *reading, int other)
 {
     return lines_fail(&reading->lines,
-                      "a profile has one step line or layer lines, not both (the other kind is in line %d): "
-                      "remove one",
+                      "a profile has one step line or layer lines with times, not both (the other kind is in "
+                      "line %d): remove one, or give the layers work= instead of times",
                       other);
 }
 
@@ -105,9 +107,22 @@ static enum status read_step(struct reading *reading)
     return STATUS_OK;
 }
 
-static enum status read_layer(struct reading *reading)
+static enum status read_layer_work(struct reading *reading, struct profile_layer *layer)
 {
-    struct profile *profile = reading->profile;
+    struct field fields[] = {
+        {.key = "parameters", .dimension = "", .max = LARGEST_COUNT, .whole = true},
+        {.key = "work", .dimension = "", .max = LARGEST_WORK},
+    };
+    if (reading->work_line == 0)
+        reading->work_line = reading->lines.number;
+    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    layer->parameters = (size_t)fields[0].value;
+    layer->work = fields[1].value;
+    return STATUS_OK;
+}
+
+static enum status read_layer_times(struct reading *reading, struct profile_layer *layer)
+{
     struct field fields[] = {
         {.key = "parameters", .dimension = "", .max = LARGEST_COUNT, .whole = true},
         {.key = "forward", .dimension = "s", .max = LONGEST_TIME},
@@ -117,12 +132,27 @@ static enum status read_layer(struct reading *reading)
         return refuse_both(reading, reading->step_line);
     if (reading->layer_line == 0)
         reading->layer_line = reading->lines.number;
+    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    layer->parameters = (size_t)fields[0].value;
+    layer->forward_s = fields[1].value;
+    layer->backward_s = fields[2].value;
+    return STATUS_OK;
+}
+
+static bool names_work(const struct lines *lines)
+{
+    for (size_t i = 2; i < lines->count; i++)
+        if (name_begins(lines->word[i], "work"))
+            return true;
+    return false;
+}
+
+static enum status read_layer(struct reading *reading)
+{
+    struct profile *profile = reading->profile;
     struct profile_layer layer = {0};
     TRY(lines_word(&reading->lines, 1, "name", layer.name, sizeof layer.name));
-    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
-    layer.parameters = (size_t)fields[0].value;
-    layer.forward_s = fields[1].value;
-    layer.backward_s = fields[2].value;
+    TRY(names_work(&reading->lines) ? read_layer_work(reading, &layer) : read_layer_times(reading, &layer));
     TRY(GROW(profile->layer, reading->capacity, profile->layers + 1));
     profile->layer[profile->layers++] = layer;
     return STATUS_OK;
@@ -159,13 +189,38 @@ static enum status read_line(struct reading *reading)
         "unknown word \"%s\": a profile has lines of model, device, kind, step, layer, scaling and buckets", word);
 }
 
+/* Return the work of the layers that must finish their backward pass for the gradients from index `offset` onward. */
+static double work_until(const struct profile *profile, size_t offset)
+{
+    double work = 0;
+    size_t begin = profile->parameters;
+    for (size_t i = profile->layers; i-- > 0 && begin > offset;) {
+        work += profile->layer[i].work;
+        begin -= profile->layer[i].parameters;
+    }
+    return work;
+}
+
+static double all_work(const struct profile *profile)
+{
+    double work = 0;
+    for (size_t i = profile->layers; i-- > 0;)
+        work += profile->layer[i].work;
+    return work;
+}
+
 static enum status check_layers(const struct reading *reading, const char *name)
 {
     const struct profile *profile = reading->profile;
     size_t parameters = 0;
     for (size_t i = 0; i < profile->layers; i++)
         parameters += profile->layer[i].parameters;
-    if (!reading->has_batch)
+    if (reading->work_line != 0 && !profile->affine)
+        return fail(STATUS_FORMAT, "%s: work= in line %d divides the time of a step line: add that line, or use times",
+                    name, reading->work_line);
+    if (profile->affine && !(all_work(profile) > 0))
+        return fail(STATUS_FORMAT, "%s: no layer has any work: use work= above 0", name);
+    if (!profile->affine && !reading->has_batch)
         return fail(STATUS_FORMAT, "%s has layer times but no batch size: add batch= to the model line", name);
     if (parameters != profile->parameters)
         return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree", name,
@@ -183,7 +238,7 @@ static enum status check_whole(const struct reading *reading)
         return fail(STATUS_FORMAT, "%s has no device line: add \"device NAME\"", name);
     if (!profile->affine && profile->layers == 0)
         return fail(STATUS_FORMAT, "%s has no times: add a step line or layer lines", name);
-    if (!profile->affine)
+    if (profile->layers > 0)
         TRY(check_layers(reading, name));
     double forward_s, backward_s;
     profile_times(profile, 1, &forward_s, &backward_s, NULL);
@@ -249,9 +304,13 @@ double profile_backward_until(const struct profile *profile, int batch, size_t o
     size_t begin = profile->parameters;
     if (profile->early)
         return 0;
-    if (profile->affine || profile->layers == 0) {
+    if (profile->layers == 0) {
         profile_times(profile, batch, &forward_s, &backward_s, NULL);
         return begin > 0 ? backward_s * ((double)(begin - offset) / (double)begin) : backward_s;
+    }
+    if (profile->affine) {
+        profile_times(profile, batch, &forward_s, &backward_s, NULL);
+        return backward_s * (work_until(profile, offset) / all_work(profile));
     }
     double until_s = 0, factor = profile->batch > 0 ? (double)batch / profile->batch : 1;
     for (size_t i = profile->layers; i-- > 0 && begin > offset;) {

@@ -13,7 +13,8 @@
 struct profile_layer {
     char name[64];
     size_t parameters;
-    double forward_s, backward_s;
+    double forward_s, backward_s; /* 0 in an affine profile */
+    double work;                  /* An affine profile divides its backward pass in proportion to this. */
 };
 
 struct profile {
@@ -22,7 +23,8 @@ struct profile {
     bool cpu;         /* The device is a CPU and not a GPU. The line `kind cpu` or `kind gpu` sets this. */
     size_t parameters;
     int classes, image_size, batch; /* 0 = not given; layer times then hold for any batch size */
-    /* If true, the step time is fixed_s + batch * per_image_s. If false, it is the sum of the layer times. */
+    /* If true, the step time is fixed_s + batch * per_image_s, and layers are optional. If false, it is the sum of the
+     * layer times. */
     bool affine;
     double fixed_s, per_image_s, backward_share;
     double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
@@ -42,7 +44,7 @@ void profile_release(struct profile *profile);
  * scale their times linearly and set *scaled. `scaled` may be NULL. */
 void profile_times(const struct profile *profile, int batch, double *forward_s, double *backward_s, bool *scaled);
 /* Return the seconds from the start of the backward pass until all gradients from index `offset` onward are ready. If
- * the profile has no layer times, assume the same time for every parameter. */
+ * the profile has no layers, assume the same time for every parameter. */
 double profile_backward_until(const struct profile *profile, int batch, size_t offset);
 
 #endif

@@ -69,20 +69,27 @@ void model_destroy(struct model *model)
     free(model);
 }
 
+static double forward_flop(const struct layer *layer)
+{
+    if (layer->kind != LAYER_CONV && layer->kind != LAYER_LINEAR)
+        return 0;
+    const double taps =
+        layer->kind == LAYER_CONV ? (double)layer->kernel * layer->kernel : (double)layer->in_height * layer->in_width;
+    const double pixels = layer->kind == LAYER_CONV ? (double)layer->out_height * layer->out_width : 1;
+    return 2 * taps * layer->in_channels * layer->out_channels * pixels;
+}
+
+double model_backward_flop(const struct layer *layer)
+{
+    const int gradients = layer->input < 0 ? 1 : 2; /* the first layer computes no input gradient */
+    return gradients * forward_flop(layer);
+}
+
 double model_flop(const struct model *model, int images)
 {
     double sum = 0;
-    for (int k = 0; k < model->layers; k++) {
-        const struct layer *layer = &model->layer[k];
-        if (layer->kind != LAYER_CONV && layer->kind != LAYER_LINEAR)
-            continue;
-        const double taps = layer->kind == LAYER_CONV ? (double)layer->kernel * layer->kernel
-                                                      : (double)layer->in_height * layer->in_width;
-        const double pixels = layer->kind == LAYER_CONV ? (double)layer->out_height * layer->out_width : 1;
-        const double products = taps * layer->in_channels * layer->out_channels * pixels;
-        const int passes = layer->input < 0 ? 2 : 3; /* the first layer computes no input gradient */
-        sum += 2 * passes * products;
-    }
+    for (int k = 0; k < model->layers; k++)
+        sum += forward_flop(&model->layer[k]) + model_backward_flop(&model->layer[k]);
     return sum * images;
 }
 

@@ -69,6 +69,8 @@ enum status model_create(const char *name, int classes, int image_size, struct m
 void model_destroy(struct model *model); /* accepts NULL */
 /* Floating-point operations of the convolutions and linear layers in one training step, forward and backward. */
 double model_flop(const struct model *model, int images);
+/* The part of that which one layer's backward pass needs for one image. */
+double model_backward_flop(const struct layer *layer);
 /* Make every batch-norm weight (gamma) start at 1, even where `zero_gamma` was set. Call before model_initialise(). */
 void model_without_zero_gamma(struct model *model);
 

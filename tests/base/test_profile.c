@@ -92,6 +92,25 @@ Test(profile, parses_the_affine_form)
     profile_release(&profile);
 }
 
+#define WORK "layer conv1 parameters=100 work=9\nlayer pool parameters=0 work=1\nlayer fc parameters=200 work=2\n"
+
+Test(profile, divides_a_steps_backward_pass_by_the_layers_work)
+{
+    struct profile profile;
+    EXPECT_OK(profile_parse("model m parameters=300\n" DEVICE STEP WORK, "p.txt", &profile));
+    expect_time(0.123 * 2 / 12, profile_backward_until(&profile, 32, 299));
+    expect_time(0.123 * 2 / 12, profile_backward_until(&profile, 32, 100));
+    expect_time(0.123, profile_backward_until(&profile, 32, 99));
+    expect_time(0.030 * 2 / 12, profile_backward_until(&profile, 1, 100));
+    profile_release(&profile);
+    expect_refused("divides the time of a step line", MODEL DEVICE WORK);
+    expect_refused("divides the time of a step line", MODEL DEVICE LAYERS WORK);
+    expect_refused("not both", MODEL DEVICE STEP WORK LAYERS);
+    expect_refused("make them agree", MODEL DEVICE STEP WORK WORK);
+    expect_refused("no layer has any work", MODEL DEVICE STEP "layer all parameters=300 work=0\n");
+    expect_refused("forward", MODEL DEVICE STEP "layer all parameters=300 work=1 forward=1ms\n");
+}
+
 Test(profile, parses_layer_times)
 {
     struct profile profile;
@@ -179,10 +198,12 @@ Test(profile, refuses_missing_or_repeated_entries)
 
 Test(profile, refuses_both_forms)
 {
-    expect_refused("p.txt:4: a profile has one step line or layer lines, not both (the other kind is in line 3)",
-                   MODEL DEVICE STEP LAYERS);
-    expect_refused("p.txt:5: a profile has one step line or layer lines, not both (the other kind is in line 3)",
-                   MODEL DEVICE LAYERS STEP);
+    expect_refused(
+        "p.txt:4: a profile has one step line or layer lines with times, not both (the other kind is in line 3)",
+        MODEL DEVICE STEP LAYERS);
+    expect_refused(
+        "p.txt:5: a profile has one step line or layer lines with times, not both (the other kind is in line 3)",
+        MODEL DEVICE LAYERS STEP);
 }
 
 Test(profile, layers_agree_with_the_model)
