@@ -36,14 +36,13 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
-/* The script's backend and chorale's own schedules each get a platform. A fit of chorale's schedules has measured the
- * reductions on the user's own device. chorale.launch adds on the host, unless --reduce-on=gpu says otherwise. */
+/* The script's backend and chorale's own schedules each get a platform. chorale.launch adds on the host, unless
+ * --reduce-on=gpu says otherwise. */
 static void choose_paths(struct planning *planning)
 {
     const struct workload *model = &planning->model;
     const char *reducer = option_text(planning->options, "reduce-on");
-    const bool is_fitted = planning->platform.measured.schedules.nodes > 0;
-    const bool gpu_adds = reducer != NULL ? strcmp(reducer, "gpu") == 0 : model->gpu && !is_fitted;
+    const bool gpu_adds = workload_adds_on_gpu(reducer, &model->profile, &planning->platform);
     struct path *backend = &planning->backend;
     struct path *own = &planning->own;
     backend->platform = planning->platform;

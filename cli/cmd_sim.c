@@ -176,6 +176,21 @@ static struct sim_request network_of(const struct run *run, const struct layout 
                                 .progress = progress_of_simulator()};
 }
 
+static enum staging staging_of(const struct run *run)
+{
+    return (enum staging)choice_index(STAGING_NAMES, option_text(run->options, "staging"));
+}
+
+/* An allreduce alone has no device, and a staged vector is added on the host. Only --reduce-on changes these. */
+static bool adds_on_gpu(const struct run *run)
+{
+    const char *reducer = option_text(run->options, "reduce-on");
+    const bool follows_profile = run->train && staging_of(run) != STAGING_VECTOR;
+    if (reducer == NULL && !follows_profile)
+        return false;
+    return workload_adds_on_gpu(reducer, &run->model.profile, run->given);
+}
+
 /* ---- notes ---- */
 
 /* Each kind of trust is noted once. */
@@ -400,10 +415,8 @@ static enum status check_wire(const struct run *run, const struct spec *spec, co
 /* --reduce-on comes last, so that it also holds for sums on the host. */
 static void apply_path(struct run *run, const struct layout *layout)
 {
-    const char *reducer = option_text(run->options, "reduce-on");
-    const int staging = choice_index(STAGING_NAMES, option_text(run->options, "staging"));
-    costs_staged((enum staging)staging, layout, &run->platform);
-    if (reducer != NULL && strcmp(reducer, "gpu") == 0)
+    costs_staged(staging_of(run), layout, &run->platform);
+    if (adds_on_gpu(run))
         (void)costs_on_gpu(&run->platform);
 }
 
@@ -473,8 +486,8 @@ static void print_head(const struct run *run)
             printf(", --bucket=tensor");
         else
             printf(", --bucket=%zu", run->bucket);
-        printf(" --overlap=%s --seed=%lld", option_text(run->options, "overlap"),
-               (long long)option_int(run->options, "seed"));
+        printf(" --overlap=%s --seed=%lld --reduce-on=%s", option_text(run->options, "overlap"),
+               (long long)option_int(run->options, "seed"), adds_on_gpu(run) ? "gpu" : "platform");
         print_training_columns(run);
     } else {
         printf("\n# %-34s %6s %12s %14s %12s %8s %14s  %s\n", "allreduce", "n", "bytes", "time us", "events", "wall s",

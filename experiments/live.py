@@ -129,7 +129,8 @@ class Live(Experiment):
             train += [f"--out={folder}/run", "--json"]
             measured = json.loads(self.output(*network.command(str(self.program), train, hosts)))
             files = [f"--profile={profile}", f"--platform={network.write_platform(folder)}"]
-            simulated = self.chorale("sim", "train", *shared, f"-n{hosts}", *files)
+            sums = "--reduce-on=platform"  # Replayed workers add on this CPU.
+            simulated = self.chorale("sim", "train", *shared, f"-n{hosts}", *files, sums)
         return {"measured": measured["images_per_s"], "simulated": simulated["images_per_s"]}
 
     @staticmethod

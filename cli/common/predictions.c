@@ -46,8 +46,8 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_CHOICE,
      .choices = "platform|gpu",
-     .help = "cost of reducing, encoding and mixing: the platform's, or at most a GPU's (default: platform, but plan "
-             "takes gpu where a GPU does that work)"},
+     .help = "cost of reducing, encoding and mixing: the platform's, or at most a GPU's (default: gpu for "
+             "--parameters or a GPU's profile, unless calibrate has measured the sums)"},
     {.key = "intra-rate",
      .type = OPTION_STRING,
      .help = "rate of the link within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: "

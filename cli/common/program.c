@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/file.h"
@@ -225,6 +226,22 @@ enum status program_find(const char *folder, const char *text, char path[4096])
                     text);
     bundled_folder(folder, bundled, sizeof bundled);
     return find_bundled(bundled, folder, text, path);
+}
+
+void program_prefer_even(char path[4096])
+{
+    char folder[2048], bundled[4096], even[4096];
+    struct stat ours, theirs;
+    const char *slash = strrchr(path, '/');
+    const char *name = slash != NULL ? slash + 1 : path;
+    bundled_folder("profiles", folder, sizeof folder);
+    (void)snprintf(bundled, sizeof bundled, "%s/%.255s", folder, name);
+    (void)snprintf(even, sizeof even, "%s/%.*s-even.txt", folder, (int)strcspn(name, "."), name);
+    if (stat(path, &ours) != 0 || stat(bundled, &theirs) != 0)
+        return;
+    const bool is_bundled = ours.st_dev == theirs.st_dev && ours.st_ino == theirs.st_ino;
+    if (is_bundled && file_exists(even))
+        memcpy(path, even, sizeof even);
 }
 
 static void note_rate(const struct platform *platform)

@@ -95,6 +95,8 @@ void program_path(char path[4096]);
 /* Find the file that `text` names. `text` is a path, or the name (without ".txt") of a file shipped in `folder`.
  * `folder` is "platforms", "profiles" or "recipes". An unknown name fails with STATUS_IO and a list of valid names. */
 enum status program_find(const char *folder, const char *text, char path[4096]) MUST_CHECK;
+/* If `path` is a bundled profile, replace it with that of its form NAME-even, which it meant up to release 0.5.0. */
+void program_prefer_even(char path[4096]);
 /* Append the names of the files shipped in `folder`, one per line. */
 void program_add_bundled(const char *folder, struct text *text);
 /* Read a platform file, which describes a simulated cluster. `text` is a path or the name of a bundled file.

@@ -79,6 +79,14 @@ bool workload_is_on_gpu(const struct workload *workload)
     return workload->gpu && (reducer == NULL || strcmp(reducer, "gpu") == 0);
 }
 
+bool workload_adds_on_gpu(const char *reducer, const struct profile *profile, const struct platform *platform)
+{
+    const bool is_fitted = platform->measured.schedules.nodes > 0;
+    if (reducer != NULL)
+        return strcmp(reducer, "gpu") == 0;
+    return !profile->cpu && !is_fitted;
+}
+
 /* Return the gigabytes in a name such as "A100-SXM4-40GB", or `otherwise`. */
 static double gigabytes_in(const char *name, double otherwise)
 {

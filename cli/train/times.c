@@ -11,6 +11,8 @@
 #include "base/hash.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
+#include "cli/common/workload.h"
+#include "sim/advice/costs.h"
 #include "sim/clock.h"
 
 /* ---- platforms ---- */
@@ -36,6 +38,7 @@ static enum status add_column(struct times *times, const struct option_values *o
 
 enum status times_open(struct times *times, const struct option_values *options, int workers)
 {
+    times->reducer = option_text(options, "reduce-on");
     if (option_given(options, "inject"))
         TRY(inject_parse(option_text(options, "inject"), &times->inject));
     TRY(inject_check_simulated(&times->inject, workers));
@@ -49,6 +52,15 @@ enum status times_open(struct times *times, const struct option_values *options,
     return STATUS_OK;
 }
 
+static void release_profile(struct times *times)
+{
+    json_decref(times->timed);
+    times->timed = NULL;
+    profile_release(&times->profile);
+    free(times->tensors.size);
+    times->tensors = (struct tensors){0};
+}
+
 void times_release(struct times *times)
 {
     for (int c = 0; c < times->columns; c++) {
@@ -56,9 +68,7 @@ void times_release(struct times *times)
         layout_release(&times->column[c].layout);
     }
     meetings_destroy(times->meetings);
-    json_decref(times->timed);
-    profile_release(&times->profile);
-    free(times->tensors.size);
+    release_profile(times);
     region_release(&times->memory);
 }
 
@@ -120,21 +130,37 @@ enum status times_check_nodes(struct times *times, const struct method_plan *pla
 
 /* ---- simulating ---- */
 
-enum status times_read_profile(struct times *times, const char *name, bool measured)
+/* `name` is for the summary, and is NULL for a measured profile. */
+static enum status read_profile_at(struct times *times, const char *path, const char *name)
 {
     const struct profile *profile = &times->profile;
-    char path[4096], *text;
+    char *text;
     size_t length;
-    TRY(program_find("profiles", name, path));
+    release_profile(times);
     TRY(profile_read(path, &times->profile));
     TRY(tensors_read(path, &times->tensors));
     TRY(file_read(path, PROGRAM_FILE_MOST, &text, &length));
     times->timed = JSON_EXTEND(
         json_object(), {"model", json_name(profile->model)}, {"parameters", json_count(profile->parameters)},
-        {"device", json_name(profile->device)}, {"profile", json_name(measured ? NULL : name)},
+        {"device", json_name(profile->device)}, {"profile", json_name(name)},
         {"hash", json_sprintf("%016llx", (unsigned long long)hash_bytes(HASH_START, text, length))});
     free(text);
     return times->timed != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the profile");
+}
+
+enum status times_read_profile(struct times *times, const char *name, bool measured)
+{
+    char path[4096];
+    TRY(program_find("profiles", name, path));
+    return read_profile_at(times, path, measured ? NULL : name);
+}
+
+enum status times_read_former_profile(struct times *times, const char *name)
+{
+    char path[4096];
+    TRY(program_find("profiles", name, path));
+    program_prefer_even(path);
+    return read_profile_at(times, path, name);
 }
 
 static enum status allocate_columns(struct times *times, uint64_t steps)
@@ -211,6 +237,9 @@ enum status times_simulate(struct times *times, struct sim_train_request request
         request.tensors = times->tensors.count;
     }
     for (struct time_column *column = times->column; column < times->column + times->columns; column++) {
+        column->adds_on_gpu = workload_adds_on_gpu(times->reducer, &times->profile, &column->platform);
+        if (column->adds_on_gpu)
+            (void)costs_on_gpu(&column->platform);
         request.network.platform = &column->platform;
         request.network.layout = &column->layout;
         TRY(time_steps(&request, column, &times->meetings));

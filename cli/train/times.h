@@ -15,6 +15,7 @@ enum { TIMES_PLATFORMS = 32 };
 struct time_column {
     struct text key; /* the platform's name, then "+" and the injection if there is one */
     struct platform platform;
+    bool adds_on_gpu; /* times_simulate() has lowered the platform's costs to a GPU's */
     struct layout layout;
     double *seconds, *bytes; /* until the end of each step; the last step includes the method's final acts */
     int restarts;
@@ -28,7 +29,8 @@ struct times {
     uint64_t steps;
     struct meetings *meetings; /* the simulator's list; NULL for fixed partners */
 
-    json_t *timed; /* describes the timed model; NULL if the times come from a stored list */
+    json_t *timed;       /* describes the timed model; NULL if the times come from a stored list */
+    const char *reducer; /* the value of --reduce-on, or NULL for the default */
     struct profile profile;
     struct tensors tensors;
     struct region memory;
@@ -36,7 +38,7 @@ struct times {
 
 /* ---- times.c ---- */
 
-/* Read --platform, --nodes and --inject. */
+/* Read --platform, --nodes, --inject and --reduce-on. */
 enum status times_open(struct times *times, const struct option_values *options, int workers) MUST_CHECK;
 void times_release(struct times *times);
 /* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. If `plan` or a
@@ -44,8 +46,12 @@ void times_release(struct times *times);
 enum status times_check_nodes(struct times *times, const struct method_plan *plan) MUST_CHECK;
 /* Return the layout to train with: the first platform's nodes, and the first sites that a platform gives them. */
 const struct layout *times_layout(const struct times *times);
-/* `name` is a path or a bundled profile. `measured` means that it is the profile.txt of the run's folder. */
+/* `name` is a path or a bundled profile. `measured` means that it is the profile.txt of the run's folder. This replaces
+ * a profile that was read before. */
 enum status times_read_profile(struct times *times, const char *name, bool measured) MUST_CHECK;
+/* Like times_read_profile() for a run of release 0.5.0 or earlier, in which a bundled profile meant today's NAME-even.
+ * The summary keeps `name`. Other profiles are read as they are. */
+enum status times_read_former_profile(struct times *times, const char *name) MUST_CHECK;
 /* Fill all columns. This function sets the request's platform, layout, profile, tensors, steps and injection. */
 enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps) MUST_CHECK;
 /* Fill the only column with the times that a stored list has recorded. Its key becomes "meetings". */

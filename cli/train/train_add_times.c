@@ -72,14 +72,38 @@ static enum status check_repeatable(const struct finished_run *run)
     return STATUS_OK;
 }
 
+static const json_t *earlier_timed(const struct finished_run *run, const char *key)
+{
+    return json_object_get(json_object_get(run->summary, "timed"), key);
+}
+
+static bool has_earlier_profile(const struct finished_run *run)
+{
+    return json_equal(earlier_timed(run, "hash"), json_object_get(run->times.timed, "hash"));
+}
+
+/* A run of release 0.5.0 or earlier has a bundled profile's name, but the contents of today's NAME-even. For such a
+ * run, the name keeps that meaning. */
+static enum status read_named_profile(struct finished_run *run, const char *name)
+{
+    const char *earlier_name = json_string_value(earlier_timed(run, "profile"));
+    const bool chose_even = earlier_name != NULL && strstr(earlier_name, "-even") != NULL;
+    if (!chose_even) {
+        TRY(times_read_former_profile(&run->times, name));
+        if (has_earlier_profile(run))
+            return STATUS_OK;
+    }
+    return times_read_profile(&run->times, name, false);
+}
+
 /* The default is the profile that timed the run before. */
 static enum status read_profile(struct finished_run *run, const char *name)
 {
     char path[PATH_MAX];
     if (name == NULL)
-        name = json_string_value(json_object_get(json_object_get(run->summary, "timed"), "profile"));
+        name = json_string_value(earlier_timed(run, "profile"));
     if (name != NULL)
-        return times_read_profile(&run->times, name, false);
+        return read_named_profile(run, name);
     if (!run_folder_has(text_string(&run->folder), "profile.txt"))
         return fail(STATUS_USAGE, "--add-times: the run has no profile: pass --profile with a file from --profile-out, "
                                   "or with a name such as p100-fp32");
@@ -90,12 +114,19 @@ static enum status read_profile(struct finished_run *run, const char *name)
 /* Another profile drops the earlier times, so the user must ask for it. */
 static enum status check_same_profile(const struct finished_run *run)
 {
-    const json_t *earlier = json_object_get(json_object_get(run->summary, "timed"), "hash");
-    if (earlier == NULL || json_equal(earlier, json_object_get(run->times.timed, "hash")))
+    if (earlier_timed(run, "hash") == NULL || has_earlier_profile(run))
         return STATUS_OK;
     return fail(
         STATUS_REFUSED,
         "--add-times: the run's profile has changed: restore it, or pass --profile to replace all earlier times");
+}
+
+/* New times that join earlier ones get their --reduce-on. Up to release 0.5.0, which stored none, it was `platform`. */
+static void inherit_reducer(struct finished_run *run)
+{
+    const json_t *earlier = earlier_timed(run, "reduce_on");
+    if (run->times.reducer == NULL && has_earlier_profile(run))
+        run->times.reducer = earlier != NULL ? json_string_value(earlier) : "platform";
 }
 
 static enum status add_times(const struct option_values *options, struct finished_run *run)
@@ -118,6 +149,7 @@ static enum status add_times(const struct option_values *options, struct finishe
     TRY(read_profile(run, option_text(options, "profile")));
     if (!option_given(options, "profile"))
         TRY(check_same_profile(run));
+    inherit_reducer(run);
     TRY(times_simulate(&run->times, run->request, (uint64_t)run->steps));
     if (prints) {
         times_print_models(&run->times, run->model, (size_t)run->parameters);

@@ -15,6 +15,7 @@
 #include "nn/train/replicas/replicas.h"
 
 #define ROW_EVERY_NS UINT64_C(10000000000) /* between evaluations, rows show that the run is alive */
+#define FIRST_VERSION_WITH_SITES 5         /* of checkpoints */
 
 /* ---- options ---- */
 
@@ -37,10 +38,11 @@ static const struct {
 static enum status check_given(const struct option_values *options, const char *key)
 {
     if (!option_given(options, "platform"))
-        return choice_index("profile|eval-workers|add-times", key) >= 0
+        return choice_index("profile|reduce-on|eval-workers|add-times", key) >= 0
                    ? fail(STATUS_USAGE, "--%s: this option is for simulated time: add --platform", key)
                    : STATUS_OK;
-    if (option_given(options, "add-times") && choice_index("add-times|platform|profile|inject|nodes|json", key) < 0)
+    const bool sets_times = choice_index("add-times|platform|profile|reduce-on|inject|nodes|json", key) >= 0;
+    if (option_given(options, "add-times") && !sets_times)
         return fail(STATUS_USAGE, "--%s: --add-times uses the settings of the finished run: remove the option", key);
     for (size_t k = 0; k < sizeof unsupported / sizeof unsupported[0]; k++)
         if (choice_index(unsupported[k].keys, key) >= 0 &&
@@ -139,7 +141,9 @@ static enum status open_times(struct simulated_run *run)
     if (settings->spec.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --method");
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
-    for (int c = 0; settings->first_version > 0 && c < run->times.columns; c++) /* Earlier releases ignored sites. */
+    const bool began_earlier = settings->first_version > 0;
+    const bool ignores_sites = began_earlier && settings->first_version < FIRST_VERSION_WITH_SITES;
+    for (int c = 0; ignores_sites && c < run->times.columns; c++)
         TRY(layout_set_sites(&run->times.column[c].layout, NULL));
     settings->layout = times_layout(&run->times);
     settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
@@ -151,7 +155,11 @@ static enum status open_times(struct simulated_run *run)
     TRY(times_check_nodes(&run->times, run->plan));
     if (settings->timed_profile == NULL || settings->meetings != NULL)
         return STATUS_OK;
-    return times_read_profile(&run->times, settings->timed_profile, false);
+    if (!began_earlier)
+        return times_read_profile(&run->times, settings->timed_profile, false);
+    if (run->times.reducer == NULL)
+        run->times.reducer = "platform";
+    return times_read_former_profile(&run->times, settings->timed_profile);
 }
 
 static enum status open_replicas(struct simulated_run *run)

@@ -289,6 +289,8 @@ static const struct setting table[] = {
         "process and share --threads threads"),
     ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(NULL),
         "compute times and size of the timed model, as a file or a name such as p100-fp32 (default: measure --model)"),
+    ROW("reduce-on", .type = NO_FIELD, LOCAL, "simulated time", CHOICE(NULL, "platform|gpu"),
+        "simulated cost of sums, as in chorale sim train (default: gpu for a GPU's --profile)"),
     ROW("eval-workers", FIELD(eval_workers), LOCAL, "simulated time", INT("8", 0, 1024),
         "number of evenly spaced workers whose own models the last evaluation tests"),
     ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(NULL),
