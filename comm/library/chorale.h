@@ -222,6 +222,8 @@ typedef struct {
     double pass_seconds;  /* forward and backward; gradients are sent only after the whole pass */
     const char *inject;   /* such as "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100"; may be NULL */
     const char *meetings; /* facts.meetings of an earlier run, to repeat it and its times; may be NULL */
+    /* If not 0, sums, encoding and mixing take at most a GPU's time, as with `chorale sim --reduce-on=gpu`. Since 0.6.0. */
+    int64_t reduces_on_gpu;
 } chorale_method_options;
 
 typedef struct {
@@ -253,6 +255,7 @@ typedef struct {
     const char *platform_note;
     size_t fragments;             /* the parts of the vectors that an act can cover; 1 for most methods */
     const size_t *fragment_start; /* the first element of each, in rising order */
+    int measured_sums;            /* chorale calibrate has measured the platform's cost of sums. Since 0.6.0. */
 } chorale_method_facts;
 
 typedef enum {

@@ -9,6 +9,7 @@
 #include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
+#include "sim/advice/costs.h"
 
 enum { WORKERS_MOST = 1024 };
 
@@ -21,7 +22,7 @@ const char *chorale_method_name(size_t index)
 
 static enum status check_options(const chorale_group *group, const chorale_method_options *options)
 {
-    if (options->size < sizeof *options)
+    if (options->size < offsetof(chorale_method_options, reduces_on_gpu)) /* the size up to release 0.5.0 */
         return fail(STATUS_USAGE, "method: options.size is %zu: set it to sizeof(chorale_method_options)",
                     options->size);
     for (size_t i = sizeof *options; i < options->size; i++)
@@ -66,6 +67,8 @@ static enum status place_workers(chorale_method *method, const chorale_method_op
     if (platform_is_rate(options->platform))
         platform_rate_note(&method->platform, &method->platform_note);
     TRY(text_check(&method->platform_note));
+    if (options->reduces_on_gpu != 0)
+        (void)costs_on_gpu(&method->platform);
     return platform_layout(&method->platform, options->workers, layout);
 }
 
@@ -195,6 +198,7 @@ static enum status find_facts(chorale_method *method)
     facts->keeps_vectors = plan_own_vectors(plan) > 0;
     for (size_t r = 0; r < method->routes.count; r++)
         facts->keeps_vectors |= plan_route_has_residuals(&method->routes.route[r], &method->wire);
+    facts->measured_sums = method->platform.measured.schedules.nodes > 0;
     facts->node_workers = method->platform.node_workers;
     facts->platform_note = text_string(&method->platform_note);
     const bool plain = plan->method == method_find("synchronous") && !facts->asynchronous;
@@ -294,12 +298,15 @@ enum status method_twin(const chorale_method *method, const char *spec, bool has
     return identify(*twin);
 }
 
-static enum status open_method(chorale_group *group, const chorale_method_options *options, bool lists_acts,
+static enum status open_method(chorale_group *group, const chorale_method_options *given, bool lists_acts,
                                chorale_method **out)
 {
+    chorale_method_options whole = {0}; /* An older caller lacks the last fields. */
+    const chorale_method_options *options = &whole;
     chorale_method *method;
     *out = NULL;
-    TRY(check_options(group, options));
+    TRY(check_options(group, given));
+    memcpy(&whole, given, given->size < sizeof whole ? given->size : sizeof whole);
     if (lists_acts && group == NULL)
         return fail(STATUS_USAGE, "method: only a real worker can own its vectors: pass a group");
     TRY(NEW(method, 1));

@@ -70,6 +70,12 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         "(default: measured with the pass, or else spread over its last two thirds)",
     )
     parser.add_argument(
+        "--reduce-on",
+        choices=["platform", "gpu"],
+        help="cost of sums, as in chorale sim train "
+        "(default: gpu, unless the pass is measured on a CPU)",
+    )
+    parser.add_argument(
         "--inject",
         metavar="LIST",
         help="stragglers and failures: straggler=RANK:FACTOR, vary=SHARE, die=RANK@TIME, "

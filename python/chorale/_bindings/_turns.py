@@ -24,7 +24,8 @@ def _named(kind: Any, names: str) -> list:
 class Options(ctypes.Structure):
     _fields_ = [("size", c_size_t), *_named(c_char_p, "method wire"), ("tensor_sizes", POINTER(c_size_t)),
                 ("tensors", c_size_t), ("start", c_void_p), *_named(c_uint64, "seed steps"), ("workers", c_int),
-                ("platform", c_char_p), ("pass_seconds", c_double), *_named(c_char_p, "inject meetings")]
+                ("platform", c_char_p), ("pass_seconds", c_double), *_named(c_char_p, "inject meetings"),
+                ("reduces_on_gpu", ctypes.c_int64)]
 
 
 class Facts(ctypes.Structure):
@@ -33,7 +34,8 @@ class Facts(ctypes.Structure):
                 *_named(c_int, "workers asynchronous exact replicated uses_momentum uses_squares needs_sgd"),
                 *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p),
                 *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum"),
-                ("platform_note", c_char_p), ("fragments", c_size_t), ("fragment_start", POINTER(c_size_t))]
+                ("platform_note", c_char_p), ("fragments", c_size_t), ("fragment_start", POINTER(c_size_t)),
+                ("measured_sums", c_int)]
 
 
 class Turn(ctypes.Structure):

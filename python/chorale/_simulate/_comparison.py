@@ -50,6 +50,7 @@ class _Comparison:
             inject=options.inject,
             wire=options.wire,
             seed=options.seed,
+            reduce_on=options.reduce_on,
         )
         self.profiled: Optional[Run] = None  # the first run that has timed its passes
         self._options = options
@@ -87,6 +88,7 @@ class _Comparison:
                 "platform": platform,
                 "pass_seconds": self.timing.pass_seconds,
                 "inject": options.inject,
+                "reduces_on_gpu": self.timing.reduces_on_gpu(platform),
             }
         return settings
 
@@ -158,10 +160,15 @@ class _Comparison:
             return
         # The simulation uses the rounded time, so that the printed options repeat it exactly.
         printed = f"{1e3 * (known.pass_seconds or seconds):.4g}ms"
-        self.timing = dataclasses.replace(known, pass_seconds=_units.seconds(printed), ready=ready)
+        reduce_on = known.reduce_on or ("platform" if run.first.device == "cpu" else None)
+        self.timing = dataclasses.replace(
+            known, pass_seconds=_units.seconds(printed), ready=ready, reduce_on=reduce_on
+        )
         flags = f"--pass={printed}"
         if ready:
             flags += " --ready=" + ",".join(f"{share:g}" for share in ready)
+        if reduce_on:
+            flags += f" --reduce-on={reduce_on}"
         print(f"A pass takes {printed} on this machine. Use {flags} to repeat this run.")
 
     # ---- trainings ----

@@ -24,6 +24,7 @@ class Options:
     platforms: List[str]
     pass_seconds: Optional[float]
     ready: Optional[List[float]]
+    reduce_on: Optional[str]
     inject: Optional[str]
     wire: Optional[str]
     seed: int
@@ -91,6 +92,7 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
         platforms=platforms,
         pass_seconds=arguments.pass_seconds,
         ready=arguments.ready,
+        reduce_on=arguments.reduce_on,
         inject=arguments.inject,
         wire=arguments.wire,
         seed=arguments.seed,

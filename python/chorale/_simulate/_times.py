@@ -13,7 +13,7 @@ from .._bindings import _turns
 from ..results._record import ALLREDUCE, MIX, Call
 from ._profile import BACKWARD_SHARE
 from ._run import Part, Run
-from ._tasks import NO_EXCHANGES
+from ._tasks import NO_EXCHANGES, platform_facts
 
 _AFTER_THE_PASS = 1  # a value of chorale_call.at
 _METHOD_OVER_SITES = "gossip:graph=[ring:over=sites]"  # Its schedules depend on the sites.
@@ -28,6 +28,13 @@ class Timing:
     inject: Optional[str]
     wire: Optional[str]
     seed: int
+    reduce_on: Optional[str] = None  # "platform", "gpu", or None for a GPU's default
+
+    def reduces_on_gpu(self, platform: str) -> bool:
+        """As in chorale sim train, sums that calibrate has measured stay by default."""
+        if self.reduce_on:
+            return self.reduce_on == "gpu"
+        return not platform_facts(platform).measured_sums
 
 
 class Totals(NamedTuple):
@@ -72,6 +79,7 @@ class Replay:
             "inject": self._timing.inject,
             "wire": self._timing.wire,
             "seed": self._timing.seed,
+            "reduces_on_gpu": self._timing.reduces_on_gpu(self._platform),
         }
         arguments.update(changes)
         return _turns.Loop(None, **arguments)
