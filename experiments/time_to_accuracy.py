@@ -17,7 +17,6 @@ from typing import Collection, Iterator, NamedTuple
 
 from chorale.lab import report, verdicts
 from chorale.lab.grid import Cell
-from chorale.lab.grid.options import RELEASED
 from chorale.lab.options import Option, choice
 from chorale.lab.study import Described, accuracies, options_of
 from chorale.lab.subjects import Outcome
@@ -139,7 +138,6 @@ class TimeToAccuracy(Described):
     options = [
         *options_of(METHODS, workers=16, steps=None),
         Option("wire", "f16", "wire format of all methods", choice("f16", "f32")),
-        Option("defaults", None, "tune and judge as that release did", choice(RELEASED)),
     ]
     folder = "time"
 
@@ -156,8 +154,6 @@ class TimeToAccuracy(Described):
             words.append(f"--steps={self.args.steps}")
         else:
             words += [f"--budget={scenario.budgets}", "--recheck"]
-        if self.args.defaults:
-            words.append(f"--defaults={self.args.defaults}")
         if name != BASELINE:  # A panel needs the controls only once.
             words.append("--no-controls")
         if scenario.inject:

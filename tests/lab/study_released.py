@@ -12,7 +12,8 @@ from pathlib import Path
 
 PROGRAM = os.path.abspath(os.environ["CHORALE_PROGRAM"])
 RELEASED = Path(__file__).resolve().parents[1] / "released"
-NEUTRAL = ("--out=", "--threads=", "--inject=report=0")  # These options change no result here.
+# These options change no result here.
+NEUTRAL = ("--out=", "--threads=", "--inject=report=0", "--reduce-on=platform")
 
 
 def rows(path):
@@ -21,7 +22,7 @@ def rows(path):
 
 
 def training(words):
-    return frozenset(word for word in words if not word.startswith(NEUTRAL))
+    return frozenset(word.replace("-even", "") for word in words if not word.startswith(NEUTRAL))
 
 
 class ReleasedStudy(unittest.TestCase):
@@ -118,6 +119,38 @@ class StudyOf050(ReleasedStudy):
             columns = list(rows(self.folder / "whole" / name)[0])
             resumed = list(rows(self.folder / "half" / name)[0])
             self.assertEqual(resumed[: len(columns)], columns)
+
+    def trainings(self):
+        calls = (self.folder / "calls").read_text().splitlines()
+        return [line for line in calls if line.startswith("train") and "--help" not in line]
+
+    def test_its_runs_are_reused_unless_an_input_has_changed(self):
+        words = (self.folder / "options").read_text().format(out="half").split()
+        finished = {f"runs/{path.name}" for path in self.folder.glob("half/runs/*")}
+
+        def reused():
+            tables = rows(self.folder / "half/runs.csv") + rows(self.folder / "half/controls.csv")
+            return finished & {row["folder"] for row in tables}
+
+        self.chorale(*words)
+        self.assertGreaterEqual(len(reused()), 3)
+        count = len(self.trainings())
+        self.chorale(*words)
+        self.assertEqual(len(self.trainings()), count)
+
+        images = self.folder / "data/train-images-idx3-ubyte"
+        images.write_bytes(images.read_bytes()[:-1] + b"\1")
+        self.chorale(*words)
+        self.assertEqual(reused(), set())
+
+    def test_a_new_study_has_its_times_only_with_its_defaults(self):
+        def timing_with(name, *more):
+            command, *words = (self.folder / "options").read_text().format(out=name).split()
+            self.chorale(command, "--no-controls", "--tune=none", *more, *words)
+            return self.timing(name)
+
+        self.assertEqual(timing_with("old", "--defaults=0.5.0"), self.timing("whole"))
+        self.assertNotEqual(timing_with("new"), self.timing("whole"))
 
     def test_its_curves_and_controls_are_drawn(self):
         self.chorale("plot", "whole", "-o", "figure.svg")

@@ -16,6 +16,7 @@ from .controls import ONE_WORKER, Control, controls_of
 from .entries import Entry
 from .options import RELEASED
 from .placeholders import placeholders
+from .specs import former_spec
 
 Value = TypeVar("Value")
 
@@ -91,6 +92,8 @@ def cells_of(args: Values, name: str = "") -> Iterator[Cell]:
             "--budget=60s for equal simulated time, or --steps=N for equal steps"
         )
     entries = _entries_of(args)
+    if args.defaults:
+        entries = {name: Entry(former_spec(old.spec), old.own) for name, old in entries.items()}
     named = placeholders(*args.words, *(entry.spec for entry in entries.values()))
     tuned = None if args.tune is None else _respelt(args.tune, named)
     variations = _variations(args, _respelt(args.vary or {}, named))

@@ -15,7 +15,9 @@ from .placeholders import SUPPLIED
 from .specs import methods
 
 MOST_STEPS = 2**31 - 1
-RELEASED = "0.4.0"  # the value of --defaults for that release's rules
+# The values of --defaults. Both releases timed with even profiles and the platform's sums.
+RELEASED = "0.4.0"  # It also tuned and judged in another way.
+EVEN_RELEASE = "0.5.0"
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
 WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
@@ -193,10 +195,17 @@ _OPTIONS = [
     ),
     Option("inject", None, "stragglers and failures for all methods, as in chorale train"),
     Option(
+        "reduce-on",
+        None,
+        "simulated cost of sums, as in chorale sim train "
+        "(default: gpu for --pass or a GPU's profile)",
+        choice("platform", "gpu"),
+    ),
+    Option(
         "defaults",
         None,
-        "tune and judge as that release did, without controls",
-        choice(RELEASED),
+        "time, tune and judge as that release did; 0.4.0 has no controls",
+        choice(RELEASED, EVEN_RELEASE),
     ),
     Option("jobs", None, "most trainings at once (default: fill the cores)", whole(1, 4096)),
     Option("dry-run", None, "print each method's steps and the study's cost, and stop", FLAG),
@@ -204,7 +213,7 @@ _OPTIONS = [
 ]
 _GROUPS = {
     "tuning": ("tune", "trials", "recheck", "tune-by"),
-    "conditions": ("vary", "wire", "inject"),
+    "conditions": ("vary", "wire", "inject", "reduce-on"),
     "other": ("no-controls", "defaults", "jobs", "json"),
 }
 _GROUP_OF = {key: group for group, keys in _GROUPS.items() for key in keys}

@@ -9,7 +9,8 @@ from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.results import spreadsheet, traces
 
 from .. import tables
-from ..subjects.store import runs_without_inputs
+from ..grid.options import EVEN_RELEASE, RELEASED
+from ..subjects.store import has_inputs, runs_of_releases
 
 VERSION = 2  # of runs.csv, controls.csv, study.json and the finished runs
 
@@ -66,6 +67,9 @@ def mark(folder: pathlib.Path) -> None:
     tables.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
 
 
-def began_in_release(folder: pathlib.Path) -> bool:
-    """True if release 0.4.0 has run commands here. The study then keeps that release's rules."""
-    return bool(runs_without_inputs(folder))
+def first_release(folder: pathlib.Path) -> str | None:
+    """Return the earliest release that has run commands here. The study keeps its rules."""
+    runs = runs_of_releases(folder)
+    if not runs:
+        return None
+    return EVEN_RELEASE if all(map(has_inputs, runs)) else RELEASED

@@ -131,6 +131,7 @@ def _description_of_subject(store: Store, cell: Cell) -> Description:
         pass_time=cell.args["pass"],
         wire=cell.args.wire,
         inject=cell.args.inject,
+        reduce_on=cell.args["reduce-on"],
     )
 
 

@@ -8,7 +8,8 @@ from typing import Iterable
 from chorale._common.errors import Failure
 
 from .. import grid, verdicts
-from ..options import Command, Option, Values, whole
+from ..grid.options import EVEN_RELEASE, RELEASED
+from ..options import Command, Option, Values, choice, whole
 from ..subjects import Outcome
 from ..tables import Row, Rows
 from .runner import Study
@@ -36,6 +37,8 @@ class Described(Study):
             self.output(self.program, "data", "pack", FASHION_MNIST, f"--out={data}")
         parser = Command("chorale study", "", grid.OPTIONS, words=True)
         study_options = [f"--seeds={self.args.seeds}", f"--profile={self.profile}"]
+        if self.args.defaults:
+            study_options.append(f"--defaults={self.args.defaults}")
         for name, text in self.described():
             training = [f"--data={data}", *self.model_options, *RATE_OPTIONS]
             yield name, parser.parse([*study_options, *shlex.split(text), *training])
@@ -71,6 +74,12 @@ def options_of(methods: Iterable[str], workers: int, steps: int | None) -> list[
         Option("steps", default_steps, "equal steps for all methods", whole(1)),
         Option("seeds", "3", "reported trainings of each case", whole(1, MOST_SEEDS)),
         Option("only", "", f"run only some of {listed}", chosen_methods),
+        Option(
+            "defaults",
+            None,
+            "time, tune and judge as that release did",
+            choice(RELEASED, EVEN_RELEASE),
+        ),
     ]
 
 

@@ -22,7 +22,7 @@ from chorale.results import traces
 from .. import report, tables
 from ..experiment import Experiment
 from ..grid import Cell, cells_of
-from ..grid.options import RELEASED
+from ..grid.options import EVEN_RELEASE, RELEASED
 from ..options import Values
 from ..subjects import Outcome, Run, Store, is_script
 from ..tables import Row, Rows
@@ -82,14 +82,19 @@ class Study(Experiment):
         self._remember_command()
         folder.mark(self.out)
         self.cells = self._all_cells()
-        store = Store(self, as_released=self.cells[0].args.defaults == RELEASED)
+        store = Store(self, self.cells[0].args.defaults)
         set_up(store, self.cells)
         self.plan = Plan(store, self.cells)
         self.check_refusals()
 
     def _all_cells(self) -> list[Cell]:
-        keeps_released_rules = folder.began_in_release(self.out)
-        if keeps_released_rules:
+        release = folder.first_release(self.out)
+        if release == EVEN_RELEASE:
+            self.note(
+                f"warning: chorale {EVEN_RELEASE} began this study, so it keeps that release's "
+                "times: use another --out for profiles with layers and a GPU's sums"
+            )
+        if release == RELEASED:
             self.note(
                 f"warning: chorale {RELEASED} began this study, so it keeps that release's rules, "
                 "and the inputs of those runs cannot be checked: "
@@ -98,8 +103,8 @@ class Study(Experiment):
         cells: list[Cell] = []
         try:
             for name, args in self.commands():
-                if keeps_released_rules:
-                    args["defaults"] = RELEASED
+                if release and args.defaults != RELEASED:
+                    args["defaults"] = release
                 cells += cells_of(args, name)
         except ValueError as error:
             raise Failure(str(error), WRONG_USAGE) from None

@@ -1,18 +1,23 @@
-"""Continues a study of release 0.4.0.
+"""Continues a study of release 0.4.0 or 0.5.0.
 
-That release named a run's folder by a hash of its own program, so its runs are found by their
-commands instead. It did not record which files they read. Further runs get the options with which
-today's program computes as that one did.
+A run's folder is named by a hash of the program, so the runs of those releases are found by their
+commands instead. 0.4.0 did not record which files they read. Further runs get the options with
+which today's program computes as the release did.
 """
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import pathlib
 import re
 from typing import Iterable, Sequence, Tuple
 
+from chorale._places import EXPERIMENTS
+
+from ..grid.specs import former_spec
+from ..options import plain
 from .runs import KeyValues
 
 Command = Tuple[str, ...]  # the words that decide a run's result, sorted
@@ -22,6 +27,44 @@ INSTANT_REPORTS = "report=0"
 FORMATS_THAT_ROUNDED = ("f16", "bf16")
 # These options of a stored command change no result.
 NEUTRAL = ("--out=", "--json", "--threads=", "--csv=", "--profile-out=")
+PLATFORMS_SUMS = "--reduce-on=platform"  # The releases had no other sums.
+PROFILES = EXPERIMENTS / "profiles"
+# A bundled file in a checkout, or in an installation's share/chorale.
+BUNDLED_FILE = re.compile(r".*/(experiments|chorale)/(?P<folder>platforms|profiles)/(?P<name>.+)")
+
+
+def _even_form(bundled: pathlib.Path) -> pathlib.Path:
+    return bundled.with_name(f"{bundled.stem}-even.txt")
+
+
+@functools.lru_cache(maxsize=None)
+def former_profile(profile: str) -> str:
+    """Return today's name of what a value of --profile meant. Only bundled profiles differ."""
+    try:
+        path = pathlib.Path(profile if "/" in profile else plain("profile", profile)[0])
+    except ValueError:  # The program reports a profile that it cannot find.
+        return profile
+    is_bundled = path.resolve().parent == PROFILES.resolve()
+    return _even_form(path).stem if is_bundled and _even_form(path).exists() else profile
+
+
+def former_input(path: str) -> str:
+    """Return where an input of a release's run is today. The installation may have moved."""
+    bundled = BUNDLED_FILE.fullmatch(path)
+    if not bundled:
+        return path
+    today = EXPERIMENTS / bundled["folder"] / bundled["name"]
+    if bundled["folder"] == "profiles" and _even_form(today).exists():
+        return str(_even_form(today))
+    return str(today) if today.exists() else path
+
+
+def with_former_times(options: KeyValues) -> KeyValues:
+    """Return options of a simulated training that take as long today as these took up to 0.5.0."""
+    former = {**options, "reduce-on": options.get("reduce-on") or "platform"}
+    if options.get("profile"):
+        former["profile"] = former_profile(options["profile"])
+    return former
 
 
 def with_former_meaning(options: KeyValues) -> KeyValues:
@@ -42,9 +85,17 @@ def former_spelling(text: str) -> str:
     return re.sub(f"({ROUNDED_WEIGHTS}|,{INSTANT_REPORTS}|^--inject={INSTANT_REPORTS})$", "", text)
 
 
+def _with_former_names(word: str) -> str:
+    option, _, value = word.partition("=")
+    if option in ("--allreduce", "--method"):
+        return f"{option}={former_spec(value)}"
+    return f"{option}={former_profile(value)}" if option == "--profile" else word
+
+
 def _comparable(words: Iterable[str], study_folder: str) -> Command:
     """The study's folder may have been moved since."""
-    spelt = [former_spelling(word).replace(f"{study_folder}/", "") for word in words]
+    timed_alike = [_with_former_names(word) for word in words if word != PLATFORMS_SUMS]
+    spelt = [former_spelling(word).replace(f"{study_folder}/", "") for word in timed_alike]
     return tuple(sorted(word for word in spelt if word and not word.startswith(NEUTRAL)))
 
 
@@ -58,7 +109,7 @@ def _command_in(folder: pathlib.Path) -> Command:
 
 
 class ReleasedRuns:
-    """The finished commands of that release in a study's folder."""
+    """The finished commands of those releases in a study's folder."""
 
     def __init__(self, study_folder: pathlib.Path, folders: Iterable[pathlib.Path]) -> None:
         self.study_folder = study_folder

@@ -22,9 +22,11 @@ StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the 
 
 PROBED_STEPS = 12  # of the shorter probe
 FIRST_STEADY_STEP = 2
-OPTION_KEYS = ("pass", "wire", "inject")  # These options of chorale.simulate may be varied.
+# These options of chorale.simulate may be varied.
+OPTION_KEYS = ("pass", "wire", "inject", "reduce-on")
 ROWS_FILE = "simulated.csv"
 PROFILE_FILE = "profile.txt"
+CPU_LINE = "kind cpu"  # of a profile
 LOG_PREFIX = "log_"  # of the columns that chorale.log() fills
 
 
@@ -125,6 +127,7 @@ class Script(Subject):
             "pass": description.pass_time,
             "wire": description.wire,
             "inject": description.inject,
+            "reduce-on": description.reduce_on,
         }
         self.surplus_steps = 0  # Some loops make one more step than they are asked to.
 
@@ -146,6 +149,10 @@ class Script(Subject):
         self.surplus_steps = self._measure_surplus(probe, more_steps)
         self.profile = probe(more_steps).folder / PROFILE_FILE
         self.options["pass"] = rows[0]["pass_s"]
+        # A pass that is given stands for a GPU, even if a CPU has measured it.
+        is_of_cpu = CPU_LINE in self.profile.read_text(encoding="utf-8").splitlines()
+        if is_of_cpu and not description.reduce_on:
+            self.options["reduce-on"] = "platform"
         self.options["ready"] = ",".join(rows[0]["ready"].split())
 
         self.score = "evaluation" if any(row["evaluation"] for row in rows) else "training_loss"
@@ -214,7 +221,7 @@ class Script(Subject):
             f"--profile={self.profile}",
             "--overlap=none",
             "--bucket=all",
-            *flags({"wire": options["wire"], "inject": options["inject"]}),
+            *flags({key: options[key] for key in ("wire", "inject", "reduce-on")}),
         ]
 
     def _simulate(self, launch: _Launch, shelf: str, profiling: bool = False) -> Stored:

@@ -20,6 +20,7 @@ from chorale._common.errors import FAILED, WRONG_USAGE, Failure, Refused
 
 from .. import inputs, tables
 from ..experiment import Experiment
+from ..grid.options import RELEASED
 from ..grid.placeholders import filled
 from . import released
 from .runs import KeyValues
@@ -30,6 +31,10 @@ PROBES = "probes"
 PLANS = "plans"
 
 INPUTS_FILE = "inputs.json"
+RESULT_FILE = "result.json"
+# In that file, this key tells a run from those of releases up to 0.5.0, which lack it.
+RULES_KEY = "rules"
+RULES = "0.6.0"
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
@@ -71,21 +76,31 @@ def _processor_s_of_children() -> float:
     return times.children_user + times.children_system
 
 
-def runs_without_inputs(study_folder: pathlib.Path) -> list[pathlib.Path]:
-    """Return the folders of those finished commands that release 0.4.0 has run."""
-    results = [*study_folder.glob(f"{RUNS}/*/result.json")]
-    results += study_folder.glob(f"{PROBES}/*/result.json")
-    return [path.parent for path in results if not path.with_name(INPUTS_FILE).exists()]
+def _result_in(folder: pathlib.Path) -> Any:
+    return json.loads((folder / RESULT_FILE).read_text(encoding="utf-8"))
+
+
+def runs_of_releases(study_folder: pathlib.Path) -> list[pathlib.Path]:
+    """Return the folders of those finished commands that release 0.4.0 or 0.5.0 has run."""
+    results = [*study_folder.glob(f"{RUNS}/*/{RESULT_FILE}")]
+    results += study_folder.glob(f"{PROBES}/*/{RESULT_FILE}")
+    return [path.parent for path in results if RULES_KEY not in _result_in(path.parent)]
+
+
+def has_inputs(folder: pathlib.Path) -> bool:
+    """False for a finished command of release 0.4.0."""
+    return (folder / INPUTS_FILE).exists()
 
 
 class Store:
     """The results in a study's folder. Several threads may call its methods."""
 
-    def __init__(self, study: Experiment, as_released: bool) -> None:
-        """With `as_released`, trainings and simulations give the results of release 0.4.0."""
+    def __init__(self, study: Experiment, defaults: str | None) -> None:
+        """With `defaults`, trainings and simulations give the results of that release."""
         self.study = study
-        self.as_released = as_released
-        self._released_runs = released.ReleasedRuns(study.out, runs_without_inputs(study.out))
+        self.defaults = defaults
+        self.as_released = defaults == RELEASED
+        self._released_runs = released.ReleasedRuns(study.out, runs_of_releases(study.out))
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
 
     @functools.cached_property
@@ -101,6 +116,8 @@ class Store:
 
     def under_rules(self, options: KeyValues) -> KeyValues:
         """Return the options of a training or a simulation, as the study's rules need them."""
+        if self.defaults and "reduce-on" in self.keys_of_train:  # --program may be a release's.
+            options = released.with_former_times(options)
         if self.as_released and not self.program_is_old:
             return released.with_former_meaning(options)
         return options
@@ -125,12 +142,25 @@ class Store:
     def _portable(self, text: str) -> str:
         return text.replace(str(self.study.out), IN_STUDY)
 
-    def _is_current(self, folder: pathlib.Path) -> bool:
+    def _inputs_of(self, folder: pathlib.Path) -> dict[str, str]:
+        """Return the recorded fingerprint of each path."""
         recorded = json.loads((folder / INPUTS_FILE).read_text(encoding="utf-8"))
-        return all(
-            self._fingerprint(path.replace(IN_STUDY, str(self.study.out))) == fingerprint
-            for path, fingerprint in recorded.items()
-        )
+        out = str(self.study.out)
+        return {path.replace(IN_STUDY, out): value for path, value in recorded.items()}
+
+    def _is_current(self, folder: pathlib.Path) -> bool:
+        recorded = self._inputs_of(folder)
+        return all(self._fingerprint(path) == value for path, value in recorded.items())
+
+    def _released_run(self, key: Sequence[str]) -> pathlib.Path | None:
+        """Return the folder of a release's run of this command, unless an input has changed."""
+        folder = self._released_runs.find(key)
+        if folder is None or not has_inputs(folder):
+            return folder
+        for path, value in self._inputs_of(folder).items():
+            if self._fingerprint(released.former_input(path)) != value:
+                return None
+        return folder
 
     def remember(
         self, key: Sequence[object], compute: Callable[[pathlib.Path], Computed], shelf: str
@@ -177,7 +207,8 @@ class Store:
         diverged = done.returncode == FAILED and has_diverged(folder)
         if not succeeded and not diverged:
             raise RunFailed(f"{program.cause(done)}: the run's output is in {output}")
-        return {"command": command, "ok": succeeded, "processor_s": processor_s}, paths | named
+        result = {"command": command, "ok": succeeded, "processor_s": processor_s, RULES_KEY: RULES}
+        return result, paths | named
 
     def run(
         self, invocation: Invocation, has_diverged: Callable[[pathlib.Path], bool], shelf: str
@@ -188,9 +219,9 @@ class Store:
         result.
         """
         key = [*invocation.subcommand, *invocation.arguments]
-        folder = self._released_runs.find(key)
+        folder = self._released_run(key)
         if folder:
-            result = json.loads((folder / "result.json").read_text(encoding="utf-8"))
+            result = _result_in(folder)
         else:
             execute = functools.partial(self._execute, invocation, has_diverged)
             result, folder = self.remember(key, execute, shelf)

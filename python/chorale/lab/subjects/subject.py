@@ -50,11 +50,12 @@ class Description(NamedTuple):
     workers: int
     words: list[str]  # after `--`
     values: KeyValues  # for the probes: varied keys, own options, and a script's tuned keys
-    # These are the study's --profile, --pass, --wire and --inject.
+    # These are the study's --profile, --pass, --wire, --inject and --reduce-on.
     profile: str | None
     pass_time: str | None
     wire: str | None
     inject: str | None
+    reduce_on: str | None = None
 
 
 class Subject(abc.ABC):

@@ -40,7 +40,7 @@ SET_BY_STUDY = {
 # them to the simulator, so one that is missing here gives a wrong schedule and wrong steps without
 # an error. A training's summary has the values of the first group.
 TIMING_KEYS_IN_SUMMARY = ("batch", "accumulate", "overlap", "segment", "window")
-OTHER_TIMING_KEYS = ("profile", "wire", "inject", "nodes", "bucket", "tiny-buckets")
+OTHER_TIMING_KEYS = ("profile", "reduce-on", "wire", "inject", "nodes", "bucket", "tiny-buckets")
 # A recipe's line for one of the second group, such as `wire = f16  # a comment`.
 RECIPE_LINE = re.compile(
     rf"""
@@ -149,6 +149,7 @@ class Trainer(Subject):
             "profile": description.profile,
             "wire": description.wire,
             "inject": description.inject,
+            "reduce-on": description.reduce_on,
         }
         self.options.update(_options_in(self.words))
         self._check_options(description.values)
