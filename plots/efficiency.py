@@ -20,7 +20,7 @@ from chorale.results import networks, published, runs
 from chorale.plots.canvas import INK, QUIET, import_pyplot, save
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import COLUMN_INCHES, MARGIN, PAGE_INCHES, Page, Tile
-from chorale.results.cells import Cell, Row
+from chorale.results.cells import Cell, Row, exchange_settings
 from chorale.results.networks import Network
 from chorale.plots.step_bars import Bar
 
@@ -133,7 +133,8 @@ def tiles_of(page: Page, network: Network, specs: dict[str, int]) -> tuple[list[
 def draw_title(page: Page, network: Network, top: float) -> float:
     title = network.title if network.name else network.title[0].upper() + network.title[1:]
     top = page.paragraph(MARGIN, page.rule(top), page.inner, title, SMALL + 2, "bold")
-    return page.paragraph(MARGIN, top, page.inner, network.setup, color=QUIET) + 0.05
+    settings = "; ".join(filter(None, [network.setup, exchange_settings(network.cells)]))
+    return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.05
 
 
 def draw_chainermn(page: Page, network: Network, top: float) -> float:

@@ -17,7 +17,7 @@ from chorale.plots.canvas import INK, QUIET, Style
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.results import networks, published, runs
-from chorale.results.cells import MARKS, Cell
+from chorale.results.cells import MARKS, MEETINGS, Cell, exchange_settings
 from chorale.results.networks import PICTURED, Network
 
 MOST_CURVES = 6
@@ -72,6 +72,24 @@ def style_of(spec: str, specs: Sequence[str]) -> Style:
 
 def label_of(cell: Cell) -> str:
     return cell.label.replace(cell.spec, SHORT_NAMES.get(cell.spec, cell.spec))
+
+
+def gossip_level(spec: str, found: Sequence[Network]) -> str:
+    """Return between what a method gossips on each network's most workers, such as "nodes".
+
+    Return "" for a method without a fixed graph.
+    """
+    curves = [curve for network in found for curve in curves_of(network, [spec])]
+    levels = dict.fromkeys(curve.cells[-1].row["gossip_over"] for curve in curves)
+    return " or ".join(level for level in levels if level and level != MEETINGS)
+
+
+def key_of(cell: Cell, found: Sequence[Network]) -> str:
+    """Return a curve's label with the level of its gossip."""
+    level = gossip_level(cell.spec, found)
+    if not level:
+        return label_of(cell)
+    return label_of(cell).replace(cell.spec, f"{cell.spec} between {level}")
 
 
 def counts_gpus(network: Network) -> bool:
@@ -185,14 +203,19 @@ def draw_network(
     return bottom
 
 
+def settings_of(network: Network) -> str:
+    pictured = [cell for curve in curves_of(network, specs_of([network])) for cell in curve.cells]
+    exchange = exchange_settings(pictured)
+    return f"{network.mode}: {network.workload}" + (f"; {exchange}" if exchange else "")
+
+
 def subtitle_of(found: Sequence[Network]) -> str:
-    workloads = dict.fromkeys(f"{network.mode}: {network.workload}" for network in found)
-    text = "; ".join(workloads)
+    text = "; ".join(dict.fromkeys(map(settings_of, found)))
     return f"{text[0].upper()}{text[1:]}. 100 % means that n workers train n times as fast as one."
 
 
 def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
-    """Return at most two notes: the limits of the curves, and the marks."""
+    """Return the notes on the limits of the curves, on gossip and the stars, and on the marks."""
     notes = []
     modelled = dict.fromkeys(network.mode for network in found if network.mode != "measured")
     if modelled:
@@ -201,6 +224,13 @@ def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
             "real trainings also lose time to input and to slow workers."
         )
         notes.append(f"{limit} {networks.error_note(found)}".strip())
+    remarks = []
+    if any(cell.row["gossip_over"] == "nodes" for cell in cells):
+        remarks.append("Gossip between nodes follows an exact mean within each node.")
+    if any(shows_published(network) and not published.has_its_gpu(network) for network in found):
+        remarks.append(f"The stars are from other GPUs ({published.GPU}) than the curves.")
+    if remarks:
+        notes.append(" ".join(remarks))
     used = {cell.mark for cell in cells} | {"*" for cell in cells if cell.inexact}
     marks = [f"{mark} {meaning}." for mark, meaning in MARKS.items() if mark in used]
     return [*notes, " ".join(marks)] if marks else notes
@@ -214,7 +244,7 @@ def draw(pyplot: Any, sweeps: Sequence[Network], width: float = PAGE_INCHES) -> 
         raise Failure(f"no network has {least} worker counts for a curve: sweep with more --gpus")
     specs = specs_of(found)
     cells = [cell for cell in networks.cells_of(found) if cell.spec in specs]
-    labels = {cell.spec: label_of(cell) for cell in cells}
+    labels = {cell.spec: key_of(cell, found) for cell in cells}
     page = Page(pyplot, width)
     top = page.heading("Parallel efficiency by way of exchanging", subtitle_of(found))
     keys = [(style_of(spec, specs), labels[spec]) for spec in specs]

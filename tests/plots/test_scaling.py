@@ -63,6 +63,31 @@ class Scaling(Folder):
         self.assertIn("ChainerMN's earlier blog post: 77 %", labels)
         self.assertNotIn("published", [line.get_label() for line in right.lines])
 
+    def test_states_the_settings_of_its_rows(self):
+        def with_settings(**settings):
+            self.write(
+                *(
+                    simulated("fdr-4gpu", spec, workers, gossip_over=over, **settings)
+                    for workers in COUNTS
+                    for spec, over in (
+                        ("ring", ""),
+                        ("gossip", "nodes" if workers > 4 else "workers"),
+                    )
+                )
+            )
+            return [" ".join(texts(self.panel(name)).split()) for name in ("scaling", "1")]
+
+        picture, panel = with_settings(wire="f32", bucket_bytes=25 * 2**20, overlap="bucket")
+        for words in picture, panel:
+            self.assertIn("f32 on the wire, buckets of 25 MiB, sent during the backward", words)
+        self.assertIn("gossip between nodes", picture)
+        self.assertNotIn("ring between", picture)
+        self.assertIn("stars are from other GPUs", picture)
+
+        picture, _ = with_settings(wire="f16", bucket_bytes=0, overlap="none", device="titanx-fp32")
+        self.assertIn("f16 on the wire, one bucket, sent after the backward", picture)
+        self.assertNotIn("other GPUs", picture)
+
     def test_is_tidy_at_both_widths(self):
         for width in ("page", "column"):
             self.assert_tidy(self.panel("scaling", f"--width={width}"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from typing import Dict
+from typing import Dict, Iterable
 
 from chorale._common import spec as specs
 from chorale.results import runs
@@ -28,6 +28,9 @@ MARK_OF_LIMIT = {"processors": "!", "images": "#"}  # by the column limited_by
 SKIPPED_LEVEL = re.compile(r"\b(inter|intra)=\[?none\b")  # in a hierarchical spec, at any depth
 # The sweep copies these between cells that share a run. Two real runs never agree in all of them.
 TIME_COLUMNS = ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
+OVERLAPS = {"bucket": "during", "none": "after"}  # by the column overlap
+KIB = 1 << 10
+MIB = 1 << 20
 
 
 def rounded_up(value: float, decimals: int) -> str:
@@ -141,3 +144,33 @@ class Cell:
         if self.simulated or math.isnan(self.error):
             return text
         return f"{text} ± {rounded_up(100 * self.error, decimals)}"
+
+
+def _bucket_phrase(size: str) -> str:
+    """Describe a value of the column bucket_bytes."""
+    if size == "tensor":
+        return "a bucket per tensor"
+    if size in ("0", "all"):
+        return "one bucket"
+    if not size.isdecimal():
+        return f"buckets of {size}"
+    if int(size) < MIB:
+        return f"buckets of {int(size) / KIB:.4g} KiB"
+    return f"buckets of {int(size) / MIB:.4g} MiB"
+
+
+def exchange_settings(cells: Iterable[Cell]) -> str:
+    """Name the wire formats, buckets and overlap of these cells, as far as their rows have them."""
+    rows = [cell.row for cell in cells if cell.ok and not cell.control and cell.workers > 1]
+
+    def values(column: str) -> list[str]:
+        return list(dict.fromkeys(row[column] for row in rows if row[column]))
+
+    wires = " or ".join(values("wire"))
+    overlaps = " or ".join(OVERLAPS.get(value, value) for value in values("overlap"))
+    phrases = [
+        f"{wires} on the wire" if wires else "",
+        " or ".join(map(_bucket_phrase, values("bucket_bytes"))),
+        f"sent {overlaps} the backward pass" if overlaps else "",
+    ]
+    return ", ".join(phrase for phrase in phrases if phrase)

@@ -23,6 +23,7 @@ from chorale.results.rows import from_csv
 POINTS = pathlib.Path(__file__).with_name("chainermn-2017.csv")
 PLATFORM = "fdr-4gpu"
 PROFILE = "titanx-fp32"
+GPU = "TITAN X"
 MODEL = "resnet50"
 INPUTS = {
     "platform": EXPERIMENTS / f"platforms/{PLATFORM}.txt",
@@ -60,6 +61,11 @@ def shares_assumptions(network: Network) -> bool:
     if not applies(network):
         return False
     return all(network.field(column) == value for column, value in ASSUMPTIONS.items())
+
+
+def has_its_gpu(network: Network) -> bool:
+    """True if the network's profile is that of ChainerMN's GPU."""
+    return network.field("device").startswith(PROFILE)
 
 
 def points() -> dict[int, float]:
