@@ -1,0 +1,76 @@
+#!/usr/bin/env python3
+"""Simulates the Ethernet of the README's picture on 128 GPUs, with one setting changed per row."""
+
+from __future__ import annotations
+
+from typing import Iterator
+
+from chorale.lab.experiment import Experiment
+from chorale.lab.tables import Row, Rows, groups, markdown
+from chorale.results.networks import PICTURED
+
+PICTURE = {
+    "platform": "ethernet-10g",
+    "nodes": "32x4",
+    "profile": "p100-fp32",
+    "batch": "32",
+    "bucket": "25M",
+    "wire": "f32",
+}
+CHANGES = {
+    "the picture": {},
+    "small buckets": {"bucket": "4M"},
+    "16 bits": {"wire": "f16"},
+    "NVLink": {"intra-rate": "230GB/s"},
+    "an A100": {"profile": "a100-amp", "batch": "256"},
+}
+HEADINGS = {"recursive-halving-doubling": "halving-doubling"}
+
+
+def words_of(options: dict[str, str]) -> list[str]:
+    return [f"--{key}={value}" for key, value in options.items()]
+
+
+def ranked_percents(rows: Rows) -> list[str]:
+    """Format each efficiency with its rank. Equal whole percents share a rank."""
+    percents = [round(100 * row["efficiency"]) for row in rows]
+    ranks = [1 + sum(other > percent for other in percents) for percent in percents]
+    cells = [f"{percent} ({rank})" for percent, rank in zip(percents, ranks)]
+    return [f"**{cell}**" if rank == 1 else cell for cell, rank in zip(cells, ranks)]
+
+
+class Ranking(Experiment):
+    kind = "Simulated"
+    timed = False
+
+    def cases(self) -> Iterator[Row]:
+        for setting in CHANGES:
+            yield {"setting": setting}
+
+    def measure(self, setting: str) -> Iterator[Row]:
+        words = words_of({**PICTURE, **CHANGES[setting]})
+        result = self.chorale("sim", "train", f"--method={' '.join(PICTURED)}", *words)
+        for method, row in zip(PICTURED, result["rows"]):
+            yield {
+                "options": " ".join(words_of(CHANGES[setting])),
+                "method": method,
+                "step_ms": round(row["step_ms"], 2),
+                "efficiency": round(row["efficiency"], 4),
+            }
+
+    @staticmethod
+    def table(rows: Rows) -> str:
+        lines = []
+        for setting, its_rows in groups(rows, "setting").items():
+            options = its_rows[0]["options"]
+            lines.append([setting, f"`{options}`" if options else "", *ranked_percents(its_rows)])
+        methods = [HEADINGS.get(method, method) for method in groups(rows, "method")]
+        legend = (
+            "Parallel efficiency in %, and its rank in the row, by "
+            f"`chorale sim train {' '.join(words_of(PICTURE))}`.\n\n"
+        )
+        return legend + markdown(["setting", "changed options", *methods], lines, texts=2)
+
+
+if __name__ == "__main__":
+    Ranking.main()
