@@ -1,6 +1,6 @@
 # catalogue.def lists the source files of the algorithms, collectives, methods, graphs and gatherings.
-set(patterns *.c algorithms/blocks.c algorithms/costs.c algorithms/costs_nodes.c algorithms/radix.c codecs/*.c compat/*.c
-             interpreter/*.c mixing/*.c plan/*.c verify/*.c formats/*.c explain/*.c)
+set(patterns *.c algorithms/auto_costs.c algorithms/blocks.c algorithms/costs*.c algorithms/radix.c codecs/*.c
+             compat/*.c interpreter/*.c mixing/*.c plan/*.c verify/*.c formats/*.c explain/*.c)
 file(GLOB sources CONFIGURE_DEPENDS ${patterns})
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/catalogue.def)
 set(ALGORITHM_folder algorithms)

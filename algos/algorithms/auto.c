@@ -1,26 +1,25 @@
 /* auto.c - picks the fastest algorithm for the vector size, as MPI and NCCL do.
  *
  * Candidates are the allreduce algorithms that support the worker count and give all workers bitwise identical results.
- * By default they are ranked by their closed-form cost with default options. The formulas ignore per-message overhead.
- * To correct this, each message from worker 0 adds 2 * `overhead` to the cost. With costs=FILE, candidates are ranked
- * by measured times for the nearest worker count (algos/algorithms/costs.h). Ties go to the first candidate.
- *
- * On several nodes, the workers of a node share one interface. The time that this adds to each round is part of the cost
- * (algos/algorithms/costs_nodes.h). Measured times are used as they are, so measure them on the layout of the run.
+ * By default they are ranked by their estimated time with default options (algos/algorithms/costs_estimate.h). With
+ * costs=FILE, they are ranked by measured times for the nearest worker count (algos/algorithms/costs.h). These are used
+ * as they are, so measure them on the layout of the run. Ties go to the first candidate.
  *
  * Where workers share an interface, two more rules apply. The network is slower than a node's memory, unless
  * inter-latency and inter-bandwidth say otherwise. And another schedule must be clearly faster than `hierarchical`,
  * because the formulas omit that messages to different nodes slow each other down. The constants were chosen by
  * simulating the bundled platforms.
  *
- * On several sites, the workers of a site share one port in the same way. The candidates then include hierarchies with
- * fewer rounds between the sites. In `hierarchical`, segments flow around the ring of sites, so its latencies overlap
- * with its bytes. Earlier releases ignore sites.
+ * On several sites, the candidates include hierarchies with fewer rounds between the sites.
+ *
+ * Without an option, the bandwidth between nodes is a guess. On a much slower network, a schedule that saves rounds by
+ * sending more bytes takes many times a ring's time. On a much faster one, the phases of a hierarchy add up to almost
+ * twice that time. So the winner must stay near a ring on both. If it does not, the fastest candidate that does wins.
  *
  * The defaults were measured with two workers and ordinary memory on an EPYC (Zen 3). Latency and bandwidth are the
  * medians of five fits by `chorale calibrate`. The overhead is set so that a round costs the measured 0.75 us.
- * The reduction cost is set so that two workers switch to a ring at 120 KB, the measured crossover. Other networks need
- * their own values.
+ * The reduction cost is set so that the formulas cross at 120 KB, as the general executor's times did. The formulas do
+ * not know the faster path for a ring of two workers on one node, so with these defaults `auto` takes it from its start.
  *
  * deterministic=1 is refused, because the order of summation changes with the size.
  *
@@ -30,14 +29,17 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/algorithms/auto_costs.h"
 #include "algos/algorithms/costs.h"
-#include "algos/algorithms/costs_nodes.h"
 #include "algos/compat/spec_upgrade.h"
 #include "algos/spec.h"
 
-#define NETWORK_LATENCY_US 25.0 /* Without options, the network is at best 25 Gbit/s Ethernet. */
-#define NETWORK_GB_PER_S 3.0
-#define HIERARCHY_SHARE 0.9 /* `hierarchical` competes with this share of its estimated time. */
+#define HIERARCHY_SHARE 0.9  /* `hierarchical` competes with this share of its estimated time. */
+#define SLOW_SHARE_MOST 1.25 /* A candidate may take this multiple of a ring's time on the slow network, */
+#define FAST_SHARE_MOST                                                                                                \
+    1.6 /* and this on the fast one. With less, a ring would win on few nodes, where it sends more. */
+#define PAIR_RING_BYTES ((size_t)16 << 10) /* where comm/collective/relay.h begins */
+#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* A parameter of the cost model. */
 #define FIGURE(name, standard, dimension, least, text)                                                                 \
@@ -66,45 +68,30 @@ static const struct option auto_options[] = {
     {.key = NULL},
 };
 
+/* The most time that a candidate may take on the two extreme networks. */
+struct limits {
+    double slow_s, fast_s;
+};
+
 struct choice {
     struct shape *shape; /* NULL until a candidate is found */
     char *name;          /* name and options of the chosen algorithm */
     double seconds;
-    int measured;  /* The choice is based on benchmarks with this many workers; 0 if based on formulas. */
-    double margin; /* A later candidate must be faster by this fraction. */
+    int measured;       /* The choice is based on benchmarks with this many workers; 0 if based on formulas. */
+    const char *reason; /* for a choice that is not based on benchmarks */
+    double margin;      /* A later candidate must be faster by this fraction. */
+    bool is_limited;
+    struct limits limits;
 };
-
-static bool is_release(const struct shape_request *request, const char *release)
-{
-    return strcmp(option_text(request->options, "release"), release) == 0;
-}
-
-/* 0.4.0 chose as 0.5.0 did. Releases before them ignored sites, and did not prefer `hierarchical`. */
-static bool knows_sites(const struct shape_request *request)
-{
-    return is_release(request, "current") || is_release(request, "0.5.0");
-}
-
-/* The first two releases ignored nodes, and had other default schedules. */
-static bool knows_nodes(const struct shape_request *request)
-{
-    return knows_sites(request) || is_release(request, "0.3.0");
-}
-
-static bool shares_interfaces(const struct shape_request *request)
-{
-    const struct layout *layout = request->layout;
-    return knows_sites(request) && layout->nodes > 1 && layout->workers > layout->nodes;
-}
 
 /* Parse a candidate, with the meaning that it has in the chosen release. */
 static enum status parse_candidate(const struct shape_request *request, const char *text, struct spec *spec)
 {
     struct text upgraded = {0};
-    if (knows_nodes(request))
+    if (auto_knows_nodes(request))
         return spec_parse(text, spec);
     enum status status =
-        spec_upgrade(is_release(request, "e98d41f") ? SPEC_OF_E98D41F : SPEC_OF_81D4C50, text, &upgraded);
+        spec_upgrade(auto_is_release(request, "e98d41f") ? SPEC_OF_E98D41F : SPEC_OF_81D4C50, text, &upgraded);
     if (status >= 0)
         status = spec_parse(text_string(&upgraded), spec);
     text_release(&upgraded);
@@ -148,65 +135,58 @@ static bool suits(const struct shape_request *request, const struct shape *shape
            (!request->halves || shape_has_halves(shape));
 }
 
-/* Return the costs of a node's interface. */
-static struct cost_model interface_of(const struct shape_request *request)
-{
-    const struct option_values *options = request->options;
-    double latency_us = option_real(options, "latency"), gb_per_s = option_real(options, "bandwidth");
-    if (shares_interfaces(request)) {
-        latency_us = fmax(latency_us, NETWORK_LATENCY_US);
-        gb_per_s = fmin(gb_per_s, NETWORK_GB_PER_S);
-    }
-    if (option_given(options, "inter-latency"))
-        latency_us = option_real(options, "inter-latency");
-    if (option_given(options, "inter-bandwidth"))
-        gb_per_s = option_real(options, "inter-bandwidth");
-    return (struct cost_model){.latency_s = latency_us * 1e-6, .seconds_per_byte = 1e-9 / gb_per_s};
-}
-
 static bool is_favoured(const struct shape_request *request, const char *candidate)
 {
     const struct layout *layout = request->layout;
-    const bool shares = shares_interfaces(request) || (layout->sites > 0 && layout->workers > layout->sites);
+    const bool shares = auto_shares_interfaces(request) || (layout->sites > 0 && layout->workers > layout->sites);
     return shares && strcmp(candidate, "hierarchical") == 0;
 }
 
-/* Estimate the time that the sites' ports add. */
-static enum status far_seconds(const struct shape_request *request, const struct shape *shape, bool overlaps,
-                               double *seconds)
+/* A candidate and its schedule. */
+struct entrant {
+    const char *spec;
+    const struct shape *shape;
+};
+
+/* The estimate may stop early once it exceeds `limit_s`. */
+static enum status estimate(const struct shape_request *request, struct entrant entrant, enum auto_network network,
+                            double limit_s, double *seconds)
 {
-    const struct layout sites = layout_sites_as_nodes(request->layout);
-    const struct cost_model interface = interface_of(request);
-    const struct cost_model far = {.latency_s = option_real(request->options, "far-latency") * 1e-6,
-                                   .seconds_per_byte = 1e-9 / option_real(request->options, "far-bandwidth")};
-    double latencies_s = 0;
-    TRY(costs_between_nodes(shape, &sites, &interface, &far, bytes_of(request), seconds));
-    if (overlaps)
-        TRY(costs_between_nodes(shape, &sites, &interface, &far, 0, &latencies_s));
-    *seconds = fmin(*seconds, fmax(latencies_s, *seconds - latencies_s) + far.latency_s);
+    const struct cluster_costs costs = auto_costs(request, network);
+    const struct estimate_request wanted = {.costs = &costs,
+                                            .layout = request->layout,
+                                            .shape = entrant.shape,
+                                            .count = request->count,
+                                            .bytes = bytes_of(request),
+                                            .overlaps = is_favoured(request, entrant.spec),
+                                            .limit_s = limit_s};
+    return costs_estimate(&wanted, seconds);
+}
+
+static enum status check_limits(const struct shape_request *request, struct entrant entrant, struct limits limits,
+                                bool *keeps_them)
+{
+    double slow_s = 0, fast_s = 0;
+    TRY(estimate(request, entrant, AUTO_SLOW, INFINITY, &slow_s));
+    TRY(estimate(request, entrant, AUTO_FAST, INFINITY, &fast_s));
+    const bool is_ring = strcmp(entrant.spec, "ring") == 0;
+    *keeps_them = is_ring || (slow_s <= limits.slow_s && fast_s <= limits.fast_s);
     return STATUS_OK;
 }
 
-/* Estimate a candidate's time from its cost formula. The estimate may stop early once it exceeds `limit_s`. */
-static enum status form_seconds(const struct shape_request *request, const struct shape *shape, bool favoured,
-                                double limit_s, double *seconds)
+/* Set *seconds to the time with which a candidate competes. It is infinite for one that breaks the choice's limits. */
+static enum status form_seconds(const struct shape_request *request, struct entrant entrant,
+                                const struct choice *choice, double *seconds)
 {
-    const struct option_values *options = request->options;
-    const struct cost_model model = {.latency_s = option_real(options, "latency") * 1e-6,
-                                     .seconds_per_byte = 1e-9 / option_real(options, "bandwidth"),
-                                     .reduce_s_per_byte = option_real(options, "reduce") * 1e-9};
-    const struct cost_model interface = interface_of(request);
-    const double share = favoured ? HIERARCHY_SHARE : 1;
-    size_t messages = 0;
-    double lost_s = 0, far_s = 0;
-    TRY(shape_traffic(shape, 0, request->count, 1, NULL, &messages));
-    *seconds = shape->algorithm->cost(shape, &model, bytes_of(request)) +
-               2 * (double)messages * option_real(options, "overhead") * 1e-6;
-    if (*seconds * share < limit_s && knows_nodes(request))
-        TRY(costs_between_nodes(shape, request->layout, &model, &interface, bytes_of(request), &lost_s));
-    if (*seconds * share < limit_s && request->layout->sites > 0)
-        TRY(far_seconds(request, shape, favoured, &far_s));
-    *seconds = (*seconds + lost_s + far_s) * share;
+    const double share = is_favoured(request, entrant.spec) ? HIERARCHY_SHARE : 1;
+    const enum auto_network network = choice->is_limited ? AUTO_DISTANT : AUTO_EXPECTED;
+    bool keeps_limits = true;
+    TRY(estimate(request, entrant, network, choice->seconds / share, seconds));
+    *seconds *= share;
+    if (choice->is_limited && *seconds < choice->seconds)
+        TRY(check_limits(request, entrant, choice->limits, &keeps_limits));
+    if (!keeps_limits)
+        *seconds = INFINITY;
     return STATUS_OK;
 }
 
@@ -225,7 +205,7 @@ static enum status consider_spec(const struct shape_request *request, const char
     if (shape == NULL || !suits(request, shape))
         goto done;
     if (measured_s == NULL)
-        TRY_TO(done, form_seconds(request, shape, is_favoured(request, candidate), choice->seconds, &seconds));
+        TRY_TO(done, form_seconds(request, (struct entrant){candidate, shape}, choice, &seconds));
     spec_canonical(&spec, &name);
     status = consider(choice, shape, text_string(&name), seconds);
     shape = NULL;
@@ -238,16 +218,86 @@ done:
 
 static enum status choose_by_form(const struct shape_request *request, struct choice *choice)
 {
+    /* These have few rounds, and only one worker of a node sends each element to another node. */
+    static const char *const short_hierarchies[] = {
+        "hierarchical:intra=all-pairs,inter=all-pairs", "hierarchical:intra=naive,inter=one-shot",
+        "hierarchical:intra=naive,inter=recursive-doubling", "hierarchical:intra=naive,inter=all-pairs"};
     size_t count;
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     for (size_t i = 0; i < count; i++)
         if (algorithm_in_all(algorithms[i]) && (algorithms[i]->traits & TRAIT_SIZE_DEPENDENT) == 0 &&
             algorithms[i]->cost != NULL)
             TRY(consider_spec(request, algorithms[i]->name, NULL, choice));
-    if (request->layout->sites == 0)
+    const bool needs_hierarchies = choice->is_limited && auto_shares_interfaces(request);
+    if (request->layout->sites == 0 && !needs_hierarchies)
         return STATUS_OK;
     TRY(consider_spec(request, "hierarchical:inter=all-pairs", NULL, choice));
-    return consider_spec(request, "hierarchical:inter=one-shot", NULL, choice);
+    TRY(consider_spec(request, "hierarchical:inter=one-shot", NULL, choice));
+    for (size_t i = 0; needs_hierarchies && i < LENGTH(short_hierarchies); i++)
+        TRY(consider_spec(request, short_hierarchies[i], NULL, choice));
+    return STATUS_OK;
+}
+
+/* Set *seconds to the time of `candidate`, or to infinity if it refuses the layout. */
+static enum status estimate_spec(const struct shape_request *request, const char *candidate, enum auto_network network,
+                                 double *seconds)
+{
+    struct spec spec;
+    struct shape *shape = NULL;
+    *seconds = INFINITY;
+    TRY(spec_parse(candidate, &spec));
+    enum status status = spec_shape_for(&spec, request, &shape);
+    if (status >= 0)
+        status = estimate(request, (struct entrant){candidate, shape}, network, INFINITY, seconds);
+    shape_destroy(shape);
+    spec_release(&spec);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+/* The estimate of `ring` charges every round the slow network's latency, although a chunk leaves each node only once.
+ * So that of `hierarchical` stands in where it is lower. */
+static enum status find_limits(const struct shape_request *request, struct limits *limits)
+{
+    double slow_ring_s, slow_hierarchy_s, fast_ring_s;
+    TRY(estimate_spec(request, "ring", AUTO_SLOW, &slow_ring_s));
+    TRY(estimate_spec(request, "hierarchical", AUTO_SLOW, &slow_hierarchy_s));
+    TRY(estimate_spec(request, "ring", AUTO_FAST, &fast_ring_s));
+    limits->slow_s = SLOW_SHARE_MOST * fmin(slow_ring_s, slow_hierarchy_s);
+    limits->fast_s = FAST_SHARE_MOST * fast_ring_s;
+    return STATUS_OK;
+}
+
+/* Choose again if the winner would fall far behind a ring on a slow or a fast network. */
+static enum status limit_choice(const struct shape_request *request, struct choice *choice)
+{
+    bool keeps_limits = false;
+    TRY(find_limits(request, &choice->limits));
+    TRY(check_limits(request, (struct entrant){choice->name, choice->shape}, choice->limits, &keeps_limits));
+    if (keeps_limits)
+        return STATUS_OK;
+    choice->seconds = INFINITY;
+    choice->is_limited = true;
+    choice->reason = "by the closed forms, for an unknown bandwidth";
+    return choose_by_form(request, choice);
+}
+
+static bool has_fast_ring(const struct shape_request *request)
+{
+    const bool is_near_pair = request->layout->workers == 2 && request->layout->nodes == 1;
+    return is_near_pair && auto_has_default_node(request) && bytes_of(request) >= PAIR_RING_BYTES;
+}
+
+static enum status choose_without_times(const struct shape_request *request, struct choice *choice)
+{
+    const bool is_current = auto_is_release(request, "current");
+    if (is_current && has_fast_ring(request)) {
+        choice->reason = "for its fast path between two workers";
+        return consider_spec(request, "ring", NULL, choice);
+    }
+    choice->reason = "by the closed forms";
+    TRY(choose_by_form(request, choice));
+    const bool needs_limits = is_current && auto_guesses_bandwidth(request) && choice->shape != NULL;
+    return needs_limits ? limit_choice(request, choice) : STATUS_OK;
 }
 
 static enum status consider_curve(const struct shape_request *request, const struct cost_curve *curve,
@@ -277,7 +327,7 @@ static enum status choose(const struct shape_request *request, struct choice *ch
 {
     const struct attachment *file;
     TRY(shape_file(request, "costs", &file));
-    TRY(file != NULL ? choose_by_costs(request, file, choice) : choose_by_form(request, choice));
+    TRY(file != NULL ? choose_by_costs(request, file, choice) : choose_without_times(request, choice));
     if (choice->shape != NULL)
         return STATUS_OK;
     return fail(STATUS_REFUSED, "auto: no schedule%s%s%s supports %d workers",
@@ -292,11 +342,12 @@ static enum status auto_shape(const struct shape_request *request, struct shape 
     TRY(NEW_IN(&shape->memory, choice, 1));
     shape->state = choice;
     choice->seconds = INFINITY;
-    choice->margin = is_release(request, "e98d41f") ? 0 : 1e-12; /* The margin ignores differences due to rounding. */
+    choice->margin =
+        auto_is_release(request, "e98d41f") ? 0 : 1e-12; /* The margin ignores differences due to rounding. */
     const struct layout *real = request->layout;
     const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     struct shape_request seen = *request;
-    seen.layout = knows_sites(request) ? real : &nodes;
+    seen.layout = auto_knows_sites(request) ? real : &nodes;
     const enum status status = choose(&seen, choice);
     if (status < 0) {
         auto_release(shape);
@@ -342,7 +393,7 @@ static void auto_describe(const struct shape *shape, struct text *text)
     if (choice->measured > 0)
         text_addf(text, "as measured on %d worker%s", choice->measured, choice->measured > 1 ? "s" : "");
     else
-        text_add(text, "by the closed forms");
+        text_add(text, choice->reason);
     struct text more = {0};
     if (shape_describe(choice->shape, &more))
         text_addf(text, "; %s", text_string(&more));

@@ -30,6 +30,7 @@ static const struct {
     {SPEC_OF_E98D41F, "auto", "release", "e98d41f"},
     {SPEC_OF_81D4C50, "auto", "release", "81d4c50"},
     {SPEC_OF_0_3_0, "auto", "release", "0.3.0"},
+    {SPEC_OF_0_5_0, "auto", "release", "0.5.0"},
 };
 
 /* The presets that expanded to another spec in e98d41f and 81d4c50. */

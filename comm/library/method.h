@@ -8,7 +8,7 @@
 #include "sim/clock.h"
 
 enum { AVERAGE_SLICE = 64 << 10 }; /* elements; models are averaged in slices, which saves a copy of each */
-enum { STATE_VERSION = 3 };
+enum { STATE_VERSION = 4 };
 
 /* The header of a saved state. method_state.c defines its bytes. */
 struct state_header {
@@ -118,9 +118,14 @@ uint64_t method_exchange_number(const chorale_method *method, int index);       
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
 size_t method_state_bytes(const chorale_method *method);
 
-/* Set up a method without workers, as an earlier release would have. It equals `method`, but has this spec and rounds
- * its weights. The caller closes *twin in any case. */
-enum status method_twin(const chorale_method *method, const char *spec, bool has_sites,
+/* How an earlier release would have set a method up. */
+struct twin_request {
+    const char *spec;
+    bool has_sites;
+    bool rounds_weights; /* only for a method that spares them */
+};
+/* Set up a method without workers that equals `method`, except as requested. The caller closes *twin in any case. */
+enum status method_twin(const chorale_method *method, const struct twin_request *request,
                         chorale_method **twin) MUST_CHECK;
 /* Return the identity that the method would have under another name. */
 uint64_t method_identity(const chorale_method *method, const char *name);

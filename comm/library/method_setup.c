@@ -285,15 +285,15 @@ static enum status round_weights(chorale_method *twin, const chorale_method *met
     return status;
 }
 
-enum status method_twin(const chorale_method *method, const char *spec, bool has_sites, chorale_method **twin)
+enum status method_twin(const chorale_method *method, const struct twin_request *request, chorale_method **twin)
 {
     const chorale_method_options options = {.tensor_sizes = method->tensor, .tensors = method->tensors};
     const struct layout *real = &method->plan->layout;
     const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     TRY(NEW(*twin, 1));
     TRY(copy_tensors(*twin, &options));
-    TRY(create_plan(*twin, spec, has_sites ? real : &nodes, method->plan->seed));
-    TRY(method->plan->spares_weights ? round_weights(*twin, method) : plan_exchanges(*twin, method->facts.wire));
+    TRY(create_plan(*twin, request->spec, request->has_sites ? real : &nodes, method->plan->seed));
+    TRY(request->rounds_weights ? round_weights(*twin, method) : plan_exchanges(*twin, method->facts.wire));
     TRY(find_facts(*twin));
     return identify(*twin);
 }

@@ -4,16 +4,22 @@
  * identity hashes the release's spelling of the method, and some allreduce algorithms had other defaults. Such a run
  * keeps them.
  *
- * Up to 0.4.0, which wrote version 3, a 16-bit wire format rounded the weights. Such a run continues with the format's
- * option weights=rounded, and keeps its identity. */
+ * 0.4.0 and 0.5.0 wrote version 3, also in today's layout. Their `auto` chose differently, and such a run keeps that.
+ *
+ * Up to 0.4.0, a 16-bit wire format rounded the weights. Such a run continues with the format's option weights=rounded,
+ * and keeps its identity. */
 #include <string.h>
 
 #include "algos/compat/spec_upgrade.h"
 #include "comm/library/method.h"
 
+enum { FIRST_WITH_SITES = 3 }; /* It is also the first version in which the weights can be exact. */
+
 static enum spec_origin release_of(uint64_t version)
 {
-    return version == 1 ? SPEC_OF_81D4C50 : SPEC_OF_0_3_0;
+    if (version == 1)
+        return SPEC_OF_81D4C50;
+    return version == 2 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
 }
 
 /* Replace a release's identity by today's if the state belongs to `candidate`. Return true if it does. */
@@ -46,16 +52,42 @@ static bool same_structure(const chorale_method *a, const chorale_method *b)
            a->routes.count == b->routes.count && a->buckets == b->buckets && a->facts.replicated == b->facts.replicated;
 }
 
-static enum status open_former(const chorale_method *method, uint32_t first_version, chorale_method **twin)
+static enum status open_former(const chorale_method *method, uint32_t first_version, bool rounds_weights,
+                               chorale_method **twin)
 {
-    if (first_version == STATE_VERSION)
-        return method_twin(method, method->typed, true, twin);
     struct text spec = {0};
-    enum status status = spec_upgrade(release_of(first_version), method->typed, &spec);
-    if (status >= 0) /* These releases ignored sites. */
-        status = method_twin(method, text_string(&spec), false, twin);
+    enum status status = STATUS_OK;
+    const bool is_former = first_version < STATE_VERSION;
+    if (is_former)
+        status = spec_upgrade(release_of(first_version), method->typed, &spec);
+    const struct twin_request request = {.spec = is_former ? text_string(&spec) : method->typed,
+                                         .has_sites = first_version >= FIRST_WITH_SITES,
+                                         .rounds_weights = rounds_weights};
+    if (status >= 0)
+        status = method_twin(method, &request, twin);
     text_release(&spec);
     return status;
+}
+
+/* Set *twin to the method's former meaning if the state belongs to that, and otherwise to NULL. */
+static enum status try_former(const chorale_method *method, bool rounds_weights, struct state_header *header,
+                              chorale_method **twin)
+{
+    const enum status status = open_former(method, header->first_version, rounds_weights, twin);
+    if (status >= 0 && belongs_to(*twin, header))
+        return STATUS_OK;
+    chorale_method_close(*twin);
+    *twin = NULL;
+    return status == STATUS_NO_MEMORY ? status : STATUS_OK;
+}
+
+/* No field says whether a run of version 3 rounded its weights, but its identity does. */
+static enum status find_former(const chorale_method *method, struct state_header *header, chorale_method **twin)
+{
+    const bool spares = method->plan->spares_weights;
+    if (!spares || header->first_version >= FIRST_WITH_SITES)
+        TRY(try_former(method, false, header, twin));
+    return spares && *twin == NULL ? try_former(method, true, header, twin) : STATUS_OK;
 }
 
 /* Return false if the state needs no other plan, or if no other plan could help. */
@@ -63,10 +95,9 @@ static bool needs_twin(const chorale_method *method, struct state_header *header
 {
     if (header->first_version < 1 || header->first_version > STATE_VERSION)
         return false;
-    if (header->first_version == STATE_VERSION)
-        return method->plan->spares_weights && header->identity != method->identity;
     const bool sees_sites = method->plan->layout.sites > 0 && method->plan->gathering == NULL;
-    return sees_sites || !belongs_to(method, header);
+    const bool ignored_sites = header->first_version < FIRST_WITH_SITES;
+    return (sees_sites && ignored_sites) || !belongs_to(method, header);
 }
 
 enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin)
@@ -76,16 +107,16 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
         header->first_version = 1;
     if (!needs_twin(method, header))
         return STATUS_OK;
-    enum status status = open_former(method, header->first_version, twin);
-    if (status >= 0 && method->former == NULL && belongs_to(*twin, header)) {
-        if (same_structure(method, *twin))
-            return STATUS_OK;
-        status = fail(STATUS_USAGE, "load: the state is from an earlier release: open the method as %s",
-                      (*twin)->facts.method);
-    } else if (status != STATUS_NO_MEMORY) {
-        status = STATUS_OK;
+    if (method->former == NULL)
+        TRY(find_former(method, header, twin));
+    if (*twin == NULL) {
         header->identity = ~method->identity; /* An equal name does not make it the same method. */
+        return STATUS_OK;
     }
+    if (same_structure(method, *twin))
+        return STATUS_OK;
+    const enum status status =
+        fail(STATUS_USAGE, "load: the state is from an earlier release: open the method as %s", (*twin)->facts.method);
     chorale_method_close(*twin);
     *twin = NULL;
     return status;

@@ -123,6 +123,26 @@ Test(automatic, penalises_many_messages_per_worker)
     cr_expect_leq(messages_of("auto:latency=1,overhead=1"), 12);
 }
 
+Test(automatic, gives_two_workers_on_a_node_the_ring_where_its_fast_path_begins)
+{
+    enum { FLOATS_OF_16K = 4096 };
+    expect_taken("auto", "1x2", FLOATS_OF_16K - 1, no_files, "recursive-doubling,");
+    for (size_t count = FLOATS_OF_16K; count <= (size_t)4 * FLOATS_OF_16K; count *= 2) {
+        expect_taken("auto", "1x2", count, no_files, "ring,");
+        expect_taken("auto:bandwidth=13", "1x2", count, no_files, "ring,");
+        expect_taken("auto", "2x1", count, no_files, "recursive-doubling,");
+        expect_taken("auto:latency=10", "1x2", count, no_files, "recursive-doubling,");
+        expect_taken("auto:release=0.5.0", "1x2", count, no_files, "recursive-doubling,");
+    }
+}
+
+Test(automatic, trusts_a_given_bandwidth)
+{
+    expect_taken("auto", "4x1", 576, no_files, "all-pairs,");
+    expect_taken("auto:inter-bandwidth=13", "4x1", 576, no_files, "one-shot,");
+    expect_taken("auto:bandwidth=12", "4x1", 576, no_files, "one-shot,");
+}
+
 Test(automatic, behaves_like_the_chosen_algorithm)
 {
     static const char *const nodes[] = {"1x1", "1x2", "1x5", "1x8", "2x3", "4+2"};
@@ -133,7 +153,7 @@ Test(automatic, behaves_like_the_chosen_algorithm)
             struct verify_result result;
             struct shape *shape = shape_of("auto", nodes[n], counts[c], no_files);
             cr_assert(shape_describe(shape, &words));
-            words.data[strcspn(words.data, ",")] = '\0';
+            *strstr(words.data, ", ") = '\0';
             struct shape *taken = shape_of(words.data, nodes[n], counts[c], no_files);
             cr_expect_eq(shape->chunks, taken->chunks);
             cr_expect_eq(shape->rounds, taken->rounds);

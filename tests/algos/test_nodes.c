@@ -279,7 +279,7 @@ static uint32_t rounds_of(const char *text, const char *nodes)
 
 Test(automatic, avoids_rounds_between_distant_nodes)
 {
-    cr_expect_eq(rounds_of("auto:inter-latency=1e8", "5x3"), 1);
+    cr_expect_eq(rounds_of("auto:inter-latency=1e8,inter-bandwidth=3", "5x3"), 1);
     cr_expect_eq(rounds_of("auto:inter-latency=1e8", "1x15"), rounds_of("auto", "1x15"));
     cr_expect_gt(rounds_of("auto", "5x3"), 1);
 }

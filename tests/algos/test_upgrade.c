@@ -134,6 +134,20 @@ Test(upgrade, lets_the_first_release_gossip_between_workers)
     expect_text(spec_upgrade, SPEC_OF_E98D41F, "ring", "ring");
 }
 
+Test(upgrade, changes_only_auto_in_specs_of_0_5_0)
+{
+    static const char *const cases[][2] = {
+        {"auto", "auto:release=0.5.0"},
+        {"local:inner=[hierarchical:inter=auto]", "local:inner=[hierarchical:inter=[auto:release=0.5.0]]"},
+        {"auto:release=0.3.0", "auto:release=0.3.0"},
+        {"gossip", "gossip"},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        expect_text(spec_upgrade, SPEC_OF_0_5_0, cases[i][0], cases[i][1]);
+        expect_text(spec_downgrade, SPEC_OF_0_5_0, cases[i][1], cases[i][0]);
+    }
+}
+
 Test(upgrade, changes_only_auto_in_specs_of_0_3_0)
 {
     static const char *const cases[][2] = {

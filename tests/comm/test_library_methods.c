@@ -494,7 +494,7 @@ Test(simulated, wrong_states_are_rejected)
     FAILS(chorale_method_load(run.method, 3, state, bytes), CHORALE_USAGE, "rank 3 is not");
     FAILS(chorale_method_load(run.method, 0, state, bytes - 1), CHORALE_USAGE, "truncated");
     state[8]++; /* the version */
-    FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "newer libchorale (version 4,");
+    FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "newer libchorale (version 5,");
     state[8]--;
     state[bytes / 2] ^= 1;
     FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "damaged");
@@ -676,9 +676,9 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
             player_fail(__LINE__, run->file);
     const bool far = strstr(chorale_method_describe(after)->method, "order=far") != NULL;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
-    const bool former_auto = strstr(chorale_method_describe(after)->method, release) != NULL;
-    const bool has_todays_auto = strcmp(release, "0.4.0") == 0 || strcmp(release, "0.5.0") == 0;
-    MUST(former_auto == (strstr(run->file, "auto") != NULL && !has_todays_auto));
+    const char *chooses_as = strcmp(release, "0.4.0") == 0 ? "0.5.0" : release;
+    const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != NULL;
+    MUST(former_auto == (strstr(run->file, "auto") != NULL));
     MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, ":weights=rounded") != NULL));
     chorale_method_close(after);
 }
@@ -720,6 +720,38 @@ Test(released, their_states_resume_on_sites)
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
+    }
+}
+
+/* Versions 3 and 4 have the same layout, so this turns a state into the one that 0.5.0 would have written. */
+static void write_as_0_5_0(char *state, size_t bytes)
+{
+    enum { AT_VERSION = 8, AT_FLAGS = 56 };
+    const uint64_t version = 3, flags = version << 32;
+    memcpy(state + AT_VERSION, &version, sizeof version);
+    memcpy(state + AT_FLAGS, &flags, sizeof flags);
+    const uint64_t checksum = hash_quick(state + AT_VERSION, bytes - AT_VERSION);
+    memcpy(state, &checksum, sizeof checksum);
+}
+
+/* 0.4.0 rounded the weights, and 0.5.0 did not. */
+Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
+{
+    static const char *const wires[] = {"bf16", "bf16:weights=rounded"};
+    for (size_t k = 0; k < sizeof wires / sizeof *wires; k++) {
+        chorale_method_options options = options_for("local:period=2,inner=auto", 3);
+        options.wire = wires[k];
+        struct run from = open_run(NULL, &options);
+        options.wire = "bf16";
+        struct run run = open_run(NULL, &options);
+        char *state = save(&from, 0);
+        write_as_0_5_0(state, from.facts->state_bytes);
+        OK(chorale_method_load(run.method, 0, state, from.facts->state_bytes));
+        cr_expect_str_eq(chorale_method_describe(run.method)->method, "local:inner=[auto:release=0.5.0],period=2");
+        cr_expect_str_eq(chorale_method_describe(run.method)->wire, wires[k]);
+        free(state);
+        chorale_method_close(from.method);
+        chorale_method_close(run.method);
     }
 }
 
