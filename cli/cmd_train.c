@@ -15,6 +15,7 @@
 #include "cli/worker/library.h"
 #include "cli/worker/signal_thread.h"
 #include "cli/worker/termination.h"
+#include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/files/inherit.h"
 
 static const char head[] =
@@ -143,7 +144,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
                          struct tolerance *tolerance)
 {
     struct train_settings *settings = &plan->settings;
-    if (settings->first_version > 0) /* Earlier releases ignored sites. */
+    if (checkpoint_ignores_sites(settings->first_version))
         TRY(layout_set_sites(&worker->layout, NULL));
     TRY(init_join(settings, worker));
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};

@@ -12,10 +12,10 @@
 #include "cli/train/train_print.h"
 #include "cli/worker/termination.h"
 #include "comm/transport/transport.h"
+#include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/replicas/replicas.h"
 
 #define ROW_EVERY_NS UINT64_C(10000000000) /* between evaluations, rows show that the run is alive */
-#define FIRST_VERSION_WITH_SITES 5         /* of checkpoints */
 
 /* ---- options ---- */
 
@@ -142,7 +142,7 @@ static enum status open_times(struct simulated_run *run)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --method");
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
     const bool began_earlier = settings->first_version > 0;
-    const bool ignores_sites = began_earlier && settings->first_version < FIRST_VERSION_WITH_SITES;
+    const bool ignores_sites = checkpoint_ignores_sites(settings->first_version);
     for (int c = 0; ignores_sites && c < run->times.columns; c++)
         TRY(layout_set_sites(&run->times.column[c].layout, NULL));
     settings->layout = times_layout(&run->times);

@@ -159,7 +159,7 @@ Test(released_runs, runs_of_0_4_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto", false},
+                                               {"auto", "auto:release=0.5.0", false},
                                                {"trees", "trees:file=slow.trees", false}};
     unpack("0.4.0");
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
@@ -176,7 +176,7 @@ Test(released_runs, runs_of_0_5_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto", false},
+                                               {"auto", "auto:release=0.5.0", false},
                                                {"trees", "trees:file=slow.trees", false},
                                                {"local-bf16", "local:period=2", false},
                                                {"gossip-f16", "gossip", false}};
@@ -351,7 +351,7 @@ static void expect_times_of(const char *name, const char *spec)
     json_t *summary = output_of(shell(0, "cp -r %s today && cat today/summary.json", name));
     cr_assert_eq(json_object_set_new(summary, "allreduce", json_string(spec)), 0);
     cr_assert_eq(json_object_set_new(summary, "accumulate", json_integer(1)), 0);
-    cr_assert_eq(json_object_set_new(summary, "summary_version", json_integer(4)), 0);
+    cr_assert_eq(json_object_set_new(summary, "summary_version", json_integer(5)), 0);
     cr_assert_eq(json_dump_file(summary, "today/summary.json", 0), 0);
     (void)snprintf(path, sizeof path, "\"$CHORALE\" train --nodes=%s --add-times=", string_of(summary, "nodes"));
     json_t *expected = output_of(shell(0, "%stoday" TIMES " && rm -r today", path));
@@ -440,7 +440,7 @@ Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)
         expect_error(shell(2, "\"$CHORALE\" train $(cat rhd/options) --steps=9 %s", ways[k]), message);
         drop(shell(0, "cksum rhd/* | cmp - sums && rm rhd/%s", file));
     }
-    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 5,/' rhd/summary.json && cksum rhd/* >sums"));
+    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 6,/' rhd/summary.json && cksum rhd/* >sums"));
     expect_error(shell(2, "\"$CHORALE\" train --add-times=rhd" TIMES), "rhd/summary.json: written by a newer chorale");
     drop(shell(0, "cksum rhd/* | cmp - sums"));
 }

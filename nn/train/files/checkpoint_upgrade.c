@@ -37,12 +37,21 @@ static bool is(const json_t *options, const char *key, const char *value)
     return strcmp(option_of(options, key), value) == 0;
 }
 
+static enum spec_origin release_of(int version)
+{
+    if (version <= 3)
+        return version == 2 ? SPEC_OF_E98D41F : SPEC_OF_81D4C50;
+    return version == 4 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
+}
+
 enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded)
 {
-    return spec_upgrade(version == 2   ? SPEC_OF_E98D41F
-                        : version == 3 ? SPEC_OF_81D4C50
-                                       : SPEC_OF_0_3_0,
-                        spec, upgraded);
+    return spec_upgrade(release_of(version), spec, upgraded);
+}
+
+bool checkpoint_ignores_sites(int first_version)
+{
+    return first_version > 0 && first_version < 5;
 }
 
 const char *checkpoint_former_default(int version, const json_t *options, const char *key)
@@ -284,7 +293,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
         TRY(upgrade_version_2(checkpoint));
     if (json_object_get(header, "rank") != NULL) /* a worker's file has neither metrics nor options */
         return STATUS_OK;
-    if (version == 4) { /* Its header has "first_version" already. */
+    if (version >= 4) { /* Its header has "first_version" already. */
         json_t *options = json_object_get(header, "options");
         return json_is_object(options) ? upgrade_spec(checkpoint, options) : invalid(checkpoint, "options");
     }

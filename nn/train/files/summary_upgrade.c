@@ -8,6 +8,13 @@ static enum status checked(const json_t *summary)
     return summary != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the summary");
 }
 
+static enum spec_origin release_of(const json_t *version, bool first)
+{
+    if (version == NULL)
+        return first ? SPEC_OF_E98D41F : SPEC_OF_81D4C50;
+    return json_integer_value(version) == 3 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
+}
+
 enum status summary_upgrade(const json_t *stored, json_t **upgraded)
 {
     const json_t *version = json_object_get(stored, "summary_version");
@@ -25,8 +32,7 @@ enum status summary_upgrade(const json_t *stored, json_t **upgraded)
         return checked(*upgraded);
     if (first && version == NULL)
         *upgraded = JSON_EXTEND(*upgraded, {"accumulate", json_integer(1)});
-    const enum spec_origin release = version != NULL ? SPEC_OF_0_3_0 : first ? SPEC_OF_E98D41F : SPEC_OF_81D4C50;
-    const enum status status = spec_upgrade(release, spec, &today);
+    const enum status status = spec_upgrade(release_of(version, first), spec, &today);
     if (status >= 0)
         *upgraded = JSON_EXTEND(*upgraded, {"allreduce", json_name(text_string(&today))});
     text_release(&today);
