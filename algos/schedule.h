@@ -167,6 +167,7 @@ struct shape_request {
     size_t count;                          /* elements in the vector; only for TRAIT_SIZE_DEPENDENT */
     size_t element_bytes;                  /* bytes per element (0 means 4); only for TRAIT_SIZE_DEPENDENT */
     bool halves;                           /* Prefer a variant with separate reduce-scatter and allgather phases. */
+    bool no_shared_memory;                 /* The workers of a node are known to talk through the network. */
 };
 
 /* A shape is an algorithm set up for one team of workers. It never changes, so ranks and threads can share it. */

@@ -284,6 +284,8 @@ static enum status limit_choice(const struct shape_request *request, struct choi
 static bool has_fast_ring(const struct shape_request *request)
 {
     const bool is_near_pair = request->layout->workers == 2 && request->layout->nodes == 1;
+    if (request->no_shared_memory)
+        return false;
     return is_near_pair && auto_has_default_node(request) && bytes_of(request) >= PAIR_RING_BYTES;
 }
 

@@ -67,6 +67,8 @@ enum status spec_shape_for(const struct spec *spec, const struct shape_request *
     *shape = NULL;
     own.options = &spec->options;
     own.attachments = spec->attachments;
+    if (request->layout->nodes > 1) /* Nodes can differ in this, but all workers must get the same shape. */
+        own.no_shared_memory = false;
     if (spec->kind == SPEC_SCHEDULE)
         return schedule_shape(spec, &own, shape);
     if (spec->kind == SPEC_METHOD)

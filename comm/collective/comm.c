@@ -594,6 +594,11 @@ const char *comm_transport(const struct comm *comm)
     return comm->request.transport->name;
 }
 
+bool comm_shares_memory(const struct comm *comm)
+{
+    return comm->request.transport->node != NULL;
+}
+
 struct comm_network comm_network(const struct comm *comm)
 {
     const struct transport *transport = comm->request.transport;

@@ -106,8 +106,10 @@ static enum status parse_schedule(const struct call *call, struct spec *spec)
 static enum status plan_collective(const struct runner *runner, struct spec *spec, struct cached *entry)
 {
     const struct call *call = &entry->call;
-    const struct shape_request request = {
-        .layout = runner->layout, .count = vector_elements(runner, call), .element_bytes = call_element_bytes(call)};
+    const struct shape_request request = {.layout = runner->layout,
+                                          .count = vector_elements(runner, call),
+                                          .element_bytes = call_element_bytes(call),
+                                          .no_shared_memory = !comm_shares_memory(runner->comm)};
     entry->period = 1;
     TRY(parse_schedule(call, spec));
     if (spec->kind != SPEC_SCHEDULE || spec->algorithm->goal != kinds[call->kind].goal)

@@ -443,8 +443,10 @@ static bool find_operator(MPI_Op op, enum reduce_op *reduce_op)
 static enum status make_call(const struct group *group, struct call *call)
 {
     struct text name = {0};
-    const struct shape_request wanted = {
-        .layout = &group->layout, .count = call->count, .element_bytes = dtype_size(call->dtype)};
+    const struct shape_request wanted = {.layout = &group->layout,
+                                         .count = call->count,
+                                         .element_bytes = dtype_size(call->dtype),
+                                         .no_shared_memory = !comm_shares_memory(ours.comm)};
     enum status status = spec_shape_for(&ours.spec, &wanted, &call->shape);
     if (status == STATUS_REFUSED) {
         call->shape = NULL;

@@ -282,6 +282,23 @@ Test(bench, auto_reports_its_choice_for_each_size)
     outcome_release(&outcome);
 }
 
+Test(bench, auto_gives_two_workers_the_ring_only_in_shared_memory)
+{
+    static const char *const transports[] = {"shm", "tcp"}, *const choices[] = {"ring,", "recursive-doubling,"};
+    for (size_t k = 0; k < 2; k++) {
+        char words[200];
+        (void)snprintf(words, sizeof words,
+                       "bench --allreduce=auto -n 2 --sizes=16K --check --iters=1 -w 0 --json "
+                       "--transport=%s",
+                       transports[k]);
+        json_t *rows = rows_of(words);
+        const char *decided = string_of(json_array_get(rows, 0), "decided");
+        expect_right(json_array_get(rows, 0), words);
+        cr_expect(contains(decided, choices[k]), "%s: %s", transports[k], decided);
+        json_decref(rows);
+    }
+}
+
 Test(bench, auto_reads_the_csv_as_costs)
 {
     struct outcome outcome;
