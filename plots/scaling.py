@@ -211,12 +211,12 @@ def settings_of(network: Network) -> str:
 
 def subtitle_of(found: Sequence[Network]) -> str:
     text = "; ".join(dict.fromkeys(map(settings_of, found)))
-    return f"{text[0].upper()}{text[1:]}. 100 % means that n workers train n times as fast as one."
+    return f"{text[0].upper()}{text[1:]}."
 
 
 def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
-    """Return the notes on the limits of the curves, on gossip and the stars, and on the marks."""
-    notes = []
+    """Return at most two notes: how to read the curves and the stars, and the marks."""
+    notes = ["100 % means that n workers train n times as fast as one."]
     modelled = dict.fromkeys(network.mode for network in found if network.mode != "measured")
     if modelled:
         limit = (
@@ -224,16 +224,14 @@ def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
             "real trainings also lose time to input and to slow workers."
         )
         notes.append(f"{limit} {networks.error_note(found)}".strip())
-    remarks = []
     if any(cell.row["gossip_over"] == "nodes" for cell in cells):
-        remarks.append("Gossip between nodes follows an exact mean within each node.")
+        notes.append("Gossip between nodes follows an exact mean within each node.")
     if any(shows_published(network) and not published.has_its_gpu(network) for network in found):
-        remarks.append(f"The stars are from other GPUs ({published.GPU}) than the curves.")
-    if remarks:
-        notes.append(" ".join(remarks))
+        notes.append(f"The stars are from other GPUs ({published.GPU}) than the curves.")
     used = {cell.mark for cell in cells} | {"*" for cell in cells if cell.inexact}
     marks = [f"{mark} {meaning}." for mark, meaning in MARKS.items() if mark in used]
-    return [*notes, " ".join(marks)] if marks else notes
+    paragraph = " ".join(notes)
+    return [paragraph, " ".join(marks)] if marks else [paragraph]
 
 
 def draw(pyplot: Any, sweeps: Sequence[Network], width: float = PAGE_INCHES) -> Any:

@@ -79,13 +79,13 @@ class Scaling(Folder):
 
         picture, panel = with_settings(wire="f32", bucket_bytes=25 * 2**20, overlap="bucket")
         for words in picture, panel:
-            self.assertIn("f32 on the wire, buckets of 25 MiB, sent during the backward", words)
+            self.assertIn("f32 on the wire, buckets of 25 MiB, sent during backward", words)
         self.assertIn("gossip between nodes", picture)
         self.assertNotIn("ring between", picture)
         self.assertIn("stars are from other GPUs", picture)
 
         picture, _ = with_settings(wire="f16", bucket_bytes=0, overlap="none", device="titanx-fp32")
-        self.assertIn("f16 on the wire, one bucket, sent after the backward", picture)
+        self.assertIn("f16 on the wire, one bucket, sent after backward", picture)
         self.assertNotIn("other GPUs", picture)
 
     def test_is_tidy_at_both_widths(self):

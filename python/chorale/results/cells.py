@@ -171,6 +171,6 @@ def exchange_settings(cells: Iterable[Cell]) -> str:
     phrases = [
         f"{wires} on the wire" if wires else "",
         " or ".join(map(_bucket_phrase, values("bucket_bytes"))),
-        f"sent {overlaps} the backward pass" if overlaps else "",
+        f"sent {overlaps} backward" if overlaps else "",
     ]
     return ", ".join(phrase for phrase in phrases if phrase)
