@@ -492,3 +492,33 @@ Test(library, notes_the_assumptions_of_a_rate_only)
         chorale_method_close(method);
     }
 }
+
+static double simulated_step_s(size_t size, int64_t reduces_on_gpu)
+{
+    const size_t tensor = 3000000;
+    const chorale_method_options options = {.size = size,
+                                            .method = "ring",
+                                            .tensor_sizes = &tensor,
+                                            .tensors = 1,
+                                            .steps = 1,
+                                            .workers = 3,
+                                            .platform = "infiniband-hdr",
+                                            .pass_seconds = 1,
+                                            .reduces_on_gpu = reduces_on_gpu};
+    chorale_method *method;
+    double seconds[2], bytes[2];
+    cr_assert_eq(chorale_method_open(NULL, &options, &method), CHORALE_OK, "%s", chorale_error());
+    cr_assert_eq(chorale_method_times(method, seconds, bytes), CHORALE_OK, "%s", chorale_error());
+    chorale_method_close(method);
+    return seconds[1];
+}
+
+/* Each worker adds 8 MB, which takes this platform's CPU 2 ms. The link needs less than half of that. */
+Test(library, simulated_sums_are_the_platforms_unless_the_caller_asks_for_a_gpu)
+{
+    const size_t size_of_0_5_0 = offsetof(chorale_method_options, reduces_on_gpu);
+    const double cpu_s = simulated_step_s(sizeof(chorale_method_options), 0);
+    cr_expect_gt(cpu_s, 1.002);
+    cr_expect_lt(simulated_step_s(sizeof(chorale_method_options), 1), 1.001);
+    cr_expect_eq(simulated_step_s(size_of_0_5_0, 1), cpu_s, "a field beyond the caller's size was read");
+}

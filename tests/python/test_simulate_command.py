@@ -81,6 +81,14 @@ class Command(unittest.TestCase):
         self.assertAlmostEqual(self.column("simulated_s")[6], 24, 1)
         self.assertEqual(self.column("bytes_per_worker")[6], 6 * 2800)
 
+    def test_a_given_pass_adds_on_a_gpu(self):
+        (self.folder / "sums.txt").write_text("platform sums\nnode workers=1\nreduce cost=100ns/B\n" + "".join(
+            f"link {kind} latency=0us bandwidth=infGB/s\n" for kind in ("intra", "inter")))
+        # In a ring of 3, each worker adds two thirds of the 4,200 bytes.
+        for option, s_per_byte in ("", 1e-11), ("--reduce-on=platform", 1e-7):
+            self.launch(f"-n 3 --method=ring --platform=sums.txt --pass=10ms {option} s.py")
+            self.assertAlmostEqual(self.column("simulated_s")[6], 6 * (0.01 + 2800 * s_per_byte), 6)
+
     def test_other_nodes_train_again(self):
         output = self.launch("-n 8 --method=hierarchical --platform=ethernet-1g,fdr-4gpu,ethernet-10g --pass=1 s.py")
         self.assertIn("trains again for fdr-4gpu, because", output)
@@ -88,7 +96,7 @@ class Command(unittest.TestCase):
 
     def test_printed_pass_repeats_asynchronous_runs(self):
         line = "-n 5 --method=ad-psgd --platform=ethernet-1g,ethernet-10g --inject=vary=0.3"
-        given, = re.findall(r"--pass=\S+", self.launch(f"{line} --csv=a.csv s.py"))
+        given, = re.findall(r"--pass=\S+ --reduce-on=platform", self.launch(f"{line} --csv=a.csv s.py"))
         self.launch(f"{line} {given} --jobs=1 --csv=b.csv s.py")
         first, second = ([path.read_text().replace("measured", "given") for path in sorted(self.folder.glob(f"{name}.*"))]
                          for name in "ab")
