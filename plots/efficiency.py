@@ -134,7 +134,7 @@ def draw_title(page: Page, network: Network, top: float) -> float:
     title = network.title if network.name else network.title[0].upper() + network.title[1:]
     top = page.paragraph(MARGIN, page.rule(top), page.inner, title, SMALL + 2, "bold")
     settings = "; ".join(filter(None, [network.setup, exchange_settings(network.cells)]))
-    return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.05
+    return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.03
 
 
 def draw_chainermn(page: Page, network: Network, top: float) -> float:
