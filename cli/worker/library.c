@@ -56,7 +56,7 @@ static enum status join_nccl(const struct external *external, const struct worke
     const bool uses_network = job_layout(worker->job)->nodes > 1;
     char network[NCCL_LOG_NAME_BYTES];
     if (uses_network)
-        nccl_log_begin();
+        nccl_log_begin(job_rank(worker->job));
     const enum status status =
         external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external);
     nccl_log_end(network);

@@ -26,6 +26,7 @@ struct relay {
     pthread_mutex_t lock; /* guards the rest, once the thread runs */
     int from, to;         /* the pipe's end for reading, or -1; the user's file or stdout */
     enum nccl_level wanted;
+    bool shows_version;     /* below NCCL_INFO, only rank 0 prints NCCL's version */
     enum nccl_level latest; /* the level of the latest line, which the next one may continue */
     char line[LINE_BYTES];  /* the line that is being read; a longer one is cut into several */
     size_t length;
@@ -69,7 +70,7 @@ static void take_line(struct relay *relay, const char *line)
     relay->latest = level_of(line, relay->latest);
     if (relay->latest <= relay->wanted)
         write_all(relay->to, line);
-    else if (version != NULL && relay->wanted >= NCCL_VERSION_ONLY)
+    else if (version != NULL && relay->shows_version)
         write_all(relay->to, version + strlen(INFO_MARK));
 }
 
@@ -205,11 +206,12 @@ static void restore_stdout(void)
     real_stdout = -1;
 }
 
-void nccl_log_begin(void)
+void nccl_log_begin(int rank)
 {
     if (!was_tried) {
         struct nccl_settings settings;
         nccl_settings_read(&settings);
+        the_relay.shows_version = rank == 0 && settings.level >= NCCL_VERSION_ONLY;
         open_relay(&the_relay, &settings);
         nccl_settings_release(&settings);
     }

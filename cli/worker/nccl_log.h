@@ -15,7 +15,7 @@ enum { NCCL_LOG_NAME_BYTES = 48 };
  * process's first call of NCCL. Between them, stdout leads to stderr, where older versions of NCCL then print their
  * version. `network` gets a name such as "IB", "Socket" or "AWS Libfabric". It is "" if unknown, as it is without any
  * nccl_log_begin(). */
-void nccl_log_begin(void);
+void nccl_log_begin(int rank);
 void nccl_log_end(char network[NCCL_LOG_NAME_BYTES]);
 
 /* Pass on the lines that NCCL has written so far. Call it before the process exits. Thread-safe. */

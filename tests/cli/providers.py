@@ -658,10 +658,10 @@ class Nccl(Case):
 
     def test_the_user_gets_the_lines_of_their_level(self):
         marks = ("NCCL version", self.WARNING, "NCCL INFO Using network IB")
-        for shown, level in enumerate(("none", "VERSION", "warn", "INFO")):
+        wanted = {"none": [0, 0, 0], "VERSION": [1, 0, 0], "warn": [1, 2, 0], "INFO": [2, 2, 2]}
+        for level, counts in wanted.items():
             output = self.bench(f"NCCL_DEBUG={level}")
-            counts = [output.count(mark) for mark in marks]
-            self.assertEqual(counts, [2] * shown + [0] * (3 - shown), level)
+            self.assertEqual([output.count(mark) for mark in marks], counts, level)
             self.assertEqual("NCCL INFO" in output, level == "INFO")
 
     def test_the_user_gets_their_file_and_subsystems(self):

@@ -147,7 +147,7 @@ static void log_version(int rank)
     if (after("nccl-old") != NULL && debug.level >= LOG_VERSION && rank == 0) {
         puts(version);
         (void)fflush(stdout);
-    } else if (debug.level == LOG_VERSION || debug.level == LOG_WARN) {
+    } else if ((debug.level == LOG_VERSION || debug.level == LOG_WARN) && rank == 0) {
         fprintf(debug.file, "%s\n", version);
     }
     log_info(NULL, version);
