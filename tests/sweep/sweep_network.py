@@ -207,6 +207,29 @@ class OnNodesThatAreHeld(Cluster):
         self.check("--launcher=mpirun", f"--hostfile={self.write('hosts', 'node[0-2] 2')}")
 
 
+@unittest.skipUnless((BUILD / "fake/chorale-external-nccl.so").exists(), "no fake NCCL is built")
+class WithNccl(Cluster):
+    def submit(self, network, code=0):
+        os.environ["CHORALE_MODULES"] = str(BUILD / "fake")
+        os.environ["CHORALE_FAKE"] = f"clobber=0 gpus=6 nccl-net={network}"
+        words = "--launcher=slurm", "--device=cuda", "--allreduce=nccl", "-n5"
+        return self.sweep(*self.WORDS, *words, code=code)
+
+    def test_sockets_hold_the_large_jobs_back_and_rows_name_nccls_network(self):
+        self.submit("Socket")
+        self.assertEqual(self.drain(), [1, 2])
+        self.assertRegex(self.submit("Socket", code=1).stderr, "slow path .NCCL uses .* Socket")
+        self.submit("IB")
+        self.assertEqual(self.drain(), [2, 3])
+        self.assertIn("libfabric efa, nccl over IB", " ".join(self.submit("IB").stdout.split()))
+        columns = "transport", "provider", "adapter", "library_network"
+        rows = self.rows()
+        self.assertEqual(
+            [[rows["measured", spec, 5][name] for name in columns] for spec in ("ring", "nccl")],
+            [["shm+efa", "efa", "efa0", ""], ["", "", "", "IB"]],
+        )
+
+
 class Cores(unittest.TestCase):
     def advice(self, allowed, siblings, allocated):
         """Return the warning for a node with one worker."""

@@ -317,7 +317,7 @@ class Released(unittest.TestCase):
         layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3, "0_5_0": 4}
         self.assertEqual(
             [(layouts[last], *rest) for last, *rest in table],
-            list(released.FORMER_DEFAULTS[: len(table)]),
+            list(released.FORMER_DEFAULTS),
         )
         self.assertEqual(
             released.upgrade("hierarchical:inter=recursive-halving-doubling", 2),
