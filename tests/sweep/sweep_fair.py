@@ -253,10 +253,8 @@ class Sweeps(unittest.TestCase):
 
     def test_a_named_schedule_stays_even_if_it_is_the_default(self):
         def specs(*words):
-            return [
-                cell["allreduce"]
-                for cell in self.commands("--modes=emulated", "--gpus=4", "--bucket=4M", *words)[1:]
-            ]
+            common = "--modes=emulated", "--gpus=4", "--bucket=4M", "--profile=p100-fp32-even"
+            return [cell["allreduce"] for cell in self.commands(*common, *words)[1:]]
 
         self.assertEqual(specs("--allreduce=db"), ["double-buffered:inner=hierarchical"])
         self.assertEqual(
