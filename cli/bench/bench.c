@@ -387,11 +387,10 @@ static enum status make_shapes(struct subject *s)
             STATUS_REFUSED,
             "this algorithm cycles through %llu communication patterns, but chorale bench supports only 1 to %d",
             (unsigned long long)period, PERIOD_MOST);
-    const struct comm *comm = s->worker->comm; /* NULL in bench_possible() */
     struct shape_request request = {.layout = &s->worker->layout,
                                     .count = s->count,
                                     .element_bytes = dtype_size(s->settings->dtype),
-                                    .no_shared_memory = comm != NULL && !comm_shares_memory(comm)};
+                                    .no_shared_memory = comm_lacks_shared_memory(s->worker->comm)};
     for (; s->period < period; s->period++, request.step++)
         TRY(spec_shape_for(spec, &request, &s->shape[s->period]));
     for (size_t k = 0; k < s->period; k++)

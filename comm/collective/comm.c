@@ -594,9 +594,9 @@ const char *comm_transport(const struct comm *comm)
     return comm->request.transport->name;
 }
 
-bool comm_shares_memory(const struct comm *comm)
+bool comm_lacks_shared_memory(const struct comm *comm)
 {
-    return comm->request.transport->node != NULL;
+    return comm != NULL && comm->request.transport->node == NULL;
 }
 
 struct comm_network comm_network(const struct comm *comm)

@@ -70,7 +70,8 @@ int comm_size(const struct comm *comm);
 size_t comm_segment(const struct comm *comm);
 unsigned comm_window(const struct comm *comm);
 const char *comm_transport(const struct comm *comm); /* "shm", "tcp", "shm+tcp", ... */
-bool comm_shares_memory(const struct comm *comm); /* with the other workers of this node, which get the same answer */
+/* True if the workers of this node talk through the network. They all get the same answer. False for NULL. */
+bool comm_lacks_shared_memory(const struct comm *comm);
 /* These texts are NULL if they do not apply (transport.h). The comm owns them. */
 struct comm_network {
     const char *provider, *adapters, *passed_over;

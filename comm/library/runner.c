@@ -109,7 +109,7 @@ static enum status plan_collective(const struct runner *runner, struct spec *spe
     const struct shape_request request = {.layout = runner->layout,
                                           .count = vector_elements(runner, call),
                                           .element_bytes = call_element_bytes(call),
-                                          .no_shared_memory = !comm_shares_memory(runner->comm)};
+                                          .no_shared_memory = comm_lacks_shared_memory(runner->comm)};
     entry->period = 1;
     TRY(parse_schedule(call, spec));
     if (spec->kind != SPEC_SCHEDULE || spec->algorithm->goal != kinds[call->kind].goal)

@@ -446,7 +446,7 @@ static enum status make_call(const struct group *group, struct call *call)
     const struct shape_request wanted = {.layout = &group->layout,
                                          .count = call->count,
                                          .element_bytes = dtype_size(call->dtype),
-                                         .no_shared_memory = !comm_shares_memory(ours.comm)};
+                                         .no_shared_memory = comm_lacks_shared_memory(ours.comm)};
     enum status status = spec_shape_for(&ours.spec, &wanted, &call->shape);
     if (status == STATUS_REFUSED) {
         call->shape = NULL;
