@@ -5,105 +5,36 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "sim/fit/refusals.h"
 #include "sim/nccl_mpi.h"
 
 #define ROUNDING 1e-9  /* A smaller relative error is none. */
 #define LEAST_RATE 1.0 /* bytes per second; a platform file cannot hold a lower one */
-
-/* A misread unit, or a mix of different runs, would give a wrong platform without any sign. Rows are therefore refused
- * in these cases, unless the user passes --force:
- *
- * - Two runs of one layout differ by more than APART, at SIZES_APART sizes in a row or at all common sizes. Fewer sizes
- *   can be spikes, and then the fastest run counts.
- * - A larger vector is over APART times as fast for more than half of the sizes, or over FAR_APART times as fast for
- *   more than a twentieth and at least two of them. A point that marks thousands has this effect.
- * - The time falls by more than APART at over a third of the sizes, and at least SIZES_APART times. Two runs with
- *   alternating sizes have this effect.
- * - A row is faster than IMPOSSIBLE. */
-#define APART 1.5       /* Two times that differ by more than this factor disagree. */
-#define FAR_APART 10.0  /* The public logs in docs/published.md have spikes of up to 7 times. */
-#define IMPOSSIBLE 1e13 /* These 10 TB/s are several times the rate of any link between GPUs. */
-#define MISREAD "check the unit, whether a point marks thousands, and whether runs are mixed; or pass --force"
-enum { SIZES_APART = 3 };
+#define POOR_ERROR 0.5 /* With a higher median error, logs of different node counts predict each other badly. */
 
 static int compare_runs(const struct measurement *a, const struct measurement *b)
 {
     const int names = strcmp(a->allreduce, b->allreduce);
-    return names != 0 ? names : a->nodes != b->nodes ? a->nodes - b->nodes : a->workers - b->workers;
+    if (names != 0)
+        return names;
+    return a->nodes != b->nodes ? a->nodes - b->nodes : a->workers - b->workers;
 }
 
 static int by_run_and_size(const void *first, const void *second)
 {
-    const struct measurement *a = first, *b = second;
-    const int runs = compare_runs(a, b);
-    if (runs != 0 || a->bytes != b->bytes)
-        return runs != 0 ? runs : a->bytes > b->bytes ? 1 : -1;
-    return (measurement_seconds(a) > measurement_seconds(b)) - (measurement_seconds(a) < measurement_seconds(b));
+    const int runs = compare_runs(first, second);
+    return runs != 0 ? runs : measurement_compare(first, second);
 }
 
-/* Of the sorted rows of one layout, the fastest of each size counts. Refuse if they are of different conditions. The
- * upper quartile stands for the slow runs, so that many samples may have outliers. */
-static enum status check_repeats(const struct measurement *row, size_t count, bool force, struct text *report)
+static enum status check_curve_rows(const struct measurement *row, size_t count, bool force, struct text *report)
 {
-    const struct measurement *fast = NULL, *slow = NULL;
-    int repeated = 0, apart = 0;
-    double most = 1;
-    for (size_t first = 0, end = 0; first < count && (force || apart < SIZES_APART); first = end) {
-        while (end < count && row[end].bytes == row[first].bytes)
-            end++;
-        if (end - first == 1)
-            continue;
-        fast = &row[first];
-        slow = &row[first + 3 * (end - first) / 4];
-        most = fmax(most, measurement_seconds(slow) / measurement_seconds(fast));
-        apart = measurement_seconds(slow) > APART * measurement_seconds(fast) ? apart + 1 : 0;
-        repeated++;
-    }
-    if (fast == NULL)
-        return STATUS_OK;
-    if (!force && (apart == SIZES_APART || apart == repeated))
-        return fail(
-            STATUS_REFUSED,
-            "two runs of %d workers disagree: %zu B take %.4g us in %s, and %.4g us in %s: pass only one, or put "
-            "a line such as NCCL_ALGO=Ring above each run that set it, or take the fastest with --force",
-            row->workers, fast->bytes, measurement_seconds(fast) * 1e6, fast->origin, measurement_seconds(slow) * 1e6,
-            slow->origin);
-    text_addf(report, "%s on %d workers: the fastest of several runs counts; others are up to %ld %% slower\n",
-              row->allreduce, row->workers, lround(100 * (most - 1)));
-    return STATUS_OK;
-}
-
-/* On other layouts, each time is lowered to those of larger sizes. Refuse if that misses half of the sizes, or a
- * twentieth and more than one by far. Times that fall at every third step are those of two runs with alternating sizes. */
-static enum status check_rising(const struct measurement *row, size_t count)
-{
-    const struct measurement *least = NULL, *next = NULL, *high = NULL, *low = NULL;
-    int sizes = 0, missed = 0, far = 0, falls = 0;
-    for (size_t i = count; i-- > 0;) {
-        if (i > 0 && row[i - 1].bytes == row[i].bytes)
-            continue;
-        least = least == NULL || measurement_seconds(&row[i]) < measurement_seconds(least) ? &row[i] : least;
-        const double ratio = measurement_seconds(&row[i]) / measurement_seconds(least);
-        if (high == NULL || ratio > measurement_seconds(high) / measurement_seconds(low)) {
-            high = &row[i];
-            low = least;
-        }
-        sizes++;
-        missed += ratio > APART;
-        far += ratio > FAR_APART;
-        falls += next != NULL && measurement_seconds(&row[i]) > APART * measurement_seconds(next);
-        next = &row[i];
-        if ((double)row[i].bytes > IMPOSSIBLE * measurement_seconds(&row[i]))
-            return fail(STATUS_REFUSED, "%s: %zu B cannot take only %g us: " MISREAD, row[i].origin, row[i].bytes,
-                        measurement_seconds(&row[i]) * 1e6);
-    }
-    if (high != NULL &&
-        (2 * missed > sizes || (far > 1 && 20 * far > sizes) || (falls >= SIZES_APART && 3 * falls > sizes)))
-        return fail(STATUS_REFUSED,
-                    "the fit misses %d of %d sizes, because the time falls from %g us in %s to %g us in %s: " MISREAD,
-                    missed, sizes, measurement_seconds(high) * 1e6, high->origin, measurement_seconds(low) * 1e6,
-                    low->origin);
-    return STATUS_OK;
+    const struct repeats repeats = repeats_compare(row, count);
+    if (repeats.disagree && !force)
+        return repeats_refuse(&repeats);
+    if (repeats.sizes > 0)
+        text_addf(report, "%s on %d workers: the fastest of several runs counts; others are up to %ld %% slower\n",
+                  row->allreduce, row->workers, lround(100 * (repeats.widest - 1)));
+    return force ? STATUS_OK : refuse_misread_times(row, count);
 }
 
 /* Return the end of the rows that have the library and the layout of rows[first]. */
@@ -241,6 +172,17 @@ static void derive_links(struct platform *platform)
     platform->inter.latency_s = (total_s - within * platform->intra.latency_s) / between;
 }
 
+/* True if all sorted rows are of one library, and smaller runs on several nodes can predict those on `most_nodes`. */
+static bool can_hold_out_nodes(const struct measurement *rows, size_t count, int most_nodes)
+{
+    const bool has_one_library = strcmp(rows[0].allreduce, rows[count - 1].allreduce) == 0;
+    bool has_fewer_nodes = false;
+    for (size_t i = 0; i < count; i++)
+        if (rows[i].nodes > 1 && rows[i].nodes < most_nodes)
+            has_fewer_nodes = true;
+    return has_one_library && has_fewer_nodes;
+}
+
 /* Predict some rows from the others: those of the most nodes if smaller multi-node runs exist, else every other size. */
 static enum status test_fit(const struct measurement *rows, size_t count, struct platform *platform,
                             struct text *report)
@@ -251,17 +193,23 @@ static enum status test_fit(const struct measurement *rows, size_t count, struct
     struct measurement *seen, *unseen;
     size_t seens = 0, unseens = 0;
     double *errors;
-    bool by_nodes = false;
+    const bool by_nodes = can_hold_out_nodes(rows, count, record->nodes);
+    size_t smaller_sizes = 0; /* in the row's curve */
     enum status status;
     TRY_TO(done, NEW_IN(&memory, seen, count));
     TRY_TO(done, NEW_IN(&memory, unseen, count));
     TRY_TO(done, NEW_IN(&memory, errors, count));
-    for (size_t i = 0; i < count; i++)
-        by_nodes |= rows[i].nodes > 1 && rows[i].nodes < record->nodes;
-    by_nodes &= strcmp(rows[0].allreduce, rows[count - 1].allreduce) == 0;
-    for (size_t i = 0, size = 0; i < count; i++) {
-        size = i == 0 || compare_runs(&rows[i - 1], &rows[i]) != 0 ? 0 : size + (rows[i].bytes != rows[i - 1].bytes);
-        *((by_nodes ? rows[i].nodes == record->nodes : size % 2 == 1) ? &unseen[unseens++] : &seen[seens++]) = rows[i];
+    for (size_t i = 0; i < count; i++) {
+        const bool begins_curve = i == 0 || compare_runs(&rows[i - 1], &rows[i]) != 0;
+        if (begins_curve)
+            smaller_sizes = 0;
+        else if (rows[i].bytes != rows[i - 1].bytes)
+            smaller_sizes++;
+        const bool is_held_out = by_nodes ? rows[i].nodes == record->nodes : smaller_sizes % 2 == 1;
+        if (is_held_out)
+            unseen[unseens++] = rows[i];
+        else
+            seen[seens++] = rows[i];
     }
     if (unseens == 0)
         TRY_TO(done, fail(STATUS_REFUSED,
@@ -281,7 +229,7 @@ static enum status test_fit(const struct measurement *rows, size_t count, struct
               plural((size_t)record->nodes));
     text_addf(report, "): median %ld %%, 95th percentile %ld %%\n", lround(100 * record->median),
               lround(100 * record->p95));
-    if (by_nodes && record->median > APART - 1)
+    if (by_nodes && record->median > POOR_ERROR)
         text_add(report, "the logs predict each other badly: check that they are of one cluster and one network\n");
 done:
     region_release(&memory);
@@ -310,8 +258,7 @@ enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force
     qsort(rows, kept, sizeof *rows, by_run_and_size);
     for (size_t first = 0, end = 0; first < kept; first = end) {
         end = end_of_curve(rows, kept, first);
-        TRY_TO(done, check_repeats(&rows[first], end - first, force, report));
-        TRY_TO(done, force ? STATUS_OK : check_rising(&rows[first], end - first));
+        TRY_TO(done, check_curve_rows(&rows[first], end - first, force, report));
     }
     platform->measured.library = record;
     TRY_TO(done, make_curves(rows, kept, &platform->measured));

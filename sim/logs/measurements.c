@@ -268,3 +268,12 @@ double measurement_seconds(const struct measurement *row)
 {
     return fmin(row->time_s, row->in_place_s);
 }
+
+int measurement_compare(const struct measurement *a, const struct measurement *b)
+{
+    if (a->bytes != b->bytes)
+        return a->bytes > b->bytes ? 1 : -1;
+    const double a_s = measurement_seconds(a);
+    const double b_s = measurement_seconds(b);
+    return (a_s > b_s) - (a_s < b_s);
+}

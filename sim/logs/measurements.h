@@ -71,5 +71,7 @@ void measurements_set_transport(struct measurements *list, const char *transport
 void measurements_release(struct measurements *list);
 /* Return the smaller of a row's times. Either one can have spikes. */
 double measurement_seconds(const struct measurement *row);
+/* Order two rows by their size, and then by measurement_seconds(), as qsort() needs it. */
+int measurement_compare(const struct measurement *a, const struct measurement *b);
 
 #endif
