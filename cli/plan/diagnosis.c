@@ -1,10 +1,8 @@
-/* diagnosis.c - what chorale plan says about today: the network's faults, the parts of a step, and the limit. */
+/* diagnosis.c - what chorale plan says about today: the network's faults, today's step, and the limit. */
 #include <math.h>
 
 #include "cli/plan/planning.h"
 #include "sim/nccl_mpi.h"
-
-#define CLEAR_SHARE 0.05 /* A smaller part of a measured step needs no explanation. */
 
 /* ---- faults ---- */
 
@@ -33,7 +31,10 @@ void planning_faults(const struct planning *planning, struct text *text)
             continue;
         fault_describe(&advice->fault[kind], text);
         text_add(text, "\n");
-        add_mended_step(advice, kind, text);
+        if (advice_shards_span_nodes(&planning->request))
+            text_add(text, "The shards' traffic is not simulated, so the cost of this fault is unknown.\n");
+        else
+            add_mended_step(advice, kind, text);
         found = true;
     }
     if (found)
@@ -48,67 +49,6 @@ double planning_network_s(const struct planning *planning, const struct candidat
 {
     const double scaling_s = planning->model.profile.per_doubling_s * log2(planning->layout.workers);
     return fmax(0, row->result.exposed_s - scaling_s);
-}
-
-bool planning_split_step(const struct planning *planning, struct step_parts *parts)
-{
-    const struct candidate *today = &planning->advice.today;
-    if (!option_given(planning->options, "measured-step") || !today->simulated)
-        return false;
-    parts->measured_s = option_real(planning->options, "measured-step");
-    parts->compute_s = today->result.compute_s;
-    parts->network_s = planning_network_s(planning, today);
-    parts->unexplained_s = parts->measured_s - parts->compute_s - parts->network_s;
-    return true;
-}
-
-static void add_part(const char *name, double seconds, const struct step_parts *parts, struct text *text)
-{
-    text_addf(text, "%10.2f ms %4ld %%  %s\n", seconds * 1e3, lround(100 * seconds / parts->measured_s), name);
-}
-
-/* Give the owner a test that separates a slow network from all other causes. The two rates are those with and without
- * overlap. */
-static void add_rate_that_explains(const struct planning *planning, const struct step_parts *parts, struct text *text)
-{
-    const struct sim_train_request *train = &planning->request.train;
-    double forward_s, backward_s;
-    profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
-    const double bus_bytes = 2 * (1 - 1.0 / train->workers) * (double)train->profile->parameters * sizeof(float);
-    const double wait_s = parts->measured_s - parts->compute_s;
-    text_add(text, "If a slower network were the cause, nccl-tests would show a bus bandwidth of ");
-    const bool overlap_matters = backward_s > 2 * CLEAR_SHARE * wait_s;
-    if (overlap_matters)
-        text_add_real(text, bus_bytes / (wait_s + backward_s) * 1e-9, 2);
-    text_add(text, overlap_matters ? " to " : "about ");
-    text_add_real(text, bus_bytes / wait_s * 1e-9, 2);
-    text_add(text, " GB/s at 32 MiB.\n");
-}
-
-static void add_measured_step(const struct planning *planning, struct text *text)
-{
-    struct step_parts parts;
-    if (!planning_split_step(planning, &parts))
-        return;
-    text_addf(text, "Your measured step takes %.2f ms", parts.measured_s * 1e3);
-    if (parts.unexplained_s < -CLEAR_SHARE * parts.measured_s) {
-        text_addf(text,
-                  ", which is %.2f ms less than simulated, so the gains below are too high.\n"
-                  "Your network may be faster than the platform says, or your gradients may have 16 bits.\n\n",
-                  -parts.unexplained_s * 1e3);
-        return;
-    }
-    text_add(text, ":\n");
-    add_part("computation", parts.compute_s, &parts, text);
-    add_part("waiting for the network, as simulated", parts.network_s, &parts, text);
-    add_part("unexplained", parts.unexplained_s, &parts, text);
-    const bool has_unexplained = parts.unexplained_s > CLEAR_SHARE * parts.measured_s;
-    if (has_unexplained)
-        text_add(text,
-                 "The rows below leave the unexplained time out, so find its cause first (docs/troubleshooting.md).\n");
-    if (has_unexplained && planning->model.shards == 1 && planning->layout.workers > 1)
-        add_rate_that_explains(planning, &parts, text);
-    text_add(text, "\n");
 }
 
 static void add_assumed_link(const struct planning *planning, struct text *text)
@@ -138,7 +78,7 @@ void planning_today(const struct planning *planning, struct text *text)
     if (planning->platform.measured.conditions[0] != '\0')
         text_addf(text, "The source of the times: %s.\n", planning->platform.measured.conditions);
     text_add(text, "\n");
-    add_measured_step(planning, text);
+    planning_measured_step(planning, text);
 }
 
 /* ---- the limit ---- */
@@ -213,7 +153,7 @@ static void add_serial_step(const struct planning *planning, struct text *text)
     if (!serial->simulated)
         return;
     const double share = planning_network_s(planning, serial) / serial->result.step_s;
-    if (share >= CLEAR_SHARE)
+    if (share >= PLANNING_CLEAR_SHARE)
         text_addf(text, "If your script does not overlap the exchange with backward, that share rises to %.0f %%.\n",
                   100 * share);
 }
@@ -225,17 +165,55 @@ static const char *cure_of_assumption(const struct planning *planning)
     return is_staged ? "time the best row on your cluster" : costs[advice->limit].cure;
 }
 
+/* The shards' traffic adds to the need for bandwidth, so it cannot overturn that limit. */
+bool planning_limit_is_unknown(const struct planning *planning)
+{
+    const struct advice *advice = &planning->advice;
+    const bool is_assumed = advice->limit != COSTS && advice->assumed[advice->limit];
+    const bool omits_traffic = advice_shards_span_nodes(&planning->request) && advice->limit != COST_BANDWIDTH;
+    return is_assumed || omits_traffic;
+}
+
+static void add_limit_with_shards(const struct planning *planning, double network_s, struct text *text)
+{
+    text_add(text, "\nThe network's share of the step is unknown, because the shards' traffic is not simulated.\n");
+    const bool has_replicas = planning->layout.workers > 1;
+    if (!has_replicas)
+        return;
+    text_addf(text, "The exchange between replicas explains %.2f ms of %s.", network_s * 1e3,
+              subject(&planning->advice));
+    if (planning_limit_is_unknown(planning))
+        text_add(text, "\n");
+    else
+        add_limit_named(planning, text);
+}
+
+/* The network is not cleared if it explains the measured step with another algorithm. */
+static void add_rival_share(const struct planning *planning, struct text *text)
+{
+    struct step_parts parts;
+    if (!planning_split_step(planning, &parts) || parts.rival == NULL)
+        return;
+    text_addf(text, "If your job uses the %s, that share is %.0f %% of your measured step.\n",
+              candidate_algorithm(parts.rival), 100 * planning_network_s(planning, parts.rival) / parts.measured_s);
+}
+
 void planning_limit(const struct planning *planning, struct text *text)
 {
     const struct advice *advice = &planning->advice;
     const struct candidate *best = advice_winner(advice);
     const struct candidate *row = advice_today_suffices(advice) ? &advice->today : best;
     const double network_s = planning_network_s(planning, row);
+    if (advice_shards_span_nodes(&planning->request)) {
+        add_limit_with_shards(planning, network_s, text);
+        return;
+    }
     if (advice->limit == COSTS) {
         text_addf(text, "\n%s, the network explains at most %.0f %% of %s.\n",
                   row->trust.basis == TRUST_DATA_SHEET ? "If it is as fast as its data sheet says" : "On this platform",
                   fmax(1, ceil(100 * network_s / row->result.step_s)), subject(advice));
         add_serial_step(planning, text);
+        add_rival_share(planning, text);
         return;
     }
     text_addf(text, "\nThe network explains %.2f ms of %s.", network_s * 1e3, subject(advice));

@@ -10,6 +10,8 @@
 #include "cli/common/workload.h"
 #include "sim/advice/advice.h"
 
+#define PLANNING_CLEAR_SHARE 0.05 /* A smaller part of a step needs no explanation. */
+
 /* The costs that a row pays, and the options with which chorale sim train charges them too. */
 struct path {
     struct platform platform;
@@ -40,6 +42,8 @@ struct shown_rows {
 
 /* Append the line that runs the user's model in this way. Appends nothing if no command can. */
 void planning_command(const struct planning *planning, const struct candidate *row, struct text *text);
+/* Append a setting such as NCCL_ALGO=Tree for a name in lower case. */
+void planning_add_nccl_algo(const char *algo, struct text *text);
 /* Return today's step divided by the row's, minus 1. Today must be simulated. */
 double planning_gain(const struct planning *planning, const struct candidate *row);
 json_t *planning_json(const struct planning *planning); /* a new reference, or NULL */
@@ -49,15 +53,32 @@ json_t *planning_json(const struct planning *planning); /* a new reference, or N
 /* Append the tables of the changes that gain time. */
 struct shown_rows planning_changes(const struct planning *planning, struct text *text);
 
-/* ---- diagnosis.c ---- */
+/* ---- shards.c ---- */
+
+/* Return the shards of a replica that fills one node, or 0 if the model would not fit. The request must have shards. */
+int planning_shards_within_node(const struct planning *planning);
+/* Append a paragraph if the shards of a replica span nodes. */
+void planning_shards(const struct planning *planning, struct text *text);
+
+/* ---- measured_step.c ---- */
 
 /* The parts of the step that --measured-step gives. The unexplained part is negative if the prediction is too slow. */
 struct step_parts {
     double measured_s, compute_s, network_s, unexplained_s;
+    const struct candidate *rival; /* the advice's rival that explains most of the unexplained part, or NULL */
 };
 
 /* Return false if --measured-step is missing, or if today is not simulated. */
 bool planning_split_step(const struct planning *planning, struct step_parts *parts);
+/* Return the unexplained part if a simulated row takes the place of today. */
+double planning_rest_with(const struct planning *planning, const struct step_parts *parts, const struct candidate *row);
+/* Append the parts of the measured step, and what may cause the unexplained one. */
+void planning_measured_step(const struct planning *planning, struct text *text);
+
+/* ---- diagnosis.c ---- */
+
+/* True if the advice's limit proves nothing, because it rests on an assumed cost or omits the shards' traffic. */
+bool planning_limit_is_unknown(const struct planning *planning);
 /* Return the time per step for which a simulated row waits for the network. */
 double planning_network_s(const struct planning *planning, const struct candidate *row);
 /* Append a paragraph for each fault of the network. */

@@ -22,7 +22,7 @@ static void add_invent_command(const struct planning *planning, struct text *tex
 static void add_bound(const struct planning *planning, struct text *text)
 {
     const struct advice *advice = &planning->advice;
-    const bool has_limit = advice->limit != COSTS && !advice->assumed[advice->limit];
+    const bool has_limit = advice->limit != COSTS && !planning_limit_is_unknown(planning);
     const bool bound_applies = !candidate_uses_library(advice_winner(advice)) && advice->bound.time_s != 0;
     if (!has_limit || !bound_applies)
         return;
@@ -131,6 +131,7 @@ enum status planning_print(const struct planning *planning)
     if (has_memory_warning)
         text_add(&text, "The times below hold only if it does fit.\n\n");
     planning_faults(planning, &text);
+    planning_shards(planning, &text);
     planning_today(planning, &text);
     const struct shown_rows shown = planning_changes(planning, &text);
     planning_limit(planning, &text);

@@ -52,17 +52,23 @@ static const char *forced_algo(const struct planning *planning, const struct can
     for (const struct candidate *other = rows->row; other < rows->row + rows->count; other++) {
         const bool is_rival = candidate_stands_in(other) && other->bucket == row->bucket;
         if (is_rival && other->result.step_s < row->result.step_s)
-            return candidate_has_spec(row, "ring") ? "ring" : "tree";
+            return candidate_algorithm(row);
     }
     return NULL;
+}
+
+void planning_add_nccl_algo(const char *algo, struct text *text)
+{
+    const int capital = algo[0] - 'a' + 'A';
+    text_addf(text, "NCCL_ALGO=%c%s", capital, algo + 1);
 }
 
 static void add_ddp_command(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     const char *algo = forced_algo(planning, row);
     if (algo != NULL) {
-        const int capital = algo[0] - 'a' + 'A';
-        text_addf(text, "NCCL_ALGO=%c%s, ", capital, algo + 1);
+        planning_add_nccl_algo(algo, text);
+        text_add(text, ", ");
     }
     add_wrapper(planning, row, text);
     if (candidate_has_spec(row, "mpi"))
@@ -199,21 +205,44 @@ static json_t *faults_json(const struct advice *advice)
     return list;
 }
 
+static json_t *rival_json(const struct planning *planning, const struct step_parts *parts)
+{
+    const struct candidate *rival = parts->rival;
+    struct text simulation = {0};
+    if (rival == NULL)
+        return json_null();
+    add_simulation(planning, rival, &simulation);
+    json_t *made = JSON_EXTEND(json_object(), {"algorithm", json_string(candidate_algorithm(rival))},
+                               {"step_ms", json_number(rival->result.step_s * 1e3)},
+                               {"unexplained_ms", json_number(planning_rest_with(planning, parts, rival) * 1e3)},
+                               {"sim", json_name(simulation.data)});
+    text_release(&simulation);
+    return made;
+}
+
 static json_t *measured_step_json(const struct planning *planning)
 {
     struct step_parts parts;
     if (!planning_split_step(planning, &parts))
         return json_null();
-    return JSON_EXTEND(json_object(), {"step_ms", json_number(parts.measured_s * 1e3)},
-                       {"compute_ms", json_number(parts.compute_s * 1e3)},
-                       {"network_ms", json_number(parts.network_s * 1e3)},
-                       {"unexplained_ms", json_number(parts.unexplained_s * 1e3)});
+    return JSON_EXTEND(
+        json_object(), {"step_ms", json_number(parts.measured_s * 1e3)},
+        {"compute_ms", json_number(parts.compute_s * 1e3)}, {"network_ms", json_number(parts.network_s * 1e3)},
+        {"unexplained_ms", json_number(parts.unexplained_s * 1e3)}, {"explained_by", rival_json(planning, &parts)});
 }
 
-static const char *limit_name(const struct advice *advice)
+static json_t *spanning_shards_json(const struct planning *planning)
 {
-    const bool is_assumed = advice->limit != COSTS && advice->assumed[advice->limit];
-    return is_assumed ? "unknown" : cost_names[advice->limit];
+    if (!advice_shards_span_nodes(&planning->request))
+        return json_null();
+    const int within_node = planning_shards_within_node(planning);
+    return JSON_EXTEND(json_object(), {"nodes", json_integer(planning->platform.measured.replica_nodes)},
+                       {"within_node", within_node > 0 ? json_integer(within_node) : json_null()});
+}
+
+static const char *limit_name(const struct planning *planning)
+{
+    return planning_limit_is_unknown(planning) ? "unknown" : cost_names[planning->advice.limit];
 }
 
 json_t *planning_json(const struct planning *planning)
@@ -231,12 +260,12 @@ json_t *planning_json(const struct planning *planning)
     json_t *today = advice->today.simulated ? row_json(planning, &advice->today, true) : json_null();
     json_t *made = JSON_EXTEND(
         json_object(), {"today", today}, {"exact", table_json(planning, &advice->exact, true)},
-        {"inexact", table_json(planning, &advice->inexact, false)}, {"limit", json_string(limit_name(advice))},
+        {"inexact", table_json(planning, &advice->inexact, false)}, {"limit", json_string(limit_name(planning))},
         {"gains", gains}, {"changes", json_string(text_string(&changes))},
         {"untried", json_string(text_string(&advice->untried))}, {"memory", json_name(memory.data)},
         {"bound_us", json_number(advice->bound.time_s * 1e6)}, {"bound_link", json_string(advice->bound.link)},
         {"invent", json_boolean(advice->invent)}, {"assumed", assumed}, {"faults", faults_json(advice)},
-        {"measured", measured_step_json(planning)});
+        {"measured", measured_step_json(planning)}, {"spanning_shards", spanning_shards_json(planning)});
     text_release(&changes);
     text_release(&memory);
     return made;

@@ -54,6 +54,7 @@ enum status advice_exact(const struct advice_request *request, bool quick, struc
 
 void advice_release(struct advice *advice)
 {
+    free(advice->rivals.row);
     free(advice->exact.row);
     free(advice->inexact.row);
     text_release(&advice->untried);

@@ -34,8 +34,9 @@
 #define ADVICE_LEAST_GAIN 0.01 /* step times that differ by less than this fraction always tie */
 
 struct advice {
-    struct candidate today;  /* DDP's defaults; not `simulated` if that takes too long */
-    struct candidate serial; /* the same without overlap; `simulated` only if nothing limits the winner */
+    struct candidate today;   /* DDP's defaults; not `simulated` if that takes too long */
+    struct candidate serial;  /* the same without overlap; `simulated` only if nothing limits the winner */
+    struct candidates rivals; /* DDP's defaults with each other algorithm that NCCL may use; all are simulated */
     bool has_ahead;
     struct candidate ahead; /* if has_ahead: too long to simulate, but clearly the fastest by its estimate_s */
     /* All rows are simulated, and in the order of candidates_sort_by_step(). The first exact row is the winner. */

@@ -9,6 +9,11 @@
 
 #define ROUNDING 1e-9 /* Estimates that differ by less than this fraction are equal. */
 
+bool advice_shards_span_nodes(const struct advice_request *request)
+{
+    return request->train.network.platform->measured.replica_nodes > 1;
+}
+
 bool candidate_has_spec(const struct candidate *candidate, const char *spec)
 {
     return strcmp(candidate->spec, spec) == 0;
@@ -44,6 +49,13 @@ const char *candidate_nccl_algo(const struct candidate *candidate)
     static const char prefix[] = "nccl:algo=";
     const size_t length = sizeof prefix - 1;
     return strncmp(candidate->spec, prefix, length) == 0 ? candidate->spec + length : NULL;
+}
+
+const char *candidate_algorithm(const struct candidate *candidate)
+{
+    if (!candidate_stands_in(candidate))
+        return candidate_nccl_algo(candidate);
+    return candidate_has_spec(candidate, "ring") ? "ring" : "tree";
 }
 
 double candidate_events(const struct candidate *candidate)

@@ -62,6 +62,9 @@ struct candidates {
     size_t count, capacity;
 };
 
+/* True if the shards of one replica exchange over the network. No simulation includes that traffic. */
+bool advice_shards_span_nodes(const struct advice_request *request);
+
 bool candidate_has_spec(const struct candidate *candidate, const char *spec);
 /* True if both have the same spec, and the same code sends it. */
 bool candidate_is_like(const struct candidate *candidate, const struct candidate *other);
@@ -74,6 +77,8 @@ bool candidate_stands_in(const struct candidate *candidate);
 bool candidate_is_own(const struct candidate *candidate);
 /* Return the algorithm that the spec forces on NCCL, such as "tree", or NULL. The text is part of the candidate. */
 const char *candidate_nccl_algo(const struct candidate *candidate);
+/* Return the value of NCCL_ALGO that the candidate forces or stands for, in lower case, or NULL. */
+const char *candidate_algorithm(const struct candidate *candidate);
 /* Return the number of events that its latest simulation took. */
 double candidate_events(const struct candidate *candidate);
 /* Return the simulation of a candidate, without its spec and wire format. */

@@ -187,6 +187,8 @@ enum status costs_of_shard(int shards, struct layout *layout, struct platform *p
     platform->site_nodes /= replica_nodes;
     const bool group_spans_nodes = replicas > members_per_node;
     platform->measured.side_by_side = group_spans_nodes ? groups_per_node : 1;
+    platform->measured.replica_nodes = replica_nodes;
+    platform->measured.node_shards = groups_per_node;
     layout_release(layout);
     TRY(layout_groups(replicas, members_per_node, layout));
     return platform_place(platform, layout);

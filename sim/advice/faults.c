@@ -65,8 +65,9 @@ static struct fault shortfall_of(const struct measured *measured, const struct l
 
 static struct fault shortfall_of_schedules(const struct platform *platform)
 {
+    const double shares = fmax(1, platform->measured.node_shards); /* The link has the rate of one shard. */
     struct fault fault = {.kind = FAULT_SHORTFALL,
-                          .reached = 1 / platform->inter.seconds_per_byte,
+                          .reached = shares / platform->inter.seconds_per_byte,
                           .expected = platform->measured.node_bytes_per_s};
     fault.found = platform->measured.schedules.nodes > 1 && fault.reached < HEALTHY_SHARE * fault.expected;
     return fault;
@@ -124,20 +125,35 @@ static void examine(const struct measured *measured, const struct library_curve 
             worst[kind] = own[kind];
 }
 
+/* The whole job, with all shards. */
+struct job {
+    int nodes, workers;
+};
+
+static struct job job_of(const struct measured *measured, const struct layout *layout)
+{
+    if (measured->replica_nodes > 1) {
+        const int nodes = layout->nodes * measured->replica_nodes;
+        return (struct job){.nodes = nodes, .workers = nodes * measured->node_shards};
+    }
+    const int calls = measured->side_by_side > 0 ? measured->side_by_side : 1;
+    return (struct job){.nodes = layout->nodes, .workers = layout->workers * calls};
+}
+
 void faults_find(const struct platform *platform, const char *library, const struct layout *layout,
                  struct fault fault[static FAULT_KINDS])
 {
     const struct measured *measured = &platform->measured;
-    const bool uses_network = layout == NULL || layout->nodes > 1;
+    const struct job job = layout != NULL ? job_of(measured, layout) : (struct job){0};
+    const bool uses_network = layout == NULL || job.nodes > 1;
     for (int kind = 0; kind < FAULT_KINDS; kind++)
         fault[kind] = (struct fault){.kind = (enum fault_kind)kind};
     if (layout == NULL) {
         for (int k = 0; k < measured->curves; k++)
             examine(measured, &measured->curve[k], fault);
-    } else if (library != NULL && layout->workers > 1) {
-        const int workers = layout->workers * (measured->side_by_side > 0 ? measured->side_by_side : 1);
+    } else if (library != NULL && job.workers > 1) {
         struct nccl_mpi_time time;
-        if (nccl_mpi_predict(platform, library, layout->nodes, workers, NCCL_MPI_SIZE_ENOUGH, &time) < 0)
+        if (nccl_mpi_predict(platform, library, job.nodes, job.workers, NCCL_MPI_SIZE_ENOUGH, &time) < 0)
             return;
         examine(measured, time.from, fault);
         examine(measured, time.to, fault);

@@ -34,10 +34,11 @@ enum status advice_find_faults(const struct advice_request *request, struct advi
 {
     const struct sim_request network = candidate_request(request, &advice->today).network;
     faults_find(network.platform, candidates_library(request), network.layout, advice->fault);
+    const bool knows_step = advice->today.simulated && !advice_shards_span_nodes(request);
     for (int kind = 0; kind < FAULT_KINDS; kind++) {
         const struct fault *fault = &advice->fault[kind];
         advice->mended_step_s[kind] = (double)NAN;
-        if (fault->found && fault_can_be_mended(fault) && advice->today.simulated)
+        if (fault->found && fault_can_be_mended(fault) && knows_step)
             TRY(simulate_mended(request, fault, advice->today, &advice->mended_step_s[kind]));
     }
     return STATUS_OK;

@@ -193,6 +193,16 @@ static const struct candidate *find_row(const struct candidates *list, const str
     return NULL;
 }
 
+static struct candidate ddp_defaults(const struct advice_request *request, const char *spec)
+{
+    struct candidate defaults = {.wire = "f32",
+                                 .bucket = ADVICE_DDP_BUCKET,
+                                 .overlap = true,
+                                 .ddp = candidates_library(request) != NULL || candidates_stand_in(request, spec)};
+    (void)snprintf(defaults.spec, sizeof defaults.spec, "%s", spec);
+    return defaults;
+}
+
 /* Simulate DDP's defaults with this allreduce, unless a row has them. They become a row too, unless they use a library
  * that was not measured. */
 static enum status simulate_defaults(const struct advice_request *request, const char *spec, struct advice *advice,
@@ -200,11 +210,7 @@ static enum status simulate_defaults(const struct advice_request *request, const
 {
     const struct platform *platform = request->train.network.platform;
     const bool library = candidates_library(request) != NULL;
-    *defaults = (struct candidate){.wire = "f32",
-                                   .bucket = ADVICE_DDP_BUCKET,
-                                   .overlap = true,
-                                   .ddp = library || candidates_stand_in(request, spec)};
-    (void)snprintf(defaults->spec, sizeof defaults->spec, "%s", spec);
+    *defaults = ddp_defaults(request, spec);
     const struct candidate *known = find_row(&advice->exact, defaults);
     if (known != NULL) {
         *defaults = *known;
@@ -223,7 +229,23 @@ static enum status simulate_defaults(const struct advice_request *request, const
     return is_row ? candidates_append(&advice->exact, defaults) : STATUS_OK;
 }
 
-/* NCCL chooses between a ring and a tree by itself. */
+/* Add a rival for each value of NCCL_ALGO in the logs. */
+static enum status simulate_forced(const struct advice_request *request, struct advice *advice)
+{
+    for (int k = 0; k < MEASURED_LIBRARIES; k++) {
+        struct candidate rival = ddp_defaults(request, measured_libraries[k]);
+        const bool is_forced = candidate_nccl_algo(&rival) != NULL;
+        if (!is_forced || !nccl_mpi_is_measured(request->train.network.platform, rival.spec))
+            continue;
+        double events_left = EVENTS_TODAY;
+        TRY(candidate_simulate(request, &rival, &events_left));
+        if (rival.simulated)
+            TRY(candidates_append(&advice->rivals, &rival));
+    }
+    return STATUS_OK;
+}
+
+/* NCCL chooses between a ring and a tree by itself. The faster one stands for it, and the other is its rival. */
 static enum status simulate_today(const struct advice_request *request, struct advice *advice)
 {
     const char *library = candidates_library(request);
@@ -235,10 +257,15 @@ static enum status simulate_today(const struct advice_request *request, struct a
         if (tree.simulated != today->simulated)
             text_addf(&advice->untried, "too long to simulate here: DDP's defaults as a %s, so today may be faster\n",
                       tree.simulated ? "ring" : "tree");
-        if (tree.simulated && (!today->simulated || tree.result.step_s < today->result.step_s))
+        const bool tree_wins = tree.simulated && (!today->simulated || tree.result.step_s < today->result.step_s);
+        const struct candidate *loser = tree_wins ? today : &tree;
+        if (loser->simulated)
+            TRY(candidates_append(&advice->rivals, loser));
+        if (tree_wins)
             *today = tree;
     }
     today->ddp = true;
+    TRY(simulate_forced(request, advice));
     return text_check(&advice->untried);
 }
 

@@ -11,7 +11,7 @@
 /* ---- search.c ---- */
 
 /* Fill `exact`, but do not sort it. It stays empty if nothing can be simulated. Without `quick`, also fill `today`,
- * `has_ahead` and `ahead`, and add to `untried`. */
+ * `rivals`, `has_ahead` and `ahead`, and add to `untried`. */
 enum status advice_search(const struct advice_request *request, bool quick, struct advice *advice) MUST_CHECK;
 
 /* ---- advice.c ---- */
