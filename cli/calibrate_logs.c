@@ -232,6 +232,14 @@ static enum status check_workers(const struct measurements *list, const struct o
                                missing, list->row[0].workers);
 }
 
+static bool lacks_gdr(const struct measured *measured)
+{
+    for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
+        if (curve->nodes > 1 && curve->channels.without_gdr > 0)
+            return true;
+    return false;
+}
+
 static enum status judge_library(const struct measured *measured, struct text *report)
 {
     const double rate = measured->node_bytes_per_s;
@@ -263,6 +271,9 @@ static enum status judge_library(const struct measured *measured, struct text *r
     }
     if (rate == 0)
         text_add(report, "without --node-rate, the logs cannot be checked against the network's nominal rate\n");
+    if (rate == 0 && lacks_gdr(measured))
+        text_add(report, "channel lines lack GDRDMA, so data passes through host memory: pass --node-rate to see "
+                         "whether the bandwidth falls short\n");
     if (measured->library.nodes == 1)
         text_add(report,
                  "the logs are of one node, so times between nodes rest on --node-rate alone: add a log of 4 nodes\n");
@@ -298,6 +309,7 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
     TRY(nccl_mpi_fit(list->row, list->count, option_flag(options, "force"), platform, report));
     if (platform->measured.curves > 0)
         TRY(judge_library(&platform->measured, report));
+    faults_drop_harmless_channels(&platform->measured);
     platform->fair = list->over_tcp; /* TCP connections share a link evenly. */
     const size_t segment = option_given(options, "segment") ? option_size(options, "segment")
                            : list->segment > 0              ? list->segment

@@ -1,6 +1,7 @@
 /* measured.c - see measured.h. */
 #include "sim/measured.h"
 
+#include <limits.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -59,6 +60,38 @@ static enum status read_times(const struct lines *lines, struct measured *measur
     return STATUS_OK;
 }
 
+static enum status read_channels(const struct lines *lines, struct measured *measured)
+{
+    struct field fields[] = {{.key = "receiving", .dimension = "", .min = 1, .max = INT_MAX, .whole = true},
+                             {.key = "without_gdr", .dimension = "", .max = INT_MAX, .whole = true}};
+    if (measured->curves == 0)
+        return lines_fail(lines, "channels without a library: put this line below its line library");
+    TRY(lines_fields(lines, 1, fields, 2));
+    const struct channels channels = {.receiving = (int)fields[0].value, .without_gdr = (int)fields[1].value};
+    if (channels.without_gdr > channels.receiving)
+        return lines_fail(lines, "without_gdr exceeds receiving: count it among the receiving channels");
+    measured->curve[measured->curves - 1].channels = channels;
+    return STATUS_OK;
+}
+
+static enum status read_slow(const struct lines *lines, struct measured *measured)
+{
+    struct field fields[] = {COUNT_FIELD("count"),
+                             {.key = "share", .dimension = "", .min = SLOW_SHARE_LEAST, .max = 1}};
+    const int kind = lines->count > 1 ? name_choose(lines->word[1], "hosts|path", NULL) : -1;
+    if (kind < 0)
+        return lines_fail(lines, "unknown line: write it like \"slow hosts a,b count=2 share=0.6\", or with path");
+    if (measured->curves == 0)
+        return lines_fail(lines, "slow hosts without a library: put this line below its line library");
+    struct slow_hosts *slow = &measured->curve[measured->curves - 1].slow;
+    TRY(lines_word(lines, 2, "list of hosts", slow->names, sizeof slow->names));
+    TRY(lines_fields(lines, 3, fields, 2));
+    slow->count = (int)fields[0].value;
+    slow->share = fields[1].value;
+    slow->only_together = kind == 1;
+    return STATUS_OK;
+}
+
 static enum status read_fit(const struct lines *lines, struct measured *measured)
 {
     struct field fields[] = {COUNT_FIELD("nodes"),
@@ -99,7 +132,7 @@ static enum status read_schedule(const struct lines *lines, struct measured *mea
 enum status measured_read(const struct lines *lines, struct measured *measured)
 {
     struct field rate = {.key = "rate", .dimension = "B/s", .min = 1, .max = 1e18};
-    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived|schedule", NULL)) {
+    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived|schedule|channels|slow", NULL)) {
     case 0:
         return read_library(lines, measured);
     case 1:
@@ -120,6 +153,10 @@ enum status measured_read(const struct lines *lines, struct measured *measured)
                    : lines_fail(lines, "unknown line: write it as \"derived overhead\"");
     case 6:
         return read_schedule(lines, measured);
+    case 7:
+        return read_channels(lines, measured);
+    case 8:
+        return read_slow(lines, measured);
     default:
         return STATUS_AGAIN;
     }
@@ -144,6 +181,19 @@ static void add_fit(const char *kind, const struct fit_record *fit, struct text 
     text_add_real(text, fit->median, 3);
     text_add(text, " p95=");
     text_add_real(text, fit->p95, 3);
+    text_add(text, "\n");
+}
+
+static void add_findings(const struct library_curve *curve, struct text *text)
+{
+    const struct slow_hosts *slow = &curve->slow;
+    if (curve->channels.without_gdr > 0)
+        text_addf(text, "channels receiving=%d without_gdr=%d\n", curve->channels.receiving,
+                  curve->channels.without_gdr);
+    if (slow->count == 0)
+        return;
+    text_addf(text, "slow %s %s count=%d share=", slow->only_together ? "path" : "hosts", slow->names, slow->count);
+    text_add_real(text, slow->share, 4);
     text_add(text, "\n");
 }
 
@@ -176,6 +226,7 @@ void measured_text(const struct measured *measured, struct text *text)
             text_add(text, "us");
         }
         text_add(text, "\n");
+        add_findings(curve, text);
     }
 }
 

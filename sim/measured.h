@@ -12,11 +12,24 @@
 
 enum { CURVE_POINTS = 48, CURVES_MOST = 16 };
 
+enum { SLOW_NAMES_BYTES = 256 };
+#define SLOW_SHARE_LEAST 1e-6 /* A platform holds no lower share. */
+
+/* The hosts whose runs of one layout were much slower than the fastest run. */
+struct slow_hosts {
+    int count;                    /* 0 if there are none */
+    char names[SLOW_NAMES_BYTES]; /* as many as fit, with commas between them */
+    double share;                 /* of the fastest run's bandwidth, in the slowest run */
+    bool only_together;           /* Each was fast with other hosts, so the path between them is slow. */
+};
+
 /* A library's allreduce on one number of nodes. Sizes rise, but times can fall. */
 struct library_curve {
     char library[24]; /* one of measured_libraries */
     int nodes, workers, points;
     double bytes[CURVE_POINTS], seconds[CURVE_POINTS];
+    struct channels channels; /* of the run behind the largest size; a file has them only if some lack GPUDirect RDMA */
+    struct slow_hosts slow;   /* The times are not theirs. */
 };
 
 /* The range of the rows behind a fit, and its relative errors on rows that were left out. */
@@ -54,7 +67,7 @@ struct measured {
 };
 
 /* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit,
- * conditions, derived or schedule. */
+ * conditions, derived, schedule, channels or slow. */
 enum status measured_read(const struct lines *lines, struct measured *measured) MUST_CHECK;
 /* Check the whole after the last line of the file `name`. */
 enum status measured_check(const struct measured *measured, const char *name) MUST_CHECK;

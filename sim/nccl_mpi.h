@@ -23,6 +23,7 @@
 #include "sim/platform.h"
 
 #define NCCL_MPI_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
+#define NCCL_MPI_SIZE_RATE 0x1p24   /* bytes; smaller vectors cannot show that a rate is too low */
 #define NCCL_MPI_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
 #define NCCL_MPI_FALL (2.0 / 3)     /* A bandwidth has fallen if it is below this share of that of a smaller size. */
 enum { NCCL_MPI_NODES_ENOUGH = 4 }; /* fewer flatter the network */
@@ -57,7 +58,7 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
 /* Store the libraries' rows as curves of the platform, with their error on rows left out. Set the workers per node and,
  * for lack of better, both links. Rows need workers and nodes. platform->measured.node_bytes_per_s must be set before.
  * Append lines about the fit to `report`. Does nothing if no row is of nccl or mpi. Unless `force` is set, returns
- * STATUS_REFUSED if runs of one layout disagree, or if a curve misses its own rows. */
+ * STATUS_REFUSED if runs of one layout disagree and their hosts do not explain it, or if a curve misses its own rows. */
 enum status nccl_mpi_fit(const struct measurement *rows, size_t count, bool force, struct platform *platform,
                          struct text *report) MUST_CHECK;
 /* Return the time on the curve's own layout. */

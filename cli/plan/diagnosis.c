@@ -22,24 +22,40 @@ static void add_mended_step(const struct advice *advice, enum fault_kind kind, s
         text_add(text, "Buckets of such sizes are slow, but mending that would gain less than 1 % with today's.\n");
 }
 
-void planning_faults(const struct planning *planning, struct text *text)
+static void add_slowed_step(const struct advice *advice, struct text *text)
+{
+    text_add(text, "This plan uses the times of the fastest hosts.");
+    if (!isnan(advice->slowed_step_s))
+        text_addf(text, " With the slow ones, today's step would take %.2f ms.", advice->slowed_step_s * 1e3);
+    text_add(text, "\n");
+}
+
+static void add_fault(const struct planning *planning, enum fault_kind kind, struct text *text)
 {
     const struct advice *advice = &planning->advice;
-    bool found = false;
-    for (enum fault_kind kind = 0; kind < FAULT_KINDS; kind++) {
-        if (!advice->fault[kind].found)
-            continue;
-        fault_describe(&advice->fault[kind], text);
-        text_add(text, "\n");
-        if (advice_shards_span_nodes(&planning->request))
-            text_add(text, "The shards' traffic is not simulated, so the cost of this fault is unknown.\n");
-        else
-            add_mended_step(advice, kind, text);
-        found = true;
-    }
-    if (found)
+    if (!advice->fault[kind].found)
+        return;
+    fault_describe(&advice->fault[kind], text);
+    text_add(text, "\n");
+    if (kind == FAULT_SLOW_HOSTS)
+        add_slowed_step(advice, text);
+    else if (advice_shards_span_nodes(&planning->request))
+        text_add(text, "The shards' traffic is not simulated, so the cost of this fault is unknown.\n");
+    else
+        add_mended_step(advice, kind, text);
+}
+
+void planning_faults(const struct planning *planning, struct text *text)
+{
+    const struct fault *fault = planning->advice.fault;
+    add_fault(planning, FAULT_SHORTFALL, text);
+    add_fault(planning, FAULT_FALL, text);
+    if (fault[FAULT_SHORTFALL].found || fault[FAULT_FALL].found)
         text_add(text, "docs/troubleshooting.md names the usual causes. The rest of this plan assumes that the fault "
                        "remains.\n\n");
+    add_fault(planning, FAULT_SLOW_HOSTS, text);
+    if (fault[FAULT_SLOW_HOSTS].found)
+        text_add(text, "\n");
 }
 
 /* ---- today ---- */

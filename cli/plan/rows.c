@@ -1,5 +1,6 @@
 /* rows.c - the commands that run or simulate a candidate of chorale plan, and the advice as JSON. */
 #include <math.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "algos/plan/bucket.h"
@@ -184,20 +185,51 @@ static json_t *table_json(const struct planning *planning, const struct candidat
     return rows;
 }
 
+static json_t *host_names_json(const struct slow_hosts *slow)
+{
+    json_t *names = json_array();
+    for (const char *at = slow->names; *at != '\0';) {
+        char name[SLOW_NAMES_BYTES];
+        const size_t length = strcspn(at, ",");
+        (void)snprintf(name, sizeof name, "%.*s", (int)length, at);
+        if (json_array_append_new(names, json_name(name)) != 0) {
+            json_decref(names);
+            return NULL;
+        }
+        at += length + (at[length] == ',');
+    }
+    return names;
+}
+
+static json_t *slow_hosts_json(const struct advice *advice, const struct fault *fault)
+{
+    if (fault->kind != FAULT_SLOW_HOSTS)
+        return json_null();
+    const struct slow_hosts *slow = &fault->curve->slow;
+    return JSON_EXTEND(json_object(), {"names", host_names_json(slow)}, {"count", json_integer(slow->count)},
+                       {"only_together", json_boolean(slow->only_together)},
+                       {"step_ms", json_number(advice->slowed_step_s * 1e3)});
+}
+
+/* Today has the other faults, but no slow hosts. */
+static json_t *fault_json(const struct advice *advice, const struct fault *fault)
+{
+    const double today_s = advice->today.simulated ? advice->today.result.step_s : (double)NAN;
+    const bool is_in_today = fault->kind != FAULT_SLOW_HOSTS;
+    const double with_s = is_in_today ? today_s : advice->slowed_step_s;
+    const double without_s = is_in_today ? advice->mended_step_s[fault->kind] : today_s;
+    json_t *bytes = fault->kind == FAULT_FALL ? json_number(fault->curve->bytes[fault->first]) : json_null();
+    return JSON_EXTEND(json_object(), {"kind", json_string(fault_names[fault->kind])},
+                       {"share", json_number(fault->reached / fault->expected)}, {"bytes", bytes},
+                       {"step_ms", json_number(without_s * 1e3)}, {"gain", json_number(with_s / without_s - 1)},
+                       {"lacks_gdr", json_boolean(fault_lacks_gdr(fault))}, {"hosts", slow_hosts_json(advice, fault)});
+}
+
 static json_t *faults_json(const struct advice *advice)
 {
     json_t *list = json_array();
-    for (int kind = 0; kind < FAULT_KINDS; kind++) {
-        const struct fault *fault = &advice->fault[kind];
-        const double mended_s = advice->mended_step_s[kind];
-        if (!fault->found)
-            continue;
-        json_t *bytes = kind == FAULT_FALL ? json_number(fault->curve->bytes[fault->first]) : json_null();
-        json_t *made = JSON_EXTEND(json_object(), {"kind", json_string(fault_names[kind])},
-                                   {"share", json_number(fault->reached / fault->expected)}, {"bytes", bytes},
-                                   {"step_ms", json_number(mended_s * 1e3)},
-                                   {"gain", json_number(advice->today.result.step_s / mended_s - 1)});
-        if (json_array_append_new(list, made) != 0) {
+    for (const struct fault *fault = advice->fault; fault < advice->fault + FAULT_KINDS; fault++) {
+        if (fault->found && json_array_append_new(list, fault_json(advice, fault)) != 0) {
             json_decref(list);
             return NULL;
         }

@@ -48,6 +48,7 @@ struct advice {
     bool assumed[COSTS]; /* the winner's costs that rest on assumed figures; such a `limit` proves nothing */
     struct fault fault[FAULT_KINDS];   /* in the measurements behind today's step */
     double mended_step_s[FAULT_KINDS]; /* today's step without each fault; NaN if that is unknown */
+    double slowed_step_s;              /* today's step with the slow hosts of a fault; NaN if that is unknown */
     struct bound bound;                /* of one allreduce of the whole gradient */
     bool invent;                       /* an invented schedule may clearly beat the winner */
 };

@@ -1,4 +1,4 @@
-/* faults.c - see faults.h. */
+/* faults.c - finds and mends the faults of faults.h. fault_words.c describes them. */
 #include "sim/advice/faults.h"
 
 #include <math.h>
@@ -9,11 +9,12 @@
 /* Below this share of the nominal rate, a bandwidth falls short. Of the logs in docs/published.md that go up to
  * 1 GiB, the slowest reaches 64 %. */
 #define HEALTHY_SHARE 0.6
-#define SIZE_SHOWS_RATE 0x1p24 /* bytes; a log that ends earlier cannot show a shortfall */
-#define SIZE_MATTERS 0x1p18    /* bytes; a fall at smaller sizes is noise, or too short to slow a training */
-#define MEBIBYTE 0x1p20
+/* Without GPUDirect RDMA, a bandwidth already falls short below this share of what a healthy network reaches. */
+#define STAGED_SHARE 0.9
+#define SIZE_MATTERS 0x1p18 /* bytes; a fall at smaller sizes is noise, or too short to slow a training */
 
-const char *const fault_names[] = {[FAULT_SHORTFALL] = "shortfall", [FAULT_FALL] = "fall"};
+const char *const fault_names[] = {
+    [FAULT_SHORTFALL] = "shortfall", [FAULT_FALL] = "fall", [FAULT_SLOW_HOSTS] = "slow-hosts"};
 
 static bool is_mpi(const struct library_curve *curve)
 {
@@ -48,17 +49,34 @@ static double best_rate_on(const struct measured *measured, const struct library
     return best;
 }
 
+/* A job on several nodes is no faster than one on a single node. */
+static double healthy_rate(const struct measured *measured, const struct library_curve *curve)
+{
+    const double node_alone = best_rate_on(measured, curve, 1, curve->workers / curve->nodes);
+    return node_alone > 0 ? fmin(node_alone, nccl_mpi_rate(measured)) : nccl_mpi_rate(measured);
+}
+
+/* The narrower margin needs a nominal rate, and vectors that are large enough to reach it. */
+static bool falls_short_without_gdr(const struct measured *measured, const struct library_curve *curve, double best)
+{
+    const bool can_judge = measured->node_bytes_per_s > 0 && curve->bytes[curve->points - 1] >= NCCL_MPI_SIZE_ENOUGH;
+    const bool lacks_gdr = curve->nodes > 1 && curve->channels.without_gdr > 0;
+    return can_judge && lacks_gdr && best < STAGED_SHARE * healthy_rate(measured, curve);
+}
+
 static struct fault shortfall_of(const struct measured *measured, const struct library_curve *curve)
 {
     struct fault fault = {.kind = FAULT_SHORTFALL,
                           .curve = curve,
                           .reached = nccl_mpi_peak(curve),
                           .expected = measured->node_bytes_per_s};
-    const bool shows_rate = curve->nodes > 1 && curve->bytes[curve->points - 1] >= SIZE_SHOWS_RATE;
+    const bool shows_rate = curve->nodes > 1 && curve->bytes[curve->points - 1] >= NCCL_MPI_SIZE_RATE;
     const double best = best_rate_on(measured, curve, curve->nodes, curve->workers);
     fault.found = shows_rate && best < HEALTHY_SHARE * fault.expected;
     const double node_alone = best_rate_on(measured, curve, 1, curve->workers / curve->nodes);
-    if (fault.reached >= HEALTHY_SHARE * node_alone)
+    if (falls_short_without_gdr(measured, curve, best))
+        fault.found = true;
+    else if (fault.reached >= HEALTHY_SHARE * node_alone)
         fault.node_alone = node_alone;
     return fault;
 }
@@ -115,11 +133,42 @@ static struct fault deepest_fall(const struct library_curve *curve)
     return deepest;
 }
 
+static struct fault slow_hosts_of(const struct library_curve *curve)
+{
+    const double fast = nccl_mpi_bandwidth(curve);
+    return (struct fault){.found = curve->slow.count > 0,
+                          .kind = FAULT_SLOW_HOSTS,
+                          .curve = curve,
+                          .reached = curve->slow.share * fast,
+                          .expected = fast};
+}
+
+static bool have_one_layout(const struct library_curve *a, const struct library_curve *b)
+{
+    return a->nodes == b->nodes && a->workers == b->workers && is_mpi(a) == is_mpi(b);
+}
+
+/* A slow host slows any job that has it, so all layouts count, except that a job on one node needs no network. */
+static struct fault slow_hosts_of_job(const struct measured *measured, const struct nccl_mpi_time *job,
+                                      bool uses_network)
+{
+    struct fault worst = {.kind = FAULT_SLOW_HOSTS};
+    for (const struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
+        struct fault fault = slow_hosts_of(curve);
+        fault.on_other_layout = !have_one_layout(curve, job->from) || !have_one_layout(curve, job->to);
+        const bool can_matter = uses_network || curve->nodes == 1;
+        if (can_matter && is_worse(&fault, &worst))
+            worst = fault;
+    }
+    return worst;
+}
+
 static void examine(const struct measured *measured, const struct library_curve *curve,
                     struct fault worst[static FAULT_KINDS])
 {
-    const struct fault own[FAULT_KINDS] = {
-        [FAULT_SHORTFALL] = shortfall_of(measured, curve), [FAULT_FALL] = deepest_fall(curve)};
+    const struct fault own[FAULT_KINDS] = {[FAULT_SHORTFALL] = shortfall_of(measured, curve),
+                                           [FAULT_FALL] = deepest_fall(curve),
+                                           [FAULT_SLOW_HOSTS] = slow_hosts_of(curve)};
     for (int kind = 0; kind < FAULT_KINDS; kind++)
         if (is_worse(&own[kind], &worst[kind]))
             worst[kind] = own[kind];
@@ -157,6 +206,7 @@ void faults_find(const struct platform *platform, const char *library, const str
             return;
         examine(measured, time.from, fault);
         examine(measured, time.to, fault);
+        fault[FAULT_SLOW_HOSTS] = slow_hosts_of_job(measured, &time, uses_network);
     }
     if (measured->curves == 0)
         fault[FAULT_SHORTFALL] = shortfall_of_schedules(platform);
@@ -164,11 +214,23 @@ void faults_find(const struct platform *platform, const char *library, const str
         fault[FAULT_SHORTFALL].found = false;
 }
 
+bool fault_lacks_gdr(const struct fault *fault)
+{
+    return fault->kind == FAULT_SHORTFALL && fault->curve != NULL && fault->curve->channels.without_gdr > 0;
+}
+
+void faults_drop_harmless_channels(struct measured *measured)
+{
+    for (struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
+        if (!shortfall_of(measured, curve).found)
+            curve->channels = (struct channels){0};
+}
+
 /* ---- mending ---- */
 
 bool fault_can_be_mended(const struct fault *fault)
 {
-    return fault->node_alone == 0;
+    return fault->kind != FAULT_SLOW_HOSTS && fault->node_alone == 0;
 }
 
 /* No size is slower per byte than a smaller one. */
@@ -178,21 +240,14 @@ static void mend_falls(struct library_curve *curve)
         curve->seconds[k] = fmin(curve->seconds[k], curve->seconds[k - 1] * curve->bytes[k] / curve->bytes[k - 1]);
 }
 
-/* Only the transfer becomes faster. */
-static void raise_bandwidth(struct library_curve *curve, double rate)
+/* Give the curve this peak. Only the transfer changes. */
+static void set_bandwidth(struct library_curve *curve, double rate)
 {
     const double peak = nccl_mpi_peak(curve);
-    for (int k = 0; rate > peak && k < curve->points; k++) {
+    for (int k = 0; k < curve->points; k++) {
         const double transfer_s = curve->seconds[k] * nccl_mpi_bandwidth_at(curve, k) / peak;
         curve->seconds[k] -= transfer_s * (1 - peak / rate);
     }
-}
-
-/* A job on several nodes is no faster than one on a single node. */
-static double healthy_rate(const struct measured *measured, const struct library_curve *curve)
-{
-    const double node_alone = best_rate_on(measured, curve, 1, curve->workers / curve->nodes);
-    return node_alone > 0 ? fmin(node_alone, nccl_mpi_rate(measured)) : nccl_mpi_rate(measured);
 }
 
 void fault_mend(const struct fault *fault, struct platform *platform)
@@ -203,119 +258,14 @@ void fault_mend(const struct fault *fault, struct platform *platform)
     for (struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
         mend_falls(curve);
         if (fault->kind == FAULT_SHORTFALL && curve->nodes > 1)
-            raise_bandwidth(curve, healthy_rate(measured, curve));
+            set_bandwidth(curve, fmax(nccl_mpi_peak(curve), healthy_rate(measured, curve)));
     }
 }
 
-/* ---- words ---- */
-
-static void add_rate(double bytes_per_s, struct text *text)
+void fault_include_slow_hosts(const struct fault *fault, struct platform *platform)
 {
-    text_add_real(text, bytes_per_s * 1e-9, 3);
-    text_add(text, " GB/s");
-}
-
-static void add_size(double bytes, struct text *text)
-{
-    const bool is_large = bytes >= MEBIBYTE;
-    text_add_real(text, bytes / (is_large ? MEBIBYTE : 1024), 5);
-    text_add(text, is_large ? " MiB" : " KiB");
-}
-
-/* Append words such as "On 4 nodes, NCCL". */
-static void add_subject(const struct library_curve *curve, struct text *text)
-{
-    const char *algo = strchr(curve->library, '=');
-    text_addf(text, "On %d node%s, %s", curve->nodes, plural((size_t)curve->nodes), is_mpi(curve) ? "MPI" : "NCCL");
-    if (algo != NULL)
-        text_addf(text, "'s %s", algo + 1);
-}
-
-static void describe_shortfall(const struct fault *fault, struct text *text)
-{
-    if (fault->curve != NULL)
-        add_subject(fault->curve, text);
-    else
-        text_add(text, "Between nodes, chorale");
-    text_addf(text, " reaches %ld %% of the nominal rate: ", lround(100 * fault->reached / fault->expected));
-    add_rate(fault->reached, text);
-    text_add(text, ", where ");
-    text_add_real(text, fault->expected * 8e-9, 6);
-    text_add(text, " Gbit/s are ");
-    add_rate(fault->expected, text);
-    text_add(text, ".");
-    if (fault_can_be_mended(fault))
-        return;
-    text_add(text, "\nOne node alone reaches only ");
-    add_rate(fault->node_alone, text);
-    text_add(text, ", so look for the cause within the nodes.");
-}
-
-static void describe_fall(const struct fault *fault, struct text *text)
-{
-    const struct library_curve *curve = fault->curve;
-    add_subject(curve, text);
-    text_add(text, " is slow ");
-    const bool recovers = fault->last + 1 < curve->points;
-    const bool is_one_size = recovers && fault->first == fault->last;
-    text_add(text, is_one_size ? "at " : "from ");
-    add_size(curve->bytes[fault->first], text);
-    if (!recovers) {
-        text_add(text, " on");
-    } else if (!is_one_size) {
-        text_add(text, " to ");
-        add_size(curve->bytes[fault->last], text);
-    }
-    text_add(text, ": its bus bandwidth falls to ");
-    add_rate(fault->reached, text);
-    text_add(text, ", from ");
-    add_rate(fault->expected, text);
-    text_add(text, " at ");
-    add_size(curve->bytes[fault->before], text);
-    text_add(text, ".");
-}
-
-void fault_describe(const struct fault *fault, struct text *text)
-{
-    if (fault->kind == FAULT_SHORTFALL)
-        describe_shortfall(fault, text);
-    else
-        describe_fall(fault, text);
-}
-
-/* The example is the size that suffers most. */
-static void add_saving(const struct platform *platform, const struct fault *fault, struct text *text)
-{
-    const struct library_curve *curve = fault->curve;
-    if (curve == NULL) {
-        text_addf(text, "At that rate, large vectors would travel up to %.1f times as fast.\n",
-                  nccl_mpi_rate(&platform->measured) / fault->reached);
-        return;
-    }
-    struct platform mended = *platform;
-    fault_mend(fault, &mended);
-    const int point = fault->kind == FAULT_FALL ? fault->lowest : curve->points - 1;
-    const double mended_s = mended.measured.curve[curve - platform->measured.curve].seconds[point];
-    text_add(text, "If that is mended, an allreduce of ");
-    add_size(curve->bytes[point], text);
-    text_addf(text, " becomes up to %.1f times as fast.\n", curve->seconds[point] / mended_s);
-}
-
-void faults_report(const struct platform *platform, struct text *text)
-{
-    struct fault fault[FAULT_KINDS];
-    faults_find(platform, NULL, NULL, fault);
-    for (int kind = 0; kind < FAULT_KINDS; kind++) {
-        if (!fault[kind].found)
-            continue;
-        fault_describe(&fault[kind], text);
-        text_add(text, "\n");
-        if (fault_can_be_mended(&fault[kind]))
-            add_saving(platform, &fault[kind], text);
-    }
-    if (fault[FAULT_SHORTFALL].found)
-        text_add(text,
-                 "Check first that --node-rate counts each port once, and only those that these workers can use.\n");
-    if (fault[FAULT_SHORTFALL].found || fault[FAULT_FALL].found)
-        text_add(text, "docs/troubleshooting.md names the usual causes, under \"A slow network\".\n");
+    struct measured *measured = &platform->measured;
+    for (struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
+        if (have_one_layout(curve, fault->curve))
+            set_bandwidth(curve, fault->curve->slow.share * nccl_mpi_peak(curve));
 }

@@ -16,14 +16,16 @@ static double backward_s_of(const struct advice_request *request)
     return backward_s;
 }
 
-static enum status simulate_mended(const struct advice_request *request, const struct fault *fault,
-                                   struct candidate today, double *step_s)
+typedef void change_fn(const struct fault *fault, struct platform *platform);
+
+static enum status simulate_changed(const struct advice_request *request, const struct fault *fault, change_fn *change,
+                                    struct candidate today, double *step_s)
 {
     struct sim_train_request train = candidate_request(request, &today);
     struct platform platform = *train.network.platform;
     double events_left = EVENTS_TODAY;
     train.network.platform = &platform;
-    fault_mend(fault, &platform);
+    change(fault, &platform);
     TRY(candidate_simulate_in(train, &today, &events_left));
     if (today.simulated)
         *step_s = today.result.step_s;
@@ -39,8 +41,12 @@ enum status advice_find_faults(const struct advice_request *request, struct advi
         const struct fault *fault = &advice->fault[kind];
         advice->mended_step_s[kind] = (double)NAN;
         if (fault->found && fault_can_be_mended(fault) && knows_step)
-            TRY(simulate_mended(request, fault, advice->today, &advice->mended_step_s[kind]));
+            TRY(simulate_changed(request, fault, fault_mend, advice->today, &advice->mended_step_s[kind]));
     }
+    const struct fault *hosts = &advice->fault[FAULT_SLOW_HOSTS];
+    advice->slowed_step_s = (double)NAN;
+    if (hosts->found && !hosts->on_other_layout && knows_step)
+        TRY(simulate_changed(request, hosts, fault_include_slow_hosts, advice->today, &advice->slowed_step_s));
     return STATUS_OK;
 }
 

@@ -21,7 +21,7 @@ bool advice_ties(const struct advice *advice, const struct candidate *row);
 
 /* ---- limit.c ---- */
 
-/* Fill `fault` and `mended_step_s`. */
+/* Fill `fault`, `mended_step_s` and `slowed_step_s`. */
 enum status advice_find_faults(const struct advice_request *request, struct advice *advice) MUST_CHECK;
 /* Fill `serial`, and `gain`, `assumed` and `limit` for the winner, and add to `untried`. */
 enum status advice_find_limit(const struct advice_request *request, struct advice *advice) MUST_CHECK;

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "sim/fit/hosts.h"
 #include "sim/fit/refusals.h"
 #include "sim/nccl_mpi.h"
 
@@ -26,15 +27,25 @@ static int by_run_and_size(const void *first, const void *second)
     return runs != 0 ? runs : measurement_compare(first, second);
 }
 
-static enum status check_curve_rows(const struct measurement *row, size_t count, bool force, struct text *report)
+/* Refuse the rows of one curve, or report how their runs differ. Rows of slow hosts may be removed. */
+static enum status check_curve_rows(struct measurement *row, size_t *count, bool force, struct slow_hosts *slow,
+                                    struct text *report)
 {
-    const struct repeats repeats = repeats_compare(row, count);
-    if (repeats.disagree && !force)
+    struct hosts_verdict hosts;
+    TRY(hosts_compare(row, count, &hosts, report));
+    *slow = hosts.slow;
+    const struct repeats repeats = repeats_compare(row, *count);
+    if (repeats.disagree && !hosts.explain_differences && !force)
         return repeats_refuse(&repeats);
+    if (repeats.disagree && hosts.explain_differences && slow->count == 0)
+        text_addf(report,
+                  "different hosts ran %s and %s, which differ widely at %zu B: compare their settings and their "
+                  "places in the network\n",
+                  repeats.fast->origin, repeats.slow->origin, repeats.fast->bytes);
     if (repeats.sizes > 0)
         text_addf(report, "%s on %d workers: the fastest of several runs counts; others are up to %ld %% slower\n",
                   row->allreduce, row->workers, lround(100 * (repeats.widest - 1)));
-    return force ? STATUS_OK : refuse_misread_times(row, count);
+    return force ? STATUS_OK : refuse_misread_times(row, *count);
 }
 
 /* Return the end of the rows that have the library and the layout of rows[first]. */
@@ -93,11 +104,20 @@ static const struct measurement *worst_row(const struct measurement *row, size_t
     return worst;
 }
 
+/* Return the channels of the run that was fastest at the largest size. */
+static struct channels channels_of(const struct measurement *row, size_t count)
+{
+    size_t at = count - 1;
+    while (!is_fastest_of_size(row, at))
+        at--;
+    return row[at].run != NULL ? row[at].run->channels : (struct channels){0};
+}
+
 /* Make a curve of sorted rows. If their sizes do not fit, half of the points are spread evenly. The others go where the
  * curve misses most, so that dips and cliffs survive. */
 static void make_curve(const struct measurement *row, size_t count, struct library_curve *curve)
 {
-    *curve = (struct library_curve){.nodes = row->nodes, .workers = row->workers};
+    *curve = (struct library_curve){.nodes = row->nodes, .workers = row->workers, .channels = channels_of(row, count)};
     (void)snprintf(curve->library, sizeof curve->library, "%s", measured_library(row->allreduce));
     size_t sizes = 0;
     for (size_t i = 0; i < count; i++)
@@ -236,34 +256,59 @@ done:
     return status;
 }
 
-enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force, struct platform *platform,
-                         struct text *report)
+/* Check the sorted rows of each curve, and store its slow hosts. *count becomes the number of rows that remain. */
+static enum status check_rows(struct measurement *rows, size_t *count, bool force,
+                              struct slow_hosts slow[static CURVES_MOST], struct text *report)
+{
+    size_t kept = 0;
+    int curves = 0;
+    for (size_t first = 0, end = 0; first < *count; first = end) {
+        end = end_of_curve(rows, *count, first);
+        size_t remaining = end - first;
+        struct slow_hosts found;
+        TRY(check_curve_rows(&rows[first], &remaining, force, &found, report));
+        memmove(&rows[kept], &rows[first], remaining * sizeof *rows);
+        kept += remaining;
+        if (curves < CURVES_MOST) /* make_curves() refuses more. */
+            slow[curves++] = found;
+    }
+    *count = kept;
+    return STATUS_OK;
+}
+
+static struct fit_record range_of(const struct measurement *rows, size_t count)
 {
     struct fit_record record = {.smallest = INFINITY};
-    struct measurement *rows;
-    size_t kept = 0;
-    enum status status = STATUS_OK;
-    TRY(NEW(rows, count));
-    for (const struct measurement *row = all; row < all + count; row++) {
-        if (row->workers < 2 || measured_library(row->allreduce) == NULL)
-            continue;
-        rows[kept++] = *row;
+    for (const struct measurement *row = rows; row < rows + count; row++)
         record = (struct fit_record){.nodes = (int)fmax(record.nodes, row->nodes),
                                      .workers = (int)fmax(record.workers, row->workers),
                                      .smallest = fmin(record.smallest, (double)row->bytes),
                                      .largest = fmax(record.largest, (double)row->bytes)};
-    }
+    return record;
+}
+
+enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force, struct platform *platform,
+                         struct text *report)
+{
+    struct measured *measured = &platform->measured;
+    struct slow_hosts slow[CURVES_MOST] = {{0}};
+    struct measurement *rows;
+    size_t kept = 0;
+    enum status status = STATUS_OK;
+    TRY(NEW(rows, count));
+    for (const struct measurement *row = all; row < all + count; row++)
+        if (row->workers >= 2 && measured_library(row->allreduce) != NULL)
+            rows[kept++] = *row;
     if (kept == 0)
         goto done;
     qsort(rows, kept, sizeof *rows, by_run_and_size);
-    for (size_t first = 0, end = 0; first < kept; first = end) {
-        end = end_of_curve(rows, kept, first);
-        TRY_TO(done, check_curve_rows(&rows[first], end - first, force, report));
-    }
-    platform->measured.library = record;
-    TRY_TO(done, make_curves(rows, kept, &platform->measured));
+    TRY_TO(done, check_rows(rows, &kept, force, slow, report));
+    measured->library = range_of(rows, kept);
+    TRY_TO(done, make_curves(rows, kept, measured));
+    for (int k = 0; k < measured->curves; k++)
+        measured->curve[k].slow = slow[k];
     derive_links(platform);
-    platform->measured.charges = true;
+    measured->charges = true;
     status = test_fit(rows, kept, platform, report);
 done:
     free(rows);

@@ -260,6 +260,7 @@ void measurements_set_transport(struct measurements *list, const char *transport
 void measurements_release(struct measurements *list)
 {
     free(list->row);
+    region_release(&list->runs);
     text_release(&list->notes);
     *list = (struct measurements){0};
 }

@@ -8,8 +8,10 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "base/memory.h"
 #include "base/status.h"
 #include "base/text.h"
+#include "sim/logs/run.h"
 
 struct layout;
 
@@ -37,15 +39,17 @@ struct measurement {
     char origin[96];     /* the file and its line or row, for messages */
     int workers, nodes;  /* 0 if the file does not tell */
     size_t bytes;
-    double time_s, in_place_s;   /* the second is NaN if the file has only one time */
-    bool unpaused;               /* The time is the mean of all workers, over calls without a barrier between them. */
-    const struct layout *layout; /* of the job that calibrate itself measures; NULL for a file's row */
+    double time_s, in_place_s;    /* the second is NaN if the file has only one time */
+    bool unpaused;                /* The time is the mean of all workers, over calls without a barrier between them. */
+    const struct layout *layout;  /* of the job that calibrate itself measures; NULL for a file's row */
+    const struct logged_run *run; /* NULL unless the row is of nccl-tests */
 };
 
 /* Start with {0}, and call measurements_release() even after a failure. */
 struct measurements {
     struct measurement *row;
     size_t count, capacity;
+    struct region runs;      /* holds what the rows' `run` points to */
     const char *tool;        /* the kind of the latest file */
     bool is_table;           /* the latest file is a table, and no log */
     char conditions[96];     /* the device or transport, if a file names it; a description for people */

@@ -39,22 +39,16 @@ bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank)
     const bool has_bus = device_at + AT_BUS < line->words;
     const char *bus = has_bus ? line->word[device_at + AT_BUS] : "";
     const char *device_number = has_bus ? line->word[device_at + AT_DEVICE_NUMBER] : "";
-    const uint64_t host = hash_word(HASH_START, line->word[device_at + AT_HOST]);
+    const struct logged_host host = logged_host_of(line->word[device_at + AT_HOST]);
     *rank = (struct nccl_rank){
         .is_first = number == 0,
         .ranks_at_least = (int)(number + 1),
         .host = host,
-        .gpu = hash_word(hash_word(host, bus), device_number),
+        .gpu = hash_word(hash_word(host.hash, bus), device_number),
         .has_pci_address = strchr(bus, ':') != NULL,
         .name_at = device_at + AT_NAME,
     };
     return true;
-}
-
-/* A name can be cut off, so it also matches a longer one that contains it. */
-static bool names_match(const char *a, const char *b)
-{
-    return strstr(a, b) != NULL || strstr(b, a) != NULL;
 }
 
 void nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list)
@@ -67,8 +61,7 @@ void nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *lin
     }
     const char *name = text_string(&words);
     const char *earlier = list->conditions;
-    const bool both_are_named = name[0] != '\0' && earlier[0] != '\0';
-    if (both_are_named && !names_match(name, earlier))
+    if (!gpu_names_match(name, earlier))
         text_addf(&list->notes, "the runs are of %s and of %.80s: fit each cluster by itself\n", earlier, name);
     (void)snprintf(list->conditions, sizeof list->conditions, "%s", name);
     text_release(&words);
@@ -85,7 +78,7 @@ enum status nccl_ranks_check_one_job(const struct nccl_ranks *ranks, const struc
 {
     const bool interrupts_list = rank->is_first && !ranks->is_followed_by_row;
     const bool lists_one_host = ranks->hosts == 1 && nccl_ranks_are_gapless(ranks);
-    if (interrupts_list && lists_one_host && rank->host != ranks->host[0])
+    if (interrupts_list && lists_one_host && rank->host.hash != ranks->host[0].hash)
         return fail(STATUS_REFUSED,
                     "line %zu: several hosts have a rank 0, so each ran alone: rebuild nccl-tests with MPI=1, "
                     "or remove the unfinished run before this line",
@@ -100,21 +93,21 @@ void nccl_ranks_restart(struct nccl_ranks *ranks, const struct nccl_rank *first)
     ranks->gpus_are_distinct = first->has_pci_address;
 }
 
-static enum status add_host(struct nccl_ranks *ranks, uint64_t host)
+static enum status add_host(struct nccl_ranks *ranks, const struct logged_host *host)
 {
     for (size_t i = 0; i < ranks->hosts; i++)
-        if (ranks->host[i] == host)
+        if (ranks->host[i].hash == host->hash)
             return STATUS_OK;
     TRY(GROW(ranks->host, ranks->capacity, ranks->hosts + 1));
-    ranks->host[ranks->hosts] = host;
+    ranks->host[ranks->hosts] = *host;
     ranks->hosts++;
     return STATUS_OK;
 }
 
 enum status nccl_ranks_add(struct nccl_ranks *ranks, const struct nccl_rank *rank)
 {
-    TRY(add_host(ranks, rank->host));
-    const bool is_on_first_host = rank->host == ranks->host[0];
+    TRY(add_host(ranks, &rank->host));
+    const bool is_on_first_host = rank->host.hash == ranks->host[0].hash;
     const bool is_on_first_gpu = rank->gpu == ranks->first_gpu;
     if (is_on_first_host)
         ranks->on_first_host++;
@@ -145,6 +138,20 @@ bool nccl_ranks_find_nodes(const struct nccl_ranks *ranks, int workers, int *nod
         return false;
     *nodes = workers / ranks->on_first_host;
     return true;
+}
+
+enum status nccl_ranks_copy_hosts(const struct nccl_ranks *ranks, int workers, struct region *region,
+                                  struct logged_run *run)
+{
+    int nodes = 0;
+    const bool lists_all = workers > 0 && ranks->lines == workers;
+    if (!lists_all || !nccl_ranks_find_nodes(ranks, workers, &nodes))
+        return STATUS_OK;
+    TRY(NEW_IN(region, run->host, ranks->hosts));
+    memcpy(run->host, ranks->host, ranks->hosts * sizeof *run->host);
+    run->hosts = ranks->hosts;
+    logged_run_sort_hosts(run);
+    return STATUS_OK;
 }
 
 void nccl_ranks_release(struct nccl_ranks *ranks)

@@ -13,9 +13,9 @@
 
 /* One line of the list. */
 struct nccl_rank {
-    bool is_first;        /* This is rank 0. */
-    int ranks_at_least;   /* the rank + 1 */
-    uint64_t host;        /* the hash of the host's name */
+    bool is_first;      /* This is rank 0. */
+    int ranks_at_least; /* the rank + 1 */
+    struct logged_host host;
     uint64_t gpu;         /* the hash of the host's name, the bus and the device's number */
     bool has_pci_address; /* The line has a whole address, which tells the GPUs of a host apart. */
     int name_at;          /* the index of the word where the GPU's name begins */
@@ -23,7 +23,7 @@ struct nccl_rank {
 
 /* The latest list. Start with {0}, and call nccl_ranks_release(). */
 struct nccl_ranks {
-    uint64_t *host; /* the hashes of the distinct hosts */
+    struct logged_host *host; /* the distinct hosts */
     size_t hosts;
     size_t capacity;
     int lines;
@@ -52,6 +52,9 @@ enum status nccl_ranks_add(struct nccl_ranks *ranks, const struct nccl_rank *ran
 bool nccl_ranks_are_gapless(const struct nccl_ranks *ranks);
 /* Find the nodes of a run of `workers`. Returns false, and leaves *nodes, if the list does not tell. */
 bool nccl_ranks_find_nodes(const struct nccl_ranks *ranks, int workers, int *nodes);
+/* Copy the hosts into `run`, with memory of `region`. A list that lacks some of the `workers` gives none. */
+enum status nccl_ranks_copy_hosts(const struct nccl_ranks *ranks, int workers, struct region *region,
+                                  struct logged_run *run) MUST_CHECK;
 void nccl_ranks_release(struct nccl_ranks *ranks);
 
 #endif

@@ -4,14 +4,16 @@
  * printed in these three parts, and debug lines can come between them. The bandwidths are redundant, so they reveal what
  * a log does not say: algbw = size / time gives the unit of time, and busbw / algbw = 2 (p - 1) / p gives the collective
  * and the workers p. The heading, unless it was filtered out, tells of further columns, and of times that are not the
- * GPU's. nccl_ranks.c reads the list of ranks, and nccl_algo.c the value of NCCL_ALGO.
+ * GPU's. nccl_ranks.c reads the list of ranks, nccl_algo.c the value of NCCL_ALGO, and nccl_channels.c the channels.
  *
  * Source: doc/PERFORMANCE.md of github.com/NVIDIA/nccl-tests. */
 #include <math.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/names.h"
 #include "sim/logs/nccl_algo.h"
+#include "sim/logs/nccl_channels.h"
 #include "sim/logs/nccl_ranks.h"
 #include "sim/logs/readers.h"
 
@@ -78,6 +80,7 @@ struct reader {
     struct measurements *list;
     struct nccl_algo algo;
     struct nccl_ranks ranks;
+    struct nccl_channels channels;
     struct format format;
     struct table table;
     struct row row;
@@ -150,7 +153,15 @@ static enum status skip_table(struct reader *reader, struct worker_range range)
     return STATUS_OK;
 }
 
-/* Give the table's rows their unit, and their workers and nodes if the log tells them. */
+static enum status describe_run(struct reader *reader, int workers, struct logged_run *run)
+{
+    struct measurements *list = reader->list;
+    run->channels = reader->channels.of_rows;
+    (void)snprintf(run->gpu, sizeof run->gpu, "%s", list->conditions);
+    return nccl_ranks_copy_hosts(&reader->ranks, workers, &list->runs, run);
+}
+
+/* Give the table's rows their unit and their run, and their workers and nodes if the log tells them. */
 static enum status complete_table(struct reader *reader, struct worker_range range)
 {
     struct measurements *list = reader->list;
@@ -167,10 +178,14 @@ static enum status complete_table(struct reader *reader, struct worker_range ran
     const bool has_workers = find_workers(&reader->ranks, range, &workers);
     if (has_workers)
         (void)nccl_ranks_find_nodes(&reader->ranks, workers, &nodes);
+    struct logged_run *run;
+    TRY(NEW_IN(&list->runs, run, 1));
+    TRY(describe_run(reader, workers, run));
     for (size_t i = reader->table.first_row; i < list->count; i++) {
         struct measurement *row = &list->row[i];
         row->workers = workers;
         row->nodes = nodes;
+        row->run = run;
         if (reader->table.in_milliseconds) {
             row->time_s *= MS_TO_US;
             row->in_place_s *= MS_TO_US;
@@ -391,6 +406,7 @@ static enum status begin_row(struct reader *reader, const struct log_line *line,
         reader->table.is_other_collective = true;
 
     nccl_algo_note_row(&reader->algo);
+    nccl_channels_note_row(&reader->channels);
     reader->ranks.is_followed_by_row = true;
     if (bytes == 0)
         return measurements_skip(reader->list, SKIP_UNREADABLE, 1);
@@ -426,6 +442,8 @@ static enum status read_rank(struct reader *reader, const struct log_line *line)
     if (begins_run) {
         TRY(end_row(reader));
         TRY(end_table(reader));
+        const bool follows_aborted_run = reader->ranks.lines > 0 && !reader->ranks.is_followed_by_row;
+        nccl_channels_restart(&reader->channels, follows_aborted_run);
         nccl_ranks_restart(&reader->ranks, &rank);
         nccl_rank_note_gpu(&rank, line, reader->list);
     }
@@ -478,6 +496,7 @@ static enum status read_boundary(struct reader *reader, const struct log_line *l
     TRY(end_row(reader));
     TRY(end_table(reader));
     nccl_algo_note_boundary(&reader->algo, is_summary(line));
+    nccl_channels_restart(&reader->channels, is_summary(line));
 
     struct format next = {.half_columns = USUAL_HALF_COLUMNS, .has_cpu_times = log_has(line, "cputime")};
     if (is_title(line))
@@ -493,6 +512,7 @@ static enum status read_boundary(struct reader *reader, const struct log_line *l
 static enum status read_line(struct reader *reader, const struct log_line *line)
 {
     nccl_algo_read(&reader->algo, line);
+    nccl_channels_read(&reader->channels, line);
     if (is_failed_check(line))
         return measurements_failed(reader->list);
     if (nccl_rank_is_line(line))
