@@ -146,6 +146,8 @@ static void add_simulation(const struct planning *planning, const struct candida
         shell_add_option(text, "staging", stagings[path->staging]);
     if (path->adds_on_gpu)
         text_add(text, " --reduce-on=gpu");
+    else if (planning->model.gpu && !planning->request.from_gpu)
+        text_add(text, " --reduce-on=platform");
 }
 
 static json_t *row_json(const struct planning *planning, const struct candidate *row, bool exact)

@@ -189,6 +189,12 @@ class OtherAlgorithm(Case):
             for factor in 1.06, 1.2, 1.6:
                 self.assertIsNone(self.explained_by(words, f"{factor * today_ms}ms"))
 
+    def test_the_commands_of_a_plan_for_cpus_charge_the_same_sums(self):
+        words = "plan --platform=ethernet-100g -n 3 --parameters=20M --pass=10ms"
+        plan = self.json(f"{words} --reduce-on=platform")
+        for row in plan["today"], plan["inexact"][0]:
+            self.assertEqual(self.json(row["sim"][len("chorale ") :])["step_ms"], row["step_ms"])
+
     def test_a_logged_algorithm_explains_a_step_but_an_unlogged_one_does_not(self):
         words = f"plan --platform=p --nodes=2x3 {MODEL}"
         self.calibrate(log_text("a b", 10))
