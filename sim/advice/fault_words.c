@@ -56,7 +56,7 @@ static void describe_shortfall(const struct fault *fault, struct text *text)
     add_rate(fault->expected, text);
     text_add(text, ".");
     if (fault_can_be_mended(fault)) {
-        if (fault_lacks_gdr(fault))
+        if (fault->curve != NULL && fault_lacks_gdr(fault))
             add_channels(fault->curve->channels, text);
         return;
     }
