@@ -89,7 +89,8 @@ class Sites(unittest.TestCase):
     def step_ms(self, spec, *words):
         words = [
             "--platform=wan-1g",
-            "--profile=a100-amp",
+            "--profile=a100-amp-even",
+            "--reduce-on=platform",
             "--bucket=25M",
             f"--allreduce={spec}",
             *words,
