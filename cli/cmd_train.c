@@ -147,6 +147,8 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
     if (checkpoint_ignores_sites(settings->first_version))
         TRY(layout_set_sites(&worker->layout, NULL));
     TRY(init_join(settings, worker));
+    if (external_prefers_sums(library->external)) /* Only synchronous training uses a library. */
+        settings->optimizer.summands = job_size(worker->job);
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
     const struct train_request request = {.settings = settings,
                                           .job = worker->job,

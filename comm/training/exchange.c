@@ -349,9 +349,10 @@ static enum status call_library(struct exchanges *exchanges, struct flight *flig
 {
     const struct device *device = exchanges->request.device;
     struct device_queue *queue = exchanges->library_queue;
+    const enum reduce_op op = external_prefers_sums(exchanges->request.library) ? REDUCE_SUM : REDUCE_AVG;
     if (device != NULL)
         TRY(device->ops->order(queue, flight->ready.event));
-    TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, REDUCE_AVG, queue));
+    TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, op, queue));
     if (device == NULL) {
         exchanges_count_flight(exchanges, flight->started_ns, clock_ns());
         return STATUS_OK;

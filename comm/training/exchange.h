@@ -4,7 +4,8 @@
  * sent are checked against the schedule.
  *
  * MPI computes the mean in a blocking call. NCCL has a queue of its own on the GPU, so it overlaps the backward pass as
- * chorale's collectives do. The bytes that these libraries send are not counted, and they do not support --wire. */
+ * chorale's collectives do. It computes the sum (external_prefers_sums()), which the caller's update must divide.
+ * The bytes that these libraries send are not counted, and they do not support --wire. */
 #ifndef CHORALE_COMM_TRAINING_EXCHANGE_H
 #define CHORALE_COMM_TRAINING_EXCHANGE_H
 

@@ -605,6 +605,9 @@ class Nccl(Case):
         nccl_sum, nccl_avg = "0", "4"  # ncclRedOp_t
         log = "NCCL_DEBUG=INFO NCCL_DEBUG_SUBSYS=COLL"
         operator = re.compile(r"AllReduce: .* op (\d+)")
+        for nodes in ("aaa", "aab"):
+            output = self.job(nodes, [*TRAIN, *self.OPTIONS], f"export {log}")
+            self.assertEqual(set(operator.findall(output)), {nccl_sum})
         self.assertEqual(set(operator.findall(self.bench(log))), {nccl_sum})
         self.assertEqual(set(operator.findall(self.bench(log, "--op=avg"))), {nccl_avg})
 
