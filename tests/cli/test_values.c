@@ -4,6 +4,7 @@
 #include "support_program.h"
 
 #define SIM_TRAIN "sim train --platform=ethernet-10g --profile=v100-fp32 "
+#define SIM_EVEN "sim train --platform=ethernet-10g --profile=v100-fp32-even " /* Its buckets can have any size. */
 
 TestSuite(values, .init = program_setup, .fini = program_teardown, .timeout = 300);
 
@@ -128,10 +129,8 @@ Test(values, a_bucket_without_a_unit_warns)
 
 Test(values, work_beyond_the_limits_is_refused)
 {
-    REFUSED(SIM_TRAIN "-n 64 --bucket=4B", 2, "25557032 buckets", "limit");
-    /* Only a profile without layers has so many buckets. */
-    REFUSED("sim train --platform=ethernet-10g --profile=v100-fp32-even -n 16384 --bucket=1K", 2,
-            "buckets on 16384 workers", "limit");
+    REFUSED(SIM_EVEN "-n 64 --bucket=4B", 2, "25557032 buckets", "limit");
+    REFUSED(SIM_EVEN "-n 16384 --bucket=1K", 2, "buckets on 16384 workers", "limit");
     REFUSED("explain --bytes=1G --bucket=4B", 2, "buckets", "limit");
     REFUSED("sim allreduce --platform=ideal --bytes=1000T", 2, "limit is 64T");
     REFUSED("sim allreduce --platform=ideal --bytes=32T -n 64", 2, "segments", "--segment");
