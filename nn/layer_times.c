@@ -61,7 +61,7 @@ static double median(const double *samples, size_t rows)
     return rows % 2 ? column[rows / 2] : (column[rows / 2 - 1] + column[rows / 2]) / 2;
 }
 
-static size_t parameters_of(const struct model *model, const struct layer *layer)
+size_t layer_parameters(const struct model *model, const struct layer *layer)
 {
     size_t parameters = 0;
     for (int t = layer->first_tensor; t < layer->first_tensor + layer->tensors; t++)
@@ -72,7 +72,7 @@ static size_t parameters_of(const struct model *model, const struct layer *layer
 static void add_layer(const struct layer_times *times, size_t k, size_t rows, struct text *text)
 {
     const struct layer *layer = &times->model->layer[k];
-    text_addf(text, "layer %s parameters=%zu forward=", layer->name, parameters_of(times->model, layer));
+    text_addf(text, "layer %s parameters=%zu forward=", layer->name, layer_parameters(times->model, layer));
     text_add_fixed(text, 1e3 * median(times->layer[k].forward, rows), 4);
     text_add(text, "ms backward=");
     text_add_fixed(text, 1e3 * median(times->layer[k].backward, rows), 4);
@@ -94,14 +94,4 @@ enum status layer_times_profile(const struct layer_times *times, int batch, cons
     for (size_t k = 0; k < (size_t)model->layers; k++)
         add_layer(times, k, rows, text);
     return text_check(text);
-}
-
-void layer_times_by_arithmetic(const struct model *model, struct text *text)
-{
-    for (const struct layer *layer = model->layer; layer < model->layer + model->layers; layer++) {
-        const size_t parameters = parameters_of(model, layer);
-        const double flop = model_backward_flop(layer);
-        if (parameters > 0 || flop > 0)
-            text_addf(text, "layer %s parameters=%zu work=%.0f\n", layer->name, parameters, flop);
-    }
 }

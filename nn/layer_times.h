@@ -1,4 +1,4 @@
-/* layer_times.h - writes the layers of a profile: with the times of recent steps, or with their arithmetic. */
+/* layer_times.h - collects per-layer times of recent steps and formats them as a profile. */
 #ifndef CHORALE_NN_LAYER_TIMES_H
 #define CHORALE_NN_LAYER_TIMES_H
 
@@ -21,8 +21,6 @@ void layer_times_add(struct layer_times *times, const double *forward, const dou
 enum status layer_times_profile(const struct layer_times *times, int batch, const char *kind, const char *device,
                                 struct text *text) MUST_CHECK;
 
-/* Append the layer lines that divide a profile's step by the floating-point operations of the model's backward pass.
- * Layers with neither parameters nor such operations are left out. */
-void layer_times_by_arithmetic(const struct model *model, struct text *text);
+size_t layer_parameters(const struct model *model, const struct layer *layer); /* as a profile counts them */
 
 #endif

@@ -10,7 +10,7 @@
 
 #include "base/file.h"
 #include "base/formats/profile.h"
-#include "nn/layer_times.h"
+#include "nn/layer_work.h"
 
 #define FILE_MOST ((size_t)1 << 20)
 
@@ -23,7 +23,7 @@ static enum status add_layers(const char *path, struct text *text)
     TRY(profile_parse(text_string(text), path, &profile));
     const enum status status = model_create(profile.model, profile.classes, profile.image_size, &model);
     if (status >= 0)
-        layer_times_by_arithmetic(model, text);
+        layer_work_lines(model, text);
     model_destroy(model);
     profile_release(&profile);
     return status < 0 ? status : text_check(text);

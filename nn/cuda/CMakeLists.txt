@@ -99,9 +99,6 @@ add_library(chorale_cuda STATIC cuda.c device.c dnn.c dnn_convolution.c dnn_grap
             graphs.c moved.c region.c runtime.c weights.c ../fusion.c ../layer_times.c)
 target_link_libraries(chorale_cuda PRIVATE chorale_flags PUBLIC chorale_base chorale_cudnn CUDA::cublas ${CMAKE_DL_LIBS})
 set_target_properties(chorale_cuda PROPERTIES C_VISIBILITY_PRESET hidden)
-# The module does not contain the models, so the linker must drop the functions of layer_times.c that need them.
-set_source_files_properties(../layer_times.c PROPERTIES COMPILE_OPTIONS -ffunction-sections)
-target_link_options(chorale_cuda INTERFACE -Wl,--gc-sections)
 
 # The module (comm/machine/device.h). It needs an explicit rpath, because CMake treats the toolkit as a system folder.
 add_library(chorale_device_cuda MODULE module.c)

@@ -7,7 +7,7 @@
 
 #include "base/file.h"
 #include "base/formats/profile.h"
-#include "nn/layer_times.h"
+#include "nn/layer_work.h"
 #include "tests/base/expect.h"
 
 #define FOLDER CHORALE_SOURCE_DIR "/experiments/profiles/"
@@ -38,7 +38,7 @@ static void expect_current(const char *path)
     EXPECT_OK(profile_read(path, &profile));
     EXPECT_OK(model_create(profile.model, profile.classes, profile.image_size, &model));
     EXPECT_OK(file_read(path, 1 << 20, &text, &length));
-    layer_times_by_arithmetic(model, &wanted);
+    layer_work_lines(model, &wanted);
     const char *before_layers = strstr(text, "\nlayer ");
     cr_expect(before_layers != NULL && strcmp(before_layers + 1, text_string(&wanted)) == 0,
               "%s is stale: build the target write_layers, and run it on this file", path);
