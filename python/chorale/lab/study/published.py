@@ -37,7 +37,7 @@ class Described(Study):
             self.output(self.program, "data", "pack", FASHION_MNIST, f"--out={data}")
         parser = Command("chorale study", "", grid.OPTIONS, words=True)
         study_options = [f"--seeds={self.args.seeds}", f"--profile={self.profile}"]
-        if self.args.defaults:
+        if self.args.get("defaults"):  # Only a study with options_of() has this option.
             study_options.append(f"--defaults={self.args.defaults}")
         for name, text in self.described():
             training = [f"--data={data}", *self.model_options, *RATE_OPTIONS]
