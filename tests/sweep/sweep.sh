@@ -39,16 +39,20 @@ sys.exit(not eval(sys.argv[2]))
 PYTHON
 }
 
+logged() {
+    "$@" >"$folder/log" 2>&1
+}
+
 lines() {
     if [[ -f $folder/runs.csv ]]; then wc -l <"$folder/runs.csv"; else echo 0; fi
 }
 
 mkdir -p "$folder"
-holds "rules" "${PYTHON:-python3}" tests/sweep/sweep.py >"$folder/log" 2>&1
-holds "folders of the releases" "${PYTHON:-python3}" -B tests/sweep/sweep_released.py >"$folder/log" 2>&1
-holds "data sets" "${PYTHON:-python3}" -B tests/sweep/sweep_data.py >"$folder/log" 2>&1
-holds "launchers" "${PYTHON:-python3}" -B tests/sweep/sweep_cluster.py >"$folder/log" 2>&1
-holds "slow networks" "${PYTHON:-python3}" -B tests/sweep/sweep_network.py >"$folder/log" 2>&1
+holds "rules" logged "${PYTHON:-python3}" tests/sweep/sweep.py
+holds "folders of the releases" logged "${PYTHON:-python3}" -B tests/sweep/sweep_released.py
+holds "data sets" logged "${PYTHON:-python3}" -B tests/sweep/sweep_data.py
+holds "launchers" logged "${PYTHON:-python3}" -B tests/sweep/sweep_cluster.py
+holds "slow networks" logged "${PYTHON:-python3}" -B tests/sweep/sweep_network.py
 
 # The remaining checks use a locale with a decimal comma.
 mkdir "$folder/locales"

@@ -460,11 +460,16 @@ class Login(Folder):
         self.assertLessEqual(chosen["step_ms"], 1.05 * min(row["step_ms"] for row in others))
 
     def test_the_choice_of_a_schedule_charges_the_host_for_each_message(self):
-        """Without that cost, a multi-ring wins, which has several times the messages."""
+        """Without that cost, a multi-ring wins, which has several times the messages.
+
+        With a GPU's sums it wins either way, so this takes the costs of 0.5.0.
+        """
         words = "--launcher=slurm --device=cuda --gpus=32 --gpus-per-node=8 --allreduce=db"
+        words += " --defaults=0.5.0"
 
         def step_ms(spec):
-            command = "sim train --nodes=4x8 --platform=fdr-4gpu --profile=a100-amp --batch=1"
+            command = "sim train --nodes=4x8 --platform=fdr-4gpu --profile=a100-amp-even --batch=1"
+            command += " --reduce-on=platform"
             words = [*command.split(), "--host-overhead=7us", f"--allreduce={spec}", "--json"]
             return json.loads(subprocess.check_output([PROGRAM, *words]))["step_ms"]
 
