@@ -2,7 +2,7 @@
 """Checks that the length of an epoch does not change the step time that a training reports.
 
 Each method trains on Fashion-MNIST without evaluations and checkpoints, once with epochs of 4 steps
-and once within one long epoch. A slow link makes the exchanges take about as long as the passes."""
+and once within one long epoch. A slow link sets the pace, which keeps the noise low."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 IMAGES = 60000  # in Fashion-MNIST's training set
 WORKERS = 2
-BATCH = 64
 SHORT_EPOCH_STEPS = 4
 PERIOD = 6  # of periodic methods, so that some epochs end within a period
 FURTHER_METHODS = ("gossip:order=overlapped", "ad-psgd")
@@ -26,8 +25,9 @@ FURTHER_METHODS = ("gossip:order=overlapped", "ad-psgd")
 class Epochs(Experiment):
     options = (
         Option("model", "cnn", "model to train"),
-        Option("inject", "bandwidth=10MB/s", "the link, as in chorale train"),
-        Option("steps", "50", "steps of each training", whole(1, IMAGES // (WORKERS * BATCH))),
+        Option("inject", "bandwidth=2MB/s", "the link, as in chorale train"),
+        Option("batch", "2", "images per worker and step", whole(1, 256)),
+        Option("steps", "26", "steps of each training", whole(1, 100)),
         Option("rounds", "3", "repetitions", whole(1)),
     )
 
@@ -44,10 +44,11 @@ class Epochs(Experiment):
                 yield {"method": method, "round": number, "epochs": epochs}
 
     def measure(self, method: str, round: int, epochs: str) -> Row:
-        held_out = IMAGES - SHORT_EPOCH_STEPS * WORKERS * BATCH if epochs == "short" else 0
+        batch = self.args.batch
+        held_out = IMAGES - SHORT_EPOCH_STEPS * WORKERS * batch if epochs == "short" else 0
         options = [
             *(f"-n{WORKERS}", f"--method={method}", f"--inject={self.args.inject}"),
-            *(f"--model={self.args.model}", f"--batch={BATCH}", "--threads=1"),
+            *(f"--model={self.args.model}", f"--batch={batch}", "--threads=1"),
             *(f"--steps={self.args.steps}", f"--holdout={held_out}", "--lr=0.01"),
             *("--eval=never", "--checkpoint=never"),
         ]

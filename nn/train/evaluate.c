@@ -41,7 +41,7 @@ bool evaluate_due(const struct trainer *trainer, uint64_t step)
 bool evaluate_statistics_equal(const struct trainer *trainer, uint64_t step)
 {
     return trainer->exact &&
-           (trainer->settings->bn == BN_SYNC || step + 1 == trainer->steps || trainer_epoch_ends(trainer, step));
+           (trainer->settings->bn == BN_SYNC || step + 1 == trainer->steps || trainer_statistics_due(trainer, step));
 }
 
 /* A worker that has died in the list of --meetings counts in no result. */

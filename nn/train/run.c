@@ -144,7 +144,7 @@ static enum status restore_and_open_metrics(struct trainer *trainer, struct run 
     job_enter(trainer->job, JOB_FILES);
     if (run->resumed != NULL) {
         TRY(resume_restore(trainer, run->resumed, &metrics));
-        run->averaged = resume_at_epoch_end(run->resumed);
+        run->averaged = resume_at_epoch_end(run->resumed) && !trainer_defers_statistics(trainer);
     }
     TRY(resume_open_metrics(trainer, &metrics));
     TRY(live_open(trainer, run->resumed));
@@ -253,7 +253,7 @@ static enum status halt(const struct trainer *trainer, uint64_t steps, struct ru
 static enum status average_and_evaluate(struct trainer *trainer, struct run *run, uint64_t step, bool pauses)
 {
     const bool epoch_ends = trainer_epoch_ends(trainer, step), tests = evaluate_due(trainer, step);
-    run->averaged = epoch_ends;
+    run->averaged = trainer_statistics_due(trainer, step);
     if (run->averaged)
         TRY(average_statistics(trainer));
     /* The last evaluation is left to finish() if the model can still change, or if only finish() would test it. */
@@ -267,6 +267,11 @@ static enum status save_and_halt(struct trainer *trainer, struct run *run, uint6
     if (saves || halts)
         TRY(resume_save(trainer, steps));
     return halts ? halt(trainer, steps, run) : STATUS_OK;
+}
+
+static bool averages_after(const struct trainer *trainer, uint64_t step)
+{
+    return trainer_statistics_due(trainer, step) && has_statistics_to_average(trainer);
 }
 
 /* True if the clock stops after `step`, for an evaluation or a checkpoint. */
@@ -290,14 +295,13 @@ static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
         return timing_begins_in_flight(trainer) ? STEP_END_COMPUTED : STEP_END_COMPLETE;
     if (pauses_after(trainer, step))
         return STEP_END_COMPLETE;
-    const bool averages = trainer_epoch_ends(trainer, step) && has_statistics_to_average(trainer);
-    return averages || tolerance_snapshot_due(trainer, step + 1) ? STEP_END_COMPUTED : STEP_END_EARLY;
+    const bool reads_state = averages_after(trainer, step) || tolerance_snapshot_due(trainer, step + 1);
+    return reads_state ? STEP_END_COMPUTED : STEP_END_EARLY;
 }
 
 static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
 {
-    const bool epoch_ends = trainer_epoch_ends(trainer, step);
-    const bool saves = checkpoint_due(trainer, step + 1, epoch_ends);
+    const bool saves = checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
     const bool last = step + 1 == trainer->steps;
     const bool pauses = last || pauses_after(trainer, step);
     bool halts;
@@ -306,7 +310,7 @@ static enum status run_step(struct trainer *trainer, struct run *run, uint64_t s
         TRY(acts_settle(trainer->acts));
     /* The mean of the running statistics is left out of the times only where that can hide no other wait. */
     const bool has_no_wait = trainer->exact && acts_are_settled(trainer->acts);
-    const bool averages_untimed = epoch_ends && has_statistics_to_average(trainer) && has_no_wait;
+    const bool averages_untimed = averages_after(trainer, step) && has_no_wait;
     TRY(average_and_evaluate(trainer, run, step, pauses));
     TRY(check_sigterm(trainer, step, &halts));
     TRY(save_and_halt(trainer, run, step + 1, saves, halts));

@@ -568,6 +568,20 @@ bool trainer_averages_statistics(const struct trainer *trainer)
     return trainer->settings->bn == BN_AVERAGED || (trainer->settings->bn == BN_LOCAL && trainer->exact);
 }
 
+/* A method with identical models has final acts only if it leaves an exchange in flight after each step. A mean would
+ * queue behind that exchange, and so cost the overlap. The statistics are linear, so one mean at the end has the same
+ * result, except for rounding. A run of an earlier release keeps its bits. */
+bool trainer_defers_statistics(const struct trainer *trainer)
+{
+    const bool leaves_exchange = trainer->exact && trainer->ending.has_acts;
+    return leaves_exchange && trainer->settings->bn == BN_LOCAL && trainer->settings->first_version == 0;
+}
+
+bool trainer_statistics_due(const struct trainer *trainer, uint64_t step)
+{
+    return trainer_epoch_ends(trainer, step) && !trainer_defers_statistics(trainer);
+}
+
 struct worker_time trainer_time_since(struct worker_time start)
 {
     struct processor_time now;

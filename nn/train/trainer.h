@@ -115,6 +115,9 @@ void trainer_report_halt(const struct trainer *trainer, uint64_t steps);
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step);
 /* Return true if the workers average their running statistics after each epoch and at the end. */
 bool trainer_averages_statistics(const struct trainer *trainer);
+bool trainer_defers_statistics(const struct trainer *trainer); /* they are averaged only after the last step */
+/* True if running statistics that are averaged at all are averaged right after `step`. */
+bool trainer_statistics_due(const struct trainer *trainer, uint64_t step);
 
 /* A worker's elapsed time, CPU time, and time spent waiting for a CPU. */
 struct worker_time {

@@ -108,6 +108,14 @@ class TimedExchanges(InFolder):
         for key in "parameter_hash", "state_hash":
             self.assertEqual(unpaused[key], paused[key])
 
+    def test_one_mean_at_the_end_gives_the_statistics_of_a_mean_per_epoch(self):
+        """A mean at an epoch's end would queue behind the exchange in flight."""
+        words = TRAIN + "--model=cnn --method=double-buffered --eval=epoch --checkpoint=never "
+        once, per_epoch = self.result(words), self.result(words + "--bn=averaged")
+        self.assertEqual(once["parameter_hash"], per_epoch["parameter_hash"])
+        self.assertNotEqual(once["state_hash"], per_epoch["state_hash"])
+        self.assertAlmostEqual(once["test_loss"] / per_epoch["test_loss"], 1, places=5)
+
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

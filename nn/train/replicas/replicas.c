@@ -349,7 +349,7 @@ static enum status between_steps(struct replicas *replicas, uint64_t step)
 {
     const bool epoch_ends = trainer_epoch_ends(&replicas->trainer, step),
                tests = evaluate_due(&replicas->trainer, step);
-    if (epoch_ends)
+    if (trainer_statistics_due(&replicas->trainer, step))
         TRY(average_statistics(replicas));
     return epoch_ends || tests ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
 }
