@@ -41,6 +41,7 @@ from chorale.lab import emulated
 from chorale.lab.machine import CORES
 from chorale.results import networks, released
 from chorale.results.pending import entry_of
+from .choose_ahead import Chooser
 from .cluster import UNKNOWN, Cluster
 from .job import Job
 from .json_files import store
@@ -198,14 +199,20 @@ class Sweep:
         done = len(work) - len(pending)
         log(f"{len(work)} cells, {done} done before, about {duration(self.clock.left(pending))} for the others")
         guard = slow_paths.Guard(self, planned)
-        for cell in work:
-            runs = cell in pending
-            if runs:
-                guard.check(cell, pending)
-                self.run_one(cell, len(work), pending)
-            self.share(cell)
-            if runs and pending and pending[0].mode != cell.mode:
-                show()
+        chooser = Chooser(self.settings, pending)
+        try:
+            for cell in work:
+                runs = cell in pending
+                if runs and cell.mode != "simulated":
+                    chooser.finish()
+                if runs:
+                    guard.check(cell, pending)
+                    self.run_one(cell, len(work), pending)
+                self.share(cell)
+                if runs and pending and pending[0].mode != cell.mode:
+                    show()
+        finally:
+            chooser.cancel()
 
     def run_one(self, cell, count, pending):
         began = time.monotonic()
