@@ -15,7 +15,7 @@ import tempfile
 COMMON = (
     "-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never "
     "--lr-schedule=constant "
-    "--lr-batch=0 --lr=0.01 --steps=6 --checkpoint=3 --json"
+    "--lr-batch=0 --lr=0.01 --steps=6 --json"
 )
 MORE = [
     "--allreduce=gossip --nodes=2x2",
@@ -76,13 +76,15 @@ def main():
             with open(f"{work}/recipe.txt", "w") as recipe:
                 recipe.write("warmup-steps=5\nwarmup-lr=0.1\n")
             options = options.replace("RECIPE", recipe.name)
-            expected = train(old, f"{options} --out={work}/old")
+            expected = train(old, f"{options} --checkpoint=3 --out={work}/old")
             if isinstance(expected, str):
                 print(f"not run    {options}: {expected}", flush=True)
                 continue
-            reached = train(
-                new, f"{options} --out={work}/new --resume={work}/old/checkpoint-000000003"
-            )
+            resume = f"--resume={work}/old/checkpoint-000000003"
+            reached = train(new, f"{options} --checkpoint=3 --out={work}/new {resume}")
+            meetings = f"{work}/new/meetings.txt"
+            if os.path.exists(meetings):  # A live run depends on timing, so OLD repeats NEW's list.
+                expected = train(old, f"{options} --out={work}/repeated --meetings={meetings}")
         equal, failed = equal + (reached == expected), failed + (reached != expected)
         print(
             f"equal      {options}" if reached == expected else f"DIFFERENT  {options}: {reached}",
