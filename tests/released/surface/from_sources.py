@@ -154,7 +154,7 @@ def script_flags(root, path):
 
 def promised_scripts(root, released):
     """A script is promised if a release lists it, or if the manual offers it by its path."""
-    pages = [root / "README.md", *root.glob("docs/*.md")]
+    pages = [root / "README.md", *root.glob("docs/**/*.md")]
     commands = "\n".join(re.sub(r"\]\([^)]*\)", "", page.read_text()) for page in pages)
     for path in matching(root, SCRIPTS + PROGRAMS):
         name = path.relative_to(root)
