@@ -10,9 +10,11 @@
 
 #define ROUNDING 1e-9
 
-static const char head[] = "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"
-                           "       chorale plan --platform=FILE --parameters=7B --pass=1.2s -n WORKERS [options]\n"
-                           "Simulates DDP's defaults, and lists changes by their gain (see docs/planning.md).\n";
+static const char head[] =
+    "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"
+    "       chorale plan --platform=FILE --parameters=7B --pass=1.2s -n WORKERS [options]\n"
+    "Simulates a baseline with DDP's default settings, and ranks changes to it by their throughput gain\n"
+    "(see docs/planning.md).\n";
 
 static const struct option options_table[] = {
     {.key = "platform",
@@ -28,11 +30,12 @@ static const struct option options_table[] = {
      .type = OPTION_SECONDS,
      .min = 1e-6,
      .max = 1e6,
-     .help = "a step of your whole job today, such as 1.9s; plan splits it into computation, network and the rest"},
+     .help = "measured step time of your current job, such as 1.9s; plan splits it into computation, network and "
+             "unexplained time"},
     {.key = "allreduce",
      .repeats = true,
      .type = OPTION_SPEC,
-     .help = "algorithms that always get a row, such as trees:file=FILE from chorale invent"},
+     .help = "algorithms to include in the ranking in any case, such as trees:file=FILE from chorale invent"},
     {.key = NULL},
 };
 

@@ -103,14 +103,16 @@ static void add_verdict(const struct report *report, struct text *text)
     const struct finalist *rival = best_of_catalogue(report->invention);
     const char *kind = is_measured(report->chosen) ? "measured" : "simulated";
     if (!report->trees_won) {
-        text_addf(text, "Inventing gains nothing: %s.\nUse %s, which takes ", report->invention->why_no_trees,
-                  report->chosen->spec);
+        text_addf(text,
+                  "A synthesized allreduce gains nothing: %s.\n"
+                  "Use %s, which takes ",
+                  report->invention->why_no_trees, report->chosen->spec);
         add_time(deciding_s(report->chosen), text);
         text_addf(text, " (%s). No file was written%s.\n", kind,
                   file_is_plain(report->request->path) ? ", and the old one is unchanged" : "");
         return;
     }
-    text_addf(text, "An invented allreduce is %.0f %% faster than the catalogue's best: ", 100 * gain_of(report));
+    text_addf(text, "A synthesized allreduce is %.0f %% faster than the catalogue's best: ", 100 * gain_of(report));
     add_time(deciding_s(report->chosen), text);
     text_add(text, " against ");
     add_time(deciding_s(rival), text);
@@ -144,9 +146,10 @@ static void add_answers(const struct report *report, struct text *text)
         add_commands(report, &invention->moved, text);
     }
     if (report->trees_won)
-        text_addf(text,
-                  "\nThe invented schedule is in %s, and its sums are proved correct. Every worker needs the file:\n",
-                  report->request->path);
+        text_addf(
+            text,
+            "\nThe synthesized schedule is in %s, and its sums are proved correct. Every worker needs the file:\n",
+            report->request->path);
     add_commands(report, report->chosen, text);
     if (report->retunes) {
         text_add(text, "Also measure another segment size, whose gain is less certain. It takes ");
@@ -189,7 +192,7 @@ static void add_table(const struct report *report, struct text *text)
             text_addf(text, "%14s", "-");
         text_addf(text, "  %-9s  %s\n", is_invented ? "invented" : "catalogue", is_invented ? one->shape : one->spec);
     }
-    text_addf(text, "No allreduce takes less than %.2f us, a bound set by %s", bound->time_s * 1e6, bound->link);
+    text_addf(text, "No allreduce takes less than %.2f us, a lower bound set by %s", bound->time_s * 1e6, bound->link);
     if (bound->site[0] != '\0')
         text_addf(text, " (%s)", bound->site);
     text_add(text, ".\n");

@@ -167,7 +167,9 @@ static int add_table(const struct planning *planning, const struct table *table,
 static void add_ahead(const struct planning *planning, struct text *text)
 {
     const struct candidate *ahead = &planning->advice.ahead;
-    text_addf(text, "Probably the fastest exact way, at %.0f ms per step by a formula, but too long to simulate:\n  ",
+    text_addf(text,
+              "Probably the fastest exact option, at %.0f ms per step by a formula, but too long to simulate:\n"
+              "  ",
               ahead->estimate_s * 1e3);
     planning_command(planning, ahead, text);
     text_add(text, "\n\n");
@@ -184,16 +186,14 @@ struct shown_rows planning_changes(const struct planning *planning, struct text 
                                 .exact = true,
                                 .title = "Changes that keep training exact:",
                                 .to_beat_s = today_s / (1 + ADVICE_LEAST_GAIN)};
-    const struct table inexact = {
-        .list = &advice->inexact,
-        .title =
-            today_suffices
-                ? "\nChanges to what is learnt. Each pays off only if the number of steps grows by less than its gain:"
-                : "\nChanges to what is learnt. Each beats the best exact way only if the number of steps grows by "
-                  "less\n"
-                  "than its break-even:",
-        .has_break_even = !today_suffices,
-        .to_beat_s = best_s - advice->tie_margin_s};
+    const struct table inexact = {.list = &advice->inexact,
+                                  .title = today_suffices ? "\nChanges that affect convergence. Each helps only if the "
+                                                            "number of steps grows by less than its gain:"
+                                                          : "\nChanges that affect convergence. Each beats the best "
+                                                            "exact option only if the number of steps grows\n"
+                                                            "by less than its break-even:",
+                                  .has_break_even = !today_suffices,
+                                  .to_beat_s = best_s - advice->tie_margin_s};
     struct shown_rows kinds = {.own = false};
     if (advice->has_ahead) {
         kinds.own = candidate_is_own(&advice->ahead);
@@ -203,7 +203,7 @@ struct shown_rows planning_changes(const struct planning *planning, struct text 
     if (exact_rows == 0)
         text_add(text, "No simulated change that keeps training exact gains 1 %.\n");
     else if (advice->today.tie && !today_suffices && !advice->has_ahead)
-        text_add(text, "Today ties too: these gains are within the simulation's error.\n");
+        text_add(text, "The baseline ties with these rows: the gains are within the simulation's error.\n");
     (void)add_table(planning, &inexact, &kinds, text);
     return kinds;
 }

@@ -10,23 +10,24 @@ static void add_mended_step(const struct advice *advice, enum fault_kind kind, s
 {
     const double mended_s = advice->mended_step_s[kind];
     const double gain = advice->today.result.step_s / mended_s - 1;
-    const char *condition = kind == FAULT_SHORTFALL ? "At the nominal rate" : "Without this fall";
+    const char *condition = kind == FAULT_SHORTFALL ? "At the nominal rate" : "Without this drop in bandwidth";
     if (isnan(mended_s))
         return;
     if (gain >= ADVICE_LEAST_GAIN)
-        text_addf(text, "Mend this first. %s, today's step would take %.2f ms, a gain of up to %ld %%.\n", condition,
-                  mended_s * 1e3, lround(100 * gain));
+        text_addf(text, "Fix this first. %s, the baseline step would take %.2f ms, a gain of up to %ld %%.\n",
+                  condition, mended_s * 1e3, lround(100 * gain));
     else if (kind == FAULT_SHORTFALL)
-        text_add(text, "At the nominal rate, today's step would gain less than 1 %.\n");
+        text_add(text, "At the nominal rate, the baseline step would gain less than 1 %.\n");
     else
-        text_add(text, "Buckets of such sizes are slow, but mending that would gain less than 1 % with today's.\n");
+        text_add(text,
+                 "Buckets of such sizes are slow, but a fix would gain less than 1 % with the baseline's buckets.\n");
 }
 
 static void add_slowed_step(const struct advice *advice, struct text *text)
 {
     text_add(text, "This plan uses the times of the fastest hosts.");
     if (!isnan(advice->slowed_step_s))
-        text_addf(text, " With the slow ones, today's step would take %.2f ms.", advice->slowed_step_s * 1e3);
+        text_addf(text, " With the slow ones, the baseline step would take %.2f ms.", advice->slowed_step_s * 1e3);
     text_add(text, "\n");
 }
 
@@ -79,14 +80,14 @@ static void add_assumed_link(const struct planning *planning, struct text *text)
 void planning_today(const struct planning *planning, struct text *text)
 {
     const struct candidate *today = &planning->advice.today;
-    const char *owner = planning->model.shards > 1 ? "FSDP's" : "DDP's";
+    const char *owner = planning->model.shards > 1 ? "FSDP" : "DDP";
     if (advice_assumes(&planning->request, today, COST_INTRA) && planning->request.from_gpu)
         add_assumed_link(planning, text);
     if (!today->simulated) {
-        text_addf(text, "%s defaults take too long to simulate here.\n\n", owner);
+        text_addf(text, "The %s baseline takes too long to simulate here.\n\n", owner);
         return;
     }
-    text_addf(text, "Today, with %s defaults: %.1f %% efficiency, %.2f ms per step.\n", owner,
+    text_addf(text, "%s baseline (default settings): %.1f %% efficiency, %.2f ms per step.\n", owner,
               100 * today->result.efficiency, today->result.step_s * 1e3);
     text_add(text, "This is simulated: ");
     trust_describe(&today->trust, text);
@@ -105,7 +106,7 @@ static const struct {
 } costs[COSTS] = {
     [COST_BANDWIDTH] = {"the bandwidth between nodes", "fit a platform with chorale calibrate"},
     [COST_LATENCY] = {"latency", "fit a platform with chorale calibrate, or write your latencies into its file"},
-    [COST_REDUCTION] = {"the time of adding", "fit a platform with chorale calibrate"},
+    [COST_REDUCTION] = {"the reduction time", "fit a platform with chorale calibrate"},
     [COST_INTRA] = {"the links within a node", "pass --intra-rate, or add a log of one node"},
     [COST_LATENESS] = {"the order in which gradients become ready", "pass a profile with layers"},
 };
@@ -113,7 +114,7 @@ static const struct {
 static const char *subject(const struct advice *advice)
 {
     if (advice_today_suffices(advice))
-        return "today's step";
+        return "the baseline step";
     return advice->has_ahead ? "the fastest simulated exact step" : "the best exact step";
 }
 
@@ -146,10 +147,12 @@ static void add_bandwidth(const struct planning *planning, const struct candidat
 static void add_limit_named(const struct planning *planning, struct text *text)
 {
     const struct advice *advice = &planning->advice;
-    text_addf(text, " Its limit is %s", costs[advice->limit].name);
+    text_addf(text, " The bottleneck is %s", costs[advice->limit].name);
     if (advice->limit == COST_BANDWIDTH)
         add_bandwidth(planning, advice_winner(advice), text);
-    text_addf(text, ".\nWith all other costs unchanged, training would gain %.0f %% without that one",
+    text_addf(text,
+              ".\n"
+              "With all other costs unchanged, training would gain %.0f %% without that cost",
               100 * advice->gain[advice->limit]);
     for (enum cost cost = 0; cost < COSTS; cost++)
         if (cost != advice->limit && !advice->assumed[cost] && advice->gain[cost] >= ADVICE_LEAST_GAIN)
@@ -158,8 +161,9 @@ static void add_limit_named(const struct planning *planning, struct text *text)
     const bool is_unchecked =
         planning->platform.measured.curves > 0 && planning->platform.measured.node_bytes_per_s == 0;
     if (advice->limit == COST_BANDWIDTH && is_unchecked)
-        text_add(text,
-                 "If the network's nominal rate is far higher, mend it first. calibrate --node-rate checks that.\n");
+        text_add(
+            text,
+            "If the network's nominal rate is far higher, fix the network first. calibrate --node-rate checks that.\n");
 }
 
 /* The claim that the network hardly matters rests on overlap, which a script can lose. */
@@ -234,7 +238,9 @@ void planning_limit(const struct planning *planning, struct text *text)
     }
     text_addf(text, "\nThe network explains %.2f ms of %s.", network_s * 1e3, subject(advice));
     if (advice->assumed[advice->limit])
-        text_addf(text, " Its limit is unknown.\nThe largest cost rests on an assumed figure for %s: %s.\n",
+        text_addf(text,
+                  " The bottleneck is unknown.\n"
+                  "The largest cost rests on an assumed figure for %s: %s.\n",
                   costs[advice->limit].name, cure_of_assumption(planning));
     else
         add_limit_named(planning, text);

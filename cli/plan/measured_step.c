@@ -148,8 +148,8 @@ void planning_measured_step(const struct planning *planning, struct text *text)
     add_part(omits_shards ? "waiting for the exchange between replicas, as simulated"
                           : "waiting for the network, as simulated",
              parts.network_s, &parts, text);
-    add_part(parts.rival != NULL ? "unexplained by today's algorithm" : "unexplained", parts.unexplained_s, &parts,
-             text);
+    add_part(parts.rival != NULL ? "unexplained by the baseline's algorithm" : "unexplained", parts.unexplained_s,
+             &parts, text);
     if (parts.unexplained_s > clear_s)
         add_causes(planning, &parts, text);
     text_add(text, "\n");

@@ -26,7 +26,7 @@ static void add_bound(const struct planning *planning, struct text *text)
     const bool bound_applies = !candidate_uses_library(advice_winner(advice)) && advice->bound.time_s != 0;
     if (!has_limit || !bound_applies)
         return;
-    text_addf(text, "No allreduce of the whole gradient takes less than %.2f ms, a bound set by %s",
+    text_addf(text, "No allreduce of the whole gradient takes less than %.2f ms, a lower bound set by %s",
               advice->bound.time_s * 1e3, advice->bound.link);
     if (advice->bound.site[0] != '\0')
         text_addf(text, " (%s)", advice->bound.site);
@@ -38,7 +38,7 @@ static void add_bound(const struct planning *planning, struct text *text)
 static void add_left_out(const struct planning *planning, struct text *text)
 {
     text_add(text,
-             "Not simulated: data loading, slow workers, other collectives such as SyncBatchNorm's, the optimizer,\n"
+             "Not simulated: data loading, stragglers, other collectives such as SyncBatchNorm's, the optimizer,\n"
              "the GPU time that exchanges take from backward, and a network that is slower than the platform says.\n");
     if (!option_given(planning->options, "measured-step"))
         text_add(text, "Pass --measured-step to see how much of your real step they take.\n");
@@ -81,12 +81,13 @@ static void add_stand_in(const struct planning *planning, struct text *text)
     const struct candidate *today = &planning->advice.today;
     if (candidate_uses_library(today)) {
         if (!nccl_mpi_is_measured(&planning->platform, today->spec))
-            text_add(text,
-                     "# All logs set NCCL_ALGO, so today assumes that NCCL takes the fastest of them by itself.\n");
+            text_add(
+                text,
+                "# All logs set NCCL_ALGO, so the baseline assumes that NCCL takes the fastest of them by itself.\n");
         return;
     }
     if (planning->platform.measured.curves > 0)
-        text_add(text, "# The logs' times cannot follow unequal links, so ");
+        text_add(text, "# The logs' times do not apply to heterogeneous links, so ");
     else
         text_add(text, "# The platform has no times of NCCL, so ");
     text_addf(text, "%s stands for DDP's allreduce. Over TCP, the real one can be far slower.\n",
@@ -99,15 +100,15 @@ static void add_paths(const struct planning *planning, struct shown_rows shown, 
     if (planning->request.from_gpu)
         text_add(text, "# The gradients are assumed to be on GPUs. If you train on CPUs, pass --reduce-on=platform.\n");
     if (staging == STAGING_VECTOR)
-        text_addf(text,
-                  "# A schedule that chorale.launch names runs in host memory. Its rows pay for that, and copy at "
-                  "%.0f GB/s.\n",
-                  STAGING_COPY_RATE * 1e-9);
+        text_addf(
+            text,
+            "# chorale.launch runs chorale's schedules in host memory. Their rows include the copies, at %.0f GB/s.\n",
+            STAGING_COPY_RATE * 1e-9);
     if (shown.own && !planning->model.built_in && option_given(planning->options, "segment"))
         text_add(text,
                  "# chorale.launch chooses its own segment size, so its rows may differ from this --segment's.\n");
     if (staging == STAGING_SEGMENTS)
-        text_add(text, "# chorale train sends between nodes through host memory, and its rows pay for that.\n");
+        text_add(text, "# chorale train sends between nodes through host memory, and its rows include that cost.\n");
     if (shown.batched)
         text_add(text, "# For gossip and for bf16, chorale.launch spends time in Python, which is not simulated.\n");
 }

@@ -330,7 +330,7 @@ static enum status add_spec(const struct advice_request *request, const struct s
     const bool could_drift = (shape->traits & TRAIT_EQUAL_BITS) == 0 && shape->workers > 1;
     if (could_drift && made.named != NULL)
         status =
-            fail(STATUS_USAGE, "%s can give the workers unequal sums: simulate it with chorale sim train", made.spec);
+            fail(STATUS_USAGE, "%s can give the workers different sums: simulate it with chorale sim train", made.spec);
     if (could_drift)
         goto done;
     TRY_TO(done, sim_work_hash(shape, request->train.network.layout, &made.schedule));
@@ -370,7 +370,9 @@ static enum status add_named(const struct advice_request *request, const struct 
     if (length >= ADVICE_NAME)
         return fail(STATUS_USAGE, "%.60s... is longer than %d bytes: use a shorter path", made.spec, ADVICE_NAME - 1);
     if (spec->kind != SPEC_SCHEDULE || !spec_is_exact(spec))
-        return fail(STATUS_USAGE, "%s is no exact allreduce of chorale: simulate it with chorale sim train", made.spec);
+        return fail(STATUS_USAGE,
+                    "%s is not one of chorale's exact allreduce algorithms: simulate it with chorale sim train",
+                    made.spec);
     return lists_way(list, &made) ? STATUS_OK : add_spec(request, spec, made, list);
 }
 

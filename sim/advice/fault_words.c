@@ -145,7 +145,7 @@ static void add_saving(const struct platform *platform, const struct fault *faul
     fault_mend(fault, &mended);
     const int point = fault->kind == FAULT_FALL ? fault->lowest : curve->points - 1;
     const double mended_s = mended.measured.curve[curve - platform->measured.curve].seconds[point];
-    text_add(text, "If that is mended, an allreduce of ");
+    text_add(text, "If that is fixed, an allreduce of ");
     add_size(curve->bytes[point], text);
     text_addf(text, " becomes up to %.1f times as fast.\n", curve->seconds[point] / mended_s);
 }

@@ -116,7 +116,7 @@ enum status advice_find_limit(const struct advice_request *request, struct advic
         if (!without.simulated) {
             advice->gain[cost] = (double)NAN;
             if (!decided)
-                text_addf(&advice->untried, "too long to simulate here: the best way without its %s\n",
+                text_addf(&advice->untried, "too long to simulate here: the best option without its %s\n",
                           cost_names[cost]);
             continue;
         }

@@ -255,7 +255,8 @@ static enum status simulate_today(const struct advice_request *request, struct a
         struct candidate tree;
         TRY(simulate_defaults(request, "double-binary-tree", advice, &tree));
         if (tree.simulated != today->simulated)
-            text_addf(&advice->untried, "too long to simulate here: DDP's defaults as a %s, so today may be faster\n",
+            text_addf(&advice->untried,
+                      "too long to simulate here: DDP's defaults as a %s, so the baseline may be faster\n",
                       tree.simulated ? "ring" : "tree");
         const bool tree_wins = tree.simulated && (!today->simulated || tree.result.step_s < today->result.step_s);
         const struct candidate *loser = tree_wins ? today : &tree;

@@ -202,7 +202,7 @@ class Claims(Case):
     def test_an_efficient_step_names_the_networks_share_and_what_is_left_out(self):
         self.calibrate({4: lambda _: 40})
         text = self.text(f"plan --platform=p -n 32 {MODEL}")
-        self.assertIn("the network explains at most 2 % of today's step", text)
+        self.assertIn("the network explains at most 2 % of the baseline step", text)
         self.assertIn("data loading", text)
         serial_ms = 4e9 / (25 * MIB) * time_us(32, 25 * MIB, 40) / 1e3
         share = int(re.search(r"rises to (\d+) %", text).group(1))
@@ -253,7 +253,7 @@ class Claims(Case):
             self.assertEqual(
                 (plan["limit"], max(plan["gains"], key=plan["gains"].get)), ("unknown", cost)
             )
-            self.assertNotIn("Its limit is the", self.text(f"plan --platform={words}"))
+            self.assertNotIn("The bottleneck is the", self.text(f"plan --platform={words}"))
 
 
 class Paths(Case):
@@ -368,7 +368,7 @@ class Inventions(Case):
         catalogue_us = min(row["time_us"] for row in found["candidates"] if row["shape"] is None)
         self.assert_near(1 + found["gain"], catalogue_us / found["time_us"], 0.02)
         text = self.text(self.INVENT)
-        self.assertRegex(text, rf"\AAn invented allreduce is {100 * found['gain']:.0f} % faster")
+        self.assertRegex(text, rf"\AA synthesized allreduce is {100 * found['gain']:.0f} % faster")
         self.assertLess(text.index("needs no file"), text.index("--method=trees:file=t train.py"))
         words = re.search(r"chorale (plan .*)", text).group(1)
         best = self.json(f"{words} --parameters=20M --step=20ms")["exact"][0]
@@ -378,7 +378,7 @@ class Inventions(Case):
     def test_a_named_algorithm_has_a_row_even_if_it_loses(self):
         words = "plan --platform=ethernet-10g -n 5 --parameters=20M --step=20ms"
         self.assertRegex(self.text(f"{words} --allreduce=naive"), r"-\d+ % .*--method=naive")
-        self.assertIn("no exact", self.run_program(f"{words} --allreduce=gossip", 2).stderr)
+        self.assertIn("not one of", self.run_program(f"{words} --allreduce=gossip", 2).stderr)
         self.text(self.INVENT)
         self.assertIn("7 workers", self.run_program(f"{words} --allreduce=trees:file=t", 2).stderr)
 

@@ -135,7 +135,7 @@ class Logs(Case):
         self.assertTrue(0.3 < best["gain"] < hook["gain"])
         self.assertRegex(
             text,
-            rf"(?s)\AToday, with DDP's defaults: {100 * today['efficiency']:.1f} "
+            rf"(?s)\ADDP baseline \(default settings\): {100 * today['efficiency']:.1f} "
             r"%.*bucket_cap_mb.*bf16_compress",
         )
         self.assertNotRegex(text, "explains at most|chorale train")
@@ -193,7 +193,8 @@ class Logs(Case):
                 (best["trust"]["basis"], self.again(best)), ("fitted", best["step_ms"])
             )
             self.assertRegex(
-                self.text(words), f"(?s)best  NCCL_ALGO={winner}.*NCCL_ALGO={loser}.*today assumes"
+                self.text(words),
+                f"(?s)best  NCCL_ALGO={winner}.*NCCL_ALGO={loser}.*baseline assumes",
             )
 
 
@@ -349,7 +350,7 @@ class Unequal(Case):
         text = self.text(
             "plan --platform=far.txt -n 2 --parameters=30B --step=1ms --reduce-on=platform"
         )
-        self.assertRegex(text, r"Probably the fastest exact way, at 240\d\d ms.*\n  torchrun")
+        self.assertRegex(text, r"Probably the fastest exact option, at 240\d\d ms.*\n  torchrun")
         self.assertNotRegex(text, "  best  |The best")
 
     def test_gossip_follows_the_sites(self):

@@ -210,8 +210,8 @@ Test(plan, says_when_exact_training_suffices)
 {
     struct outcome outcome;
     program_run("plan -n 3 --platform=dgx-a100 --profile=a100-amp --batch=64", &outcome);
-    cr_expect(strncmp(outcome.out, "Today, with DDP's defaults: 9", 29) == 0 &&
-                  contains(outcome.out, "the network explains at most 1 % of today's step"),
+    cr_expect(strncmp(outcome.out, "DDP baseline (default settings): 9", 34) == 0 &&
+                  contains(outcome.out, "the network explains at most 1 % of the baseline step"),
               "%s", outcome.out);
     outcome_release(&outcome);
     program_run("sim train --allreduce=naive -n 7 --platform=ethernet-10g --profile=p100-fp32", &outcome);
