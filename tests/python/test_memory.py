@@ -20,7 +20,7 @@ from torch import nn
 
 from chorale._training import _carrier, _job, _vectors
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/pytorch.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs/pytorch/execution.md"
 LAYERS, WIDTH = 32, 64
 VECTOR = 4 * LAYERS * WIDTH**2
 PIECES = 0.05  # the vectors by which temporary pieces may differ between two phases
@@ -82,7 +82,7 @@ def measure(rank, size):
 
 def table_of_manual():
     """Return the options and the vectors of each row."""
-    section = MANUAL.read_text().partition("### Memory")[2].partition("\n#")[0]
+    section = MANUAL.read_text().partition("\n## Memory")[2].partition("\n#")[0]
     return re.findall(r"^\| `(.+?)` \| (\d+) \|", section, re.M)
 
 
