@@ -152,7 +152,7 @@ class Published(unittest.TestCase):
             self.assertEqual(typed, [], f"{page.name}: let an experiment print these figures")
 
     def test_every_experiment_has_a_short_help_and_a_row_in_the_manual(self):
-        manual = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
+        manual = (ROOT / "docs/experiments.md").read_text(encoding="utf-8")
         for path in set((ROOT / "experiments").glob("*.py")) - {ROOT / "experiments/chorale.py"}:
             self.assertIn(f"| `{path.name}` |", manual)
             text = subprocess.check_output(
@@ -194,7 +194,7 @@ class Runs(unittest.TestCase):
         self.assertIn(f"| 4K | {stats.number((rows[0]['us'] + rows[3]['us']) / 2)} (", done.stdout)
 
     def test_the_manuals_example_runs(self):
-        manual = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
+        manual = (ROOT / "docs/experiments.md").read_text(encoding="utf-8")
         self.check_example(re.search(r"```python\n(.*?)```", manual, re.S)[1])
 
     def test_the_example_of_release_0_4_0_runs(self):
