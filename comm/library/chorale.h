@@ -1,4 +1,8 @@
-/* chorale.h - libchorale: collectives and gossip between processes, by any schedule that `chorale list` shows.
+/* chorale.h - libchorale: collectives, gossip and training methods between processes.
+ * The manual's page docs/reference/c.md is generated from the comments in this header.
+ *
+ * libchorale runs collectives between processes with any of the algorithms that `chorale list` shows. Each process is
+ * a worker, which corresponds to an MPI rank, and a group of workers corresponds to a communicator.
  *
  *     chorale_group *group;
  *     if (chorale_open(NULL, &group) < 0 ||
@@ -6,22 +10,23 @@
  *         fprintf(stderr, "%s\n", chorale_error());
  *     chorale_close(group);
  *
- * Order. All workers of a group make the same collective calls in the same order. A group runs them one at a time.
- * Different groups run concurrently.
+ * Order of calls. All workers of a group must make the same collective calls in the same order. A group runs its calls
+ * one at a time, while different groups run concurrently.
  *
- * Errors. Functions return a chorale_status, which is negative on failure. CHORALE_USAGE and CHORALE_REFUSED reject one
- * call, and the group stays usable. Any other failure of a running collective ends the group on all workers. Their
- * pending and later calls then fail with the same cause, and only chorale_close() remains to be called.
- * The library prints nothing, installs no signal handler and never exits.
+ * Errors. Functions return a chorale_status, which is negative on failure. CHORALE_USAGE and CHORALE_REFUSED reject a
+ * single call, and the group stays usable. Any other failure of a running collective ends the group on all workers:
+ * their pending and later calls fail with the same cause, and the only useful call is then chorale_close(). The library
+ * prints nothing, installs no signal handler and never exits the process.
  *
- * Threads. Any thread may call any function, but chorale_close() must be a group's last call. One thread at a time may
- * use a chorale_work. A blocking call on an idle group runs in the caller's thread. Other calls run in the group's
- * threads, which block all signals. chorale_open() may call setenv() for libfabric, so it must not race with setenv().
+ * Threads. Any thread may call any function, but chorale_close() must be the last call on a group, and only one thread
+ * at a time may use a chorale_work. A blocking call on an idle group runs in the caller's thread. Other calls run in
+ * the group's own threads, which block all signals. chorale_open() may call setenv() to configure libfabric, so it must
+ * not race with setenv() in another thread.
  *
- * fork(). A child cannot use its parent's groups: calls return CHORALE_USAGE, and chorale_close(), chorale_abort() and
- * chorale_free() do nothing. The child may open its own groups.
+ * Forked processes. After fork(), the child cannot use its parent's groups. Calls on them return CHORALE_USAGE, and
+ * chorale_close(), chorale_abort() and chorale_free() do nothing. The child may open groups of its own.
  *
- * Versions. This interface only grows while the soname is libchorale.so.0. */
+ * Versions. As long as the soname is libchorale.so.0, releases only add to this interface. */
 #ifndef CHORALE_H
 #define CHORALE_H
 
@@ -32,119 +37,159 @@
 extern "C" {
 #endif
 
+/* ---- version, errors and basic types ---- */
+
+/* The release of chorale that this header belongs to. */
 #define CHORALE_VERSION "0.6.0"
 
+/* The result of a library call. Negative values are failures, and chorale_error() then explains the cause. */
 typedef enum {
     CHORALE_OK = 0,
-    CHORALE_AGAIN = 1,    /* the call is not complete yet */
-    CHORALE_USAGE = -1,   /* an argument or an environment variable is invalid */
-    CHORALE_REFUSED = -2, /* the algorithm does not support this call, for example this worker count */
-    CHORALE_NO_MEMORY = -3,
-    CHORALE_IO = -4,
+    CHORALE_AGAIN = 1,        /* the call is not complete yet */
+    CHORALE_USAGE = -1,       /* an argument or an environment variable is invalid */
+    CHORALE_REFUSED = -2,     /* the algorithm does not support this call, for example this worker count */
+    CHORALE_NO_MEMORY = -3,   /* an allocation failed */
+    CHORALE_IO = -4,          /* an operation on a file or the network failed */
     CHORALE_FORMAT = -5,      /* a file or a message is malformed */
     CHORALE_TIMEOUT = -6,     /* a worker hangs or is stopped */
     CHORALE_PEER_LOST = -7,   /* a worker died, exited or called chorale_abort() */
     CHORALE_MISMATCH = -8,    /* the workers made different calls, or one closed the group early */
     CHORALE_UNAVAILABLE = -9, /* a transport, library or resource is missing */
-    CHORALE_INTERNAL = -10,
+    CHORALE_INTERNAL = -10,   /* a bug in chorale */
     CHORALE_INTERRUPTED = -11 /* `chorale run` received a signal */
 } chorale_status;
 
+/* The type of a buffer's elements: float, double, int32_t, int64_t, IEEE half precision or bfloat16. */
 typedef enum { CHORALE_F32, CHORALE_F64, CHORALE_I32, CHORALE_I64, CHORALE_F16, CHORALE_BF16 } chorale_dtype;
-typedef enum { CHORALE_SUM, CHORALE_MIN, CHORALE_MAX, CHORALE_AVG } chorale_op; /* integer means are truncated */
+/* The operator of a reduction. With CHORALE_AVG, the mean of integers is truncated. */
+typedef enum { CHORALE_SUM, CHORALE_MIN, CHORALE_MAX, CHORALE_AVG } chorale_op;
 
+/* An opaque handle of a group of workers, which chorale_open() creates and chorale_close() frees. */
 typedef struct chorale_group chorale_group;
+/* An opaque handle of a non-blocking call, like an MPI_Request. Pass it to chorale_wait() or chorale_forget(). */
 typedef struct chorale_work chorale_work;
 
-const char *chorale_version(void); /* the loaded library's CHORALE_VERSION */
-/* Return one line that explains the failure just returned to this thread. It is valid until the thread's next call. */
+/* Return the version of the loaded library, which can be newer than the CHORALE_VERSION of your build. */
+const char *chorale_version(void);
+/* Return one line that explains the failure which the library has just returned to this thread. The text is valid until
+ * the thread's next call of the library. */
 const char *chorale_error(void);
-const char *chorale_status_name(int status); /* "timeout", "peer-lost", ... */
+/* Return a short name for a chorale_status, such as "timeout" or "peer-lost". */
+const char *chorale_status_name(int status);
 
-/* ---- values ---- */
+/* ---- parsing times and sizes ---- */
 
+/* The kind of value that chorale_parse() reads, and the unit of its result. */
 typedef enum { CHORALE_SECONDS, CHORALE_BYTES } chorale_unit;
-/* Convert a time such as "15ms", or a size such as "8GiB", as the program's options do. docs/values.md has the
- * spellings. A bare number is in `unit` already. The value is finite and not negative, and a size is not rounded.
- * Text that is no such value returns CHORALE_FORMAT. Ambiguous text, such as the time "5m", returns CHORALE_USAGE.
- * On failure *value is unchanged. */
+/* Convert a time such as "15ms" to seconds, or a size such as "8GiB" to bytes, as chorale's command-line options do.
+ * docs/values.md lists the accepted spellings. A number without a unit is taken to be in `unit` already. The result is
+ * finite and not negative, and a size is not rounded to whole bytes.
+ *
+ * The function returns CHORALE_FORMAT if the text is not a time or size, and CHORALE_USAGE if it is ambiguous, as the
+ * time "5m" is. On failure, `*value` is unchanged. */
 int chorale_parse(const char *text, chorale_unit unit, double *value);
 
 /* ---- groups ---- */
 
-/* A key-value store that all workers share, such as torch's Store, Redis or a folder. Each group needs its own key
- * space. Keys and values are ASCII strings of fewer than 1000 characters, without spaces or slashes. One value is the
- * group's secret. Only chorale_open() calls the functions, in the caller's thread. They return 0 on success. */
+/* A key-value store through which the workers find each other when they open a group without a launcher. You can
+ * implement it with torch's Store, Redis or a shared folder, for example. Each group needs its own key space, and one
+ * of the stored values is the secret that authenticates the group's workers.
+ *
+ * Keys and values are ASCII strings of fewer than 1000 characters, without spaces or slashes. Only chorale_open() calls
+ * the store's two functions, in the caller's thread, and they must return 0 on success. */
 typedef struct {
-    void *context;
+    void *context;  /* passed to `set` and `get` */
     int rank, size; /* this worker's rank, and the number of workers (at most 1024) */
+    /* Store a value under a key. */
     int (*set)(void *context, const char *key, const char *value);
-    /* Wait up to `seconds` for the key. Copy its value and the final NUL into `value`, which holds `bytes`. */
+    /* Wait up to `seconds` for the key. Copy its value and the final NUL into `value`, which has room for `bytes`. */
     int (*get)(void *context, const char *key, double seconds, char *value, size_t bytes);
 } chorale_store;
 
-/* Initialise with {sizeof(chorale_options)}. All workers pass the same transport and wire format. */
+/* The options of chorale_open(). Initialise the struct with `{sizeof(chorale_options)}`, which selects all defaults.
+ * All workers must pass the same transport and wire format. */
 typedef struct {
-    size_t size;
-    /* NULL selects the launcher: torchrun, mpirun, srun, `chorale run`, or RANK, WORLD_SIZE, MASTER_ADDR and
-     * MASTER_PORT. A process can join its launcher only once. Without a launcher the group has one worker. */
+    size_t size; /* the size of this struct */
+    /* With NULL, the workers find each other through their launcher: torchrun, mpirun, srun, `chorale run`, or the
+     * variables RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT. A process can join its launcher only once. Without a
+     * store and without a launcher, the group has one worker. */
     const chorale_store *store;
-    /* "shm", "tcp", or a libfabric provider such as "verbs", "efa" or "cxi". "shm+verbs" and so on add shared memory
-     * within hosts. NULL = "auto": shm within hosts, and between them the best provider that works. */
+    /* "shm", "tcp", or a libfabric provider such as "verbs", "efa" or "cxi". A name such as "shm+verbs" adds shared
+     * memory within hosts. NULL means "auto": shared memory within hosts, and the best working provider between
+     * them. */
     const char *transport;
-    const char *interface; /* network interfaces or adapters, such as "eth0" or "mlx5_0,mlx5_1"; NULL = automatic */
-    double deadline;       /* timeout in seconds without progress; 0 = CHORALE_DEADLINE, or else 30 */
-    /* The compression of chorale_allreduce()'s f32 sums and means, such as "bf16" or "top-k:ratio=0.01"; NULL = none.
-     * Formats with error feedback add their error to the next equal call that has the same input address. */
+    const char *interface; /* network interfaces or adapters, such as "eth0" or "mlx5_0,mlx5_1"; NULL is automatic */
+    /* The timeout: a call fails after this many seconds without progress. With 0, the timeout is the value of the
+     * environment variable CHORALE_DEADLINE, or else 30. */
+    double deadline;
+    /* The wire format, which compresses the f32 sums and means of chorale_allreduce(), such as "bf16" or
+     * "top-k:ratio=0.01". NULL means no compression. A format with error feedback adds its compression error to the
+     * next call that has the same arguments and the same input address. */
     const char *wire;
 } chorale_options;
 
-/* Wait for all workers and open a group. `options` may be NULL. On failure *group is NULL. */
+/* Wait for all workers and open a group. `options` may be NULL for the defaults. On failure, `*group` is NULL. */
 int chorale_open(const chorale_options *options, chorale_group **group);
-/* Finish pending calls, wait for the other workers, and free the group with its memory and its chorale_work handles.
- * The deadline applies, so close a group before one worker starts a long task of its own.
- * A failed group is freed without waiting for other workers, and its failure is returned. Accepts NULL.
- * Only CHORALE_USAGE, which a callback gets, leaves the group open. */
+/* Finish the pending calls, wait for the other workers, and free the group with its memory and its chorale_work
+ * handles. The group's timeout applies to this wait, so close the group before one worker starts a long task of its
+ * own. `group` may be NULL.
+ *
+ * If the group has failed, chorale_close() frees it without waiting for the other workers, and returns the failure. The
+ * group stays open only if the result is CHORALE_USAGE, which happens when a completion callback calls this
+ * function. */
 int chorale_close(chorale_group *group);
-/* End the group. Calls on all workers fail with CHORALE_PEER_LOST and "rank R on HOST: CAUSE". This also interrupts
- * calls in other threads. The process may exit once this function returns. A failed group keeps its first cause. */
+/* End the group on all workers. Their calls fail with CHORALE_PEER_LOST and the message "rank R on HOST: CAUSE", and
+ * calls in other threads of this process are interrupted too. The process may exit as soon as this function returns.
+ * If the group has failed already, it keeps the cause of that first failure. */
 void chorale_abort(chorale_group *group, const char *cause);
-/* Change the deadline of this worker's later calls; 0 restores the initial one. This sends no message and never waits.
- * The initial deadline still limits how long a process may be stopped, and chorale_describe() still shows it. */
+/* Change the timeout of this worker's later calls. 0 restores the timeout that the group was opened with. The function
+ * sends no message and never waits. The initial timeout still limits how long a process may be stopped, for example in
+ * a debugger, and chorale_describe() still shows the initial timeout. */
 int chorale_set_deadline(chorale_group *group, double seconds);
-/* Choose schedules as if each `node_workers` consecutive workers shared a node. Results then have the bits of such a
- * cluster. Messages travel as before. All workers call this once, before the group's first collective or method. */
+/* Make the algorithms behave as if every `node_workers` consecutive ranks shared a node. The results are then bitwise
+ * identical to those on a cluster with such nodes, although messages still use the real transport. If you use this
+ * function, all workers must call it once, before the group's first collective or training method. */
 int chorale_place(chorale_group *group, int node_workers);
+/* Return this worker's rank in the group, counted from 0. */
 int chorale_rank(const chorale_group *group);
+/* Return the number of workers in the group. */
 int chorale_size(const chorale_group *group);
-const char *chorale_describe(const chorale_group *group); /* the transport and settings in use; owned by the group */
+/* Return a line that describes the transport and the settings in use. The group owns the text. */
+const char *chorale_describe(const chorale_group *group);
 
 /* ---- collectives ----
  *
- * `spec` names a schedule and its options, such as "ring" or "hierarchical:intra=ring,inter=rhd". NULL selects the
- * default. Buffers are in host memory, at any address. Input and output may overlap. Empty buffers may be NULL.
+ * The argument `spec` of a collective names an algorithm and its options, such as "ring" or
+ * "hierarchical:intra=ring,inter=rhd", and NULL selects the default. docs/reference/algorithms.md lists the names.
+ * Buffers are in host memory and need no alignment. Input and output may overlap, and an empty buffer may be NULL.
  *
- * With work == NULL a call blocks. Otherwise it returns at once, and *work must go to chorale_wait() or
- * chorale_forget(). Do not touch the buffers until the call is complete. After a failure the output is undefined.
- * With verbs, efa or libfabric's shm provider, leave the buffers of a failed call untouched until chorale_close(). */
+ * A collective blocks if its argument `work` is NULL. Otherwise it returns at once, and you must pass `*work` to
+ * chorale_wait() or chorale_forget(). Do not touch the buffers until the call is complete. After a failure the output
+ * is undefined. With the transports verbs and efa, or libfabric's shm provider, leave the buffers of a failed call
+ * untouched until chorale_close(). */
 
-/* The default spec is "auto". The next three functions default to "broadcast", "allgather" and "reduce-scatter". */
+/* Reduce `count` elements over all workers, and give every worker the result. The default `spec` is "auto". */
 int chorale_allreduce(chorale_group *group, const char *spec, const void *input, void *output, size_t count,
                       chorale_dtype dtype, chorale_op op, chorale_work **work);
+/* Copy the buffer `data` of the rank `root` to all workers. The default `spec` is "broadcast". */
 int chorale_broadcast(chorale_group *group, const char *spec, void *data, size_t bytes, int root, chorale_work **work);
-/* `input` has `bytes`. `output` receives the inputs of all workers in rank order. */
+/* Gather the inputs of all workers into `output`, in rank order. `bytes` is the size of one worker's input. The default
+ * `spec` is "allgather". */
 int chorale_allgather(chorale_group *group, const char *spec, const void *input, void *output, size_t bytes,
                       chorale_work **work);
-/* `input` has one block of `count` elements per worker. Rank r receives the reduction of all blocks r. */
+/* Reduce over all workers, and give each worker one block of the result. `input` has one block of `count` elements per
+ * worker, and rank r receives the reduction of block r. The default `spec` is "reduce-scatter". */
 int chorale_reduce_scatter(chorale_group *group, const char *spec, const void *input, void *output, size_t count,
                            chorale_dtype dtype, chorale_op op, chorale_work **work);
-/* Run one gossip step on f32 or f64: the output is the weighted mean of this worker's and its neighbours' inputs.
- * `graph` is a spec such as "ring" or "torus:rows=2"; the default is "one-peer-exponential". `step` selects the
- * neighbours in graphs that change over time. */
+/* Run one gossip step on f32 or f64 elements: the output is the weighted mean of this worker's input and its
+ * neighbours' inputs. `graph` names a gossip graph, such as "ring" or "torus:rows=2", and the default is
+ * "one-peer-exponential". `step` selects the neighbours in graphs that change from step to step. */
 int chorale_mix(chorale_group *group, const char *graph, uint64_t step, const void *input, void *output, size_t count,
                 chorale_dtype dtype, chorale_work **work);
+/* Wait until all workers have called this function. */
 int chorale_barrier(chorale_group *group, chorale_work **work);
 
+/* Identifies a collective for the functions that check, simulate or export one. CHORALE_MIX is chorale_mix(). */
 typedef enum {
     CHORALE_ALLREDUCE,
     CHORALE_BROADCAST,
@@ -152,321 +197,437 @@ typedef enum {
     CHORALE_REDUCE_SCATTER,
     CHORALE_MIX
 } chorale_collective;
-/* Check at start-up that a spec is valid and supports the group's workers and wire format. This sends no message. */
+/* Check that `spec` is valid for a collective, and that it supports the group's worker count and wire format. The
+ * function sends no message, so you can use it to reject a bad configuration at start-up. */
 int chorale_check(chorale_group *group, chorale_collective collective, const char *spec);
 
 /* ---- non-blocking calls ---- */
 
-/* Return CHORALE_AGAIN or the call's result. `work` stays valid. */
+/* Return CHORALE_AGAIN if a non-blocking call is still running, and otherwise its result. `work` stays valid. */
 int chorale_test(chorale_work *work);
-/* Wait for the call, return its result and free `work`. After `seconds`, return CHORALE_AGAIN and keep `work`.
- * With 0 seconds, only the group's deadline applies. */
+/* Wait for a non-blocking call, return its result and free `work`. If the call is still running after `seconds`, return
+ * CHORALE_AGAIN and keep `work` valid. With 0 seconds, only the group's timeout limits the wait. */
 int chorale_wait(chorale_work *work, double seconds);
-/* `error` is "" on success, and is valid until the callback returns. */
+/* The completion callback of chorale_forget(). `status` is the result of the call. `error` is the error message, or an
+ * empty string on success, and is valid until the callback returns. */
 typedef void chorale_done(void *context, int status, const char *error);
-/* Free `work` when it completes, and call `done` once unless it is NULL. The callback runs in one of the group's
- * threads, or in this function if the call is complete already. Callbacks start in the order of the calls, but can
- * overlap. A callback may make further calls and wait for them, but must not close the group. */
+/* Detach a non-blocking call: when it completes, free `work` and call `done` once, unless `done` is NULL. The callback
+ * runs in one of the group's threads, or inside this function if the call is complete already. Callbacks start in the
+ * order of their calls, but can overlap. A callback may make further calls and wait for them, but must not close the
+ * group. */
 void chorale_forget(chorale_work *work, chorale_done *done, void *context);
 
 /* ---- shared memory ----
  *
- * Workers of one host read each other's shared buffers directly, which saves a copy. A worker can share up to 240
- * buffers per group. These functions are not collective, but they wait for a running collective. */
+ * Workers on the same host can read each other's shared buffers directly, which saves a copy in each collective. A
+ * worker can share up to 240 buffers per group. The functions that manage shared buffers are not collective, but they
+ * wait until a running collective has ended. */
 
-/* Allocate zeroed, page-aligned memory. It is ordinary memory if it cannot be shared. */
+/* Allocate a zeroed, page-aligned shared buffer. If the memory cannot be shared, you get ordinary memory instead. */
 int chorale_alloc(chorale_group *group, size_t bytes, void **memory);
-/* Share `memory`, which maps the first `bytes` of `fd` with MAP_SHARED (memfd_create, shm_open). `fd` may be closed
- * afterwards. Keep the mapping and the file's length until chorale_free() or chorale_close(), which leave it mapped.
- * CHORALE_UNAVAILABLE means that the memory is not shared; collectives accept it nevertheless. */
+/* Share a buffer that you have mapped yourself. `memory` must map the first `bytes` of the file `fd` with MAP_SHARED,
+ * where the file comes from memfd_create() or shm_open(). You may close `fd` afterwards. Keep the mapping and the
+ * file's length until chorale_free() or chorale_close(), neither of which unmaps the buffer. CHORALE_UNAVAILABLE means
+ * that the buffer could not be shared, but collectives still accept it. */
 int chorale_adopt(chorale_group *group, void *memory, size_t bytes, int fd);
-/* Undo chorale_alloc() or chorale_adopt(). This worker's calls on the memory must be complete. Accepts NULL. */
+/* Free a buffer from chorale_alloc(), or stop sharing one from chorale_adopt(). This worker's calls on the buffer must
+ * be complete. `memory` may be NULL. */
 void chorale_free(chorale_group *group, void *memory);
 
 /* ---- training methods ----
  *
- * One loop runs a training method of the catalogue, on one real worker or on all simulated workers. The library owns
- * the f32 vectors, and performs sums and exchanges. The caller performs passes and updates, so any optimizer works:
+ * libchorale can run a training method, such as gossip or DiLoCo, on your own model and with your own optimizer. The
+ * library owns the model as a vector of f32, and performs the method's averaging and communication. Your code runs a
+ * loop of turns. A turn is the next piece of work that the library needs from you, such as a forward and backward pass
+ * (CHORALE_PASS) or an optimizer update (CHORALE_UPDATE). The same loop runs either one real worker of a group, or all
+ * workers of a simulation in one process:
  *
  *     chorale_turn turn = {sizeof turn};
  *     while (chorale_method_next(method, rate, &turn) == CHORALE_OK && turn.kind != CHORALE_OVER)
- *         perform the turn for worker turn.rank;
+ *         perform_turn(&turn); // for the worker turn.rank
  *
- * With fixed partners, each step has one PASS per worker in rank order, then the UPDATEs, then one STEP_END.
- * Simulated and real workers compute equal bits if their nodes are equal. Wire formats that encode whole segments, such
- * as top-k, also need the segments of 256 KiB that one host uses.
+ * Most methods have fixed partners, which means that who communicates with whom does not depend on timing. Each of
+ * their steps has one CHORALE_PASS per worker in rank order, then the CHORALE_UPDATE turns, and then one
+ * CHORALE_STEP_END. Simulated and real workers compute bitwise identical results if their node layouts are equal. With
+ * a wire format that compresses each segment of a message separately, such as top-k, the real workers must also use
+ * segments of 256 KiB, as workers on one host do.
  *
- * In an asynchronous method the partners depend on time. It needs simulated workers, or options.meetings of an earlier
- * run, which real workers repeat. A step is then `workers` passes of any workers. The run has as many steps as fit
- * without any worker exceeding options.steps passes. Slow workers therefore make fewer passes. Each update uses the rate
- * of the worker's own last pass. All real workers get each JOIN and STEP_END, and can use their group at these turns.
+ * In an asynchronous method, the partners of each exchange depend on timing. Such a method runs on simulated workers,
+ * while real workers can only replay the exchanges of an earlier run, which you pass in `options.meetings`. A step of
+ * an asynchronous method consists of as many forward and backward passes as there are workers, whichever workers make
+ * them. The run has as many steps as fit without any worker exceeding `options.steps` passes, so stragglers make fewer
+ * passes. Each update uses the learning rate of the worker's own last pass. All real workers get every CHORALE_JOIN and
+ * CHORALE_STEP_END, and can call collectives on their group at these turns.
  *
- * One thread at a time may use a method. On real workers, open, next and average are collective calls of the group. */
+ * Only one thread at a time may use a chorale_method. On real workers, chorale_method_open(), chorale_method_next() and
+ * chorale_method_average() are collective calls of the group. */
 
+/* An opaque handle of one training run, which chorale_method_open() creates and chorale_method_close() frees. */
 typedef struct chorale_method chorale_method;
 
-/* Initialise with {sizeof(chorale_method_options)}. chorale_method_open() copies all that it needs. */
+/* The options of chorale_method_open(), which copies all that it needs. Initialise the struct with
+ * `{sizeof(chorale_method_options)}`. The fields `workers`, `platform`, `pass_seconds`, `inject` and `reduces_on_gpu`
+ * apply only to simulated workers. To simulate times or an asynchronous method, you must set `steps`, `platform` and
+ * `pass_seconds`. */
 typedef struct {
-    size_t size;
-    const char *method;         /* such as "diloco:period=50"; NULL = "synchronous" */
-    const char *wire;           /* NULL = the method's default; the group's wire format does not apply */
-    const size_t *tensor_sizes; /* the elements of each tensor, first layer first; fragments consist of whole tensors */
-    size_t tensors;
-    const float *start; /* the initial parameters; real workers get rank 0's. NULL = only facts and times are wanted */
-    uint64_t seed;      /* for random graphs, random compression and vary= */
-    uint64_t steps;     /* the length of each worker's loop; 0 = until chorale_method_finish() */
+    size_t size;        /* the size of this struct */
+    const char *method; /* the training method, such as "diloco:period=50"; NULL means "synchronous" */
+    const char *wire;   /* the wire format; NULL means the method's default, not the group's wire format */
+    /* The number of elements in each of the model's tensors, first layer first. A method that exchanges the model in
+     * fragments, such as Streaming DiLoCo, splits it only between tensors. */
+    const size_t *tensor_sizes;
+    size_t tensors; /* the length of `tensor_sizes` */
+    /* The initial parameters. Real workers all get those of rank 0. Pass NULL if you do not train, and only call
+     * chorale_method_describe() or simulate times. */
+    const float *start;
+    uint64_t seed;  /* the seed of random graphs, random compression and the injected `vary=` */
+    uint64_t steps; /* the length of each worker's training loop; 0 runs until chorale_method_finish() */
 
-    /* All but `meetings` is for simulated workers. Times and asynchronous training need steps, platform and pass_seconds. */
-    int workers;
-    const char *platform; /* a name from chorale_platform_name(), or a file; NULL puts all workers on one node */
-    double pass_seconds;  /* forward and backward; gradients are sent only after the whole pass */
-    const char *inject;   /* such as "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100"; may be NULL */
-    const char *meetings; /* facts.meetings of an earlier run, to repeat it and its times; may be NULL */
-    /* If not 0, sums, encoding and mixing take at most a GPU's time, as with `chorale sim --reduce-on=gpu`. Since 0.6.0. */
+    int workers; /* the number of simulated workers */
+    /* The simulated cluster: a name from chorale_platform_name(), or a platform file. NULL puts all workers on one
+     * node. */
+    const char *platform;
+    double pass_seconds;  /* the time of a forward and backward pass; gradients are sent only after the whole pass */
+    const char *inject;   /* stragglers and failures, as in "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100" */
+    const char *meetings; /* `facts.meetings` of an earlier asynchronous run, to replay it and its times; or NULL */
+    /* If not 0, sums, encoding and mixing take at most a GPU's time, as with `chorale sim --reduce-on=gpu`. Since
+     * 0.6.0. */
     int64_t reduces_on_gpu;
 } chorale_method_options;
 
+/* The properties of an open training method, as returned by chorale_method_describe(). The descriptions of other
+ * functions call this struct `facts`. Its three sets of vectors are bit masks, in which bit v stands for the vector
+ * with the number v in a chorale_act. */
 typedef struct {
-    const char *method, *wire; /* the canonical spellings of what is used */
-    const char *platform;      /* its name, or "" */
-    const char *meetings;      /* an asynchronous run in the format of meetings.txt, or "" */
-    size_t count;              /* the elements of each vector */
-    size_t state_bytes;        /* for chorale_method_save() */
-    uint64_t steps;            /* options.steps, or the steps of the asynchronous run */
-    uint64_t schedules;        /* With fixed partners, platforms with an equal hash here can share one training run. */
-    int workers;
-    int asynchronous;
-    int exact;      /* all workers end every step with equal parameters */
-    int replicated; /* their updates are equal too, so simulated workers can share one optimizer state */
-    /* The method reads or writes SGD's momentum or Adam's first moment, and Adam's second moment. The optimizer must
-     * then keep that state in the turn's vector. Otherwise the vector is NULL, and the optimizer keeps its own. */
+    const char *method, *wire; /* the method and the wire format in use, in their canonical spellings */
+    const char *platform;      /* the name of the simulated cluster, or an empty string */
+    /* The exchanges of an asynchronous run in the format of meetings.txt, or an empty string. */
+    const char *meetings;
+    size_t count;       /* the number of elements in each vector */
+    size_t state_bytes; /* the size of the buffer that chorale_method_save() needs */
+    uint64_t steps;     /* `options.steps`, or the number of steps of an asynchronous run */
+    /* A hash of the method's communication schedules. With fixed partners, platforms with an equal hash give the same
+     * training results, so one training run serves all of them. */
+    uint64_t schedules;
+    int workers;      /* the number of workers */
+    int asynchronous; /* the partners of an exchange depend on timing */
+    int exact;        /* all workers end every step with equal parameters */
+    int replicated;   /* all workers also make equal updates, so simulated workers can share one optimizer state */
+    /* Whether the method reads or writes the momentum (SGD's momentum or Adam's first moment) and the squares (Adam's
+     * second moment). If so, the optimizer must keep that state in the vector of the chorale_turn. Otherwise that
+     * vector is NULL, and the optimizer keeps its own. */
     int uses_momentum, uses_squares;
     int needs_sgd;         /* the method is valid only with the momentum of SGD or Nesterov */
-    int keeps_vectors;     /* a worker's state has more than its model and its optimizer's state */
-    int node_workers;      /* the workers on a node of the platform; 0 without a platform */
-    const char *allreduce; /* the schedule of plain synchronous training; "" for all other methods */
-    /* These describe the vectors of chorale_act. In a set, bit v stands for vector v. */
-    unsigned saved_vectors;   /* a state holds these */
-    unsigned model_vectors;   /* these start as rank 0's initial parameters, and all others as zeros */
-    unsigned scratch_vectors; /* no step reads what an earlier step has left in these */
-    int shared_vector;        /* a model that is equal on all workers, as DiLoCo's is; or -1 */
-    int push_sum;             /* the parameters are derived from another vector, which undoes a change to them */
-    /* If the platform is a rate such as "1Gbit/s", one line with the other figures that it assumes; otherwise "". */
+    int keeps_vectors;     /* a worker's state includes more than its model and its optimizer's state */
+    int node_workers;      /* the number of workers on a node of the platform; 0 without a platform */
+    const char *allreduce; /* the allreduce algorithm of plain synchronous training; empty for all other methods */
+
+    unsigned saved_vectors;   /* the vectors that a saved state holds */
+    unsigned model_vectors;   /* the vectors that start as rank 0's initial parameters; all others start as zeros */
+    unsigned scratch_vectors; /* the vectors whose contents need not be kept from one step to the next */
+    int shared_vector;        /* the vector with a model that is equal on all workers, as in DiLoCo; or -1 */
+    int push_sum;             /* the parameters are derived from another vector, so a change to them would be lost */
+    /* If the platform is given as a bandwidth such as "1Gbit/s", one line with the other figures that the simulator
+     * assumes. Otherwise an empty string. */
     const char *platform_note;
-    size_t fragments;             /* the parts of the vectors that an act can cover; 1 for most methods */
-    const size_t *fragment_start; /* the first element of each, in rising order */
-    int measured_sums;            /* chorale calibrate has measured the platform's cost of sums. Since 0.6.0. */
+    size_t fragments;             /* the number of parts of the model that are exchanged separately; usually 1 */
+    const size_t *fragment_start; /* the first element of each fragment, in ascending order */
+    int measured_sums;            /* `chorale calibrate` has measured the platform's cost of sums. Since 0.6.0. */
 } chorale_method_facts;
 
+/* The kind of work that a chorale_turn asks your training loop to do. */
 typedef enum {
-    CHORALE_PASS,     /* Write the `gradient` at `parameters`, which are read-only. */
-    CHORALE_UPDATE,   /* Run the optimizer on `parameters` at `rate`. The `gradient` is read-only, so clip a copy. */
-    CHORALE_JOIN,     /* A dead worker returns as a copy of `donor`. Copy the optimizer's own state and the buffers. */
-    CHORALE_STEP_END, /* Step `step` is complete. This is the moment to evaluate. */
-    CHORALE_OVER,     /* The final acts are complete too, after `step` steps. Further calls repeat this turn. */
-    CHORALE_ACTS      /* Perform chorale_method_acts(). This replaces UPDATE after chorale_method_open_acts(). */
+    /* Run a forward and backward pass at `parameters`, which are read-only, and write the result to `gradient`. */
+    CHORALE_PASS,
+    /* Run the optimizer on `parameters` with the learning rate `rate`. The `gradient` is read-only, so clip a copy. */
+    CHORALE_UPDATE,
+    /* A failed worker rejoins as a copy of the worker `donor`. Copy the state that the library does not hold, such as
+     * the optimizer's own state and the model's buffers. */
+    CHORALE_JOIN,
+    /* The step with the number `step` is complete. Evaluate the model at this turn. */
+    CHORALE_STEP_END,
+    /* The run has ended after `step` steps, including the method's final exchanges. Further calls repeat this turn. */
+    CHORALE_OVER,
+    /* Perform the operations that chorale_method_acts() lists. This kind replaces CHORALE_UPDATE if the method was
+     * opened with chorale_method_open_acts(). */
+    CHORALE_ACTS
 } chorale_turn_kind;
 
-/* Initialise with {sizeof(chorale_turn)}. The vectors are valid until the next turn, and their addresses change. */
+/* One piece of work for your training loop, which chorale_method_next() fills in. Initialise the struct with
+ * `{sizeof(chorale_turn)}`. The vectors are valid only until the next turn, because their addresses change. */
 typedef struct {
-    size_t size;
-    chorale_turn_kind kind;
-    int rank;
-    int for_all; /* UPDATE: all simulated workers share this update, so only rank 0 gets the turn */
-    int donor;
-    uint64_t step;   /* counted from 0; in PASS and UPDATE, the worker's own */
-    uint64_t number; /* UPDATE: counts the worker's updates from 1 */
-    double rate;
+    size_t size;            /* the size of this struct */
+    chorale_turn_kind kind; /* what to do */
+    int rank;               /* the worker whose turn it is */
+    int for_all;            /* in CHORALE_UPDATE: all simulated workers share this update, so only rank 0 gets it */
+    int donor;              /* in CHORALE_JOIN: the worker to copy from */
+    uint64_t step;          /* counted from 0; in CHORALE_PASS and CHORALE_UPDATE, this worker's own step */
+    uint64_t number;        /* in CHORALE_UPDATE: the number of this worker's update, counted from 1 */
+    double rate;            /* in CHORALE_UPDATE: the learning rate to use */
+    /* The worker's vectors, each with `facts.count` elements. `momentum` and `squares` are NULL unless the method uses
+     * them. */
     float *parameters, *gradient, *momentum, *squares;
 } chorale_turn;
 
-/* These list the catalogue's methods and the built-in platforms. They return NULL after the last one. */
+/* Return the name of the training method with this index, counted from 0, or NULL after the last one. */
 const char *chorale_method_name(size_t index);
+/* Return the name of the built-in simulated cluster with this index, counted from 0, or NULL after the last one. */
 const char *chorale_platform_name(size_t index);
 
-/* With group == NULL, simulate options->workers workers. On failure *method is NULL. */
+/* Start a training run in which this process is one worker of `group`. If `group` is NULL, simulate `options->workers`
+ * workers in this process instead. On failure, `*method` is NULL. */
 int chorale_method_open(chorale_group *group, const chorale_method_options *options, chorale_method **method);
-/* Wait for running exchanges and free the method. Call this before chorale_close(). Accepts NULL. */
+/* Wait for the running exchanges and free the method. Call this function before chorale_close(). `method` may be
+ * NULL. */
 void chorale_method_close(chorale_method *method);
-const chorale_method_facts *chorale_method_describe(const chorale_method *method); /* owned by the method */
-/* Test whether the method makes SGD unstable at this rate and momentum, by running it on a quadratic loss. If so,
- * *warning is one line with the cause and the cures, and otherwise "". It is valid until the next such call. This is
- * not collective. docs/methods.md has the limits of the test. */
+/* Return the properties of an open method. The method owns the struct. */
+const chorale_method_facts *chorale_method_describe(const chorale_method *method);
+/* Test whether the method makes SGD unstable at this learning rate and momentum, by running it on a quadratic loss. If
+ * so, `*warning` is one line with the cause and the remedies, and otherwise it is an empty string. The text is valid
+ * until the next call of this function, which is not collective. docs/methods.md describes the limits of the test. */
 int chorale_method_stability(chorale_method *method, double rate, double momentum, int nesterov, const char **warning);
 
-/* Complete the current turn and get the next one. `rate` is read only after a PASS, as that step's learning rate.
- * CHORALE_FORMAT means that a gradient or sum is not finite. A failure of the run ends the method and its group. */
+/* Report that the current turn is complete, and get the next one. `rate` is the learning rate of the current step, and
+ * is read only after a CHORALE_PASS. The result CHORALE_FORMAT means that a gradient or a sum is not finite. A failure
+ * of the run ends both the method and its group. */
 int chorale_method_next(chorale_method *method, double rate, chorale_turn *turn);
-/* End the run of all workers after the last complete step. Call this at a STEP_END, or in place of performing a PASS.
- * Then continue the loop, because the final acts can include updates. Real workers must all finish at the same turn.
- * An asynchronous run cannot end early. */
+/* End the run of all workers after the last complete step. Call this function at a CHORALE_STEP_END, or instead of
+ * performing a CHORALE_PASS. Then continue the loop until CHORALE_OVER, because the method's final operations can
+ * include optimizer updates. Real workers must all finish at the same turn. An asynchronous run cannot end early. */
 int chorale_method_finish(chorale_method *method);
 
-/* The next six functions can be called at any turn except an UPDATE, and before the first turn. */
+/* ---- reading, saving and restoring a training run ----
+ *
+ * You can call the functions that read, save or restore a model before the first turn, and at any turn except a
+ * CHORALE_UPDATE. */
 
-/* Return a worker's model, valid until the next turn or load. Returns NULL for a dead worker or another process's. */
+/* Return a worker's model, which is valid until the next turn or load. The result is NULL if the worker has failed or
+ * runs in another process. */
 const float *chorale_method_parameters(const chorale_method *method, int rank);
-/* Store the mean of the living workers' models, which do not change. */
+/* Write the mean of the living workers' models to `average`. The workers' own models do not change. */
 int chorale_method_average(chorale_method *method, float *average);
-/* Store a worker's vectors, residuals and counters after the last complete step, in facts.state_bytes bytes. */
+/* Write a checkpoint of one worker to `state`, which must have room for `facts.state_bytes` bytes. The checkpoint holds
+ * the worker's vectors, error-feedback residuals and counters after the last complete step. */
 int chorale_method_save(chorale_method *method, int rank, void *state);
-/* Resume from a state of a real or simulated worker. Each worker loads its own, before it completes its next PASS.
- * Get the parameters of a current PASS anew from chorale_method_parameters(). A replicated method without error
- * feedback accepts the state of any rank. Asynchronous runs cannot resume, nor can a state saved after final acts.
- * A run that an earlier release began keeps that release's meaning of options.method and options.wire. The facts then
- * show it, and facts.state_bytes can shrink. */
+/* Resume a worker from a state that chorale_method_save() wrote on a real or a simulated worker. Each worker must load
+ * its own state before it completes its next CHORALE_PASS. If such a turn is in progress, get its parameters again from
+ * chorale_method_parameters().
+ *
+ * A method with `facts.replicated` and without error feedback accepts the state of any rank. You cannot resume an
+ * asynchronous run, nor from a state that was saved after the method's final operations. A run that an earlier release
+ * began keeps that release's meaning of `options.method` and `options.wire`. chorale_method_describe() then shows what
+ * is in use, and `facts.state_bytes` can shrink. */
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes);
 
-/* Like chorale_method_load(), when only one worker's state was saved and all continue as copies of it. That would bias a
- * method that balances vectors between neighbours, such as gradient tracking, which returns CHORALE_REFUSED. */
+/* Resume like chorale_method_load() when only one worker's state was saved, so that all workers continue as copies of
+ * that worker. Such copies would bias a method whose vectors must balance between neighbours, such as gradient
+ * tracking. For these methods the function returns CHORALE_REFUSED. */
 int chorale_method_load_copy(chorale_method *method, int rank, const void *state, size_t bytes);
-/* Replace a real worker's model, as a caller does that clamps its weights. This waits for running exchanges, but is
- * not collective. Push-sum derives the model from another vector, and returns CHORALE_REFUSED. */
+/* Replace a real worker's model, for example after you have clamped its weights. The function waits for running
+ * exchanges, but is not collective. It returns CHORALE_REFUSED for push-sum methods, which derive the model from
+ * another vector. */
 int chorale_method_assign(chorale_method *method, const float *parameters);
 
-/* Simulate the clock, which needs no training. Both arrays get facts.steps + 1 values: one for the end of each step,
- * and one after the final acts. `seconds` is the slowest worker's time, and `bytes` the mean sent per worker so far. */
+/* ---- simulating the time of a training run ---- */
+
+/* Predict the time and the traffic of a run on the simulated cluster, without training. Both arrays receive
+ * `facts.steps` + 1 values: one for the end of each step, and one for the end of the method's final operations.
+ * `seconds` is the elapsed time of the slowest worker, and `bytes` is the mean that a worker has sent so far. */
 int chorale_method_times(chorale_method *method, double *seconds, double *bytes);
 
-/* A collective that a training makes besides the method's exchanges, such as the mean of a logged loss. */
+/* A collective that your training loop calls in addition to the method's own exchanges, such as the allreduce of a
+ * logged loss. chorale_method_times_with() includes such calls in its prediction. */
 typedef struct {
-    uint64_t step; /* from 0; facts.steps = after the final acts */
-    double at;     /* below 1: it can start after this share of the pass. 1: it follows the method's acts. */
-    chorale_collective collective;
-    const char *spec;     /* as for the real call; NULL = the default */
-    chorale_dtype dtype;  /* of allreduce, reduce-scatter and mix */
-    size_t count;         /* the real call's `count` or `bytes` */
-    uint64_t turn;        /* the `step` of a mix */
-    int compressed;       /* it uses the method's wire format */
-    int workers, spacing; /* its group is ranks 0, spacing, 2 spacing and so on; all other such groups call too */
+    uint64_t step; /* the step of the call, counted from 0; `facts.steps` means after the method's final operations */
+    /* When the call can start. A value below 1 is the fraction of the forward and backward pass that must have elapsed,
+     * and 1 means after the method's own operations in that step. */
+    double at;
+    chorale_collective collective; /* the function that is called */
+    const char *spec;              /* the algorithm, as in the real call; NULL means the default */
+    chorale_dtype dtype;           /* the element type of an allreduce, a reduce-scatter or a chorale_mix() */
+    size_t count;                  /* the argument `count` or `bytes` of the real call */
+    uint64_t turn;                 /* the argument `step` of chorale_mix() */
+    int compressed;                /* the call uses the method's wire format */
+    /* The call's process group has `workers` ranks: 0, `spacing`, twice `spacing`, and so on. All other groups of the
+     * same shape make the call too. */
+    int workers, spacing;
 } chorale_call;
 
-/* Like chorale_method_times(), with `count` calls in the order of their steps, for fixed partners. Calls run one after
- * another, and a step ends after its last one. All but a mix wait for the slowest worker. They do not compete with the
- * method's exchanges for links. With several `shards`, each of the method's workers stands for so many consecutive ranks,
- * which each exchange their own part of the model. Groups with members on one node share its bandwidth equally. */
+/* Predict like chorale_method_times(), but include `count` further collectives, which `calls` lists in the order of
+ * their steps. The method must have fixed partners. The calls run one after another, and a step ends after its last
+ * call. Every call except a chorale_mix() waits for the slowest worker. The simulation does not let these calls compete
+ * with the method's exchanges for bandwidth.
+ *
+ * For a sharded model, `shards` is greater than 1. Each of the method's workers then stands for that many consecutive
+ * ranks, and each of these ranks exchanges its own part of the model. Process groups with members on the same node
+ * share that node's bandwidth equally. */
 int chorale_method_times_with(chorale_method *method, int shards, const chorale_call *calls, size_t count,
                               double *seconds, double *bytes);
 
-/* ---- training methods on the caller's vectors ----
+/* ---- training methods on your own vectors ----
  *
- * A real worker can keep all vectors itself, for example on a GPU. The library then lists the acts, and the caller
- * performs them in order. The loop of turns stays the same, but turns have no addresses, and ACTS replaces UPDATE.
- * The caller checks that values are finite, and copies all vectors at a JOIN. The functions above change as follows:
+ * A real worker can keep all of a method's vectors in its own memory, for example on a GPU. The library then only lists
+ * the operations to perform, which are called acts, and your code performs them in order. The loop of turns stays the
+ * same, except that turns carry no addresses and CHORALE_ACTS replaces CHORALE_UPDATE. Your code must also check that
+ * values are finite, and copy all vectors at a CHORALE_JOIN.
  *
- *   average     replaces the caller's copy of its parameters by the mean
- *   save, load  skip the vectors. These begin at CHORALE_STATE_VECTORS, as f32 in the order of their numbers. Store them
- *               before saving, and read them after loading. No exchange may be running.
- *   parameters and assign are not available */
+ * Some functions behave differently when you keep the vectors. chorale_method_average() takes your copy of the
+ * parameters, and replaces it with the mean. chorale_method_save() and chorale_method_load() skip the vectors, which
+ * begin at the offset CHORALE_STATE_VECTORS of the state, as f32 in the order of their numbers. Write the vectors there
+ * before you save, and read them after you load, while no exchange is running. chorale_method_parameters() and
+ * chorale_method_assign() are not available. */
 
-enum { CHORALE_PARAMETERS, CHORALE_GRADIENT, CHORALE_MOMENTUM, CHORALE_SQUARES, CHORALE_OWN /* and higher */ };
+/* The numbers by which a chorale_act refers to vectors. CHORALE_OWN and all higher numbers are the method's own
+ * vectors, such as DiLoCo's outer momentum. */
+enum { CHORALE_PARAMETERS, CHORALE_GRADIENT, CHORALE_MOMENTUM, CHORALE_SQUARES, CHORALE_OWN };
+/* The offset in bytes at which the vectors begin in a state of chorale_method_save(). */
 enum { CHORALE_STATE_VECTORS = 64 };
 
+/* The kind of operation that a chorale_act describes. */
 typedef enum {
-    CHORALE_ACT_UPDATE = 1, /* Run the optimizer on `vector`, with the gradient term[0]. */
-    CHORALE_ACT_COMBINE,    /* vector = factor[0] term[0] + ..., from left to right in f32, without fused operations */
-    CHORALE_ACT_EXCHANGE    /* It may run in the background until an act needs its part of `vector` or `sent`. */
+    /* Run the optimizer on `vector`, with the vector `term[0]` as the gradient. */
+    CHORALE_ACT_UPDATE = 1,
+    /* Compute `vector = factor[0] * term[0] + factor[1] * term[1] + ...` in f32, from left to right and without fused
+     * multiply-adds. */
+    CHORALE_ACT_COMBINE,
+    /* Exchange `vector` with other workers. The exchange may run in the background until another act needs its part of
+     * `vector` or `sent`. */
+    CHORALE_ACT_EXCHANGE
 } chorale_act_kind;
 
-/* chorale_method_exchange() can perform every exchange. For some, the caller can use another library instead. */
-typedef enum { CHORALE_BY_LIBRARY, CHORALE_BY_ALLREDUCE, CHORALE_BY_MESSAGES } chorale_carrier;
+/* The communication backends that can perform an exchange. chorale_method_exchange() can perform every exchange, but
+ * for some exchanges you can use another library, such as NCCL, instead. */
+typedef enum {
+    CHORALE_BY_LIBRARY,   /* use chorale_method_exchange() */
+    CHORALE_BY_ALLREDUCE, /* another library's allreduce can compute this mean */
+    CHORALE_BY_MESSAGES   /* another library can send the messages that chorale_method_messages() lists */
+} chorale_carrier;
 
+/* One operation of a training method on your vectors, as listed by chorale_method_acts(). The fields `sent`, `carrier`,
+ * `averages` and `early` apply only to exchanges. */
 typedef struct {
-    chorale_act_kind kind;
-    int vector;       /* the vector that the act writes */
-    const char *name; /* of that vector */
-    int terms, term[4];
-    float factor[4];
-    size_t offset, count; /* the elements that the act covers, which are whole tensors */
-    /* The rest is for exchanges. */
-    int sent; /* this vector receives the input as the other workers decode it; or -1 */
-    chorale_carrier carrier;
-    int averages; /* all workers get the same result */
-    int early;    /* it may start at the PASS, and is then not started again */
+    chorale_act_kind kind; /* what to do */
+    int vector;            /* the number of the vector that the act writes */
+    const char *name;      /* the name of that vector */
+    int terms, term[4];    /* how many vectors the act reads, and their numbers */
+    float factor[4];       /* the coefficient of each term */
+    size_t offset, count;  /* the range of elements that the act covers, which consists of whole tensors */
+
+    int sent;                /* the vector that receives this worker's input as the other workers decode it; or -1 */
+    chorale_carrier carrier; /* how the exchange can be performed */
+    int averages;            /* all workers get the same result */
+    int early;               /* you may start the exchange at the CHORALE_PASS, and then do not start it again */
 } chorale_act;
 
-/* Like chorale_method_open() with a group, but options->start is ignored. */
+/* Start a training run like chorale_method_open() with a group, but on vectors that you keep yourself. The function
+ * ignores `options->start`. */
 int chorale_method_open_acts(chorale_group *group, const chorale_method_options *options, chorale_method **method);
-/* Get the acts of an ACTS turn. At a PASS with fixed partners, get those that will follow, without their final factors.
- * Other turns have none. The array is valid until the next turn or load. */
+/* Get the operations of the current CHORALE_ACTS turn. At a CHORALE_PASS of a method with fixed partners, get the
+ * operations that will follow the pass, whose factors are not final yet. Other turns have no operations. The array is
+ * valid until the next turn or load. */
 int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t *count);
-/* Start the exchange acts[index] in place, on whole vectors in host memory. `sent` is NULL unless the act names it.
- * Pass *work to chorale_wait() before the method is closed. It is NULL if the exchange is complete already. */
+/* Start the exchange `acts[index]` in place, on whole vectors in host memory. `sent` is NULL unless the act names such
+ * a vector. Pass `*work` to chorale_wait() before you close the method. `*work` is NULL if the exchange is complete
+ * already. */
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work);
-/* At a PASS with fixed partners, get the acts of each kind of step that the run can have, so as to allocate its memory
- * early. `kind` counts from 0, and the last kinds are final acts. After them, the result is CHORALE_AGAIN. Until the next
- * chorale_method_acts(), these acts are the current ones for chorale_method_program(). */
+/* Get the operations of each kind of step that the run can have, so that you can allocate their memory in advance. Call
+ * this function at a CHORALE_PASS of a method with fixed partners, with `kind` counting from 0 until the result is
+ * CHORALE_AGAIN. The last kinds are the operations that end the run, for which `*final` is set. Until the next call of
+ * chorale_method_acts(), chorale_method_program() refers to the previewed operations. */
 int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final);
-/* Cut each fragment into `slices`, and let each exchange and average cover only slice `index`. This serves several
- * workers with equal vectors. Each runs the method in a group of its own, and then passes its slice to the others.
- * Slice i of n elements starts at i (n / slices) + min(i, n % slices). Call this before the first exchange. */
+/* Split the communication among several processes that hold equal vectors, such as the GPUs of one DDP replica. The
+ * function cuts each fragment of the model into `slices` parts, and makes every exchange and average cover only the
+ * part `index`. Each process runs the method in a group of its own, and then passes its slice to the other processes.
+ * Slice i of n elements starts at `i * (n / slices) + min(i, n % slices)`. Call this function before the first
+ * exchange. */
 int chorale_method_slice(chorale_method *method, int index, int slices);
-int chorale_method_is_alive(const chorale_method *method, int rank); /* 0 for a dead worker or another process's */
+/* Return whether a worker is alive. The result is 0 if the worker has failed or runs in another process. */
+int chorale_method_is_alive(const chorale_method *method, int rank);
 
-/* One step of a schedule, on the part x of a vector. A round's messages all start before any of them changes x. */
+/* One send or receive of an exchange, which works on a part x of a vector. All messages of a round start before any of
+ * them changes x. A send transmits x, and then rounds the local x as the wire format does. A receive computes
+ * `x = (own * x + weight * received) / divisor`. */
 typedef struct {
-    unsigned round;
-    int sends; /* send x, and round x as the wire format does; otherwise x = (own x + weight received) / divisor */
-    int peer;  /* -1: nothing is received */
-    size_t offset, count;
-    float own, weight, divisor; /* with own = 0, x is replaced */
+    unsigned round;             /* the round of the schedule that the message belongs to */
+    int sends;                  /* 1 for a send, and 0 for a receive */
+    int peer;                   /* the other worker; with -1, nothing is received and x is only scaled */
+    size_t offset, count;       /* the elements of the vector that form x */
+    float own, weight, divisor; /* the coefficients of a receive; if `own` is 0, x is overwritten */
 } chorale_message;
+/* The callback that chorale_method_messages() and chorale_messages() call once for each message. */
 typedef void chorale_on_message(void *context, const chorale_message *message);
 
-/* Report this worker's messages in order, for an exchange with CHORALE_BY_MESSAGES. They give the library's bits. */
+/* List this worker's messages for the exchange `acts[index]`, in order, by calling `report` for each. The exchange's
+ * `carrier` must be CHORALE_BY_MESSAGES. If you send these messages with another library, the result is bitwise
+ * identical to libchorale's. */
 int chorale_method_messages(chorale_method *method, size_t index, chorale_on_message *report, void *context);
-/* The same for chorale_mix() on `count` floats, or for their mean by a ring if `graph` is NULL. */
+/* List this worker's messages for a chorale_mix() of `count` floats, in order, by calling `report` for each. If `graph`
+ * is NULL, list the messages of a ring allreduce that computes the mean. */
 int chorale_messages(chorale_group *group, const char *graph, uint64_t step, size_t count, chorale_on_message *report,
                      void *context);
 
-/* ---- any schedule on another library ----
+/* ---- running an algorithm on another communication library ----
  *
- * A program is one worker's part of a schedule, as steps for a library that sends in batches, such as NCCL. The caller
- * performs the steps in order, and gets libchorale's bits. Creating a program sends nothing. Its time grows with the
- * messages of all workers, so keep a program that you need again. */
+ * You can run any of chorale's allreduce algorithms or gossip graphs on a library that sends in batches, such as NCCL
+ * with its group calls. libchorale then creates a program, which is the list of one worker's sends, receives and sums.
+ * If your code performs these steps in order, the result is bitwise identical to libchorale's. Creating a program sends
+ * nothing, but its cost grows with the number of messages of all workers, so keep a program that you will need
+ * again. */
 
+/* The kind of a chorale_step in a program. */
 typedef enum {
     CHORALE_STEP_SEND,    /* add a send of `from` to the batch */
     CHORALE_STEP_RECEIVE, /* add a receive into `to` to the batch; messages between two workers match in order */
     CHORALE_STEP_RUN,     /* start the batch, and wait for all of it */
-    CHORALE_STEP_COPY,    /* to = from, rounded to the type of `to` */
-    CHORALE_STEP_ADD,     /* to = (own to + weight from) / divisor, without fused operations */
-    CHORALE_STEP_SCALE,   /* to = weight to */
-    CHORALE_STEP_ROUND    /* round `to` to the type of the mail */
+    CHORALE_STEP_COPY,    /* compute `to = from`, rounded to the type of `to` */
+    CHORALE_STEP_ADD,     /* compute `to = (own * to + weight * from) / divisor`, without fused multiply-adds */
+    CHORALE_STEP_SCALE,   /* compute `to = weight * to` */
+    CHORALE_STEP_ROUND    /* round `to` to the precision of the program's `mail_type` */
 } chorale_step_kind;
 
-/* The scratch memory has the vector's type. The mail has that of the wire format, if there is one. */
-typedef enum { CHORALE_IN_VECTOR, CHORALE_IN_SCRATCH, CHORALE_IN_MAIL } chorale_memory;
+/* The three buffers that the steps of a program use. Your code allocates the scratch buffer and the message buffer. */
+typedef enum {
+    CHORALE_IN_VECTOR,  /* the vector that is reduced in place */
+    CHORALE_IN_SCRATCH, /* the scratch buffer, which has the vector's element type */
+    CHORALE_IN_MAIL     /* the message buffer, which has the element type of the wire format, if there is one */
+} chorale_memory;
 
+/* A position in one of a program's buffers. */
 typedef struct {
-    chorale_memory memory;
-    size_t offset;
+    chorale_memory memory; /* the buffer */
+    size_t offset;         /* the position, in elements */
 } chorale_address;
 
+/* One step of a program. Its `kind` determines which of the other fields apply. */
 typedef struct {
-    chorale_step_kind kind;
-    int peer;
-    chorale_address to, from;
-    size_t count; /* Offsets and counts are in elements. */
-    double own, weight, divisor;
+    chorale_step_kind kind;      /* what to do */
+    int peer;                    /* the other worker of a send or receive */
+    chorale_address to, from;    /* the destination and the source */
+    size_t count;                /* the number of elements */
+    double own, weight, divisor; /* the coefficients of CHORALE_STEP_ADD and CHORALE_STEP_SCALE */
 } chorale_step;
 
+/* One worker's part of an allreduce or a gossip step, as a list of steps. Free it with chorale_program_release(). */
 typedef struct {
-    const chorale_step *step;
-    size_t steps;
-    size_t scratch, mail;    /* the elements that these memories need */
-    chorale_dtype mail_type; /* equal to the vector's type without a wire format */
-    int mixes;               /* the schedule is a turn of a graph */
+    const chorale_step *step; /* the steps, in order */
+    size_t steps;             /* the number of steps */
+    size_t scratch, mail;     /* the number of elements that the scratch buffer and the message buffer need */
+    chorale_dtype mail_type;  /* the element type of the message buffer; the vector's type without a wire format */
+    int mixes;                /* the program is a gossip step, not an allreduce */
 } chorale_program;
 
-/* Create the program of an in-place chorale_allreduce() with CHORALE_SUM or CHORALE_AVG on floats, or of a chorale_mix().
- * `turn` is the latter's `step`. All workers pass the same `room`: messages are cut until the mail needs at most so many
- * elements. Returns CHORALE_REFUSED for a wire format other than f16 and bf16. On failure *program is empty. */
+/* Create this worker's program for an in-place chorale_allreduce() of floats with CHORALE_SUM or CHORALE_AVG, or for a
+ * chorale_mix(), whose argument `step` you pass as `turn`. `room` limits the message buffer: messages are split until
+ * the buffer needs at most that many elements, and all workers must pass the same value. The function returns
+ * CHORALE_REFUSED if the group compresses with a wire format other than f16 or bf16. On failure, `*program` is
+ * empty. */
 int chorale_program_create(chorale_group *group, chorale_collective collective, const char *spec, uint64_t turn,
                            size_t count, chorale_dtype dtype, chorale_op op, size_t room, chorale_program *program);
-/* The same for the exchange acts[index], on its whole vector. It also refuses a meeting. If the act has `sent`, first
- * round the vector to the mail's type, and copy it there. */
+/* Create a program like chorale_program_create(), but for a training method's exchange `acts[index]`, on its whole
+ * vector. The function also returns CHORALE_REFUSED for an exchange of an asynchronous method. If the act names a
+ * vector `sent`, then before you run the program, round the act's vector to `mail_type` and copy it to `sent`. */
 int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program);
+/* Free the steps of a program. */
 void chorale_program_release(chorale_program *program);
 
 #ifdef __cplusplus
