@@ -30,14 +30,16 @@ class Patch(NamedTuple):
     condition: str
 
 
-_IMPORT = "`chorale.torch` is imported"
-_LAUNCHER = "under both launchers"
-_ANY_METHOD = "under both launchers, and `Method`"
-_DIFFERING = "any method but `synchronous`"
-_SHARED_MODEL = "`--shared-model`"
-_WATCHED = "any method but `synchronous`, and simulated workers"
-_SIMULATED = "simulated workers"
-_BACKEND = 'the backend "chorale", from torch 2.14 on'
+# The conditions are headings in the manual.
+_IMPORT = "When `chorale.torch` is imported"
+_LAUNCHER = "Under both launchers"
+_OLD_TORCH = "Under both launchers, if torch lacks the optimizer hooks of release 2.1"
+_ANY_METHOD = "Under both launchers, and with `Method`"
+_DIFFERING = "With any method other than `synchronous`"
+_SHARED_MODEL = "With `--shared-model`"
+_WATCHED = "With any method other than `synchronous`, and on simulated workers"
+_SIMULATED = "On simulated workers"
+_BACKEND = "With the backend `chorale`, from torch 2.14 on"
 
 _DDP = "torch.nn.parallel:DistributedDataParallel"
 _DCP = "torch.distributed.checkpoint"
@@ -45,52 +47,62 @@ _FSDP = "torch.distributed.fsdp"
 
 PATCHES = (
     Patch(_DDP, ("__init__",), "find each DDP model", _IMPORT),
-    Patch(_DDP, ("register_comm_hook",), "run or refuse the script's hook", _IMPORT),
+    Patch(_DDP, ("register_comm_hook",), "run or reject the script's communication hook", _IMPORT),
     Patch(
         "torch.optim:Optimizer",
         ("__init__", "step"),
-        "find each optimizer, and let the method make its step",
+        "find each optimizer, and run the training method in its step",
         _LAUNCHER,
     ),
     Patch(
         "torch.optim:Optimizer",
         ("state_dict", "load_state_dict"),
-        "save and resume the method",
-        "under both launchers, if torch lacks the hooks of release 2.1",
+        "save and restore the state of the training method",
+        _OLD_TORCH,
     ),
-    Patch("torch.multiprocessing", ("spawn",), "refuse workers without the method", _LAUNCHER),
-    Patch("torch.amp:GradScaler", ("step",), "exchange in a step that overflows", _ANY_METHOD),
+    Patch(
+        "torch.multiprocessing",
+        ("spawn",),
+        "reject spawned workers, which would train without the method",
+        _LAUNCHER,
+    ),
+    Patch(
+        "torch.amp:GradScaler",
+        ("step",),
+        "communicate even in a step whose gradients overflow",
+        _ANY_METHOD,
+    ),
     Patch(
         "torch.distributed",
         ("destroy_process_group",),
-        "end the exchanges in flight first; find the simulated worker that failed first",
+        "complete pending communication first, and find the simulated worker that failed first",
         _ANY_METHOD,
     ),
-    Patch(_DDP, ("require_backward_grad_sync",), "keep DDP from averaging", _DIFFERING),
+    Patch(_DDP, ("require_backward_grad_sync",), "turn off DDP's gradient averaging", _DIFFERING),
     Patch(
         f"{_FSDP}._fully_shard._fsdp_param_group:FSDPParamGroup",
         ("_all_reduce_process_group", "gradient_divide_factor"),
-        "keep FSDP2's replicas apart, and adapt the script's divisor",
+        "turn off FSDP2's averaging between replicas, and adapt the script's gradient divisor",
         _DIFFERING,
     ),
     Patch(
         "torch.nn:Module",
         ("state_dict", "load_state_dict", "train"),
-        "notice a save, a resume or an evaluation",
+        "detect when the script saves, resumes or evaluates",
         _DIFFERING,
     ),
-    Patch("torch", ("save",), "notice a save", _DIFFERING),
+    Patch("torch", ("save",), "detect when the script saves", _DIFFERING),
     Patch(f"{_DCP}.utils:_DistWrapper", ("reduce_scatter",), "store one replica", _DIFFERING),
     Patch(
         f"{_DCP}._async_process_executor:_ProcessBasedAsyncCheckpointExecutor",
         ("execute_save",),
-        "store one replica from a saving process",
+        "store one replica when a separate process writes the checkpoint",
         _DIFFERING,
     ),
     Patch(
         f"{_DCP}.default_planner",
         ("dedup_save_plans", "create_default_local_load_plan"),
-        "store one replica with cached plans; load a checkpoint without the method's state",
+        "store one replica with cached save plans, and load checkpoints without a method's state",
         _DIFFERING,
     ),
     Patch(
@@ -99,25 +111,33 @@ PATCHES = (
         "keep the method's state in a flattened checkpoint",
         _DIFFERING,
     ),
-    Patch("torch.nn:Module", ("__setattr__",), "notice the end of an evaluation", _SHARED_MODEL),
+    Patch("torch.nn:Module", ("__setattr__",), "detect the end of an evaluation", _SHARED_MODEL),
     Patch(
         "torch.optim.swa_utils:AveragedModel",
         ("update_parameters",),
-        "average the shared model",
+        "compute the moving average from the method's shared model",
         _SHARED_MODEL,
     ),
     Patch(
         "torch.distributed:ProcessGroup",
         ("*",),
-        "time, list or refuse the script's collectives",
+        "time, list or reject the script's own collectives",
         _WATCHED,
     ),
     Patch(
-        "torch._C._distributed_c10d:Work", ("wait",), "keep waiting out of a pass's time", _WATCHED
+        "torch._C._distributed_c10d:Work",
+        ("wait",),
+        "exclude waiting from the measured compute time",
+        _WATCHED,
     ),
-    Patch(_DDP, ("_distributed_broadcast_coalesced",), "time or refuse sending buffers", _WATCHED),
-    Patch("torch:Tensor", ("backward",), "read the loss", _SIMULATED),
-    Patch("torch.amp:GradScaler", ("scale",), "read the loss before it is scaled", _SIMULATED),
+    Patch(
+        _DDP,
+        ("_distributed_broadcast_coalesced",),
+        "time or reject DDP's broadcast of buffers",
+        _WATCHED,
+    ),
+    Patch("torch:Tensor", ("backward",), "record the loss", _SIMULATED),
+    Patch("torch.amp:GradScaler", ("scale",), "record the loss before it is scaled", _SIMULATED),
     Patch(
         f"{_FSDP}:FSDPModule",
         ("set_gradient_divide_factor", "set_reduce_scatter_divide_factor"),
@@ -128,7 +148,7 @@ PATCHES = (
     Patch(
         "torch._C._distributed_c10d:Work",
         ("*",),
-        "forward the methods that torch's wrapper of a work drops",
+        "forward the methods that torch's wrapper of a Work object omits",
         _BACKEND,
     ),
     Patch(

@@ -1,7 +1,7 @@
-"""Runs a method of the catalogue on a problem that is written in NumPy.
+"""Runs a training method on an optimization problem that is written in NumPy.
 
-All workers share this process, so convex problems need neither PyTorch nor a launcher. The library
-does the exchanges, as it does in real training.
+All workers are simulated in the calling process, so you need neither PyTorch nor a launcher.
+libchorale performs the method's averaging and compression exactly as it does in real training.
 """
 
 import ctypes
@@ -20,8 +20,8 @@ def _check_partners(method: str, workers: int, length: int, wire: Optional[str])
     with _turns.Loop(None, [length], method=method, workers=workers, wire=wire) as loop:
         if loop.facts.asynchronous:
             raise Error(
-                f"{loop.facts.method}: its partners meet by time: "
-                "use chorale.simulate, or fixed partners"
+                f"{loop.facts.method}: the method is asynchronous, so its workers meet by time: "
+                "use chorale.simulate, or choose another method"
             )
 
 
@@ -36,16 +36,20 @@ def iterates(
     wire: Optional[str] = None,
     seed: int = 1,
 ) -> Iterator[Any]:
-    """Yield the models after each step of SGD, without end, as a new array with a row per worker.
+    """Train with SGD, and yield all workers' models after each step.
 
-    method    such as "gossip:graph=ring"; its partners must not depend on time
-    start     the initial model of all workers, a vector; models and messages are float32
-    gradient  gradient(rank, x) returns that worker's gradient at x;
-              in each step the ranks come in ascending order
-    wire      compression, such as "top-k:ratio=0.1"; default: the method's own
-    seed      for random graphs and random compression
+    Each result is a new float32 array with one row per worker. The iterator never ends, so limit it
+    with itertools.islice(), for example. It raises chorale.Error if a model is no longer finite.
 
-    A model that is no longer finite raises chorale.Error.
+    method    the training method, such as "gossip:graph=ring"; it must not be asynchronous
+    workers   the number of simulated workers
+    start     the initial model of all workers, as a vector
+    gradient  a function `gradient(rank, x)` that returns that worker's gradient at the model x; in
+              each step it is called for the ranks in ascending order
+    rate      the learning rate
+    momentum  the momentum of SGD
+    wire      the compression, such as "top-k:ratio=0.1"; the default is the method's own
+    seed      the seed for random graphs and random compression
 
     >>> import chorale.convex
     >>> steps = chorale.convex.iterates("synchronous", 2, [0], lambda rank, x: x - rank, rate=1)
@@ -89,7 +93,7 @@ def iterates(
                 if not numpy.isfinite(models).all():
                     raise Error(
                         f"{loop.facts.method}: step {turn.step}: a model is not finite: "
-                        "lower the rate",
+                        "lower the learning rate",
                         "format",
                     )
                 yield models

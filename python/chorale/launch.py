@@ -1,10 +1,10 @@
-"""Trains an unchanged DDP or FSDP2 script by any training method, on the workers of torchrun.
+"""Trains an unchanged DDP or FSDP2 script with a training method such as DiLoCo, under torchrun.
 
     torchrun --nnodes=4 --nproc_per_node=8 -m chorale.launch --method=diloco:period=50 \\
         train.py --your-option
 
-The script keeps its own backend for its own collectives. `python3 -m chorale.simulate` runs it on
-simulated workers.
+The script's own collectives still use the backend that the script has chosen. To run the script on
+simulated workers instead, use `python3 -m chorale.simulate`.
 """
 
 import argparse
@@ -21,14 +21,14 @@ from ._training import _command
 _OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier"
 
 
-def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
+def _parser() -> _command.Parser:
     parser = _command.Parser("torchrun [ITS OPTIONS] -m chorale.launch", __doc__, ["method"])
     parser.add_argument(
         "--method",
         "--allreduce",
         default=os.environ.get("CHORALE_METHOD") or "synchronous",
         metavar="SPEC",
-        help="training method from `chorale list`, or FILE.py[:OPTIONS] "
+        help="training method from `chorale list`, or your own in Python as `FILE.py[:OPTIONS]` "
         "(default: CHORALE_METHOD, or synchronous)",
     )
     parser.add_argument(
@@ -40,13 +40,20 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
         "--seed",
         type=_command.positive,
         default=1,
-        help="seed of random partners, not of the script (default 1)",
+        metavar="N",
+        help="seed for the method's random partners; it does not seed the script (default 1)",
     )
     parser.add_argument(
         "--meetings",
         metavar="FILE",
-        help="repeat an asynchronous run that chorale.simulate has stored",
+        help="replay an asynchronous run from the list of exchanges that chorale.simulate stored",
     )
+    parser.add_shared_options()
+    return parser
+
+
+def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
+    parser = _parser()
     options = parser.parse(argv)
     if not options.method:
         parser.error("the method is empty")

@@ -38,21 +38,23 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         type=_command.positive,
         default=8,
         metavar="N",
-        help="simulated workers (default 8)",
+        help="number of simulated workers (default 8)",
     )
     parser.add_argument(
         "--method",
         "--allreduce",
         action="append",
         metavar="SPEC",
-        help="training method from `chorale list`, or FILE.py[:OPTIONS]; repeat to compare "
+        help="training method from `chorale list`, or your own in Python as `FILE.py[:OPTIONS]`; "
+        "repeat the option to compare several "
         f"(default: CHORALE_METHOD, or {_options.DEFAULT_METHOD})",
     )
     parser.add_argument(
         "--platform",
         action="append",
         metavar="A,B",
-        help=f"names, files or rates of platforms (default {_options.DEFAULT_PLATFORM})",
+        help="clusters to simulate, each a platform name, a platform file or a bandwidth such as "
+        f"10Gbit/s (default {_options.DEFAULT_PLATFORM})",
     )
     parser.add_argument(
         "--pass",
@@ -60,20 +62,22 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         dest="pass_seconds",
         type=_units.seconds,
         metavar="TIME",
-        help="a worker's own time per step, such as 15ms or 0.015 (default: measured)",
+        help="compute time of one training step without communication, such as 15ms or 0.015 "
+        "(default: measured on this machine)",
     )
     parser.add_argument(
         "--ready",
         type=_units.rising_shares,
         metavar="LIST",
-        help="share of the pass after which each of DDP's buckets is ready "
-        "(default: measured with the pass, or else spread over its last two thirds)",
+        help="fraction of a step's compute time after which each of DDP's gradient buckets is "
+        "ready, such as 0.5,0.8,1 (default: measured with the compute time, or else spread over "
+        "its last two thirds)",
     )
     parser.add_argument(
         "--reduce-on",
         choices=["platform", "gpu"],
-        help="cost of sums, as in chorale sim train "
-        "(default: gpu, unless the pass is measured on a CPU)",
+        help="simulate additions at the speed that the platform states or at a GPU's speed, as in "
+        "chorale sim train (default: gpu, unless the compute time is measured on a CPU)",
     )
     parser.add_argument(
         "--inject",
@@ -91,7 +95,8 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         "--seed",
         type=_command.positive,
         default=1,
-        help="seed of random partners and delays, not of the script (default 1)",
+        metavar="N",
+        help="seed for random partners and delays; it does not seed the script (default 1)",
     )
 
 
@@ -100,19 +105,21 @@ def _add_output_flags(parser: argparse.ArgumentParser) -> None:
         "--figure",
         type=Path,
         metavar="FILE",
-        help="figure of the loss against time and bytes: .pdf, .png or .svg",
+        help="plot the loss against time and bytes sent, as .pdf, .png or .svg",
     )
     parser.add_argument(
         "--csv",
         type=Path,
         metavar="FILE",
-        help="table of all steps (default: beside the figure, or simulated.csv)",
+        help="write a table of all steps "
+        "(default: the figure's name with .csv, or else simulated.csv)",
     )
     parser.add_argument(
         "--profile-out",
         type=Path,
         metavar="FILE",
-        help="write the pass and the order of its gradients, for chorale sim and plan",
+        help="write a profile for chorale sim and chorale plan, with the compute time and the "
+        "order in which the gradients become ready",
     )
 
 
@@ -121,22 +128,28 @@ def _add_resource_flags(parser: argparse.ArgumentParser) -> None:
         "--jobs",
         type=_command.positive,
         metavar="N",
-        help="most trainings at once, if memory allows (default: fill the cores)",
+        help="maximum number of trainings that run at once, if memory allows "
+        "(default: enough to use all cores)",
     )
     parser.add_argument(
         "--memory",
         type=_units.size,
         metavar="SIZE",
-        help="most memory for one training, such as 8GiB (default: all that is free)",
+        help="memory limit for one training, such as 8GiB (default: all free memory)",
     )
 
 
-def _parse(argv: Optional[Sequence[str]]) -> _options.Options:
+def _parser() -> _command.Parser:
     parser = _command.Parser("python3 -m chorale.simulate", __doc__, ["method", "platform"])
     _add_simulation_flags(parser)
     _add_output_flags(parser)
     _add_resource_flags(parser)
-    arguments = parser.parse(argv)
+    parser.add_shared_options()
+    return parser
+
+
+def _parse(argv: Optional[Sequence[str]]) -> _options.Options:
+    arguments = _parser().parse(argv)
     options = _options.from_arguments(arguments)
     _command.check_script(arguments, _OFTEN_MISPLACED_FLAGS)
     _options.check_outputs(options)

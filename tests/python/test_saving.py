@@ -576,7 +576,7 @@ class Replicas(unittest.TestCase):
             launched(2, plain_loop, DILOCO, "--replica=node", code=1).output,
         )
         self.assertIn(
-            "use fixed partners", simulated(4, plain_loop, "ad-psgd", "--replica=2", code=2).output
+            "is not asynchronous", simulated(4, plain_loop, "ad-psgd", "--replica=2", code=2).output
         )
 
     @needs_fsdp2

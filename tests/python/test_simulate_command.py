@@ -320,7 +320,7 @@ optimizer.step()
     def test_training_that_fails_at_once_does_not_set_the_pass(self):
         (self.folder / "a.py").write_text("def step(worker):\n    assert worker.steps < 2\n")
         output = self.launch("-n 3 --method=a.py --method=local s.py", code=1)
-        self.assertEqual(output.count("A pass takes"), 2)
+        self.assertEqual(output.count("A step computes for"), 2)
 
     def test_profile_has_the_order_of_the_gradients(self):
         script = """

@@ -532,7 +532,7 @@ class InPython(unittest.TestCase):
             self.assertIn("has no attribute 'params'", simulated(2, loop, file.name, code=1).output)
             for wrong, text in (
                 (":mean=1", "mean is unknown: use median"),
-                (":median=2", "is no bool"),
+                (":median=2", "is not a valid bool"),
             ):
                 self.assertIn(text, launched(1, loop, file.name + wrong, code=2).output)
 

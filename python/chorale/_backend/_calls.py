@@ -1,6 +1,6 @@
 """The calls of one torch.distributed group.
 
-chorale runs a call if it has a schedule for it and supports its tensors. A gloo group beside it
+chorale runs a call if it has a schedule for it and supports its tensors. A second group, of gloo,
 runs all other calls. _process_group.py and _torch_backend.py adapt this module to torch's versions.
 
 Every collective passes through here, so avoid further function calls on that path.
@@ -25,7 +25,8 @@ from .._bindings import _exit, _library
 from ._memory import Buckets, Host, local_pids, print_once, size_of
 from ._work import Work, explained
 
-# This process's calls by (name, route). The route is _BY_CHORALE, or the reason for using gloo.
+# The number of this process's calls of torch.distributed, by (name, route). The route is "chorale"
+# if chorale ran the call, and otherwise the reason why gloo ran it.
 counts: Counter[Tuple[str, str]] = collections.Counter()
 _BY_CHORALE = "chorale"
 NO_SCHEDULE = "no schedule"
@@ -62,19 +63,24 @@ def _shares_by_default() -> bool:
 
 @dataclasses.dataclass
 class Options:
-    """A group's `pg_options`. The defaults come from the environment.
+    """The settings of a process group with the backend "chorale", to be passed as `pg_options`.
 
-    `allreduce` names the schedule. `share` moves DDP's buckets to shared memory. chorale.open()
-    explains the rest.
+    Each setting defaults to an environment variable, so you can also choose it without changing
+    the script. chorale.open() describes the values of `transport`, `interface` and `wire`.
 
     >>> options = chorale.torch.Options(allreduce="ring", wire="bf16")
     >>> group = dist.new_group(backend="chorale", pg_options=options)
     """
 
+    # the allreduce algorithm, such as "ring"; the default is CHORALE_ALLREDUCE, or else "auto"
     allreduce: str = _from_variable("CHORALE_ALLREDUCE", "auto")
+    # shared memory, TCP or a libfabric provider; the default is CHORALE_TRANSPORT
     transport: Optional[str] = _from_variable("CHORALE_TRANSPORT")
+    # the network interfaces or adapters; the default is CHORALE_INTERFACE
     interface: Optional[str] = _from_variable("CHORALE_INTERFACE")
+    # the compression of float32 sums and means, such as "bf16"; the default is CHORALE_WIRE
     wire: Optional[str] = _from_variable("CHORALE_WIRE")
+    # move DDP's gradient buckets to shared memory; the default is True unless CHORALE_SHARE=0
     share: bool = dataclasses.field(default_factory=_shares_by_default)
 
 

@@ -86,17 +86,22 @@ class _GroupType(type(dist.ProcessGroup)):  # type: ignore[misc]
 
 @never_compiled
 class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
-    """A process group with the backend "chorale". Use it through torch.distributed.
+    """A process group with the backend "chorale".
 
-    `options` holds its settings, and `group` is the chorale.Group below it. From torch 2.14 on,
-    torch creates a group of its own class. That group has both attributes too, and counts as an
-    instance of this class.
+    Create the group with init_process_group() or new_group() of torch.distributed, and use it
+    through that module's functions. Its methods implement torch's interface for process groups. The
+    attribute `options` holds the group's chorale.torch.Options, and `group` is the underlying
+    chorale.Group.
+
+    From torch 2.14 on, torch wraps the backend in a group of its own class. Such a group also has
+    `options` and `group`, and isinstance() accepts it as a chorale.torch.ProcessGroup.
 
     >>> memory = dist.group.WORLD.group.alloc(1024)
     >>> dist.all_reduce(torch.frombuffer(memory, dtype=torch.float32))
     """
 
-    options: Any = None  # This hides a read-only property of torch 2.0 to 2.5.
+    # This attribute hides a read-only property of torch 2.0 to 2.5.
+    options: Any = None  # the group's settings
 
     def __init__(
         self,

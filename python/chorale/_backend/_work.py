@@ -74,9 +74,7 @@ class _WorkType(type(_c10d.Work)):  # type: ignore[misc]
 
 @never_compiled
 class Work(_c10d.Work, metaclass=_WorkType):
-    """A running call.
-
-    wait() raises chorale.Error. torch's futures turn that into a RuntimeError with the same text.
+    """The handle that a collective of the backend "chorale" returns with async_op=True.
 
     >>> work = dist.all_reduce(torch.ones(2), async_op=True)
     >>> work.wait(), work.result()
@@ -100,6 +98,11 @@ class Work(_c10d.Work, metaclass=_WorkType):
         self._owner = owner  # None in a GlooWork
 
     def wait(self, timeout: Optional[timedelta] = None) -> bool:
+        """Wait for the collective and return True, or raise chorale.Error if it failed.
+
+        If the collective is still running after `timeout`, wait() raises chorale.Timeout, and you
+        can wait again.
+        """
         self._claim()
         try:
             if self._call is not None:
@@ -118,23 +121,32 @@ class Work(_c10d.Work, metaclass=_WorkType):
         return True
 
     def is_completed(self) -> bool:
+        """Return whether the collective has ended, successfully or not, without waiting."""
         if self._call is not None and not self._call.done():
             return False
         return all(other.is_completed() for other in self._others)
 
     def exception(self) -> Optional[BaseException]:
+        """Return the collective's error, or None if it has succeeded or is still running."""
         if self._call is None or not self._call.done():
             return None
         return self._call.exception()
 
     def is_success(self) -> bool:
+        """Return False if the collective has failed, and otherwise True, without waiting."""
         return self.exception() is None
 
     def result(self) -> List[Tensor]:
+        """Wait for the collective, and return its output tensors."""
         self.wait()
         return self._outputs
 
     def get_future(self) -> torch.futures.Future:
+        """Return a future of the collective's output tensors.
+
+        If the collective fails, torch's future raises a RuntimeError with the text of the
+        chorale.Error.
+        """
         found = getattr(_search, "found", None)
         if found is not None:  # The caller is inner(), which ignores the future.
             found.append(self)

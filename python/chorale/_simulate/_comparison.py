@@ -169,7 +169,7 @@ class _Comparison:
             flags += " --ready=" + ",".join(f"{share:g}" for share in ready)
         if reduce_on:
             flags += f" --reduce-on={reduce_on}"
-        print(f"A pass takes {printed} on this machine. Use {flags} to repeat this run.")
+        print(f"A step computes for {printed} on this machine. Use {flags} to reproduce this run.")
 
     # ---- trainings ----
 
@@ -204,7 +204,7 @@ class _Comparison:
         if unserved:
             print(
                 f"{task.method} trains again for {','.join(unserved)}, "
-                "because other nodes change its schedules."
+                "because the node layout there needs other schedules."
             )
             self._unqueued.append(Task(task.method, unserved))
 

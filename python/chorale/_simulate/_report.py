@@ -181,7 +181,7 @@ class Report:
         milliseconds = 1e3 * (timing.pass_seconds or 0)
         details = [
             f"{self._parameters:,} parameters",
-            f"{milliseconds:g} ms per pass ({self._pass_source})",
+            f"{milliseconds:g} ms of compute per step ({self._pass_source})",
         ]
         details += [setting for setting in (options.wire, options.inject) if setting]
         details += options.flags_that_change_the_script()

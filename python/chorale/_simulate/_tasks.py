@@ -55,8 +55,8 @@ def _checked_facts(options: Options, method: str, platform: str) -> Any:
     replica_size = _command.replica_size(options.replica, loop.facts.node_workers, options.workers)
     if replica_size > 1 and loop.facts.asynchronous:
         raise Error(
-            f"--replica={options.replica}: the meetings of {method} cannot include DDP: "
-            "use fixed partners"
+            f"--replica={options.replica}: {method} is asynchronous, and cannot run between DDP "
+            "replicas: use a method that is not asynchronous"
         )
     return loop.facts
 

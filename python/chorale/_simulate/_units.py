@@ -42,7 +42,7 @@ def size(text: str) -> int:
 
 
 def rising_shares(text: str) -> List[float]:
-    problem = f"{text!r} is not a rising list of shares such as 0.5,0.8,1"
+    problem = f"{text!r} is not an ascending list of fractions such as 0.5,0.8,1"
     try:
         shares = [float(word) for word in text.split(",")]
     except ValueError:

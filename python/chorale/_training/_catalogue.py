@@ -49,9 +49,9 @@ def describe(replica: Replica, group: chorale.Group, spec: str) -> Any:
         raise Error(f"{facts.method}: {optimizer_name} has no SGD momentum: use torch.optim.SGD")
     if facts.asynchronous and not _job.settings.clock and not _job.stored_meetings():
         raise Error(
-            f"{facts.method}: its partners meet by time, and only chorale train finds them on real "
-            "workers: simulate it, and repeat the stored meetings with "
-            "chorale.launch --meetings=FILE or CHORALE_MEETINGS"
+            f"{facts.method}: the method is asynchronous, and a PyTorch script can only replay it "
+            "on real workers: run chorale.simulate, and pass the list of exchanges that it stores "
+            "to chorale.launch --meetings=FILE or CHORALE_MEETINGS"
         )
     return facts
 
@@ -246,11 +246,12 @@ class Catalogue(Engine):
         rates = self.replica.rates
         if any(rate != rates[0] for rate in rates):
             raise Error(
-                f"{self.name}: the parameter groups have different learning rates: use one rate"
+                f"{self.name}: the parameter groups have different learning rates: "
+                "use the same one in all"
             )
 
     def _wrong_length_error(self) -> Error:
-        length = f"{self._length} steps" if self._length else "the steps of the stored meetings"
+        length = f"{self._length} steps" if self._length else "the steps of the replayed run"
         return Error(
             f"{self.name}: the loop of worker {self._rank} does not have {length}: "
             "pass its exact length as --steps or Method(steps=), and do not stop early"

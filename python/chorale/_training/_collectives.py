@@ -53,7 +53,7 @@ def _check_allowed(name: str) -> None:
         cure += " (Trainer: average_tokens_across_devices=False, logging_strategy='no')"
     raise Error(
         f"{_asynchronous_method}: the script calls {name} in its loop, but asynchronous workers "
-        f"make different numbers of steps: {cure}, or use fixed partners"
+        f"make different numbers of steps: {cure}, or use a method that is not asynchronous"
     )
 
 

@@ -13,6 +13,7 @@ from typing import NoReturn, Sequence
 
 from .. import Error
 from .._bindings import _turns
+from .._common import commands
 
 CARRIERS = ("auto", "chorale", "torch")
 _LARGEST_INT = 2**31 - 1  # of the library's type int
@@ -48,7 +49,7 @@ def _catalogue_help(kinds: Sequence[str]) -> str:
         paragraph = textwrap.fill(f"{kind}s: {names}", _HELP_COLUMNS, break_on_hyphens=False)
         if kind == "method":
             paragraph += (
-                "\nSchedules, graphs and asynchronous methods of `chorale list` work too, "
+                "\nThe allreduce algorithms, graphs and presets of `chorale list` work too, "
                 "such as rhd and ad-psgd."
             )
         paragraphs.append(paragraph)
@@ -66,29 +67,30 @@ class Parser(argparse.ArgumentParser):
             prog=program.split()[-1],
             usage=f"{program} [OPTIONS] SCRIPT [ARGUMENTS]",
             description=description,
-            epilog=_catalogue_help(kinds),
             formatter_class=argparse.RawDescriptionHelpFormatter,
             allow_abbrev=False,
         )
+        self._kinds = kinds
 
     def error(self, message: str) -> NoReturn:
         raise Error(f"{message}: see --help")
 
-    def _add_shared_options(self) -> None:
+    def add_shared_options(self) -> None:
+        """Add the options that both launchers have. Call this once, after the launcher's own."""
         self.add_argument(
             "--steps",
             type=positive,
             metavar="N",
-            help="length of the script's loop; "
-            "after its last step, every worker gets the average model",
+            help="number of optimizer steps in the script's training loop; "
+            "after the last one, every worker gets the average of all models",
         )
         self.add_argument(
             "--replica",
             type=_replica_option,
             default="1",
             metavar="N|node",
-            help="consecutive ranks that DDP keeps equal; "
-            "the method runs between such replicas (default 1)",
+            help="group this many consecutive ranks, or each node, into one replica; DDP averages "
+            "within a replica, and the method runs between replicas (default 1)",
         )
         self.add_argument(
             "--shared-model",
@@ -99,9 +101,10 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(
             "--carrier",
             choices=CARRIERS,
-            help="what sends a method's exchanges: libchorale, or the script's backend on the "
-            "model's device; torch also runs named schedules "
-            "(default: CHORALE_CARRIER, or auto, which is torch off the CPU)",
+            help="communication backend for the method: chorale is libchorale in host memory, and "
+            "torch is the script's own backend, such as NCCL, which then also runs any allreduce "
+            "algorithm that the method names (default: CHORALE_CARRIER, or auto, which uses the "
+            "script's backend unless the model is on the CPU)",
         )
         self.add_argument(
             "--offload",
@@ -109,13 +112,13 @@ class Parser(argparse.ArgumentParser):
             help="keep the method's own vectors, such as DiLoCo's outer state, in host memory",
         )
         self.add_argument(
-            "-m", "--module", action="store_true", help="SCRIPT is the name of a module"
+            "-m", "--module", action="store_true", help="run SCRIPT as a module, like python -m"
         )
         self.add_argument("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
 
     def parse(self, argv: Sequence[str] | None) -> argparse.Namespace:
-        """Add the shared options after the launcher's own, and parse. Call this once."""
-        self._add_shared_options()
+        """Raise Error for wrong options, and OSError if libchorale is missing."""
+        self.epilog = _catalogue_help(self._kinds)
         options = self.parse_args(argv)
         if options.command[:1] == ["--"]:
             del options.command[0]
@@ -123,6 +126,39 @@ class Parser(argparse.ArgumentParser):
             self.error("the script is missing")
         options.program = self.prog
         return options
+
+    def command(self, summary: str) -> commands.Command:
+        """Describe the launcher like a command of the program. This needs no libchorale."""
+        options = []
+        for action in self._actions:
+            if action.option_strings and action.dest != "help":
+                options.append(_described(action))
+        usage = f"usage: {self.usage}\n{self.description}"
+        return commands.Command(self.prog.rpartition(".")[2], summary, usage, options)
+
+
+def _described(action: argparse.Action) -> commands.Option:
+    """The help names the default, because the action's own default depends on the environment."""
+    keys = [flag[2:] for flag in action.option_strings if flag.startswith("--")]
+    letters = [flag[1:] for flag in action.option_strings if not flag.startswith("--")]
+    choices = "|".join(action.choices) if action.choices else None
+    if action.nargs == 0:
+        kind = "flag"
+    elif choices:
+        kind = "choice"
+    else:
+        kind = str(action.metavar or action.dest.upper())
+    return commands.Option(
+        key=keys[0],
+        letter=letters[0] if letters else None,
+        type=kind,
+        group="options",
+        default=None,
+        bare=None,
+        choices=choices,
+        help=action.help or "",
+        synonym=keys[1] if len(keys) > 1 else None,
+    )
 
 
 def check_script(options: argparse.Namespace, flags: str) -> None:

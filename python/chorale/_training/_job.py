@@ -78,7 +78,7 @@ def chosen_wire() -> str | None:
 def chosen_carrier(default: str | None = None) -> str:
     name = settings.carrier or os.environ.get("CHORALE_CARRIER") or default or "auto"
     if name not in _command.CARRIERS:
-        raise Error(f"carrier={name}: it is unknown: use auto, chorale or torch")
+        raise Error(f"carrier={name}: unknown communication backend: use auto, chorale or torch")
     return name
 
 

@@ -50,30 +50,38 @@ def _forwarded(name: str) -> property:
 
 
 class Method(torch.optim.Optimizer):
-    """Takes an optimizer's place, and trains the model by a method of `chorale list` or in Python.
+    """Wraps an optimizer, and trains the model with a training method such as DiLoCo or gossip.
 
-    The script then runs alone, on real workers, or under `python3 -m chorale.simulate`. All workers
-    start with rank 0's model. Rank r > 0 gets rank 0's torch seed plus 1000003 r, so split the data
-    set before this call. DDP may wrap the model before or after this call. Each of a model's
-    optimizers needs its own Method.
+    Use the Method in place of the wrapped optimizer. The script then runs as a single process, on
+    real workers under a launcher such as torchrun, or under `python3 -m chorale.simulate`. DDP may
+    wrap the model before or after you create the Method. If a model has several optimizers, each of
+    them needs its own Method.
 
-    method    such as "diloco:period=50"; CHORALE_METHOD and the launchers override it;
-              default: "synchronous"
-    clip      largest norm of the gradient that the optimizer gets, which in synchronous training is
-              the mean
-    evaluate  returns one number; rank 0 calls it on the average model, in eval mode and without
-              gradients
-    every     steps between evaluations; the initial and the final model are evaluated too
-    steps     length of the training loop; the simulator uses it for the time left and for
-              asynchronous methods
-    carrier   "torch" sends by the script's backend on the model's device, "chorale" by the library;
-              default: "auto", which is torch off the CPU; CHORALE_CARRIER and the launchers
-              override it
+    Creating a Method copies rank 0's model to all workers. It also gives each worker different
+    random numbers, by seeding torch on rank r > 0 with rank 0's seed plus 1000003 times r. Make any
+    random split of the data set before you create the Method, so that all workers split alike.
+
+    method    a training method of `chorale list`, such as "diloco:period=50", or a Python file;
+              the default is "synchronous", and CHORALE_METHOD and the launchers' --method override
+              this argument
+    clip      the maximum norm of the gradient that the optimizer gets; in synchronous training,
+              the mean gradient is clipped
+    evaluate  a function that returns one number, such as the test loss; rank 0 calls it while the
+              module holds the average of all workers' models, in eval mode and without gradients
+    every     the number of steps between evaluations; the initial and the final model are always
+              evaluated
+    steps     the length of the training loop, which the simulator needs for asynchronous methods
+              and to estimate the remaining time
+    carrier   the communication backend: "torch" is the script's own backend on the model's device,
+              and "chorale" is libchorale; the default, "auto", uses the script's backend unless
+              the model is on the CPU; CHORALE_CARRIER and the launchers' --carrier override this
+              argument
     offload   keep the method's own vectors, such as DiLoCo's outer state, in host memory
 
-    `rank` and `size` identify the worker. On all ranks, `evaluations` maps steps to the results of
-    `evaluate`. Real workers also read CHORALE_WIRE, CHORALE_MEETINGS, CHORALE_TRANSPORT,
-    CHORALE_INTERFACE and CHORALE_DEADLINE.
+    A Method's attributes `rank` and `size` are the worker's rank and the number of workers. Its
+    dictionary `evaluations` maps each evaluated step to the result of `evaluate`, on all ranks. On
+    real workers, a Method also reads the environment variables CHORALE_WIRE, CHORALE_MEETINGS,
+    CHORALE_TRANSPORT, CHORALE_INTERFACE and CHORALE_DEADLINE, which docs/values.md describes.
 
     >>> model = torch.nn.Linear(4, 1)
     >>> optimizer = chorale.torch.Method(model, torch.optim.AdamW(model.parameters()), clip=1.0)
@@ -83,9 +91,9 @@ class Method(torch.optim.Optimizer):
     """
 
     # Optimizer.__init__() is not called, because its attributes belong to the wrapped optimizer.
-    param_groups = _forwarded("param_groups")
-    defaults = _forwarded("defaults")
-    state = _forwarded("state")
+    param_groups = _forwarded("param_groups")  # the wrapped optimizer's parameter groups
+    defaults = _forwarded("defaults")  # the wrapped optimizer's default hyperparameters
+    state = _forwarded("state")  # the wrapped optimizer's state
 
     def __init__(
         self,
@@ -196,13 +204,15 @@ class Method(torch.optim.Optimizer):
         return dict, (self.state_dict(),)
 
     def zero_grad(self, *arguments: Any, **named: Any) -> None:
+        """Reset the gradients by calling the wrapped optimizer's zero_grad()."""
         self.optimizer.zero_grad(*arguments, **named)
 
     def step(self, closure: Optional[Callable[[], Any]] = None) -> Any:
-        """Run one step of the method. Read the gradients before this call, as it may free them.
+        """Run one training step, including the optimizer's update and the method's communication.
 
-        The optimizer skips a parameter that has no gradient. In a mean, a missing gradient counts
-        as zero.
+        If you need the gradients, read them before this call, because it may free them. The
+        optimizer skips a parameter that has no gradient. When the method averages gradients over
+        the workers, a missing gradient counts as zero.
         """
         if _dcp.only_initialises(self.optimizer):
             return self.optimizer.step()
@@ -220,18 +230,18 @@ class Method(torch.optim.Optimizer):
         return loss
 
     def finish(self) -> None:
-        """Apply the exchanges in flight, and put the average model into every worker's module.
+        """Complete pending communication, and give every worker the average of all models.
 
-        All workers call this after their loop. Otherwise it runs at the end of the script, and the
-        lines after the loop see each worker's own model.
+        Call finish() on all workers after the training loop. If you omit the call, it runs at the
+        end of the script, so code after the loop still sees each worker's own model.
         """
         self._training.finish(extensible=True)
 
     def state_dict(self) -> dict:
-        """Return this worker's optimizer state and the method's vectors.
+        """Return this worker's optimizer state together with the state of the training method.
 
-        In synchronous training without compression, rank 0's state serves all workers. Otherwise
-        save one per rank.
+        In synchronous training without compression, all workers can resume from rank 0's state.
+        With any other method, or with compression, save one state for each rank.
         """
         entry = _checkpoint.entry_of(self._training, self.optimizer)
         state = self.optimizer.state_dict()
@@ -240,9 +250,10 @@ class Method(torch.optim.Optimizer):
         return {**state, "chorale": entry}
 
     def load_state_dict(self, state_dict: dict) -> None:
-        """Resume on all workers.
+        """Resume from a result of state_dict(). All workers must call this function.
 
-        A state from plain or asynchronous training restores only the wrapped optimizer.
+        A state that a plain optimizer or an asynchronous method saved restores only the wrapped
+        optimizer, and not the training method.
         """
         optimizer_state, entry = _checkpoint.split(state_dict)
         self.optimizer.load_state_dict(optimizer_state)

@@ -108,8 +108,8 @@ class Outputs:
     def begin_step(self) -> None:
         if self.is_evaluating():
             raise Error(
-                "--shared-model: the script trains in eval mode, so its pass has used the shared "
-                "model: call model.train() after each evaluation"
+                "--shared-model: the script trains in eval mode, so its forward pass used the "
+                "shared model: call model.train() after each evaluation"
             )
         self._averages.begin_once()
 

@@ -91,7 +91,8 @@ def _read_options(spec: str, defaults: dict[str, Any]) -> dict[str, Any]:
             options[key] = _convert(text, kind)
         except (KeyError, ValueError):
             raise Error(
-                f"{spec}: {key}={text} is no {kind.__name__}: use a value such as {defaults[key]}"
+                f"{spec}: {key}={text} is not a valid {kind.__name__}: "
+                f"use a value such as {defaults[key]}"
             ) from None
     return options
 

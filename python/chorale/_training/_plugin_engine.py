@@ -28,13 +28,16 @@ _HALF_WIRES = ("f16", "bf16")
 
 
 class Worker:
-    """The argument of a method's functions. All workers make the same exchanges in the same order.
+    """The view that a training method in Python has of one worker.
 
-    rank, size  this replica, and their number
-    steps       the steps so far, including the one that has just ended
+    mean(), mix() and gather() are blocking collectives, so all workers must call them in the same
+    order. If several ranks form one replica of the model, as with --replica or FSDP2, the replica
+    counts as one worker.
+
+    rank, size  this worker's rank, and the number of workers
+    steps       the number of steps so far, including the one that has just ended
     rate        the learning rate of that step
-    optimizer   the script's optimizer
-    state       a dictionary for tensors and numbers, which checkpoints keep
+    state       a dictionary for the method's own tensors and numbers, which checkpoints include
     """
 
     # A misspelt attribute must raise, or the method would silently do nothing.
@@ -80,13 +83,15 @@ class Worker:
 
     @property
     def optimizer(self) -> torch.optim.Optimizer:
+        """The script's optimizer."""
         return self._replica.optimizer
 
     @property
     def parameters(self) -> Tensor:
-        """The model as one float32 vector. Assign it, or change it in place.
+        """The model as one float32 vector, which you can assign or change in place.
 
-        It is on the CPU unless the carrier is torch.
+        The vector is on the model's device if the script's own backend does the communication
+        (--carrier=torch), and otherwise on the CPU.
         """
         if self._flat is None:
             self._flat = flatten(self._replica.values, torch.float32, self._device)
@@ -100,9 +105,11 @@ class Worker:
         self._flat = flatten([value], torch.float32, self._device)
 
     def mean(self, tensor: Tensor, allreduce: str | None = None) -> Tensor:
-        """Return the mean over all workers, sent as float32 or in the chosen wire format.
+        """Return the mean of a tensor over all workers.
 
-        The library's default schedule is a ring.
+        The tensor is sent as float32, or compressed as --wire selects. `allreduce` names an
+        algorithm, such as "rhd". By default libchorale uses a ring, and the script's backend
+        (--carrier=torch) uses its own allreduce.
         """
         self._means += 1
         schedule = allreduce or "ring"
@@ -124,9 +131,11 @@ class Worker:
         return flat.view(tensor.shape).to(tensor, copy=True)
 
     def mix(self, tensor: Tensor, turn: int, graph: str | None = None) -> Tensor:
-        """Return the weighted mean with this turn's neighbours in a gossip graph.
+        """Return the weighted mean of a tensor over this worker and its gossip neighbours.
 
-        The default graph is one-peer-exponential.
+        `graph` names the gossip graph, and defaults to "one-peer-exponential". `turn` is a step
+        number, such as `worker.steps`, which selects the neighbours in a graph that changes from
+        step to step. mix() does not support compression with --wire.
         """
         _refuse_wire_format("mix")
         backend = _carrier.if_open(self._backend)
@@ -141,7 +150,10 @@ class Worker:
         return flat.view(tensor.shape).to(tensor)
 
     def gather(self, tensor: Tensor) -> Tensor:
-        """Return the tensors of all workers, stacked by rank. They are sent in their own type."""
+        """Return the tensors of all workers, stacked by rank along a new first dimension.
+
+        The tensors are sent in their own dtype. gather() does not support compression with --wire.
+        """
         _refuse_wire_format("gather")
         backend = _carrier.if_open(self._backend)
         own = self._flat_copy(tensor, tensor.dtype, backend)

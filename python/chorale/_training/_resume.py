@@ -201,7 +201,7 @@ def _restore_moments(training: Training, entry: Entry) -> None:
         return
     warning = (
         "the checkpoint has merged the workers' optimizer states, which differ under "
-        f"{training.open().name}: the method's own state is whole"
+        f"{training.open().name}: the method's own state is complete"
     )
     if entry["layout"] < _FIRST_LAYOUT_WITH_MOMENTS:
         # Such a checkpoint mixes the workers' tensors. One worker's first moment over another's

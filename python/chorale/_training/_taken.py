@@ -83,7 +83,7 @@ class TakenTraining(Training):
             return
         change = f"the trained parameters change after step {self.steps}"
         if earlier.engine is not None and earlier.engine.asynchronous:
-            raise Error(f"{self.spec}: {change}: use fixed partners")
+            raise Error(f"{self.spec}: {change}: use a method that is not asynchronous")
         if earlier.engine is not None and earlier.engine.keeps_state:
             _job.warn(f"{change}: {self.spec} starts anew")
         earlier.leave()

@@ -225,8 +225,8 @@ class Training:
         others = [other.engine for other in unfinished if other.engine is not None]
         if others and any(each.asynchronous for each in (engine, *others)):
             raise Error(
-                f"{engine.name}: the meetings of two optimizers would wait for each other: "
-                "use one, or fixed partners"
+                f"{engine.name}: the exchanges of two optimizers would wait for each other: "
+                "use one optimizer, or a method that is not asynchronous"
             )
         needs_finish = bool(self.spec) or self.every > 0
         if needs_finish:

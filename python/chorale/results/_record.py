@@ -389,9 +389,10 @@ current = Silence()  # _simulate/_worker.py replaces it, so always read it as `_
 
 
 def log(**values: Any) -> None:
-    """Add numbers to the CSV file and the figure of chorale.simulate. Elsewhere this does nothing.
+    """Record metrics, such as an accuracy, in the CSV file and the figure of chorale.simulate.
 
-    Each name gets a curve of the mean over the workers that log it in a step.
+    Each keyword gets a curve, whose points are the means over the workers that log it in a step.
+    Outside chorale.simulate, for example on real workers, this function does nothing.
 
     >>> chorale.log(accuracy=0.9)
     """

@@ -47,10 +47,16 @@ def _mark_of(row: Row) -> str:
 
 
 class Cell:
-    """A row's figures.
+    """The result of one algorithm at one worker count, which is one row of a sweep's runs.csv.
 
-    Times are in milliseconds, errors are half-widths of 95 % intervals, and missing values are nan.
-    Cells compare by identity, so the rankings need one Cell for each row.
+    A missing number is nan. Cells compare by identity, so a ranking needs one Cell for each row.
+
+    row                the row, as a dictionary from column names to texts
+    spec               the algorithm or method, with its options
+    workers            the worker count
+    ok                 whether the run succeeded
+    step, step_error   the step time in milliseconds, and the half-width of its 95 % interval
+    efficiency, error  the parallel efficiency, and the half-width of its 95 % interval
     """
 
     def __init__(self, row: Row) -> None:
@@ -69,6 +75,7 @@ class Cell:
         self.mark = _mark_of(row)  # a key of MARKS if the result is doubtful, or else ""
 
     def number(self, column: str) -> float:
+        """Return a column of the row as a number, or nan if it is empty or the run failed."""
         return float(runs.number(self.row[column])) if self.ok else math.nan
 
     def _step_ms(self) -> float:

@@ -85,17 +85,21 @@ def _listed(phrases: Iterable[str]) -> str:
 
 @dataclasses.dataclass
 class Network:
-    """The cells that agree in their _Conditions, so that the first can speak for all in these."""
+    """The results of a sweep that can be ranked against each other.
 
-    mode: str
+    A cell is the result of one algorithm at one worker count. All cells of a Network have the same
+    mode, link or simulated platform, device, batch size and settings.
+    """
+
+    mode: str  # "simulated", "emulated", "replayed" or "measured"
     folder: str  # of runs.csv
     name: str = ""  # names the sweep if a figure has several, and is empty otherwise
     # The properties need at least one cell. Add none after reading `rankings`, which is cached.
-    cells: list[Cell] = dataclasses.field(default_factory=list)
+    cells: list[Cell] = dataclasses.field(default_factory=list)  # one Cell for each row
 
     @functools.cached_property
     def rankings(self) -> dict[int, list[Place]]:
-        """The ranking for each worker count, in ascending order."""
+        """The ranked cells for each worker count, with the counts in ascending order."""
         counts = sorted({cell.workers for cell in self.cells})
         return {count: ranked(self._cells_of(count)) for count in counts}
 
@@ -314,7 +318,11 @@ def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Networ
 
 
 def rows_of(table: str) -> list[Row]:
-    """Return the current rows of a runs.csv."""
+    """Return the rows that chorale's rankings use from the runs.csv at this path.
+
+    If a sweep has measured the same case several times, only the latest row is returned. Each row
+    is a dictionary from column names to texts.
+    """
     rows: list[Row] = runs.chosen(runs.load(table), runs.provenance(table))
     if not rows:
         raise Failure(f"{table}: no rows yet, nothing to show: run the sweep")
@@ -322,9 +330,11 @@ def rows_of(table: str) -> list[Row]:
 
 
 def of_sweeps(tables: list[str]) -> list[Network]:
-    """Return the networks of these runs.csv files.
+    """Read the runs.csv files at these paths, and group their rows for ranking.
 
-    Several sweeps are named by their folders, or by their paths if those are not distinct.
+    The result has one Network for each combination of mode, network and workload in each file. If
+    there are several files, each Network is named after its sweep's folder, or after the file's
+    path if the folders have the same name.
     """
     folders = [os.path.dirname(os.path.abspath(table)) for table in tables]
     names = [os.path.basename(folder) for folder in folders]

@@ -18,20 +18,25 @@ MOST_STEP_ERROR = 0.99  # At 1, a simulated step could take no time, and its sco
 
 
 class Place(NamedTuple):
-    """A cell in a ranking. The intervals allow every place from `best` to `worst`."""
+    """The position of one result in a ranking.
 
-    cell: Cell
-    best: int = 0  # The first place is 1. The control and failed cells have 0.
-    worst: int = 0
+    The position is a range, because results whose confidence intervals overlap cannot be ordered.
+    For example, a result that could be second, third or fourth has `best=2` and `worst=4`.
+    """
+
+    cell: Cell  # the result
+    best: int = 0  # the best possible position, from 1; 0 for failed cells and the algorithm `none`
+    worst: int = 0  # the worst possible position
     ties: tuple[Cell, ...] = ()  # the cells whose intervals overlap this one's, best first
 
     @property
     def is_ranked(self) -> bool:
+        """False for failed cells and for the algorithm `none`, which does not communicate."""
         return self.best > 0
 
     @property
     def text(self) -> str:
-        """The place as in "1" or "2-4"."""
+        """The position as text, such as "1" or "2-4"."""
         if not self.is_ranked:
             return ""
         return str(self.best) if self.best == self.worst else f"{self.best}-{self.worst}"

@@ -203,7 +203,7 @@ def _models_of(run: Training) -> str:
         megabytes = timed["parameters"] * 4e-6  # A parameter has four bytes.
         timed_text = f"{timed['model']}, {megabytes:.3g} MB, on {timed['device']}"
     else:
-        timed_text = "as in a list of meetings"
+        timed_text = "as in the replayed run"
     return f"Learnt: {summary['model']}, {summary['parameters']:,} parameters. Timed: {timed_text}"
 
 
