@@ -1,0 +1,33 @@
+"""The README's section `answer`: its first command, with what the program prints."""
+
+from __future__ import annotations
+
+import pathlib
+import textwrap
+
+from chorale._common import program
+
+README_COMMAND = (  # Each string is one line in the README.
+    "sim train --method=ring,gossip,diloco -n 16 --wire=f16",
+    "--platform=ethernet-1g --profile=p100-fp32",
+)
+PAGE_COLUMNS = 100
+
+
+def narrow_comment(line: str) -> str:
+    """Turn a line of the program's table into a shell comment with narrower columns."""
+    name, *cells = line.lstrip("# ").split()
+    return f"# {name:<9}" + "".join(f"{cell:>11}" for cell in cells)
+
+
+def answer(build: pathlib.Path) -> str:
+    """Return the README's first command with its table and the program's caveat."""
+    words = " ".join(README_COMMAND).split()
+    printed = program.check(program.run([build / "chorale", *words]))
+    # The command prints one line of title, the table, and one line of comment.
+    _title, *table, caveat = printed.splitlines()
+    lines = ["```sh", "build/release/chorale " + " \\\n    ".join(README_COMMAND)]
+    lines += [narrow_comment(line) for line in table]
+    lines += textwrap.wrap(caveat, PAGE_COLUMNS, subsequent_indent="# ")
+    lines.append("```")
+    return "\n".join(lines) + "\n"
