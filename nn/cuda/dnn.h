@@ -10,6 +10,9 @@
  * conversion. With 16-bit inputs the filter gradient is 16-bit too, because cuDNN 9.19 cannot output it in f32
  * (checked for sm_90).
  *
+ * Convolutions are not fused with batch norm. cuDNN 9.19 has no precompiled bf16 engines for that, although it can
+ * compile one at run time, and its fused f16 engines need a loss scale and more workspace.
+ *
  * Planning works without a GPU, given the device properties in cuDNN's JSON format.
  *
  * STATUS_UNAVAILABLE: the GPU or driver is missing, or the library has the wrong major version. STATUS_REFUSED:

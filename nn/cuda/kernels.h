@@ -13,6 +13,10 @@
  * rounded up to whole bytes. Bit e % 8 of byte e / 8 is set if element e is positive. ReLU treats NaN as positive, so
  * that a NaN propagates to the loss.
  *
+ * Batch norm is ours because cuDNN 9 deprecates its fused batch-norm functions. Those would also need further kernels
+ * for a shortcut's gradient and for the loss scale, and their persistent mode may overflow. Our kernels work in place,
+ * and keep only one bit per element for backward.
+ *
  * Results are deterministic: the order of additions depends only on shapes, not on the GPU. Results called
  * "bit-identical" below can still differ in the sign and payload of a computed NaN.
  */
