@@ -3,10 +3,11 @@
  *   bench_bare_exchange shm|tcp BYTES[,BYTES...] CALLS WARMUP
  *
  * In an allreduce of two workers, each must send and receive as many bytes as the vector has. This program does only
- * that, so it shows the machine's limit. It adds nothing up, sends no headers, and spins while it waits.
+ * that. It adds nothing up, sends no headers, and spins while it waits. Its time is a baseline and not a lower bound,
+ * because a library can move a large vector faster.
  *
  *   shm   Each process copies its vector into shared cache lines and sets a flag, then copies the other's vector out.
- *         This is the limit for small vectors only, so sizes end at 8192 bytes.
+ *         This suits only small vectors, so sizes end at 8192 bytes.
  *   tcp   The processes use one nonblocking connection on 127.0.0.1.
  *
  * The loop is that of chorale bench: processes are bound, the input is written before each call, and each call is
