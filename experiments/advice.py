@@ -200,7 +200,7 @@ class Testbed:
 
 
 class Verdict(NamedTuple):
-    """A candidate that won a plan, beside the fastest candidate of its case."""
+    """A candidate that won a plan, and the fastest candidate of its case."""
 
     case: str
     winner: Row
@@ -246,28 +246,30 @@ def candidate_name(row: Row) -> str:
 def introduction(rows: Rows) -> str:
     winner = next(verdicts(rows)).winner
     sentences = [
-        f"Hosts: {rows[0]['hosts']}.",
-        f"A winner's time is the median of {winner['steps']} steps.",
+        "Each row is a candidate that `chorale plan` recommended, named by its algorithm and its "
+        "bucket size.",
+        'The column "plans" counts the calibrations that led to this recommendation.',
+        f"The measured time is the median of {winner['steps']} steps, "
+        f"on emulated hosts ({rows[0]['hosts']}).",
     ]
     spreads = [100 * row["spread"] for row in rows if isinstance(row["spread"], (int, float))]
     if spreads:
         sentences.append(
-            f"The longer runs of one candidate differ by {median(spreads):.1f} % in the median."
+            f"Repeated runs of one candidate differ by a median of {median(spreads):.1f} %."
         )
-    sentences.append("Each candidate is predicted from one calibration, and all are used evenly.")
     return " ".join(sentences)
 
 
 def winners_table(rows: Rows) -> str:
     head = [
         "case",
-        "plan's winner",
+        "recommended",
         "fastest measured",
         "plans",
-        "winner, predicted ms",
-        "winner, ms",
-        "fastest, ms",
-        "winner loses",
+        "recommended: predicted, ms",
+        "recommended: measured, ms",
+        "fastest: measured, ms",
+        "slower by",
     ]
     lines = [
         [
@@ -288,16 +290,17 @@ def winners_table(rows: Rows) -> str:
 def conclusion(rows: Rows) -> str:
     median_error, tail_error = errors(rows)
     return (
-        f"Plan's winner is {good_plans_text(rows)}, "
-        f"and loses at most {largest_loss_percent(rows):.1f} %. "
-        f"The step times of the {len(rows)} candidates have a median error of {median_error}, "
-        f"and a 95th percentile of {tail_error}."
+        f"The recommendation of `chorale plan` is {good_plans_text(rows)}, "
+        f"and is at most {largest_loss_percent(rows):.1f} % slower than the fastest candidate. "
+        f"The predicted step times of all {len(rows)} candidates have a median error of "
+        f"{median_error}, and a 95th percentile of {tail_error}. "
+        "Each prediction uses one calibration, and the calibrations are used equally often."
     )
 
 
 class Advice(Experiment):
     options = (
-        Option("rates", "300Mbit/s", "rates of the hosts' links", parse_rates),
+        Option("rates", "300Mbit/s", "bandwidths of the hosts' links", parse_rates),
         Option("layouts", "2x3,3x3,4x2", "hosts x workers per host", parse_layouts),
         Option("models", "even,top-heavy", "models to train", parse_models),
         Option("buckets", "256K,1M", "bucket sizes of the usual algorithms", SIZES),
@@ -378,7 +381,7 @@ class Advice(Experiment):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return f"{introduction(rows)}\n\n{winners_table(rows)}\n{conclusion(rows)}\n"
+        return f"{conclusion(rows)}\n\n{introduction(rows)}\n\n{winners_table(rows)}"
 
 
 if __name__ == "__main__":

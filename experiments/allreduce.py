@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Times allreduce on this machine: chorale beside Open MPI, MPICH and PyTorch's Gloo.
+"""Times allreduce on this machine: chorale versus Open MPI, MPICH and PyTorch's Gloo.
 
-chorale bench times and checks both MPIs and our algorithms with the same loop. Missing peers are
-installed from Debian. To measure the newest ones:
+chorale bench times and checks both MPIs and our algorithms with the same loop. Missing libraries
+are installed from Debian. To measure the newest ones:
   micromamba create -p build/openmpi -c conda-forge openmpi       # --openmpi=build/openmpi
   python3 -m venv build/env && build/env/bin/pip install torch    # --python=build/env/bin/python
 The rows go to DATE.csv. Exits with 1 if a run failed."""
@@ -41,12 +41,13 @@ F32_BYTES = 4
 MPIS = {"openmpi": "Open MPI", "mpich": "MPICH"}
 PEERS = {**MPIS, "gloo": "Gloo"}
 OURS = {"ordinary": "chorale", "own": "chorale, own memory"}  # The keys are values of --memory.
-BARE = {"bare": "bare exchange"}  # This is a lower limit, and no peer.
+BARE = {"bare": "bare exchange"}  # It only swaps the bytes, so it is no peer.
 EARLIER = {"earlier-ordinary": "earlier chorale", "earlier-own": "earlier, own memory"}
 UNDER_TORCH = {"torch-ordinary": "torch: chorale", "torch-own": "torch: chorale, own"}
 SYSTEMS = (*PEERS, *OURS, *BARE)  # the choices of --systems
 
-NETWORKS = {"shm": "In shared memory", "tcp": "Over tcp on 127.0.0.1"}
+NETWORKS = {"shm": "In shared memory", "tcp": "Over TCP on 127.0.0.1"}
+NETWORK_PHRASES = {"shm": "in shared memory", "tcp": "over TCP"}
 PLACEMENTS = {"false": "out of place", "true": "in place"}  # by the column `in_place`
 
 # Sizes fall into classes, and all sizes of a class get the same number of timed calls. A limit is
@@ -162,18 +163,22 @@ def busy_processes_text(rows: Rows) -> str:
 def legend(rows: Rows) -> str:
     systems = {row["system"] for row in rows}
     sentences = [
-        "Times are µs per call of an f32 sum; every element is checked.",
-        "chorale uses `auto`, in ordinary memory (malloc) or its own (comm_alloc, which is "
-        "chorale_alloc() in the library).",
+        "Times are microseconds per allreduce of float32 values, and every result is checked.",
+        "chorale chooses its algorithm with `auto`, and uses buffers from `malloc()`.",
     ]
-    if systems & set(EARLIER):
-        sentences.append("**Bold**: slower than the best peer, or than the earlier chorale.")
-    else:
-        sentences.append("**Bold**: slower than the best peer.")
+    if "own" in systems:
+        sentences.append('In the columns "own memory", the buffers come from `chorale_alloc()`.')
     if "bare" in systems:
         sentences.append(
-            "In the bare exchange, two processes only swap the bytes, without a library or a sum."
+            'In the "bare exchange", two processes only swap the bytes, without a library or a sum.'
         )
+    sentences.append("A ratio below 1 means that chorale is faster.")
+    if systems & set(EARLIER):
+        sentences.append(
+            "A ratio is **bold** where another library or the earlier chorale is faster."
+        )
+    else:
+        sentences.append("A ratio is **bold** where another library is faster.")
     busy = busy_processes_text(rows)
     if busy:
         sentences.append(f"The workers share the machine with {busy}.")
@@ -193,7 +198,7 @@ def ratio_columns(measured: set[str], network: str) -> list[RatioColumn]:
     columns = []
     if measured & set(PEERS):
         for name, heading in our_systems(measured).items():
-            columns.append(RatioColumn(f"{heading} ÷ best peer", name, list(PEERS)))
+            columns.append(RatioColumn(f"{heading} ÷ fastest other", name, list(PEERS)))
     for name, heading in OURS.items():
         if f"earlier-{name}" in measured:
             columns.append(RatioColumn(f"{heading} ÷ earlier", name, [f"earlier-{name}"]))
@@ -277,10 +282,12 @@ def under_pytorch(rows: Rows) -> str:
     head = ["operation", "workers", "bytes", *headings.values()]
     head += [column.heading for column in ratios]
     text = (
-        "Times are µs per in-place f32 sum or per training step; every element is checked. "
-        "chorale uses `auto`, in ordinary memory or its own. Gloo uses tcp; the others use shared "
-        "memory. The torch columns call torch.distributed and do not rewrite the input between "
-        "sums. **Bold**: slower than Gloo.\n\n"
+        "Times are microseconds per in-place allreduce of float32 values, or per training step, "
+        'and every result is checked. The columns that begin with "torch" call '
+        "`torch.distributed`, and do not rewrite the input between calls. The other columns call "
+        "each library from C. Gloo uses TCP, and the other libraries use shared memory. chorale "
+        'chooses its algorithm with `auto`, and "own" means buffers from its own allocator. '
+        "A ratio is **bold** where Gloo is faster than chorale.\n\n"
     )
     return peers.framed(rows, text + markdown(head, lines))
 
@@ -301,23 +308,42 @@ def ratios_to_mpi(rows: Rows, networks: Sequence[str]) -> list[tuple[Point, floa
     return ratios
 
 
-def headline_against_mpi(rows: Rows) -> list[tuple[str, str, str]]:
+class AgainstMpi(NamedTuple):
+    """The range of chorale's time divided by the fastest MPI's, and what the range covers."""
+
+    least: float
+    most: float
+    networks: str
+    workers: str
+    sizes: str
+
+
+def size_text(size: int) -> str:
+    """Spell bytes for a sentence, as in "8 bytes" or "64 MiB"."""
+    name = size_name(size)
+    return f"{name} bytes" if name.isdecimal() else f"{name[:-1]} {name[-1]}iB"
+
+
+def against_mpi(rows: Rows) -> AgainstMpi | None:
+    """Return None unless chorale and an MPI were called from C, with a core for each worker."""
+    lacks_cores = any(int(row["workers"]) > int(row["cores"]) for row in rows)
+    if lacks_cores or is_under_pytorch(rows):
+        return None
     our_networks = {row["network"] for row in rows if row["system"] in OURS}
     networks = [network for network in NETWORKS if network in our_networks]
     compared = ratios_to_mpi(rows, networks)
     if not compared:
-        return []
+        return None
     workers = sorted({point.workers for point, _ in compared})
     sizes = [point.size for point, _ in compared]
     ratios = [value for _, value in compared]
-
-    phrases = {"shm": "in shared memory", "tcp": "over tcp"}
-    title = "allreduce " + " and ".join(phrases[network] for network in networks)
-    result = f"{min(ratios):.2f} to {max(ratios):.2f} of the best MPI's time"
-    counts = joined([str(count) for count in workers])
-    size_range = f"{size_name(min(sizes))} to {size_name(max(sizes))}"
-    limits = f"{counts} workers on one host, {size_range} bytes of ordinary memory"
-    return [(f"{title}, measured", result, limits)]
+    return AgainstMpi(
+        least=min(ratios),
+        most=max(ratios),
+        networks=" and ".join(NETWORK_PHRASES[network] for network in networks),
+        workers=joined([str(count) for count in workers]),
+        sizes=f"{size_text(min(sizes))} to {size_text(max(sizes))}",
+    )
 
 
 # ---- The measurement ----
@@ -409,7 +435,9 @@ class Allreduce(peers.Comparison):
         ),
         Option("systems", None, f"systems to measure (default {','.join(SYSTEMS)})"),
         Option("earlier", None, "another chorale to measure, such as the previous release", FILE),
-        Option("busy", "0", "busy processes that run beside the workers", whole(0, 1024)),
+        Option(
+            "busy", "0", "busy processes that run at the same time as the workers", whole(0, 1024)
+        ),
         Option("quick", None, "one round, 2 workers and five sizes, unless given", FLAG),
         Option(
             "pytorch",
@@ -749,12 +777,39 @@ class Allreduce(peers.Comparison):
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        # The README's table is about workers that have a core each.
-        lacks_cores = any(int(row["workers"]) > int(row["cores"]) for row in rows)
-        is_crowded = lacks_cores or busy_processes_text(rows)
-        if is_under_pytorch(rows) or is_crowded:
+        found = against_mpi(rows)
+        if not found:
             return []
-        return headline_against_mpi(rows)
+        busy = busy_processes_text(rows)
+        setting = f"in the presence of {busy}" if busy else found.networks
+        return [
+            (
+                f"Allreduce {setting}, versus MPI (measured)",
+                f"chorale takes {found.least:.2f} to {found.most:.2f} times as long as the "
+                "fastest MPI.",
+                f"{found.workers} workers on one host, with buffers of {found.sizes} "
+                "from `malloc()`.",
+            )
+        ]
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        found = against_mpi(rows)
+        if not found:
+            return ""
+        times = f"{found.least:.2f} to {found.most:.2f} times as long as"
+        if busy_processes_text(rows):
+            verdict = ", so an MPI can be faster" if found.most > 1 else ""
+            return (
+                "When a busy process competes for the cores, an allreduce takes "
+                f"{times} with the fastest MPI{verdict}"
+            )
+        if found.networks != NETWORK_PHRASES["shm"]:  # One idle network suffices for the README.
+            return ""
+        return (
+            f"An allreduce of {found.workers} workers {found.networks} takes {times} with the "
+            "faster of Open MPI and MPICH"
+        )
 
 
 if __name__ == "__main__":

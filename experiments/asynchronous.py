@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Shows how deaths, and outer momentum without synchronisation, affect accuracy.
+"""Shows how worker failures, and outer momentum without synchronisation, affect accuracy.
 
 The workers train the tiny lenet on Fashion-MNIST in one process, and time is simulated.
   deaths    Three workers die and two of them return, with AD-PSGD and with quorum DiLoCo.
-  momentum  Four unequal workers run DiLoCo together, each alone, or with a delayed update."""
+  momentum  Four workers of different speeds run DiLoCo synchronously, asynchronously, or with
+            a delayed update."""
 
 # Each part is one table. Each of its cells is one command of chorale study, without tuning.
 
@@ -105,12 +106,18 @@ def cell_text(seeds: Rows) -> str:
     return f"{accuracy}, {median(times):.0f} s"
 
 
+def reworded(label: str) -> str:
+    """Return the table's words for a value of the rows' columns `table` and `row`."""
+    label = label.replace("unequal workers", "workers of different speeds")
+    return label.replace("rate ", "outer learning rate ")
+
+
 def part_table(title: str, rows: Rows) -> str:
     lines = []
     for name, runs in groups(rows, "row").items():
         cells = [cell_text(seeds) for seeds in groups(runs, "column").values()]
-        lines.append([name, *cells])
-    return markdown([title, *groups(rows, "column")], lines)
+        lines.append([reworded(name), *cells])
+    return markdown([reworded(title), *groups(rows, "column")], lines)
 
 
 class Asynchronous(Described):
@@ -138,11 +145,11 @@ class Asynchronous(Described):
     @staticmethod
     def table(rows: Rows) -> str:
         legend = (
-            "Learnt: lenet on Fashion-MNIST at 16 pixels. "
-            "Timed: ResNet-50 on a P100 with 100 Gbit/s Ethernet.\n"
-            "Test accuracy of the averaged model in %, "
-            f"median (range) of {max(column(rows, 'seed'))} seeds, and simulated time.\n"
-            "A diverged run counts as 0.\n"
+            "The model `lenet` trains on Fashion-MNIST at 16 x 16 pixels, while the simulated time "
+            "is that of ResNet-50 on P100 GPUs with 100 Gbit/s Ethernet. Each cell shows the test "
+            "accuracy of the workers' averaged model in percent, and then the simulated time. The "
+            f"accuracy is the median of {max(column(rows, 'seed'))} seeds, with the smallest and "
+            "largest in parentheses. A diverged run counts as 0.\n"
         )
         tables = [part_table(title, runs) for title, runs in groups(rows, "table").items()]
         return "\n".join([legend, *tables])

@@ -78,10 +78,10 @@ FURTHER_METHODS = (
 )
 AS_CHORALE_TRAINS = Form()
 FORMS = {
-    "as chorale trains": AS_CHORALE_TRAINS,
+    "chorale's default": AS_CHORALE_TRAINS,
     "strided fragments": Form(strided=True),
-    "forward waits layer by layer": Form(forward_waits_by_layer=True),
-    "both": Form(strided=True, forward_waits_by_layer=True),
+    "forward pass waits layer by layer": Form(forward_waits_by_layer=True),
+    "both changes": Form(strided=True, forward_waits_by_layer=True),
 }
 
 # Gbit/s, with a row for each of PAPER_METHODS and a column for each of PERCENTS.
@@ -122,7 +122,12 @@ MEASURED_MBITS = (50, 200, 1000, 5000)
 MEASURED_PARAMETERS = 30_846_720
 
 
-# ---- The closed form, which docs/published.md explains ----
+# ---- The closed form ----
+# Sending a layer takes the time c, its forward pass f, and its backward pass 2f. Layers are
+# numbered from 0, and l(1), l(2), ... are a fragment's layers in rising order. The fragment's
+# exchange then ends `max over k of (k c - 2 f l(k))` after the backward pass. Workers wait that
+# long, or one step less with overlap. Waiting only at the fragment's lowest layer hides another
+# `f l(1)`.
 
 
 def fragments_of(layers: int, count: int, strided: bool) -> list[range]:
@@ -222,7 +227,7 @@ def forms_table() -> str:
                 f"{len(within_one_step)} of {len(ratios)}",
             ]
         )
-    return markdown(["closed form", "median deviation", "largest", "within one step"], lines)
+    return markdown(["variant", "median deviation", "largest", "within one grid step"], lines)
 
 
 def further_table(rows: Rows) -> str:
@@ -344,17 +349,27 @@ class Bandwidth(Experiment):
     def table(rows: Rows) -> str:
         workers = where(rows, part="beside")[0]["workers"]
         return (
-            "Gbit/s on 2 workers: simulated here (published simulation, deviation).\n\n"
+            "### Comparison with the Streaming DiLoCo paper\n\n"
+            "Each cell is the bandwidth in Gbit/s that 2 workers need for the utilisation in the "
+            "column's heading, as simulated by chorale. The parentheses show the paper's "
+            "simulated value, and chorale's deviation from it.\n\n"
             f"{paper_table(rows)}\n"
-            f"These values are within {largest_error(rows):.2%} of the closed form. "
-            "The next table compares that form with the paper, for all three models. "
-            f"One step of the paper's grid is a factor of {GRID_STEP:.2f}.\n\n"
+            "### Effect of two assumptions about streaming\n\n"
+            "The waiting time of a worker also has a closed form, and chorale's simulated "
+            f"bandwidths are within {largest_error(rows):.2%} of the closed form. The next table "
+            "compares variants of the closed form with all values in the paper's table. The paper "
+            f"gives its bandwidths on a grid whose steps are a factor of {GRID_STEP:.2f}.\n\n"
             f"{forms_table()}\n"
-            f"Gbit/s on {workers} workers, simulated here. The paper has no such figures.\n\n"
+            f"### Gossip and NoLoCo on {workers} workers\n\n"
+            f"Each cell is the simulated bandwidth in Gbit/s that {workers} workers need for the "
+            "utilisation in the column's heading. The Streaming DiLoCo paper has no such "
+            "figures.\n\n"
             f"{further_table(rows)}\n"
-            "DiLoCo on 4 L40S GPUs over rate-limited TCP, ms per step: "
-            "simulated here (published measurement, deviation). "
-            "The simulation assumes an f32 ring at the nominal rate, without overlap.\n\n"
+            "### Comparison with DiLoCo on real GPUs\n\n"
+            "Each cell is the simulated step time in milliseconds of DiLoCo on 4 L40S GPUs, over "
+            "TCP with a limited bandwidth. The parentheses show the published measurement, and "
+            "chorale's deviation from it. The simulation assumes a ring allreduce of f32 values at "
+            "the nominal bandwidth, without overlap.\n\n"
             f"{measured_table(rows)}"
         )
 

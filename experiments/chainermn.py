@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Simulates ChainerMN's experiment of 2017 beside its published efficiencies.
+"""Simulates ChainerMN's experiment of 2017, and compares its published efficiencies.
 
 One column uses the bundled profile, whose `scaling` line is fitted to the run on 8 GPUs. The other
 leaves that line out."""
@@ -67,7 +67,11 @@ class Chainermn(Experiment):
             ]
             for row in rows
         ]
-        legend = "Parallel efficiency, and the error of the simulated step time.\n\n"
+        legend = (
+            "The table shows the parallel efficiency of ChainerMN's experiment. The percentage in "
+            "parentheses is the error of the simulated step time, which is negative where the "
+            "simulation is too fast.\n\n"
+        )
         return legend + markdown(head, lines, texts=0)
 
 

@@ -28,14 +28,12 @@ from chorale.plots import canvas
 from chorale.plots.bench_figure import time_text
 
 PARTS = {
-    "larger": "NCCL: more nodes, from a cluster's smallest multi-node log",
-    "mpi": "MPI: more nodes, from a cluster's smallest multi-node log",
-    "derived": (
-        "NCCL by the faster of `ring` and `dbt`: the bundled DGX platforms on their own clusters"
-    ),
-    "unfitted": "NCCL: the bundled DGX platforms on other A100 and H100 clusters",
-    "own": "Open MPI's algorithms: each run's fit, on its own rows",
-    "doubled": "Open MPI's ring: 1,024 nodes, from the fit on 512",
+    "larger": "NCCL on more nodes, after fitting the cluster's smallest multi-node log",
+    "mpi": "MPI on more nodes, after fitting the cluster's smallest multi-node log",
+    "derived": "NCCL on the DGX platforms' source clusters, as the faster of `ring` and `dbt`",
+    "unfitted": "NCCL on other A100 and H100 clusters, from the DGX platforms without a fit",
+    "own": "Open MPI's algorithms, on the same times that were fitted",
+    "doubled": "Open MPI's ring on 1,024 nodes, after fitting 512 nodes",
 }
 # The bundled platforms hold the times of these clusters.
 PLATFORM_OF_CLUSTER = {"azure-a100": "dgx-a100", "hgx-h100": "dgx-h100"}
@@ -340,7 +338,9 @@ class Clusters(Experiment):
             for title, selected in selections.items():
                 if selected:
                     lines.append([title, len(selected), *errors(selected)])
-        return markdown(["prediction", "rows", "median error", "95th percentile"], lines)
+        return markdown(
+            ["what is predicted", "times compared", "median error", "95th percentile"], lines
+        )
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
@@ -350,26 +350,45 @@ class Clusters(Experiment):
         if not with_log:
             return []
         median_error, tail_error = errors(with_log)
-        limits = [f"95th percentile: {tail_error}", "developed on these logs"]
+        limits = [
+            f"The 95th percentile is {tail_error}, and the simulator was developed on these logs."
+        ]
         if of_mpi:
-            limits.append(f"{errors(of_mpi)[0]} for MPI")
+            limits.append(f"The median error is {errors(of_mpi)[0]} for MPI.")
         if without_log:
-            limits.append(f"{errors(without_log)[0]} without a log")
+            limits.append(f"Without a log of the cluster, it is {errors(without_log)[0]} for NCCL.")
         return [
             (
-                "simulator against NCCL on real clusters, from a log of fewer nodes",
-                f"{median_error} median error of an allreduce",
-                "; ".join(limits),
+                "Predicted NCCL allreduce times, versus logs of real clusters (simulated)",
+                f"After fitting a log of fewer nodes, the median error is {median_error}.",
+                " ".join(limits),
             )
         ]
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        with_log = where(rows, part="larger")
+        if not with_log:
+            return ""
+        median_error, tail_error = errors(with_log)
+        return (
+            "From a small nccl-tests run, the simulator predicts NCCL's times on more nodes "
+            f"with a median error of {median_error} (95th percentile: {tail_error}), on the "
+            "published logs that it was developed with"
+        )
 
     def finish(self, rows: Rows) -> None:
         if self.args.plot:
             draw(rows, self.args.plot)
 
+    def _is_recording(self) -> bool:
+        """Only the manual keeps rows. Scripts for release 0.4.0 name its results page."""
+        if not self.args.record:
+            return False
+        return pathlib.Path(self.args.record).resolve() in (recorded.PUBLISHED, recorded.RESULTS)
+
     def record(self, rows: Rows) -> None:
-        # Scripts that were written for release 0.4.0 name the results page.
-        if self.args.record.resolve() in (recorded.PUBLISHED, recorded.RESULTS):
+        if self._is_recording():
             super().record(rows)
         else:
             pages.record(self.args.record, self.section, f"\n{self.table(rows)}\n")

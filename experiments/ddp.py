@@ -9,16 +9,23 @@ from __future__ import annotations
 import json
 import re
 from statistics import median
-from typing import Any, Iterator
+from typing import Any, Iterator, NamedTuple
 
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.peers import KEEP_FREED_MEMORY, PYTHON
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 ONE_HOST = "host"  # This link stands for shared memory. Any other is a rate.
+
+
+class Ratio(NamedTuple):
+    """The median of chorale's time divided by Gloo's, on one link."""
+
+    value: float
+    placement: str
 
 
 def ratios(rows: Rows) -> list[float]:
@@ -26,7 +33,18 @@ def ratios(rows: Rows) -> list[float]:
 
 
 def placement(link: str) -> str:
-    return "on one host" if link == ONE_HOST else f"on two emulated hosts, {link}"
+    if link == ONE_HOST:
+        return "on one host"
+    rate = re.sub(r"([kmg])bit$", lambda unit: f" {unit[1].upper()}bit/s", link)
+    return f"on two emulated hosts at {rate}"
+
+
+def best_and_worst(rows: Rows) -> tuple[Ratio, Ratio]:
+    found = [
+        Ratio(median(ratios(rounds)), placement(link))
+        for link, rounds in groups(rows, "link").items()
+    ]
+    return min(found), max(found)
 
 
 def printed_times(output: str) -> Any:
@@ -86,8 +104,9 @@ class Ddp(Experiment):
     def table(rows: Rows) -> str:
         rounds = max(column(rows, "round"))
         legend = (
-            f"PyTorch {rows[0]['torch']}. Times are ms per step: "
-            f"medians of {rounds} rounds of {rows[0]['steps']} steps (smallest..largest).\n\n"
+            f"Times are milliseconds per DDP step under PyTorch {rows[0]['torch']}. "
+            f"{spread_legend(rounds)} A repetition times {rows[0]['steps']} steps of each backend. "
+            "A ratio below 1 means that chorale is faster.\n\n"
         )
         lines = [
             [
@@ -102,16 +121,23 @@ class Ddp(Experiment):
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        medians = {link: median(ratios(rounds)) for link, rounds in groups(rows, "link").items()}
-        best = min(medians, key=lambda link: medians[link])
-        worst = max(medians, key=lambda link: medians[link])
+        best, worst = best_and_worst(rows)
         return [
             (
-                "DDP step, 2 CPU workers, measured and emulated",
-                f"{medians[best]:.2f} of Gloo's time {placement(best)}",
-                f"at worst {medians[worst]:.2f}, {placement(worst)}",
+                "DDP step, versus Gloo (measured and emulated)",
+                f"A step takes {best.value:.2f} times as long as with Gloo {best.placement}.",
+                f"The worst ratio is {worst.value:.2f}, {worst.placement}. "
+                "2 CPU workers train a model that computes little.",
             )
         ]
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        best, worst = best_and_worst(rows)
+        return (
+            f"A PyTorch DDP step of a small model takes {best.value:.2f} times as long as with "
+            f"Gloo {best.placement}, and {worst.value:.2f} times as long {worst.placement}"
+        )
 
 
 if __name__ == "__main__":

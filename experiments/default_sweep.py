@@ -43,10 +43,10 @@ def algorithm_name(row: Row) -> str:
     return row["allreduce"]
 
 
-def step_table(rows: Rows, title: str, headings: dict[str, str]) -> str:
+def step_table(rows: Rows, activity: str, headings: dict[str, str]) -> str:
     """Tabulate the largest worker count, fastest first. Return "" if no row ran between hosts.
 
-    `headings` has the heading of each column to show.
+    `activity` says what the workers do, and `headings` has the heading of each column to show.
     """
     between_hosts = [row for row in rows if row["link"]]
     if not between_hosts:
@@ -59,8 +59,10 @@ def step_table(rows: Rows, title: str, headings: dict[str, str]) -> str:
         lines.append([algorithm_name(row), *times])
     first = shown[0]
     legend = (
-        f"{title} of {workers} workers on hosts of {first['nodes']}, "
-        f"linked at {first['link']} by {first['launcher']}.\n\n"
+        f"In the next table, {workers} workers {activity}. They run on a layout of "
+        f"{first['nodes']} (hosts x workers per host), which is emulated by {first['launcher']} "
+        f"with links of {first['link']}. Parentheses show the allreduce algorithm that a method "
+        "used, or whether gossip ran between nodes or between workers.\n\n"
     )
     return legend + markdown(["algorithm", *headings.values()], lines)
 
@@ -81,13 +83,13 @@ class DefaultSweep(Experiment):
     def table(rows: Rows) -> str:
         emulated = step_table(
             where(rows, mode="emulated"),
-            "Steps",
-            {"step_ms": "emulated, ms", "predicted_step_ms": "simulated, ms"},
+            "exchange real messages, but sleep for a GPU's compute times",
+            {"step_ms": "emulated step, ms", "predicted_step_ms": "simulated step, ms"},
         )
         real = step_table(
             where(rows, mode="measured"),
-            "Real training",
-            {"step_ms": "step, ms", "step_ms_ci95": "±, ms"},
+            "really train on the CPU",
+            {"step_ms": "step, ms", "step_ms_ci95": "95 % confidence interval, ± ms"},
         )
         return "\n".join(table for table in (emulated, real) if table)
 

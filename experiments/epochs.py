@@ -12,7 +12,7 @@ from typing import Iterator
 
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 IMAGES = 60000  # in Fashion-MNIST's training set
@@ -65,8 +65,9 @@ class Epochs(Experiment):
             ratios = [short / long for short, long in zip(short_ms, long_ms)]
             times = [f"{median(short_ms):.2f}", f"{median(long_ms):.2f}"]
             lines.append([f"`{method}`", *times, spread(ratios, ".3f")])
-        head = ["method", "step in short epochs, ms", "step in a long epoch, ms", "ratio"]
-        return markdown(head, lines)
+        head = ["method", "step in short epochs, ms", "step in a long epoch, ms", "short ÷ long"]
+        legend = spread_legend(max(column(rows, "round")))
+        return f"{legend}\n\n{markdown(head, lines)}"
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Compares an invented allreduce with the catalogue's best, on 8 emulated hosts.
+"""Compares a synthesized allreduce with the best built-in algorithm, on 8 emulated hosts.
 
-One host has half the rate, and only chorale calibrate's platform tells chorale invent which. It is
-drawn at random from the inner ranks: at either end, dbt:chunks=64 already comes near the bound.
-The catalogue's best is chosen by running the same task, among several algorithms and segment
-sizes."""
+One host has half the bandwidth, and only chorale calibrate's platform tells chorale invent which.
+That host is drawn at random from the inner ranks, because at either end dbt:chunks=64 already comes
+near the lower bound. The best built-in algorithm is chosen by running the same task with several
+algorithms and segment sizes."""
 
-# The two sides then run in turn, and each run is one row. The table's gain is the catalogue's
+# The two sides then run in turn, and each run is one row. The table's speedup is the catalogue's
 # median time divided by the invention's.
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from chorale._places import EXPERIMENTS
 from chorale.lab.emulated import Namespaces, link_name
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, plain, whole
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 
@@ -107,7 +107,7 @@ class Testbed:
         invention = json.loads(printed)
         if invention["shape"] is None:
             raise Failure(
-                f"nothing was invented, because {invention['reason']}: use an idle machine"
+                f"nothing was synthesized, because {invention['reason']}: use an idle machine"
             )
         return invention
 
@@ -177,14 +177,14 @@ def table_line(rows: Rows) -> dict[str, Any]:
     first = rows[0]
     return {
         "task": f"{first['task']}, {first['rate']}",
-        "catalogue's best": f"`{first['best']}`",
+        "best built-in algorithm": f"`{first['best']}`",
         "slow host": first["slow"],
-        "calibrated ÷ true rate": f"{first['found']:.2f}",
+        "calibrated ÷ true bandwidth": f"{first['found']:.2f}",
         "fit": first["fit"],
         "wrong sums": first["wrong"],
-        "catalogue": spread(column(rows, "ms", side="catalogue")),
-        "invented": spread(column(rows, "ms", side="invented")),
-        "gain": f"{gain(rows):.2f}",
+        "built-in, ms": spread(column(rows, "ms", side="catalogue")),
+        "synthesized, ms": spread(column(rows, "ms", side="invented")),
+        "speedup": f"{gain(rows):.2f}",
     }
 
 
@@ -223,7 +223,12 @@ class Invent(Experiment):
     @staticmethod
     def table(rows: Rows) -> str:
         rounds = max(column(rows, "round"))
-        legend = f"Times are ms: medians of {rounds} alternating runs (smallest..largest).\n\n"
+        legend = (
+            f'{spread_legend(rounds)} The column "calibrated ÷ true bandwidth" shows how well '
+            '`chorale calibrate` measured the slow host, and "fit" shows whether the command '
+            'accepted its own result. "Wrong sums" counts the wrong elements in the result of the '
+            'synthesized allreduce, and "slow host" is the rank with half the bandwidth.\n\n'
+        )
         lines = [table_line(task_rows) for task_rows in groups(rows, "task").values()]
         head = list(lines[0])
         return legend + markdown(head, [list(line.values()) for line in lines], texts=2)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Compares the bundled division of ResNet-50's backward pass with one that this CPU measures.
+"""Compares the bundled per-layer times of ResNet-50's backward pass with those on this CPU.
 
-All divisions get the P100's step time, so only the times at which gradients become ready differ."""
+All variants get the P100's step time, so only the times at which gradients become ready differ."""
 
 from __future__ import annotations
 
@@ -133,12 +133,15 @@ class Layers(Experiment):
             [row["name"], f"{row['measured']:.1f}", *(step_cell(row, name) for name in PROFILES)]
             for row in where(rows, part="step")
         ]
-        head = ["measured division", "by arithmetic", "even"]
+        head = ["measured on the CPU", "by operation count", "by parameter count"]
         return (
-            "The share of the backward pass after which a stage's gradients are ready, in %.\n\n"
+            "The first table shows the percentage of the backward pass that has elapsed when the "
+            "gradients of each stage of ResNet-50 are ready.\n\n"
             + markdown(["stage", *head], stages)
-            + "\nSimulated ms per step of 32 x 4 P100 on Ethernet at 10 Gbit/s.\n\n"
-            + markdown(["method, bucket", *head], steps)
+            + "\nThe second table shows the simulated step time in milliseconds, on 32 nodes of 4 "
+            "P100 GPUs with Ethernet at 10 Gbit/s. The percentages are the differences from the "
+            "step time with the measured layers.\n\n"
+            + markdown(["method, bucket size", *head], steps)
         )
 
 

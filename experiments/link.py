@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the share of a slow link that a ring allreduce of 16 MiB reaches, beside plain sockets.
+"""Measures the share of a slow link that a ring allreduce of 16 MiB reaches, versus plain sockets.
 
 It makes two hosts with hosts.sh. Other options go to chorale bench. A frame of 1514 bytes carries
 1448 bytes of payload, so the limit is 95.6 % of the rate."""
@@ -14,7 +14,7 @@ from typing import Any, Iterator, Sequence
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, plain, whole
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 BENCH = "bench --allreduce=ring --sizes=16M --iters=8 -w2 --in-place=only --json".split()
@@ -80,7 +80,12 @@ class Link(Experiment):
             speeds = [float(speed) for speed in column(sender_rows, "mb_per_s")]
             percent = 100 * median(speeds) / link_mb_per_s
             lines.append([sender, spread(speeds, ".1f"), f"{percent:.1f} %"])
-        return markdown(["sender", "MB/s per direction", f"share of {link_mb_per_s:g} MB/s"], lines)
+        legend = (
+            'The row "stream" uses plain sockets, and the row "ring" is the allreduce of chorale. '
+            + spread_legend(max(column(rows, "round")))
+        )
+        head = ["sender", "MB/s per direction", f"share of {link_mb_per_s:g} MB/s"]
+        return f"{legend}\n\n{markdown(head, lines)}"
 
 
 if __name__ == "__main__":

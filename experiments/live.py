@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the passes per second of asynchronous methods on emulated hosts, beside the simulator's.
+"""Measures the throughput of asynchronous methods on emulated hosts, and compares the simulator's.
 
-Each host has one worker. A pass sleeps for 100 ms, and the model has 1 MB. It needs namespaces."""
+Each host has one worker. An iteration sleeps for 100 ms, and the model has 1 MB. The experiment
+needs network namespaces."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from typing import Iterator, NamedTuple
 from chorale.lab import emulated
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 PROFILE = """model sleeper parameters=250000
@@ -47,9 +48,9 @@ MAIN = [
     for method in (RING, PAIRS, QUORUM)
 ]
 WITHOUT_SLOW_WORKER = [Cell(RING, hosts - 1, MAIN_MBIT_PER_S) for hosts in MAIN_HOSTS]
-# The simulator was mended with these and the main cells in view.
+# The simulator was developed with these and the main cells in view.
 SEEN = [Cell(PAIRS, 2, 100), Cell(PAIRS, 4, 80)]
-# These were first run after the last change to the simulator.
+# These had not been used to develop the simulator when their rows were recorded.
 HELD_OUT = [
     Cell(PAIRS, 3, 120),
     Cell(PAIRS, 5, 60, 2),
@@ -69,7 +70,7 @@ def runs_of(rows: Rows, cell: Cell) -> Rows:
 
 
 def ratios(rows: Rows, cell: Cell, other: Cell) -> list[float]:
-    """Divide the cell's rate by the other one's in each round."""
+    """Divide the cell's throughput by the other one's in each round."""
     theirs = {row["round"]: row["measured"] for row in runs_of(rows, other)}
     return [row["measured"] / theirs[row["round"]] for row in runs_of(rows, cell)]
 
@@ -81,11 +82,28 @@ def error(rows: Rows, cell: Cell) -> float:
 
 def errors_text(rows: Rows, cells: list[Cell]) -> str:
     sizes = [abs(error(rows, cell)) for cell in cells]
-    return f"{100 * median(sizes):.1f} % in the median and {100 * max(sizes):.1f} % at worst"
+    return (
+        f"a median error of {100 * median(sizes):.1f} % "
+        f"and a maximum error of {100 * max(sizes):.1f} %"
+    )
 
 
 def asynchronous_cells() -> list[Cell]:
     return [cell for cell in [*MAIN, *SEEN, *HELD_OUT] if cell.method != RING]
+
+
+def speedups(rows: Rows) -> tuple[str, float]:
+    """Compare AD-PSGD with ring in the presence of a straggler.
+
+    Return the range of the speedups, and the largest one over a ring without the straggler.
+    """
+    over_ring = []
+    over_fewer = []
+    for hosts, fewer in zip(MAIN_HOSTS, WITHOUT_SLOW_WORKER):
+        cell = Cell(PAIRS, hosts, MAIN_MBIT_PER_S, MAIN_SLOWDOWN)
+        over_ring.append(median(ratios(rows, cell, cell._replace(method=RING))))
+        over_fewer.append(median(ratios(rows, cell, fewer)))
+    return f"{min(over_ring):.1f} to {max(over_ring):.1f}", max(over_fewer)
 
 
 def line_of(rows: Rows, cell: Cell) -> list[str]:
@@ -135,35 +153,41 @@ class Live(Experiment):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        head = ["method", "hosts", "Mbit/s", "slowdown of one worker", "measured", "÷ `ring`"]
+        head = ["method", "hosts", "Mbit/s", "straggler's slowdown", "throughput", "÷ `ring`"]
         lines = [line_of(rows, cell) for cell in [*MAIN, *WITHOUT_SLOW_WORKER, *SEEN, *HELD_OUT]]
         cells = asynchronous_cells()
         return (
-            "Passes per second of all workers. "
-            f"Medians of {len(groups(rows, 'round'))} rounds (smallest..largest).\n"
-            "† marks the cells that were first run after the last change to the simulator.\n\n"
+            "Throughput is the number of iterations per second of all workers together. "
+            f"{spread_legend(len(groups(rows, 'round')))} The last two columns show the "
+            "simulator's prediction and its error. A dagger (†) marks the configurations that had "
+            "not been used to develop the simulator when these results were recorded.\n\n"
             f"{markdown([*head, 'simulated', 'error'], lines)}\n"
-            f"On the {len(cells)} asynchronous cells, the simulator errs by "
-            f"{errors_text(rows, cells)}. On the {len(HELD_OUT)} with †, it errs by "
-            f"{errors_text(rows, HELD_OUT)}.\n"
+            f"Over the {len(cells)} asynchronous configurations, the simulated throughput has "
+            f"{errors_text(rows, cells)}. Over the {len(HELD_OUT)} configurations with a dagger, "
+            f"it has {errors_text(rows, HELD_OUT)}.\n"
         )
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        gains = []
-        gains_over_fewer = []
-        for hosts, fewer in zip(MAIN_HOSTS, WITHOUT_SLOW_WORKER):
-            cell = Cell(PAIRS, hosts, MAIN_MBIT_PER_S, MAIN_SLOWDOWN)
-            gains.append(median(ratios(rows, cell, cell._replace(method=RING))))
-            gains_over_fewer.append(median(ratios(rows, cell, fewer)))
+        over_ring, over_fewer = speedups(rows)
         return [
             (
-                f"AD-PSGD beside a worker that is {MAIN_SLOWDOWN} times slower, emulated",
-                f"{min(gains):.1f} to {max(gains):.1f} times the passes of a ring",
-                f"at most {max(gains_over_fewer):.1f} times a ring without that worker; "
-                f"the simulator errs by {errors_text(rows, asynchronous_cells())}",
+                f"Asynchronous gossip with a straggler that is {MAIN_SLOWDOWN} times slower "
+                "(emulated)",
+                f"AD-PSGD has {over_ring} times the throughput of a ring allreduce.",
+                f"If the ring leaves the straggler out, the factor is at most {over_fewer:.1f}. "
+                "Throughput does not show accuracy. The simulator predicts such runs with "
+                f"{errors_text(rows, asynchronous_cells())}.",
             )
         ]
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        over_ring, _ = speedups(rows)
+        return (
+            f"When one worker is {MAIN_SLOWDOWN} times slower, asynchronous gossip (AD-PSGD) makes "
+            f"{over_ring} times as many iterations per second as a ring allreduce"
+        )
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Trains beside a slow worker for equal time by the clock, with AD-PSGD and synchronously.
+"""Trains with a straggler for equal wall-clock time, with AD-PSGD and synchronously.
 
 Four real workers train the small cnn on Fashion-MNIST, and one is four times slower. Each sleeps
-after its pass, so that two cores can stand for four devices. A short run gives each entry's
-speed, and so its steps. Its learning rate is chosen on held-out training images, with another seed.
-"""
+after its backward pass, so that two cores can stand for four devices. A short run gives each
+method's speed, and so its steps. Its learning rate is chosen on held-out training images, with
+another seed."""
 
 from __future__ import annotations
 
@@ -49,6 +49,8 @@ ENTRIES = {
     "`ring` without the slow worker": Entry("ring", (1, 1, 1)),
     "`ad-psgd`": Entry("ad-psgd", (1, 1, 1, SLOWDOWN)),
 }
+# The keys of ENTRIES are values in the rows. The table shows this one in other words.
+TITLES = {"`ring` without the slow worker": "`ring` without the straggler"}
 
 
 class LiveAccuracy(Experiment):
@@ -114,19 +116,22 @@ class LiveAccuracy(Experiment):
             is_at_edge = rate in (RATES[0], RATES[-1])
             lines.append(
                 [
-                    entry,
+                    TITLES.get(entry, entry),
                     spread(column(runs, "top1"), ".1f"),
                     spread(column(runs, "seconds"), ".1f"),
                     str(runs[0]["passes"]),
-                    f"{rate:g}" + (", at the edge" if is_at_edge else ""),
+                    f"{rate:g}" + (", at the edge of the range" if is_at_edge else ""),
                 ]
             )
         legend = (
-            "The cnn on Fashion-MNIST at 14 pixels, batch 32 per worker. "
-            f"Test accuracy of the averaged model, median of {len(groups(rows, 'seed'))} seeds "
-            f"(smallest..largest). Each entry tried the rates {', '.join(map(str, RATES))}.\n\n"
+            "The model `cnn` trains on Fashion-MNIST at 14 x 14 pixels, with a batch of 32 per "
+            "worker. The accuracy is that of the workers' averaged model on the test set, as the "
+            f"median of {len(groups(rows, 'seed'))} seeds with the smallest and largest in "
+            "parentheses. Each method tried the learning rates "
+            f"{', '.join(map(str, RATES))}.\n\n"
         )
-        return legend + markdown(["entry", "top-1, %", "seconds", "passes", "rate"], lines)
+        head = ["method", "top-1, %", "seconds", "iterations of all workers", "learning rate"]
+        return legend + markdown(head, lines)
 
 
 if __name__ == "__main__":

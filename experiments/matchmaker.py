@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures how many passes one matchmaker can serve, and whether its memory grows with a run.
+"""Measures how many iterations one matchmaker can serve, and whether its memory grows in a run.
 
-Its mock workers report each pass and meeting at once, over loopback TCP. One thread plays them."""
+Its mock workers report each iteration and exchange at once, over loopback TCP. One thread runs
+all of them."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from typing import Iterator
 
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 METHODS = ("ad-psgd", "diloco:period=8,inner=quorum")
@@ -52,10 +53,11 @@ class Matchmaker(Experiment):
                         f"{max(column(runs, 'peak_kib')) / 1024:.1f}",
                     ]
                 )
-        head = ["method", "steps", "passes/s", "processor µs per pass", "peak memory, MiB"]
+        head = ["method", "steps", "iterations/s", "CPU µs per iteration", "peak memory, MiB"]
         legend = (
-            f"{rows[0]['workers']} mock workers. Medians of {max(column(rows, 'round'))} rounds "
-            "(smallest..largest). The memory is the largest of the whole process.\n\n"
+            f"The matchmaker serves {rows[0]['workers']} mock workers. "
+            f"{spread_legend(max(column(rows, 'round')))} "
+            "The peak memory is that of the whole process.\n\n"
         )
         return legend + markdown(head, lines)
 

@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""Times a method's step() beside the plain optimizer's at 25M parameters, and counts its memory."""
+"""Times a method's step() versus the plain optimizer's, and counts its memory.
+
+Two workers under chorale.launch have 25M parameters in float32. Memory is counted in vectors of the
+model's size, beyond the model, its gradient and the optimizer's state. The peak includes the
+optimizer's temporary tensors and the transport's buffers, but not the end of the run."""
 
 # Two workers run bench/torch_step.py under chorale.launch, for two of DiLoCo's periods. Each run
 # is one row, and a cell of the table is the median over the rounds.
@@ -55,6 +59,7 @@ def variables_for(checkout: pathlib.Path) -> dict[str, str]:
 
 
 class MethodStep(Experiment):
+    heading = "Time and memory of an optimizer step"
     options = (
         Option(
             "other",

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Compares training methods by accuracy against bytes sent, with equal and with skewed data.
+"""Compares training methods by accuracy against bytes sent, with IID and with non-IID data.
 
 The workers train the tiny lenet on Fashion-MNIST. All methods take equal steps, and `chorale study`
-tunes their rate and momentum. runs.csv also has the tuning runs, and the figure is methods.png."""
+tunes their learning rate and momentum. runs.csv also has the tuning runs, and the figure is
+methods.png."""
 
 # Each method is one command of chorale study. The table and the figure use only the rows whose
 # purpose is "result". These repeat the best setting with new seeds.
@@ -37,6 +38,8 @@ class Method(NamedTuple):
 
 BATCH = 16
 DATA = {"global": "equal data", "dirichlet:0.1": "Dirichlet 0.1"}  # by the value of --shard
+# The values of DATA are those of the column `data`. The table and the figure show these titles.
+TITLES = {"equal data": "IID data", "Dirichlet 0.1": "non-IID data (Dirichlet 0.1)"}
 # This worker computes the whole batch, and shows what the outer optimizer gains by itself.
 ALONE = "diloco-1-worker"
 METHODS = {
@@ -59,7 +62,8 @@ def conditions(rows: Rows) -> str:
     workers = max(column(rows, "workers"))
     steps = rows[0]["steps"]
     return (
-        f"{workers} workers, lenet on Fashion-MNIST at 16 pixels, {steps} steps of {BATCH} images"
+        f"{workers} workers train lenet on Fashion-MNIST at 16 x 16 pixels, "
+        f"for {steps} steps of {BATCH} images each"
     )
 
 
@@ -82,7 +86,8 @@ def results_table(results: Rows) -> str:
     lines = {name: [name, f"{megabytes(results, name):.1f}"] for name in groups(results, "method")}
     for title, panel in verdicts.panels(results).items():
         runs = where(results, panel=title)
-        head += [f"{runs[0]['data']}: averaged model", "mean / worst worker", "rate, momentum"]
+        head.append(f"{TITLES[runs[0]['data']]}: averaged model")
+        head += ["mean / worst worker", "learning rate, momentum"]
         for summary in panel.methods:
             name = summary["allreduce"]  # In a summary, this is the method's name and not its spec.
             lines[name] += result_cells(summary, where(runs, method=name))
@@ -105,8 +110,25 @@ def draw_panel(axes: Any, results: Rows, data: str) -> None:
         style = {**canvas.curve_style(index), "linestyle": "none", "elinewidth": 0.7}
         position = megabytes(results, method) * shift
         axes.errorbar(position, average, [[below], [above]], label=method, **style)
-    axes.set(title=data, xscale="log", xlabel="MB sent per worker")
+    axes.set(title=TITLES[data], xscale="log", xlabel="MB sent per worker")
     axes.grid(color=canvas.GRID)
+
+
+def figure_of(rows: Rows) -> Any:
+    """Draw the figure. It depends on nothing but the rows."""
+    results = where(rows, purpose="result")
+    figure, panels = canvas.import_pyplot().subplots(
+        1, len(DATA), figsize=(7, 3.2), sharex=True, sharey=True, layout="constrained"
+    )
+    for axes, data in zip(panels, DATA.values()):
+        draw_panel(axes, results, data)
+    panels[0].set_ylabel("test accuracy of the averaged model, %")
+    panels[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
+    figure.suptitle(
+        f"Real training on simulated workers: mean and range of {max(column(results, 'seed'))} "
+        f"seeds\n{conditions(results)}"
+    )
+    return figure
 
 
 class Methods(Described):
@@ -153,23 +175,16 @@ class Methods(Described):
         trials = " or ".join(map(str, trial_counts))
         legend = (
             f"{conditions(results)}. "
-            f"All methods take **equal steps**, and get {trials} tuning runs.\n"
-            f"Test accuracy in %, mean (range) of {max(column(results, 'seed'))} seeds. "
-            "Bytes are the mean over the workers.\n\n"
+            f"All methods take **equal steps**, and get {trials} tuning runs. "
+            "Accuracies are percentages on the test set, as the mean of "
+            f"{max(column(results, 'seed'))} seeds with the smallest and largest in parentheses. "
+            "The table shows the accuracy of the workers' averaged model, and then that of the "
+            'individual workers. "MB sent" is the mean over the workers.\n\n'
         )
         return legend + results_table(results)
 
     def finish(self, rows: Rows) -> None:
-        results = where(rows, purpose="result")
-        figure, panels = canvas.import_pyplot().subplots(
-            1, len(DATA), figsize=(7, 3), sharex=True, sharey=True, layout="constrained"
-        )
-        for axes, data in zip(panels, DATA.values()):
-            draw_panel(axes, results, data)
-        panels[0].set_ylabel("test accuracy of the averaged model, %")
-        panels[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
-        figure.suptitle(f"Measured: {conditions(results)}; range of {self.seeds} seeds")
-        figure.savefig(self.out / "methods.png", dpi=170)
+        figure_of(rows).savefig(self.out / "methods.png", dpi=170)
 
 
 if __name__ == "__main__":

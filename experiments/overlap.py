@@ -13,7 +13,7 @@ from typing import Iterator
 
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 ALLREDUCE = os.environ.get("ALLREDUCE") or "ring"
@@ -112,7 +112,11 @@ class Overlap(Experiment):
             times = [f"{median(column(rounds, key)):.1f}" for key in TIMES]
             lines.append([run, f"{median(images_per_s):.1f}", spread(efficiencies, ".2f"), *times])
         head = ["run", "images/s", "efficiency", *TIMES.values()]
-        return f"Medians of {len(alone_ms)} rounds.\n\n" + markdown(head, lines)
+        legend = (
+            f'{spread_legend(len(alone_ms))} "In flight" is the time per step during which an '
+            'exchange is under way, and "exposed" is the part that the workers wait for.\n\n'
+        )
+        return legend + markdown(head, lines)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Reproduces results of five papers on decentralized training, for docs/published.md.
+"""Reproduces results of five papers on decentralized training, for the manual.
 
-That page names the source of each number. The training runs need NumPy."""
+docs/published/papers.md names the source of each number. The training runs need NumPy."""
 
 # Each paper is one part. A row holds one quantity twice, in the columns `theirs` and `ours`. The
 # column `setting` is the parameter that a paper varies. The properties of graphs come from
@@ -70,7 +70,7 @@ def exponential_outcome(rows: Rows) -> str:
     above = [row for row in odd if row["ours"] > row["theirs"]]
     return (
         f"even n: {equal_text(even)} to {GAP_DECIMALS} decimals; "
-        f"odd n: {len(above)} of {len(odd)} above it"
+        f"odd n: {len(above)} of {len(odd)} above the formula, which is a lower bound there"
     )
 
 
@@ -90,17 +90,22 @@ def summary_table(rows: Rows) -> str:
     lines = [
         [
             "RelaySum",
-            "steps of allreduce, RelaySum and D²",
+            "steps to convergence of allreduce, RelaySum and D²",
             "published numbers",
             relay_sum_outcome(parts["relay-sum"]),
         ],
         [
             "RelaySum",
-            "steps of gradient tracking, in another form",
+            "steps of gradient tracking, whose equations differ from ours",
             "published numbers",
             tracking_outcome(parts["relay-sum"]),
         ],
-        ["Base-(k+1)", "steps to the exact mean", "their code", equal_text(parts["base-k"])],
+        [
+            "Base-(k+1)",
+            "gossip steps to the exact mean",
+            "the authors' code",
+            equal_text(parts["base-k"]),
+        ],
         [
             "Exponential graph",
             "spectral gap",
@@ -113,9 +118,9 @@ def summary_table(rows: Rows) -> str:
             "a published formula",
             percent_apart_text(parts["beyond-gap"], "spec", "setting"),
         ],
-        ["CHOCO-SGD", "loss, on our data", "their code", choco_outcome(parts["choco"])],
+        ["CHOCO-SGD", "loss, on our data", "the authors' code", choco_outcome(parts["choco"])],
     ]
-    return markdown(["paper", "quantity", "their side", "outcome"], lines, texts=4)
+    return markdown(["paper", "quantity", "compared with", "outcome"], lines, texts=4)
 
 
 # ---- The details of each part ----
@@ -171,7 +176,7 @@ def choco_table(rows: Rows) -> str:
         (default,) = [row for row in pair if not is_overlapped(row)]
         losses = [overlapped["theirs"], overlapped["ours"], default["ours"]]
         lines.append([coordinates, *(f"{loss:.7f}" for loss in losses)])
-    head = ["coordinates sent", "their code", "`order=overlapped`", "default order"]
+    head = ["coordinates sent", "the authors' code", "`order=overlapped`", "default order"]
     return markdown(head, lines, texts=0)
 
 

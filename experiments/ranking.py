@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Simulates the Ethernet of the README's picture on 128 GPUs, with one setting changed per row."""
+"""Simulates the Ethernet of the README's figure on 128 GPUs, with one setting changed per row."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ CHANGES = {
     "an A100": {"profile": "a100-amp", "batch": "256"},
 }
 HEADINGS = {"recursive-halving-doubling": "halving-doubling"}
+# The keys of CHANGES are values in the rows. The table shows some of them in other words.
+SETTING_TITLES = {"the picture": "as in the figure", "16 bits": "16-bit gradients"}
 
 
 def words_of(options: dict[str, str]) -> list[str]:
@@ -63,10 +65,12 @@ class Ranking(Experiment):
         lines = []
         for setting, its_rows in groups(rows, "setting").items():
             options = its_rows[0]["options"]
-            lines.append([setting, f"`{options}`" if options else "", *ranked_percents(its_rows)])
+            title = SETTING_TITLES.get(setting, setting)
+            lines.append([title, f"`{options}`" if options else "", *ranked_percents(its_rows)])
         methods = [HEADINGS.get(method, method) for method in groups(rows, "method")]
         legend = (
-            "Parallel efficiency in %, and its rank in the row, by "
+            "Each cell is the parallel efficiency in percent, followed by the method's rank in its "
+            "row. The first row is the result of "
             f"`chorale sim train {' '.join(words_of(PICTURE))}`.\n\n"
         )
         return legend + markdown(["setting", "changed options", *methods], lines, texts=2)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times ResNet-50 training: chorale beside a tuned PyTorch, in alternating runs.
+"""Times ResNet-50 training: chorale versus a tuned PyTorch, in alternating runs.
 
 The ratio refers to PyTorch's fastest variant. To measure the newest PyTorch:
   python3 -m venv build/torch && build/torch/bin/pip install torch torchvision
@@ -141,11 +141,12 @@ def speed_table(rows: Rows) -> str:
     # The heading of the autocast variant states its own precision.
     precisions = {row.get("precision") or "f32" for row in rows if row["system"] != AUTOCAST.system}
     legend = (
-        f"Images/s of all workers, ResNet-50 in {', '.join(sorted(precisions))}. "
-        "Batch and threads are per worker. chorale loads and resizes its images; "
-        "PyTorch gets a prepared batch. **Bold**: slower than PyTorch.\n\n"
+        "The table shows the images per second of all workers together, for ResNet-50 in "
+        f"{', '.join(sorted(precisions))}. The batch size and the threads are per worker. "
+        "chorale also loads and resizes its images, whereas PyTorch gets a prepared batch. "
+        "A ratio above 1 means that chorale is faster, and a ratio below 1 is **bold**.\n\n"
     )
-    head = ["pixels", "batch", "workers", "threads", *systems_of(rows), "ours ÷ best PyTorch"]
+    head = ["pixels", "batch", "workers", "threads", *systems_of(rows), "chorale ÷ best PyTorch"]
     lines = []
     for case, speeds in speeds_of(rows).items():
         cells = [peers.median_cell(list(rounds.values())) for rounds in speeds.values()]
@@ -391,12 +392,13 @@ class Resnet50(peers.Comparison):
         device = "a GPU" if rows[0].get("gpu") else "the CPU"
         precisions = " and ".join(groups(rows, "precision"))
         conditions = f"{hardware_text(rows[0])}, {precisions}, {threads_text(rows)}"
-        variants = [name for name in VARIANTS if where(rows, system=VARIANTS[name].system)]
+        variants = [f"`{name}`" for name in VARIANTS if where(rows, system=VARIANTS[name].system)]
         return [
             (
-                f"ResNet-50 on {device}, measured",
-                f"{min(medians):.1f} to {max(medians):.1f} times the speed of {version}",
-                f"{conditions}; PyTorch only as {' or '.join(variants)}",
+                f"ResNet-50 training on {device}, versus PyTorch (measured)",
+                f"chorale's trainer has {min(medians):.1f} to {max(medians):.1f} times the "
+                f"throughput of {version}.",
+                f"{conditions}. PyTorch ran only in the variant {' or '.join(variants)}.",
             )
         ]
 

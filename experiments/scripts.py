@@ -40,9 +40,7 @@ def simulated_step_s(steps: Rows, method: str) -> float:
 
 class Scripts(Experiment):
     options = (
-        Option(
-            "rates", "200mbit,600mbit", "rates of the hosts' links", lambda text: text.split(",")
-        ),
+        Option("rates", "200mbit,600mbit", "bandwidths of the links", lambda text: text.split(",")),
         Option(
             "methods", "synchronous gossip diloco:period=5", "specs, separated by spaces", str.split
         ),
@@ -88,13 +86,17 @@ class Scripts(Experiment):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        head = ["link", "method", "pass, ms", "emulated step, ms", "simulated step, ms", "error, %"]
+        head = ["link", "method", "compute, ms", "emulated step, ms", "simulated step, ms"]
         lines = []
         for row in rows:
             times = [row["pass_ms"], row["emulated_ms"], row["simulated_ms"]]
             error_percent = 100 * (row["simulated_ms"] / row["emulated_ms"] - 1)
             lines.append([row["link"], f"`{row['method']}`", *times, f"{error_percent:+.1f}"])
-        return markdown(head, lines, texts=2)
+        legend = (
+            'The column "compute" is the time of one forward and backward pass. '
+            "The error is simulated ÷ emulated − 1.\n\n"
+        )
+        return legend + markdown([*head, "error, %"], lines, texts=2)
 
 
 if __name__ == "__main__":

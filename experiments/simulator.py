@@ -100,11 +100,11 @@ class Simulator(Experiment):
     def table(rows: Rows) -> str:
         median_error, tail_error = errors(rows)
         return (
-            f"Simulated / measured - 1 for {rows[0]['workers']} workers over "
-            f"{rows[0]['transport']}, at sizes that the platform was not fitted to.\n\n"
-            f"{error_table(rows)}\n"
-            f"The {len(rows)} errors have a median size of {median_error}, "
-            f"and a 95th percentile of {tail_error}.\n"
+            f"The simulated allreduce times have a median absolute error of {median_error} over "
+            f"these {len(rows)} cases, and a 95th percentile of {tail_error}. Each cell is "
+            f"simulated ÷ measured − 1, for {rows[0]['workers']} workers with the transport "
+            f"`{rows[0]['transport']}`, at a size that the platform was not fitted to.\n\n"
+            f"{error_table(rows)}"
         )
 
 

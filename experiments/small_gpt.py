@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Trains pytorch/gpt.py on 16 simulated workers by four methods. PYTHON selects the torch."""
+"""Trains pytorch/gpt.py on 16 simulated workers by four methods. PYTHON selects the torch.
+
+The experiment uses one seed, equal steps and no tuning, so it shows the output of chorale.simulate
+and does not rank the methods."""
 
 from __future__ import annotations
 
@@ -47,6 +50,7 @@ def summary_rows(steps: Rows) -> Rows:
 
 
 class SmallGpt(Experiment):
+    heading = "A small GPT on simulated workers"
     kind = "Simulated"
     timed = False
     pictures = {"gpt.png": "experiments/pytorch/gpt.png"}

@@ -1,13 +1,16 @@
 #!/usr/bin/env python3
 """Compares training methods in equal simulated time, on a slow, a medium and a fast link.
 
-The cnn learns Fashion-MNIST, and its own passes are timed. An f32 allreduce costs about 10, 1 and
-0.1 passes on the three links. This is one command of `chorale study`. The figure is study.png."""
+The cnn learns Fashion-MNIST, with its own compute time on a CPU. On the three links, an f32
+allreduce takes about 10, 1 and 0.1 times as long as a forward and backward pass. This is one
+command of `chorale study`. accuracy.png shows the final accuracies, and study.png the curves."""
 
 from __future__ import annotations
 
+import functools
+import re
 import shlex
-from typing import Iterator
+from typing import Any, Iterator
 
 from chorale._places import EXPERIMENTS
 from chorale.lab import report, verdicts
@@ -15,18 +18,23 @@ from chorale.lab.grid import Cell
 from chorale.lab.grid.controls import ONE_WORKER, SYNCHRONOUS
 from chorale.lab.options import Option, whole
 from chorale.lab.study import Described
+from chorale.lab.study.folder import CURVES_FILE
 from chorale.lab.study.published import MOST_SEEDS
 from chorale.lab.subjects import Outcome
 from chorale.lab.tables import Row, Rows, markdown, where
 from chorale.lab.tuning import Setting
+from chorale.plots import canvas, curves
+from chorale.plots.page import MARGIN, PAGE_INCHES, Page
+from chorale.results import traces
 
 LINKS = EXPERIMENTS / "links"
-# The title of each link's panel, by the link's file.
+# The value of the column `panel`, by the link's file.
 PANELS = {
     str(LINKS / "slow.txt"): "allreduce of 10 passes",
     str(LINKS / "medium.txt"): "allreduce of 1 pass",
     str(LINKS / "fast.txt"): "allreduce of 0.1 passes",
 }
+RATIOS = dict(zip(PANELS.values(), ("10", "1", "0.1")))  # of communication to computation
 WORKERS = 8
 BATCH = 32
 ENTRIES = (
@@ -35,6 +43,11 @@ ENTRIES = (
     "gossip --wire=f16",
     "diloco --wire=f16",
 )
+
+
+def as_code(text: str) -> str:
+    """Mark each option, and each entry that has one, as code."""
+    return re.sub(r"[\w-]+ --wire=\w+|--\w+=[\d.]*\d", r"`\g<0>`", text)
 
 
 def cell_text(summary: Row) -> str:
@@ -48,23 +61,81 @@ def about_one_worker(panel: verdicts.Panel) -> str:
     (alone,) = where(panel.controls, allreduce=ONE_WORKER.name)
     ranked = list(filter(verdicts.is_ranked, panel.methods))
     if not verdicts.is_ranked(alone):
-        return "one worker is not ranked"
+        return "a single worker is not ranked"
     if any(panel.is_ahead(alone, plain) for plain in where(ranked, allreduce=ENTRIES[0])):
-        return "one worker beats synchronous training in f32"
+        return "a single worker beats synchronous training in f32"
     if all(panel.is_ahead(method, alone) for method in ranked):
-        return "one worker is behind every entry"
-    return "one worker is not behind every entry"
+        return "a single worker is behind every method"
+    return "a single worker is not behind every method"
 
 
-def findings(panels: dict[str, verdicts.Panel]) -> list[str]:
+def findings(panels: dict[str, verdicts.Panel]) -> str:
     """Rank the entries only on the slow link. On the others, untuned options decide their order."""
-    slow_title, slow = next(iter(panels.items()))
-    sentences = [f"With an {slow_title}, {report.conclusion(slow)}."]
-    for title, panel in panels.items():
-        sentences.append(f"With an {title}, {about_one_worker(panel)}.")
-    for title, panel in panels.items():
-        sentences += [f"With an {title}: {remark}" for remark in report.remarks(panel)]
-    return sentences
+    slow_name, slow = next(iter(panels.items()))
+    items = [
+        f"At a ratio of {RATIOS[slow_name]}, {report.conclusion(slow)}. A lead is a difference in "
+        "percentage points between runs with equal seeds, followed by its 95 % confidence interval."
+    ]
+    for name, panel in panels.items():
+        items.append(f"At a ratio of {RATIOS[name]}, {about_one_worker(panel)}.")
+    for name, panel in panels.items():
+        items += [f"At a ratio of {RATIOS[name]}: {remark}" for remark in report.remarks(panel)]
+    listed = "\n".join(f"* {item}" for item in items)
+    return f"The conclusions depend on the communication-to-computation ratio:\n\n{listed}"
+
+
+def panel_title(name: str) -> str:
+    return f"communication-to-computation ratio {RATIOS[name]}"
+
+
+def styles_of(rows: Rows) -> dict[str, canvas.Style]:
+    """Give the methods colours, and the controls grey markers."""
+    controls = verdicts.distinct(where(rows, purpose=verdicts.CONTROL), "method")
+    styles = {}
+    for index, name in enumerate(verdicts.distinct(rows, "method")):
+        style = {**canvas.curve_style(index), "linestyle": "none", "markersize": 5}
+        styles[name] = {**style, "color": canvas.QUIET} if name in controls else style
+    return styles
+
+
+def draw_panel(page: Page, rows: Rows, name: str, left: float, top: float, width: float) -> float:
+    """Plot each method's mean final accuracy and its range. All panels share their y axis."""
+    axes, bottom = page.chart(left, top, width, f"ratio {RATIOS[name]}", "")
+    styles = styles_of(rows)
+    panel = verdicts.panels(rows)[name]
+    for summary in [*panel.methods, *panel.controls]:
+        if summary["mean"] is None:
+            continue
+        style = styles[summary["allreduce"]]
+        position = list(styles).index(summary["allreduce"])
+        axes.vlines(position, 100 * summary["least"], 100 * summary["most"], color=style["color"])
+        axes.plot(position, 100 * summary["mean"], **style)
+    percents = [100 * row["value"] for row in where(rows, status=verdicts.OK)]
+    axes.set(xlim=(-0.5, len(styles) - 0.5), xticks=[])
+    axes.set_ylim(min(percents) - 0.3, max(percents) + 0.3)
+    return bottom
+
+
+def figure_of(rows: Rows) -> Any:
+    """Draw the final accuracies. The figure depends on nothing but the rows."""
+    runs = verdicts.reported(rows)
+    page = Page(canvas.import_pyplot(), PAGE_INCHES)
+    top = page.heading(
+        "Test accuracy in % after equal training time, by communication-to-computation ratio",
+        f"{WORKERS} workers train a small CNN on Fashion-MNIST for {runs[0]['budget_s']:g} "
+        "simulated seconds.",
+    )
+    keys = [(style, name) for name, style in styles_of(runs).items()]
+    top = page.keys(MARGIN, top, page.inner, keys)
+    tiles = [functools.partial(draw_panel, page, runs, name) for name in verdicts.panels(runs)]
+    top = page.tiles(page.rule(top), tiles, columns=len(tiles))
+    notes = [
+        "At a ratio of 10, one allreduce takes ten times as long as a forward and backward pass.",
+        "The training is real, and its time is simulated. Each point is the mean of "
+        f"{len(verdicts.distinct(runs, 'seed'))} seeds, and its bar is their range.",
+        "The synchronous control also tunes its compression and its gradient accumulation.",
+    ]
+    return page.finish(top, notes)
 
 
 class ThreeLinks(Described):
@@ -75,7 +146,7 @@ class ThreeLinks(Described):
     ]
     model_options = ("--model=cnn", "--image-size=8")
     profile = str(LINKS / "cnn.txt")
-    pictures = {"study.png": "plots/three-links.png"}
+    pictures = {"accuracy.png": "plots/three-links.png"}
 
     def described(self) -> Iterator[tuple[str, str]]:
         words = [f"--entry={entry}" for entry in ENTRIES]
@@ -89,6 +160,12 @@ class ThreeLinks(Described):
         link = cell.platform.rpartition("/")[2]
         return {"platform": link, "panel": PANELS[cell.platform]}
 
+    def finish(self, rows: Rows) -> None:
+        found = traces.load(str(self.out / CURVES_FILE))
+        retitled = [trace._replace(panel=panel_title(trace.panel)) for trace in found]
+        canvas.save(curves.figure(retitled), str(self.out / "study.png"))
+        canvas.save(figure_of(rows), str(self.out / "accuracy.png"))
+
     @staticmethod
     def table(rows: Rows) -> str:
         panels = verdicts.panels(rows)
@@ -97,12 +174,15 @@ class ThreeLinks(Described):
             for summary in [*panel.methods, *panel.controls]:
                 lines[summary["allreduce"]].append(cell_text(summary))
         legend = (
-            f"{WORKERS} workers train for {rows[0]['budget_s']:g} simulated s. Test accuracy in %, "
-            f"mean (range) of {len(verdicts.distinct(rows, 'seed'))} seeds. "
-            "A lead has its paired 95 % interval."
+            f"{WORKERS} workers train for {rows[0]['budget_s']:g} simulated seconds. Each column "
+            "is one communication-to-computation ratio. A cell shows the test accuracy in percent, "
+            f"as the mean of {len(verdicts.distinct(rows, 'seed'))} seeds with the smallest and "
+            "largest in parentheses, and then the number of steps that fit into the time. The last "
+            "row also names the gradient format that tuning chose."
         )
-        table = markdown(["entry", *panels], lines.values())
-        return "\n\n".join([legend, table.rstrip(), *findings(panels), report.limits(rows)]) + "\n"
+        table = markdown(["method", *(f"ratio {RATIOS[name]}" for name in panels)], lines.values())
+        paragraphs = [legend, table.rstrip(), findings(panels), report.limits(rows)]
+        return as_code("\n\n".join(paragraphs)) + "\n"
 
 
 if __name__ == "__main__":

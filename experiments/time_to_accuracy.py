@@ -2,8 +2,9 @@
 """Compares training methods by the accuracy that they reach in equal simulated time.
 
 The tiny lenet learns Fashion-MNIST, while the simulator times ResNet-50 on P100 GPUs. Each network
-has a short and a long budget. `chorale study` tunes rate, momentum and period, and then checks its
-ranking with twice the tuning and new seeds. The figures are time.png and time-short.png."""
+has a short and a long budget. `chorale study` tunes the learning rate, momentum and period, and
+then checks its ranking with twice the tuning and new seeds. The figures are time.png and
+time-short.png."""
 
 # Each scenario and method is one command of chorale study. A panel of the study is one scenario
 # with one budget, and becomes one line of each table. verdicts.panels() summarises the seeds of
@@ -135,6 +136,7 @@ def steps_cell(summary: Row) -> str:
 
 
 class TimeToAccuracy(Described):
+    heading = "Accuracy with the step times of ResNet-50"
     options = [
         *options_of(METHODS, workers=16, steps=None),
         Option("wire", "f16", "wire format of all methods", choice("f16", "f32")),

@@ -171,17 +171,22 @@ class Top1(Experiment):
             cells = [accuracy_cell(ours), accuracy_cell(theirs), difference_cell(runs)]
             lines.append([recipe, len(ours), *cells])
         head = ["recipe", "seeds", "chorale, top-1 %", "PyTorch, top-1 %", "difference"]
-        return markdown(head, lines)
+        legend = (
+            "The table shows the top-1 test accuracy in percent, as the mean and standard "
+            "deviation over the seeds. The difference is chorale's mean minus PyTorch's.\n\n"
+        )
+        return legend + markdown(head, lines)
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        recipes = " and ".join(groups(rows, "recipe"))
+        recipes = " and ".join(f"`{recipe}`" for recipe in groups(rows, "recipe"))
         seeds = max(column(rows, "seed"))
         return [
             (
-                "top-1, same recipe, measured",
-                f"within {largest_difference_points(rows):.2f} points of PyTorch",
-                f"only the recipe {recipes}; means of {seeds} seeds",
+                "Top-1 accuracy with the same recipe, versus PyTorch (measured)",
+                "The accuracies differ by at most "
+                f"{largest_difference_points(rows):.2f} percentage points.",
+                f"Only {recipes} was trained, with {seeds} seeds.",
             )
         ]
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times a DDP step whose buckets run chorale's schedules on gloo, beside gloo's own allreduce."""
+"""Times a DDP step whose buckets run chorale's schedules on Gloo, versus Gloo's own allreduce."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.peers import PYTHON
-from chorale.lab.stats import spread
+from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
-GLOO = "synchronous"  # Under the carrier torch, this method leaves the buckets to DDP.
+GLOO = "synchronous"  # With --carrier=torch, this method leaves the buckets to DDP.
 METHODS = [GLOO, "ring", "rhd"]
 WORKER_COUNTS = (2, 4)
 STEPS = 8
@@ -53,8 +53,9 @@ class TorchSchedules(Experiment):
             lines.append([workers, *cells])
         rounds = max(column(rows, "round"))
         legend = (
-            f"PyTorch {rows[0]['torch']}. Medians of {rounds} rounds of {STEPS} steps "
-            "(smallest..largest). Each ratio compares two runs of one round.\n\n"
+            "The ratios divide the step time with chorale's algorithm by that with Gloo's own "
+            f"allreduce in the same repetition, under PyTorch {rows[0]['torch']}. "
+            f"{spread_legend(rounds)} A repetition times {STEPS} steps.\n\n"
         )
         head = ["workers", "Gloo, ms per step", *(f"`{name}` ÷ Gloo" for name in METHODS[1:])]
         return legend + markdown(head, lines)

@@ -146,7 +146,7 @@ def draw_chainermn(page: Page, network: Network, top: float) -> float:
         return page.paragraph(left, top + 0.05, width, "An older GPU, no overlap of exchange and backward pass, and the "
                               "framework's own costs: do not compare these points with the sweep's.", color=QUIET)  # fmt: skip
 
-    top = page.paragraph(MARGIN, page.rule(top) if top > MARGIN else top, page.inner, "The simulator beside ChainerMN's measurements", SMALL + 2, "bold")
+    top = page.paragraph(MARGIN, page.rule(top) if top > MARGIN else top, page.inner, "The simulator versus ChainerMN's measurements", SMALL + 2, "bold")
     return page.tiles(top + 0.03, [functools.partial(draw_curves, page, [], {}, references), legend]) - 0.04
 
 

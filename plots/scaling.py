@@ -221,7 +221,7 @@ def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
     if modelled:
         limit = (
             f"The {' and '.join(modelled)} curves count only the network: "
-            "real trainings also lose time to input and to slow workers."
+            "real trainings also lose time to data loading and to stragglers."
         )
         notes.append(f"{limit} {networks.error_note(found)}".strip())
     if any(cell.row["gossip_over"] == "nodes" for cell in cells):

@@ -46,14 +46,24 @@ class Comparisons(unittest.TestCase):
         ]
         experiment = recorded.experiment("allreduce")
         self.assertIn(
-            "| chorale ÷ best peer | chorale ÷ earlier | chorale ÷ bare |\n", experiment.table(rows)
+            "| chorale ÷ fastest other | chorale ÷ earlier | chorale ÷ bare |\n",
+            experiment.table(rows),
         )
         self.assertIn("| 0.50 | **2.00** | 1.25 |\n", experiment.table(rows))
-        self.assertEqual(experiment.headline(rows), [])
+        result = "chorale takes 0.50 to 0.50 times as long as the fastest MPI."
+        self.assertEqual(
+            experiment.headline(rows)[0][:2],
+            ("Allreduce in the presence of 1 busy process, versus MPI (measured)", result),
+        )
         self.assertEqual(
             experiment.headline([{**row, "busy": 0} for row in rows])[0][:2],
-            ("allreduce over tcp, measured", "0.50 to 0.50 of the best MPI's time"),
+            ("Allreduce over TCP, versus MPI (measured)", result),
         )
+        self.assertEqual(experiment.headline([{**row, "cores": 1} for row in rows]), [])
+
+        self.assertNotIn("an MPI can be faster", experiment.highlight(rows))
+        slower = [{**row, "time_us": "30"} if row["system"] == "ordinary" else row for row in rows]
+        self.assertRegex(experiment.highlight(slower), r"to 1\.50 times .* an MPI can be faster")
 
     def test_a_run_beside_a_busy_process(self):
         """The loop inherits the output's pipe, so run() would hang if it outlived the script."""

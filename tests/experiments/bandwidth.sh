@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the bandwidth study for its smallest model, and compares the table with closed forms and with docs/published.md.
+# Runs the bandwidth study for its smallest model, and compares the table with closed forms and with
+# docs/published/bandwidth.md.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -31,8 +32,8 @@ for point in json.loads(subprocess.check_output(words.split()))["bandwidth"]:
     checks += 1
 error = float(re.search(r"within ([0-9.]+)% of the closed form", sys.argv[1])[1])
 assert error < 0.5, f"the simulator is {error} % from the study's closed form"
-with open("docs/published.md", encoding="utf-8") as file:
+with open("docs/published/bandwidth.md", encoding="utf-8") as file:
     stale = set(lines) - set(file.read().splitlines())
-assert not stale, f"docs/published.md lacks {stale}: run experiments/studies/bandwidth.sh --record"
+assert not stale, f"docs/published/bandwidth.md lacks {stale}: run experiments/studies/bandwidth.sh --record"
 print(checks + 2, "checks")
 PYTHON

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Checks what the experiments claim about their rows, in the README's table and in their own."""
+"""Checks what the experiments claim about their rows, in the summaries and in their own tables."""
 
+import re
 import sys
 import unittest
 
@@ -14,14 +15,25 @@ def headline(name, rows):
 
 class Claims(unittest.TestCase):
     def test_no_headline_is_bold(self):
-        self.assertNotIn("**", recorded.bodies()["headlines"])
+        bodies = recorded.bodies()
+        self.assertNotIn("**", bodies[recorded.SUMMARY] + bodies[recorded.README_SUMMARY])
+
+    def test_each_item_of_the_readme_links_its_kind_to_a_heading(self):
+        items = recorded.bodies()[recorded.README_SUMMARY].split("* ")[1:]
+        self.assertEqual(len(items), 5)
+        for item in items:
+            kind, page, anchor = re.search(r"\[(.*)\]\((.*)#(.*?)\)", item).groups()
+            self.assertRegex(kind, r"^(simulated|(measured|emulated) on \d+ CPU cores?)$")
+            heading = "(?im)^## " + anchor.replace("-", ",?[ -]") + "$"
+            self.assertRegex((ROOT / page).read_text(encoding="utf-8"), heading)
 
     def test_ddp_shows_its_best_and_its_worst_link(self):
         times = {"1gbit": 9, "10gbit": 12, "host": 7, "5gbit": 10}
         rows = [{"link": link, "gloo_ms": 10, "chorale_ms": ms} for link, ms in times.items()]
         ((_, result, limits),) = headline("ddp", rows)
-        self.assertEqual(result, "0.70 of Gloo's time on one host")
-        self.assertEqual(limits, "at worst 1.20, on two emulated hosts, 10gbit")
+        self.assertEqual(result, "A step takes 0.70 times as long as with Gloo on one host.")
+        self.assertIn("worst ratio is 1.20, on two emulated hosts at 10 Gbit/s.", limits)
+        self.assertRegex(recorded.experiment("ddp").highlight(rows), r"0\.70 .* 1\.20 .* 10 Gbit/s")
 
     def test_small_gpt_summarises_the_csv_file_of_a_simulation(self):
         small_gpt = sys.modules[recorded.experiment("small_gpt").__module__]
@@ -37,18 +49,19 @@ class Claims(unittest.TestCase):
             {"part": "mpi", "measured_us": 100, "predicted_us": 65},
         ]
         ((title, result, limits),) = headline("clusters", rows)
-        self.assertRegex(f"{title} | {result}", r"against NCCL .*\| 10\.0 % median")
+        self.assertRegex(f"{title} | {result}", r"NCCL .*\| .* median error is 10\.0 %")
         self.assertIn("35.0 % for MPI", limits)
 
     def test_no_two_headlines_have_one_label(self):
-        labels = [line.split("|")[1] for line in recorded.bodies()["headlines"].splitlines()]
+        labels = re.findall(r"\| \[(.*?)\]", recorded.bodies()[recorded.SUMMARY])
+        self.assertTrue(labels)
         self.assertEqual(len(set(labels)), len(labels), labels)
 
     def test_the_limits_name_what_was_measured(self):
         run = {"round": 1, "threads": 1, "precision": "f32", "images_per_s": 1, "reason": ""}
         run.update(version="V", machine="M")
         trainings = [{**run, "system": system} for system in ("chorale", "PyTorch, compiled")]
-        self.assertIn("PyTorch only as compiled", headline("resnet50", trainings)[0][2])
+        self.assertIn("only in the variant `compiled`", headline("resnet50", trainings)[0][2])
 
     def test_method_step_names_the_other_checkout(self):
         run = {"round": 1, "method": "diloco", "optimizer": "sgd", "torch": "2"}

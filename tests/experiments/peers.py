@@ -75,22 +75,22 @@ class Tables(Folder):
                           rows_of("shm", "ordinary", 64 * K, [90, 15, 12]))
         self.assertEqual(self.cells(text, 2, "64K"),
                          {"workers": "2", "bytes": "64K", "Open MPI": "30.0 (10.0..500)", "chorale": "15.0 (12.0..90.0)",
-                          "chorale ÷ best peer": "0.50"})
-        self.assertIn("Medians of 3 rounds", text)
+                          "chorale ÷ fastest other": "0.50"})
+        self.assertIn("median of 3 repetitions", text)
 
     def test_both_memories_beside_the_best_peer(self):
         cells = self.cells(self.table(
             rows_of("shm", "openmpi", M, [400]) + rows_of("shm", "mpich", M, [200]) + rows_of("shm", "ordinary", M, [300]) +
             rows_of("shm", "own", M, [100])), 2, "1M")
-        self.assertEqual(cells["chorale ÷ best peer"], "**1.50**")
-        self.assertEqual(cells["chorale, own memory ÷ best peer"], "0.50")
+        self.assertEqual(cells["chorale ÷ fastest other"], "**1.50**")
+        self.assertEqual(cells["chorale, own memory ÷ fastest other"], "0.50")
 
     def test_gloo_appears_in_every_table(self):
         rows = (rows_of("shm", "openmpi", 64 * K, [100]) + rows_of("tcp", "gloo", 64 * K, [20], in_place="true") +
                 rows_of("shm", "ordinary", 64 * K, [40]))
         text = self.table(rows)
-        self.assertEqual(self.cells(text, 2, "64K")["chorale ÷ best peer"], "**2.00**")
-        self.assertNotIn("## Over tcp", text)
+        self.assertEqual(self.cells(text, 2, "64K")["chorale ÷ fastest other"], "**2.00**")
+        self.assertNotIn("## Over TCP", text)
         self.assertNotIn(", in place", text)
 
     def test_networks_and_worker_counts_do_not_mix(self):
@@ -100,15 +100,15 @@ class Tables(Folder):
         text = self.table(rows)
         for workers, title, ratio in ((2, "## In shared memory, out of place", "0.50"),
                                       (4, "## In shared memory, out of place", "**2.00**"),
-                                      (2, "## Over tcp on 127.0.0.1, out of place", "1.00")):
-            self.assertEqual(self.cells(text, workers, "64K", title)["chorale ÷ best peer"], ratio)
+                                      (2, "## Over TCP on 127.0.0.1, out of place", "1.00")):
+            self.assertEqual(self.cells(text, workers, "64K", title)["chorale ÷ fastest other"], ratio)
 
     def test_in_place_is_a_table_of_its_own(self):
         rows = (rows_of("shm", "openmpi", M, [100]) + rows_of("shm", "own", M, [50]) +
                 rows_of("shm", "openmpi", M, [100], in_place="true") + rows_of("shm", "own", M, [80], in_place="true"))
         text = self.table(rows)
         for title, ratio in (("out of place", "0.50"), ("in place", "0.80")):
-            self.assertEqual(self.cells(text, 2, "1M", "## In shared memory, " + title)["chorale, own memory ÷ best peer"],
+            self.assertEqual(self.cells(text, 2, "1M", "## In shared memory, " + title)["chorale, own memory ÷ fastest other"],
                              ratio)
 
     def test_failures_are_listed_and_left_out(self):
@@ -116,7 +116,7 @@ class Tables(Folder):
                 rows_of("shm", "own", M, [1], reason="wrong elements") + rows_of("shm", "ordinary", M, [60, 60]))
         text = self.table(rows, code=1)
         cells = self.cells(text, 2, "1M")
-        self.assertEqual([cells[name] for name in ("MPICH", "chorale, own memory", "chorale ÷ best peer")], ["-", "-", "0.60"])
+        self.assertEqual([cells[name] for name in ("MPICH", "chorale, own memory", "chorale ÷ fastest other")], ["-", "-", "0.60"])
         self.assertIn("- mpich, shm, 2 workers, 1048576 bytes, round 1: failed with exit code 9", text)
         self.assertIn("- own, shm, 2 workers, 1048576 bytes, round 1: wrong elements", text)
 
@@ -132,13 +132,13 @@ class Tables(Folder):
     def test_rows_of_the_first_release_name_algorithms(self):
         rows = rows_of("shm", "mpich", M, [200]) + rows_of("shm", "ring", M, [50]) + rows_of("shm", "auto", M, [100])
         cells = self.cells(self.table(rows), 2, "1M")
-        self.assertEqual((cells["ring ÷ best peer"], cells["auto ÷ best peer"]), ("0.25", "0.50"))
+        self.assertEqual((cells["ring ÷ fastest other"], cells["auto ÷ fastest other"]), ("0.25", "0.50"))
 
     def test_the_bare_exchange_is_shown_but_not_compared(self):
         rows = rows_of("shm", "bare", 8, [1]) + rows_of("shm", "mpich", 8, [8]) + rows_of("shm", "ordinary", 8, [2])
         self.assertEqual(self.cells(self.table(rows), 2, "8"),
                          {"workers": "2", "bytes": "8", "bare exchange": "1.00", "MPICH": "8.00", "chorale": "2.00",
-                          "chorale ÷ best peer": "0.25"})
+                          "chorale ÷ fastest other": "0.25"})
 
     def test_causes_are_listed_only_where_a_peer_is_faster(self):
         causes = self.path("causes.csv", "date,network,workers,from,to,cause\nD,shm,any,8,64,noise\nD,tcp,2,8,64,other\n")
@@ -218,7 +218,7 @@ class Training(Folder):
                          '1,chorale,64,16,f32,90,,V\n1,"PyTorch, NHWC",64,16,f32,30,,V\n1,"PyTorch, bf16 autocast",64,16,bf16,60,,V\n')
         text = self.call("training", rows).stdout
         self.assertIn("ResNet-50 in f32.", text)
-        self.assertIn("| PyTorch, NHWC | PyTorch, bf16 autocast | ours ÷ best PyTorch |", text)
+        self.assertIn("| PyTorch, NHWC | PyTorch, bf16 autocast | chorale ÷ best PyTorch |", text)
         self.assertIn("| 90.0 | 30.0 | 60.0 | 1.50 |", text)
 
     def test_ratio_is_bold_when_pytorch_is_faster(self):
@@ -240,6 +240,13 @@ class Record(Folder):
         self.assertEqual(self.record("top\n<!-- begin a -->\nold\n<!-- end -->\n" + self.OTHER),
                          (0, "top\n<!-- begin a -->\nBy `x.sh --data=PATH --mpich=PATH`.\n\n| 1 |\n\n<!-- end -->\n"
                           + self.OTHER))
+
+    def test_finds_its_section_on_a_child_page(self):
+        os.mkdir(self.path("RESULTS"))
+        child = self.path("RESULTS/topic.md", "<!-- begin a -->\nold\n<!-- end -->\n")
+        self.assertEqual(self.record(self.OTHER), (0, self.OTHER))
+        with open(child, encoding="utf-8") as file:
+            self.assertIn("\n| 1 |\n", file.read())
 
     def test_changes_nothing_when_the_section_is_missing(self):
         self.assertEqual(self.record(self.OTHER), (1, self.OTHER))

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Holds the results of docs/published.md, and tests chorale.convex, which computes them.
+"""Holds the results of docs/published/papers.md, and tests chorale.convex, which computes them.
 
 usage: published.py BUILD
 """

@@ -82,7 +82,13 @@ class Runs(unittest.TestCase):
             self.assertAlmostEqual(passes / float(title.split()[2]), 1, delta=0.05)
 
     def test_figures_exist(self):
-        for name in "links/study.png", "methods.png", "time/time.png", "time/time-short.png":
+        for name in (
+            "links/study.png",
+            "links/accuracy.png",
+            "methods.png",
+            "time/time.png",
+            "time/time-short.png",
+        ):
             self.assertTrue((FOLDER / name).read_bytes().startswith(b"\x89PNG"))
 
 
@@ -157,7 +163,7 @@ class Advice(unittest.TestCase):
         self.assertEqual(rows[0]["steps"], "2", "the winner makes the short run and the longer one")
         self.assertIn(("ring", "1048576"), [(row["allreduce"], row["bucket"]) for row in rows])
         self.assertGreaterEqual(min(predicted + measured), 60, "the model computes for 60 ms")
-        self.assertIn(f"loses at most {100 * (measured[0] / min(measured) - 1):.1f} %", table)
+        self.assertIn(f"is at most {100 * (measured[0] / min(measured) - 1):.1f} % slower", table)
 
 
 if __name__ == "__main__":

@@ -58,6 +58,10 @@ class Counting(Experiment):
     def headline(rows):
         return [("squares", f"up to {rows[-1]['square']}", "none")]
 
+    @staticmethod
+    def highlight(rows):
+        return f"The largest square is {rows[-1]['square']}"
+
 if __name__ == "__main__":
     Counting.main()
 '''
@@ -140,8 +144,20 @@ class Published(unittest.TestCase):
         self.assertEqual(sorted(recorded.section_names()), sorted([*files, *may_be_empty]))
         self.assertEqual(pages.names(recorded.README), ["answer", "headlines"])
 
+    def test_no_recorded_file_cites_uncommitted_code(self):
+        for path in recorded.FOLDER.glob("*.csv"):
+            self.assertNotIn("-dirty", path.read_text(encoding="utf-8"), path.name)
+            self.assertRegex(str(recorded.rows_of(path.stem)[0]["commit"]), r"^[0-9a-f]{7,}$")
+
+    def test_no_wrapped_line_starts_a_list_by_accident(self):
+        for name, body in recorded.bodies().items():
+            for paragraph in body.split("\n\n"):
+                if not paragraph.startswith(("* ", "- ")):
+                    self.assertNotRegex(paragraph, r"\n([-+*]|1[.)]) ", name)
+
     def test_no_result_is_typed_by_hand(self):
-        for page in recorded.README, recorded.RESULTS, recorded.PUBLISHED:
+        self.assertIn(ROOT / "docs/results/allreduce.md", recorded.result_pages())
+        for page in [recorded.README, *recorded.result_pages()]:
             paragraphs = pages.SECTION.sub("", page.read_text(encoding="utf-8")).split("\n\n")
             typed = [
                 found
@@ -244,16 +260,50 @@ class Runs(unittest.TestCase):
         self.assertEqual(done.returncode, 1)
         self.assertRegex(done.stderr, r"case=0\ncounting.py: no end within 0.1 s: .*log\n$")
 
+    def add_section(self, page):
+        with open(self.root / page, "a", encoding="utf-8") as file:
+            file.write("\n## Squares, summed\n\n<!-- begin counting -->\n<!-- end -->\n")
+
+    def test_record_rejects_uncommitted_code_before_the_work(self):
+        if not shutil.which("git"):
+            self.skipTest("skipped: git is not installed")
+        self.add_section("docs/results/allreduce.md")
+        git = ["git", "-C", self.root, "-c", "user.name=test", "-c", "user.email=test@invalid"]
+        for words in ["init", "-q"], ["add", "experiments"], ["commit", "-qm", "start"]:
+            subprocess.run([*git, *words], check=True, timeout=200)
+        script = self.root / "experiments/counting.py"
+        script.write_text(COUNTING + "# changed\n")
+        published = f"--record={self.root}/docs/published.md"
+        for words in ["counting.py", "--record"], ["clusters.py", self.root, published]:
+            done = self.call(*words)
+            self.assertEqual((done.returncode, done.stderr.count("\n")), (2, 1), done.stderr)
+            self.assertIn("uncommitted changes", done.stderr)
+        self.assertFalse((self.root / "results/counting/calls").exists())
+        self.assertEqual(self.call("counting.py").returncode, 0)
+
+        script.write_text(COUNTING)
+        self.assertEqual(self.call("counting.py", "--record").returncode, 0)
+        child = (self.root / "docs/results/allreduce.md").read_text(encoding="utf-8")
+        self.assertIn("(../../experiments/recorded/counting.csv)", child)
+        self.assertIn("The sum is 30.", child)
+
+    def test_a_section_without_an_introduction_gets_its_heading_with_its_rows(self):
+        self.add_section("docs/results.md")
+        with_heading = COUNTING.replace("    options,", '    heading = "Counts"\n    options,')
+        (self.root / "experiments/counting.py").write_text(with_heading)
+        self.assertEqual(self.call("counting.py", "--record").returncode, 0)
+        self.assertIn(
+            "<!-- begin counting -->\n## Counts\n\nCounts its measurements in a file",
+            (self.root / "docs/results.md").read_text(encoding="utf-8"),
+        )
+
     def test_record_keeps_rows_and_writes_both_pages(self):
         results, readme = self.root / "docs/results.md", self.root / "README.md"
         self.assertIn("has no section counting", self.call("counting.py", "--record").stderr)
         self.assertFalse(
             (self.root / "results/counting/calls").exists(), "the refusal comes before the work"
         )
-        results.write_text(
-            results.read_text(encoding="utf-8") + "<!-- begin counting -->\n<!-- end -->\n",
-            encoding="utf-8",
-        )
+        self.add_section("docs/results.md")
         self.assertEqual(self.call("counting.py", "--scale=2", "--record").returncode, 0)
         self.assertRegex(
             (self.root / "experiments/recorded/counting.csv").read_text(),
@@ -271,12 +321,16 @@ class Runs(unittest.TestCase):
             results.read_text(encoding="utf-8").endswith("\n\nThe sum is 60.\n\n<!-- end -->\n")
         )
         text = readme.read_text(encoding="utf-8")
-        self.assertIn("| squares | up to 32 | none | ", text)
+        self.assertRegex(text, r"\* The largest square is 32\n.*docs/results.md#squares-summed\)")
+        self.assertIn(
+            "| [squares](results.md#squares-summed) | up to 32 | none |\n",
+            results.read_text(encoding="utf-8"),
+        )
         (self.root / "experiments/stale.py").write_text(
             "from chorale.lab import recorded\nprint(*recorded.stale())"
         )
         self.assertEqual(self.call("stale.py").stdout, "\n")
-        readme.write_text(text.replace("up to 32", "up to 33"), encoding="utf-8")
+        readme.write_text(text.replace("square is 32", "square is 33"), encoding="utf-8")
         self.assertEqual(self.call("stale.py").stdout, f"{readme.resolve()}\n")
 
 

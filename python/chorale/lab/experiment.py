@@ -2,7 +2,7 @@
 
 The runner parses the options, builds the program, measures each case, resumes after an
 interruption, and writes the rows and their table. An experiment raises Failure for anything that
-the user must mend. docs/testing.md has an example.
+the user must fix. docs/testing.md has an example.
 
 Users' own experiments import this module, so its public names and keywords must keep working.
 """
@@ -46,6 +46,7 @@ _NOT_FOUND = 127
 _INTERRUPTED = 130
 
 _COMMIT_DIGITS = 7
+_DIRTY = "-dirty"  # This ends the name of a commit whose checkout has uncommitted changes.
 _IDLE_LOAD = 0.5  # A higher load average causes a warning before times are measured.
 _NO_EFFECT_ON_ROWS = ("record", "out", "program")  # These options do not prevent a resumption.
 
@@ -116,7 +117,8 @@ class Experiment:
     kind = "Measured"  # or Emulated, or Simulated
     timed = True  # The results depend on the load of the machine.
     folder = ""  # below results/; the default is the file's name
-    page = recorded.RESULTS  # It has the experiment's section.
+    page = recorded.RESULTS  # This page, or one of its children, has the experiment's section.
+    heading = ""  # If set, the section begins with this heading and the file's docstring.
     rows_file = "runs.csv"
     table_file = "table.md"
     # --record copies each of these pictures from the output folder to a path in the checkout.
@@ -137,8 +139,13 @@ class Experiment:
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        """Return lines of the README's table: comparison, result and limits."""
+        """Return lines of the summary in docs/results.md: comparison, result and limits."""
         return []
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        """Return one sentence for the README's short list of results, without its full stop."""
+        return ""
 
     @staticmethod
     def details(rows: Rows) -> dict[str, str]:
@@ -243,7 +250,7 @@ class Experiment:
         """The program's commit. It is marked if the checkout's code has uncommitted changes."""
         commit = self._commit_of_program()
         if not INSTALLED and self._has_uncommitted_code():
-            return f"{commit}-dirty"
+            return commit + _DIRTY
         return commit
 
     @property
@@ -332,7 +339,7 @@ class Experiment:
         )
 
     def _advice(self, _key: str) -> str | None:
-        """Return the cure for an unknown option, if the script knows one."""
+        """Return the fix for an unknown option, if the script knows one."""
         return None
 
     def _missing(self, _keys: set[str]) -> list[str]:
@@ -393,7 +400,7 @@ class Experiment:
         """Measure, then write and show the results."""
         self.prepare()
         if self._is_recording():
-            pages.need(self.page, self.section)
+            self._check_recording()
         if self.timed:
             self._warn_of_load()
 
@@ -411,6 +418,15 @@ class Experiment:
         if self.args.get("record"):  # A subclass's own --record=TEXT counts here too.
             self.record(rows)
         self.note(f"the rows are in {self.out / self.rows_file}")
+
+    def _check_recording(self) -> None:
+        """Fail before the work if the rows could not be recorded, or not be reproduced."""
+        pages.find(self.page, self.section)
+        if self.commit.endswith(_DIRTY):
+            self.command.refuse(
+                "--record cites a commit, but the code has uncommitted changes: "
+                "commit them, or leave --record out"
+            )
 
     def _warn_of_load(self) -> None:
         load = os.getloadavg()[0]

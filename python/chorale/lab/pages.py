@@ -1,6 +1,7 @@
 """The generated sections of Markdown pages.
 
-A section lies between the lines `<!-- begin NAME -->` and `<!-- end -->`.
+A section lies between the lines `<!-- begin NAME -->` and `<!-- end -->`. The children of PAGE.md
+are the pages in the folder PAGE.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from chorale._common.errors import Failure
 from . import tables
 
 SECTION = re.compile(r"(?P<begin><!-- begin (?P<name>\S+) -->\n).*?(?P<end><!-- end -->)", re.S)
+HEADING = re.compile(r"^#+ (.*)", re.M)
 COLUMNS = 100
 
 
@@ -34,7 +36,14 @@ def wrapped(text: str) -> str:
     lines = []
     for line in text.splitlines():
         if not line.startswith("|"):
-            line = textwrap.fill(line, COLUMNS, break_on_hyphens=False, break_long_words=False)
+            indent = "  " if line.startswith("* ") else ""
+            line = textwrap.fill(
+                line,
+                COLUMNS,
+                subsequent_indent=indent,
+                break_on_hyphens=False,
+                break_long_words=False,
+            )
         lines.append(line)
     return "\n".join(lines) + "\n\n"
 
@@ -44,16 +53,29 @@ def names(page: pathlib.Path) -> list[str]:
     return [section["name"] for section in SECTION.finditer(page.read_text(encoding="utf-8"))]
 
 
-def need(page: pathlib.Path, name: str) -> None:
-    """Raise Failure if the page lacks this section."""
-    if name not in names(page):
-        raise Failure(f"{page} has no section {name}: add <!-- begin {name} --> and <!-- end -->")
+def with_children(page: pathlib.Path) -> list[pathlib.Path]:
+    return [page, *sorted(page.with_suffix("").glob("*.md"))]
+
+
+def find(page: pathlib.Path, name: str) -> pathlib.Path:
+    """Return the page, or its child, that has this section. Raises Failure if none has it."""
+    for candidate in with_children(page):
+        if name in names(candidate):
+            return candidate
+    raise Failure(f"{page} has no section {name}: add <!-- begin {name} --> and <!-- end -->")
+
+
+def anchor(page: pathlib.Path, name: str) -> str:
+    """Return GitHub's anchor of the last hand-written heading above a section."""
+    above, _, _ = page.read_text(encoding="utf-8").partition(f"<!-- begin {name} -->")
+    heading = HEADING.findall(SECTION.sub("", above))[-1]
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
 def record(page: pathlib.Path, name: str, body: str) -> None:
-    """Replace one section. Raises Failure if the page lacks it."""
-    need(page, name)
-    tables.write(page, filled(page.read_text(encoding="utf-8"), {name: body}))
+    """Replace one section of a page or of its child. Raises Failure if none has it."""
+    found = find(page, name)
+    tables.write(found, filled(found.read_text(encoding="utf-8"), {name: body}))
 
 
 def stale(pages: Iterable[pathlib.Path], bodies: dict[str, str]) -> dict[pathlib.Path, str]:

@@ -1,4 +1,4 @@
-"""The problems of the papers in docs/published.md, and the numbers that chorale is compared with.
+"""The problems of the papers in docs/published/papers.md, and the numbers to compare with.
 
 That page gives the source of each number. This module needs NumPy, so experiments/published.py
 runs it with an interpreter that has it:

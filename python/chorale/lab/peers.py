@@ -13,7 +13,6 @@ from typing import Any, Iterable, Sequence
 
 from chorale._common import program
 from chorale._common.errors import FAILED, Failure
-from chorale._common.text import plural
 from chorale._places import EXPERIMENTS
 
 from . import machine, stats
@@ -148,8 +147,8 @@ def framed(rows: Rows, tables: str) -> str:
     versions = dict.fromkeys(row["version"] for row in rows if row["version"])
     rounds = {row["round"] for row in rows if row["round"]}
     text = (
-        f"{'; '.join(versions)}. Medians of {plural(len(rounds), 'round')} (smallest..largest); "
-        f"systems alternate.\n\n{tables}"
+        f"The compared versions are {'; '.join(versions)}. {stats.spread_legend(len(rounds))} "
+        f"The systems take turns within each repetition.\n\n{tables}"
     )
     unusable = dict.fromkeys(_describe_unusable(row) for row in rows if row["reason"])
     if unusable:
@@ -181,7 +180,7 @@ class Comparison(Experiment):
         script = 'me=$1; source "$0"; log=$2; install_packages "${@:3}"'
         # bash calls these $0, $1, $2 and so on.
         arguments = [EXPERIMENTS / "common.sh", self.command.name, self.log, *packages]
-        # sudo may ask for a password. common.sh prints the cause of a failure, and its cure.
+        # sudo may ask for a password. common.sh prints the cause of a failure, and its fix.
         code = program.run_on_terminal(["bash", "-c", script, *arguments])
         if code != 0 and needed:
             raise SystemExit(FAILED)

@@ -1,27 +1,40 @@
 """The rows behind the published figures, and the manual's sections that are generated from them.
 
 The section NAME comes from experiments/recorded/NAME.csv. The file's column `experiment` names
-the script whose class formats the rows.
+the script whose class formats the rows. The sections are on RESULTS, PUBLISHED and their children.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib.util
+import os
 import pathlib
+import re
 import sys
-from typing import Any
+from typing import Any, Iterator, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
 
 from . import pages, tables
-from .tables import Row, Rows
+from .tables import Rows
 
 FOLDER = EXPERIMENTS / "recorded"
 RESULTS = ROOT / "docs/results.md"
 PUBLISHED = ROOT / "docs/published.md"
 README = ROOT / "README.md"
+SUMMARY = "results-summary"  # This section of RESULTS is a table of all headlines.
+README_SUMMARY = "headlines"  # This section of the README lists the highlights.
+
+
+class Recording(NamedTuple):
+    """The rows of one section."""
+
+    name: str
+    page: pathlib.Path
+    rows: Rows
+    made_by: Any  # the subclass of Experiment
 
 
 @functools.lru_cache(maxsize=None)
@@ -41,45 +54,109 @@ def experiment(name: str) -> Any:
     raise Failure(f"{path} has no experiment: define a subclass of Experiment in it")
 
 
+def result_pages() -> list[pathlib.Path]:
+    """Return the pages that can have a section of recorded rows."""
+    return [*pages.with_children(RESULTS), *pages.with_children(PUBLISHED)]
+
+
+def _pages_of_sections() -> Iterator[tuple[str, pathlib.Path]]:
+    """Yield the sections that can have a file of rows. The papers' further tables have none."""
+    for page in result_pages():
+        for name in pages.names(page):
+            if name != SUMMARY and not name.startswith(f"{PUBLISHED.stem}-"):
+                yield name, page
+
+
 def section_names() -> list[str]:
-    """Return the sections that can have a file of rows. The papers' further tables have none."""
-    names = [*pages.names(RESULTS), *pages.names(PUBLISHED)]
-    return [name for name in names if not name.startswith(f"{PUBLISHED.stem}-")]
+    """Return the sections that can have a file of rows."""
+    return [name for name, _ in _pages_of_sections()]
 
 
-def _origin(kind: str, row: Row, path: pathlib.Path) -> str:
-    """Say when, where and by which command the rows in this file were made."""
-    machine = "" if kind == "Simulated" else f" on {row['machine']}"
+def rows_of(section: str) -> Rows:
+    return tables.from_csv((FOLDER / f"{section}.csv").read_text(encoding="utf-8"))
+
+
+def _recordings() -> Iterator[Recording]:
+    for name, page in _pages_of_sections():
+        if (FOLDER / f"{name}.csv").exists():
+            rows = rows_of(name)
+            yield Recording(name, page, rows, experiment(rows[0]["experiment"]))
+
+
+def _link(recording: Recording, source: pathlib.Path) -> str:
+    """Return the target of a link from the page `source` to a recording's section."""
+    path = os.path.relpath(recording.page, source.parent)
+    return f"{path}#{pages.anchor(recording.page, recording.name)}"
+
+
+def _origin(recording: Recording) -> str:
+    """Say when, where and by which command the rows were made."""
+    row = recording.rows[0]
+    kind = recording.made_by.kind
+    machine = "" if kind == "Simulated" else f" Machine: {row['machine']}."
+    file = os.path.relpath(FOLDER / f"{recording.name}.csv", recording.page.parent)
     return (
-        f"**{kind}** {row['date']} at commit {row['commit']}{machine}, by `{row['command']}`. "
-        f"[Rows](../experiments/recorded/{path.name})."
+        f"**{kind}** on {row['date']} at commit {row['commit']}, with the command "
+        f"`{row['command']}`.{machine} The [raw data]({file}) is a CSV file."
     )
 
 
+def _body(recording: Recording) -> str:
+    made_by = recording.made_by
+    paragraphs = [_origin(recording), made_by.table(recording.rows)]
+    if made_by.heading:
+        description = sys.modules[made_by.__module__].__doc__
+        paragraphs = [f"## {made_by.heading}", str(description), *paragraphs]
+    return pages.wrapped("\n\n".join(paragraphs))
+
+
+def _summary(recordings: list[Recording]) -> str:
+    lines = []
+    for recording in recordings:
+        for comparison, result, limits in recording.made_by.headline(recording.rows):
+            lines.append([f"[{comparison}]({_link(recording, RESULTS)})", result, limits])
+    head = ["comparison", "result", "limits"]
+    return tables.markdown(head, lines, texts=len(head))
+
+
+def _kind_text(recording: Recording) -> str:
+    """Return a text such as "simulated" or "measured on 2 CPU cores"."""
+    kind = recording.made_by.kind
+    cores = re.search(r"(\d+) (cores?)\b", recording.rows[0]["machine"])
+    if kind == "Simulated" or not cores:
+        return str(kind.lower())
+    return f"{kind.lower()} on {cores[1]} CPU {cores[2]}"
+
+
+def _readme_summary(recordings: list[Recording]) -> str:
+    items = []
+    for recording in recordings:
+        sentence = recording.made_by.highlight(recording.rows)
+        if sentence:
+            link = f"[{_kind_text(recording)}]({_link(recording, README)})"
+            items.append(pages.wrapped(f"* {sentence}").rstrip() + f"\n  ({link}).\n")
+    return "".join(items)
+
+
 def bodies() -> dict[str, str]:
-    """Return each section of the two pages of results, and the README's section `headlines`."""
-    sections = {}
-    headlines = []
-    for name in section_names():
-        path = FOLDER / f"{name}.csv"
-        if not path.exists():
-            sections[name] = pages.wrapped("No rows have been recorded.")
-            continue
-        rows = tables.from_csv(path.read_text(encoding="utf-8"))
-        made_by = experiment(rows[0]["experiment"])
-        origin = _origin(made_by.kind, rows[0], path)
-        sections[name] = pages.wrapped(f"{origin}\n\n{made_by.table(rows)}")
-        for part, text in made_by.details(rows).items():
-            sections[f"{name}-{part}"] = pages.wrapped(text)
-        headlines += [(*line, rows[0]["commit"]) for line in made_by.headline(rows)]
-    head = ["comparison", "result", "limits", "commit"]
-    sections["headlines"] = tables.markdown(head, headlines, texts=len(head))
+    """Return each section of the result pages, and the two summaries.
+
+    A section without rows is empty, so readers do not see it.
+    """
+    sections = dict.fromkeys(section_names(), "")
+    recordings = list(_recordings())
+    for recording in recordings:
+        sections[recording.name] = _body(recording)
+        for part, text in recording.made_by.details(recording.rows).items():
+            sections[f"{recording.name}-{part}"] = pages.wrapped(text)
+    sections[SUMMARY] = _summary(recordings)
+    sections[README_SUMMARY] = _readme_summary(recordings)
     return sections
 
 
 def stale(**others: str) -> dict[pathlib.Path, str]:
     """Return the right text of each page that differs from the rows, or from these sections."""
-    return pages.stale([RESULTS, PUBLISHED, README], {**bodies(), **others})
+    return pages.stale([*result_pages(), README], {**bodies(), **others})
 
 
 def store(section: str, rows: Rows, name: str, command: str) -> None:

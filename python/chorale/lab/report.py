@@ -208,7 +208,7 @@ def remarks(panel: Panel) -> list[str]:
     names_by_warning: dict[str, list[str]] = {}
     for summary in [*panel.methods, *panel.controls]:
         if summary["refused"]:
-            sentences.append(f"{summary['allreduce']} is refused: {summary['refused']}.")
+            sentences.append(f"{summary['allreduce']} cannot run: {summary['refused']}.")
         for warning in summary["warnings"]:
             names_by_warning.setdefault(warning, []).append(summary["allreduce"])
     for warning, names in names_by_warning.items():

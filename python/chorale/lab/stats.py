@@ -9,6 +9,8 @@ import math
 from statistics import median
 from typing import Iterable, Sequence
 
+from chorale._common.text import plural
+
 
 def percentile(values: Iterable[float], share: float) -> float:
     """Return the smallest value that `share` of the values do not exceed.
@@ -35,6 +37,14 @@ def with_range(middle: float, least: float, most: float, form: str = "") -> str:
 def spread(values: Sequence[float], form: str = "") -> str:
     """Format the median and the range of these values."""
     return with_range(median(values), min(values), max(values), form)
+
+
+def spread_legend(repetitions: int) -> str:
+    """Return the sentence that explains the cells of spread() to a table's reader."""
+    return (
+        f"Each value is the median of {plural(repetitions, 'repetition')}, "
+        "with the smallest and largest in parentheses."
+    )
 
 
 def errors(pairs: Iterable[tuple[float, float]]) -> tuple[str, str]:

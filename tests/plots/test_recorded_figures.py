@@ -1,0 +1,30 @@
+"""Tests that the manual's figures of training methods follow from their recorded rows."""
+
+import sys
+from statistics import mean
+
+from support import Folder, texts
+
+from chorale.lab import recorded
+from chorale.lab.tables import column, groups
+
+
+def figure_of(name, rows):
+    return sys.modules[recorded.experiment(name).__module__].figure_of(rows)
+
+
+class RecordedFigures(Folder):
+    def test_three_links_marks_each_mean_under_its_ratio(self):
+        rows = recorded.rows_of("three-links")
+        figure = figure_of("three_links", rows)
+        self.assertRegex(texts(figure), r"ratio 10\b.*ratio 1\b.*ratio 0\.1\b")
+        self.assertEqual(len(figure.axes), 3)
+        for axes, runs in zip(figure.axes, groups(rows, "panel").values()):
+            drawn = sorted((line.get_xdata()[0], line.get_ydata()[0]) for line in axes.lines)
+            by_method = groups(runs, "method").values()
+            wanted = [100 * mean(column(seeds, "value")) for seeds in by_method]
+            self.assertEqual([round(y, 6) for _, y in drawn], [round(y, 6) for y in wanted])
+
+    def test_methods_says_what_is_real_and_what_is_simulated(self):
+        figure = figure_of("methods", recorded.rows_of("methods"))
+        self.assertIn("Real training on simulated workers", texts(figure))
