@@ -37,6 +37,7 @@ PANELS = {
 RATIOS = dict(zip(PANELS.values(), ("10", "1", "0.1")))  # of communication to computation
 WORKERS = 8
 BATCH = 32
+Y_PADDING = 0.3  # percentage points that stay free at both ends of the figure's y axis
 ENTRIES = (
     "synchronous",
     "double-buffered --wire=f16",
@@ -100,7 +101,7 @@ def styles_of(rows: Rows) -> dict[str, canvas.Style]:
 
 def draw_panel(page: Page, rows: Rows, name: str, left: float, top: float, width: float) -> float:
     """Plot each method's mean final accuracy and its range. All panels share their y axis."""
-    axes, bottom = page.chart(left, top, width, f"ratio {RATIOS[name]}", "")
+    axes, bottom = page.chart(left, top, width, f"ratio {RATIOS[name]}", "methods and controls")
     styles = styles_of(rows)
     panel = verdicts.panels(rows)[name]
     for summary in [*panel.methods, *panel.controls]:
@@ -112,7 +113,8 @@ def draw_panel(page: Page, rows: Rows, name: str, left: float, top: float, width
         axes.plot(position, 100 * summary["mean"], **style)
     percents = [100 * row["value"] for row in where(rows, status=verdicts.OK)]
     axes.set(xlim=(-0.5, len(styles) - 0.5), xticks=[])
-    axes.set_ylim(min(percents) - 0.3, max(percents) + 0.3)
+    if percents:
+        axes.set_ylim(min(percents) - Y_PADDING, max(percents) + Y_PADDING)
     return bottom
 
 
@@ -121,9 +123,9 @@ def figure_of(rows: Rows) -> Any:
     runs = verdicts.reported(rows)
     page = Page(canvas.import_pyplot(), PAGE_INCHES)
     top = page.heading(
-        "Test accuracy in % after equal training time, by communication-to-computation ratio",
+        "Test accuracy in % after equal training time",
         f"{WORKERS} workers train a small CNN on Fashion-MNIST for {runs[0]['budget_s']:g} "
-        "simulated seconds.",
+        "simulated seconds, at three communication-to-computation ratios.",
     )
     keys = [(style, name) for name, style in styles_of(runs).items()]
     top = page.keys(MARGIN, top, page.inner, keys)
