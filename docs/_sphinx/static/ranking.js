@@ -1,0 +1,45 @@
+// Improves the hits of Sphinx's search with the sections' text, which search.py writes into SECTIONS.
+// Sphinx lists equal hits alphabetically and links to the top of a page. It fetches excerpts, which file:// forbids.
+"use strict";
+
+const EXCERPT_BEFORE = 70; // characters
+const EXCERPT_LENGTH = 220;
+const EXACT_ENTRY = 100; // Sphinx's score if the query is the whole name of an option or function
+const WORDS_IN_HEADING = 5; // A word in a heading counts as this many in the text.
+
+const occurrences = (text, term) => text.toLowerCase().split(term).length - 1;
+
+function weightOf(section, terms) {
+  const weigh = (term) =>
+    Math.log2(1 + occurrences(section.text, term) + WORDS_IN_HEADING * occurrences(section.heading, term));
+  return terms.reduce((sum, term) => sum + weigh(term), 0);
+}
+
+function excerptOf(text, terms) {
+  const found = terms.map((term) => text.toLowerCase().indexOf(term)).find((place) => place >= 0) ?? 0;
+  const start = text.lastIndexOf(" ", found - EXCERPT_BEFORE) + 1;
+  const space = text.indexOf(" ", start + EXCERPT_LENGTH);
+  const end = space < 0 ? text.length : space;
+  return (start > 0 ? "… " : "") + text.slice(start, end) + (end < text.length ? " …" : "");
+}
+
+// Points the hit at the section that fits best, gives it an excerpt, and returns its new score.
+function improve(hit, terms) {
+  const [page, , anchor, , score, , kind] = hit;
+  const sections = SECTIONS[page];
+  const heavier = (one, other) => (weightOf(other, terms) > weightOf(one, terms) ? other : one);
+  const section = sections.find((one) => `#${one.anchor}` === anchor) ?? sections.reduce(heavier);
+  const title = sections[0].heading;
+  hit[1] = section === sections[0] ? title : `${title} › ${section.heading}`;
+  hit[2] = `#${section.anchor}`;
+  hit[3] = excerptOf(section.text, terms);
+  const isPartOfName = kind === "index" && score < EXACT_ENTRY;
+  return (isPartOfName ? 0 : score) + 3 * weightOf(section, terms);
+}
+
+document.addEventListener("DOMContentLoaded", () => {
+  const query = (new URLSearchParams(location.search).get("q") ?? "").toLowerCase().trim();
+  const [, stems] = Search._parseQuery(query);
+  const terms = [query, ...stems];
+  Scorer.score = (hit) => improve(hit, terms);
+});
