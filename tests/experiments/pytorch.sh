@@ -23,3 +23,17 @@ shows ',0,1,DDP step' "$python" "$root/experiments/peers/torch_allreduce.py" --s
 shows '^chorale$' "$python" -c 'import importlib.metadata, torch.distributed
 importlib.metadata.entry_points(group="torch.distributed.backends")["chorale"].load()()
 print(torch.distributed.Backend.CHORALE.lower())'
+
+# block LANGUAGE PAGE: prints the first code block of that language on a page of the manual.
+block() {
+    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/ { /^\`\`\`\$/q; /^\`\`\`/!p; }" "$root/docs/$2"
+}
+
+mkdir bin
+printf '#!/bin/sh\nexec "%s" "$@"\n' "$python" >bin/python3
+chmod +x bin/python3
+PATH=$scratch/bin:$build:$PATH
+block python pytorch.md >train.py
+shows '^ethernet-1g  *local:period=10 .* ok$' bash -e -c "$(block sh pytorch.md)"
+block python pytorch/custom-method.md >my_gossip.py
+shows 'rank 1: loss 0\.' bash -e -c "$(block sh pytorch/custom-method.md)"
