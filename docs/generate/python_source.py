@@ -142,7 +142,9 @@ class Module:
     # ---- functions and classes ----
 
     def _parameter(self, argument: ast.arg, default: ast.expr | None = None) -> str:
-        text = self._source(argument)
+        text = argument.arg  # In Python 3.8, the source of an argument can lack its annotation.
+        if argument.annotation:
+            text += f": {self._source(argument.annotation)}"
         if default is None:
             return text
         equals = " = " if argument.annotation else "="

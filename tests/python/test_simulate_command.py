@@ -108,7 +108,7 @@ class Command(unittest.TestCase):
                             ("--platform=ideal,wifi", "wifi"), ("-n 0", "'0'"), ("--pass=nan", "15ms"),
                             ("--inject=straggler=8:2", "8"), ("--inject=delay=1ms", "delay"), ("--wire=f17", "f17"),
                             ("--figure=a.doc", ".pdf"), ("--figure=no/a.pdf", "no/a"), ("--csv=s.py", ".csv"),
-                            ("--methd=x", "methd"), ("--ready=1,0.5", "rising"), ("--memory=much", "8GiB"),
+                            ("--methd=x", "methd"), ("--ready=1,0.5", "ascending"), ("--memory=much", "8GiB"),
                             ("--method=absent.py", "absent.py"), ("absent.py", "absent.py")]:
             with self.subTest(wrong):
                 line, = self.launch(f"--method=ring {wrong} s.py", "open('Method', 'w')", code=2).splitlines()
