@@ -1,6 +1,8 @@
 """Tests the clock of a simulated worker's passes, with a scripted scheduler."""
 
+import os
 import unittest
+from pathlib import Path
 from unittest import mock
 
 from chorale.results import _record
@@ -38,3 +40,20 @@ class PassClock(unittest.TestCase):
 
     def test_an_overstated_wait_does_not_set_the_clock_back(self):
         self.assertEqual(self.readings(Scheduler(3, 5.5)), [100] * 3)
+
+    def test_a_slow_first_step_changes_no_pass(self):
+        """Passes take 3 s and updates 2 s. Before the first update, chorale works for 100 s."""
+        record = _record.Record(Path(os.devnull), 0, _record.Purpose.TRIAL, [0], False)
+        self.addCleanup(record._file.close)
+        now = [0]
+        record._clock._seconds_outside_run_queue = lambda: now[0]
+        record._clock._latest = record._pass_began = 0
+        for step, preparation in enumerate([100, 0, 0]):
+            now[0] += 3
+            with record.stepping():
+                now[0] += preparation
+                record.begin_step(0, 0, step, asynchronous=False)
+                with record.updating():
+                    now[0] += 2
+        passes = [event[1] for event in record._events if event[0] == "pass"]
+        self.assertEqual(passes, [3, 5, 5])

@@ -217,6 +217,7 @@ class Record(Silence):
         self._clock = _PassClock(runs=rank == 0)
         self._pass_began = self._clock.now()
         self._backward_began = self._pass_began
+        self._stepping_began = self._pass_began
         self._update_seconds = 0.0  # the time within stepping() that belongs to the pass
 
     # ---- events ----
@@ -286,10 +287,14 @@ class Record(Silence):
 
     @contextlib.contextmanager
     def stepping(self) -> Iterator[None]:
-        began = self._clock.now()
+        self._stepping_began = self._clock.now()
         self._update_seconds = 0.0
         yield
-        self._clock.exclude(self._clock.now() - began - self._update_seconds)
+        self._clock.exclude(self._clock.now() - self._time_without_method())
+
+    def _time_without_method(self) -> float:
+        """Within stepping(), return the clock's time without the work that is no part of a pass."""
+        return self._stepping_began + self._update_seconds
 
     @contextlib.contextmanager
     def updating(self) -> Iterator[None]:
@@ -320,7 +325,7 @@ class Record(Silence):
 
     def _end_pass(self) -> None:
         """This reads the buckets, so it must precede _write_calls()."""
-        now = self._clock.now()
+        now = self._time_without_method()
         if self._clock.runs:
             leads = [self._buckets[-1].ready_at - bucket.ready_at for bucket in self._buckets]
             self.write("pass", now - self._pass_began, leads, self._gradients)
