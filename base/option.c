@@ -117,7 +117,7 @@ const char *option_type_name(const struct option *option)
     return types[option->type].name;
 }
 
-static const struct option *table_find_letter(const struct option *table, char letter)
+const struct option *option_find_letter(const struct option *table, char letter)
 {
     for (const struct option *option = table; option->key != NULL; option++)
         if (option->letter == letter && letter != '\0')
@@ -489,14 +489,20 @@ static bool is_slip(const char *typed, const char *nearest)
     return strangers <= 1 || strlen(typed) > SHORT_KEY_LETTERS;
 }
 
+const char *option_nearest(const struct option *table, const char *key)
+{
+    const char *nearest = key_nearest(table, key, "help");
+    return nearest != NULL && is_slip(key, nearest) ? nearest : NULL;
+}
+
 enum status option_unknown(const struct option *table, const char *dashes, const char *name)
 {
     char *key = NULL;
     TRY(memory_string(&key, name));
     key[strcspn(key, "=")] = '\0';
-    const char *nearest = key_nearest(table, key, "help");
+    const char *nearest = option_nearest(table, key);
     enum status status = STATUS_USAGE;
-    if (nearest != NULL && is_slip(key, nearest))
+    if (nearest != NULL)
         (void)fail(status, "unknown option %s%s: did you mean --%s?", dashes, key, nearest);
     else
         (void)fail(status, "unknown option %s%s: leave it out (--help lists the options)", dashes, key);
@@ -509,7 +515,7 @@ static bool looks_like_option(const struct command_line *line, const char *word)
 {
     if (word[0] != '-' || word[1] == '\0')
         return false;
-    return word[1] == '-' || table_find_letter(line->values->table, word[1]) != NULL;
+    return word[1] == '-' || option_find_letter(line->values->table, word[1]) != NULL;
 }
 
 /* Consume the next argument as the option's value. */
@@ -545,7 +551,7 @@ static enum status parse_long(struct command_line *line, const char *name)
 
 static enum status parse_letter(struct command_line *line, const char *name)
 {
-    const struct option *option = table_find_letter(line->values->table, name[0]);
+    const struct option *option = option_find_letter(line->values->table, name[0]);
     if (option == NULL)
         return option_unknown(line->values->table, "-", name);
     if (option->type == OPTION_FLAG && name[1] != '\0')
@@ -555,19 +561,6 @@ static enum status parse_letter(struct command_line *line, const char *name)
     if (name[1] != '\0')
         return value_store(line->values, option, "--", name + 1 + (name[1] == '='));
     return store_next(line, option);
-}
-
-static enum status refuse_word(const struct option *table, const char *word)
-{
-    const bool takes_method = option_find(table, "allreduce") != NULL;
-    const char *ending = strrchr(word, '.');
-    if (takes_method && ending != NULL && strcmp(ending, ".py") == 0)
-        return fail(STATUS_USAGE,
-                    "unexpected word \"%s\": leave it out, or start a PyTorch script like torchrun -m chorale.launch "
-                    "--method=ring train.py",
-                    word);
-    return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --%s", word,
-                takes_method ? ", as in --method=ring; leave it out if it names no allreduce or training method" : "");
 }
 
 enum status option_parse(struct option_values *values, int argc, char **argv, char **rest)
@@ -583,7 +576,7 @@ enum status option_parse(struct option_values *values, int argc, char **argv, ch
         else if (!ended && word[0] == '-' && word[1] != '\0')
             TRY(parse_letter(&line, word + 1));
         else if (rest == NULL)
-            return refuse_word(values->table, word);
+            return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --", word);
         else
             *rest++ = word;
     }
@@ -741,7 +734,7 @@ enum status option_table_check(const struct option *table)
     for (const struct option *option = table; option->key != NULL; option++) {
         if (option_find(table, option->key) != option)
             return fail(STATUS_INTERNAL, "option %s: duplicate key", option->key);
-        if (option->letter != '\0' && table_find_letter(table, option->letter) != option)
+        if (option->letter != '\0' && option_find_letter(table, option->letter) != option)
             return fail(STATUS_INTERNAL, "option %s: duplicate letter %c", option->key, option->letter);
         if (option->type == OPTION_CHOICE && option->choices == NULL)
             return fail(STATUS_INTERNAL, "option %s: OPTION_CHOICE needs a list of choices", option->key);

@@ -63,6 +63,10 @@ void option_values_release(struct option_values *values);
 const struct option *option_find(const struct option *table, const char *key);
 /* Return the row that a key on a command line means, or NULL. The key may be spelt in another way, or be a synonym. */
 const struct option *option_find_typed(const struct option *table, const char *key);
+/* Return the row with this short form, or NULL. */
+const struct option *option_find_letter(const struct option *table, char letter);
+/* Return the key or synonym of which a key on a command line is probably a misspelling, or "help", or NULL. */
+const char *option_nearest(const struct option *table, const char *key);
 /* Return the other key by which a command line can name this row of the table, or NULL. */
 const char *option_synonym(const struct option *table, const struct option *option);
 /* Return the name that help and messages give to a key of a command line. Stored files and JSON keep the key. */

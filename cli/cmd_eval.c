@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/common/implied.h"
 #include "cli/common/program.h"
 #include "cli/train/init.h"
 #include "cli/worker/signal_thread.h"
@@ -47,6 +48,7 @@ static enum status read_plan(const struct option_values *given, struct plan *pla
     for (const struct option *option = given->table; option->key != NULL; option++)
         if (option_given(given, option->key) && strcmp(option->key, "ema") != 0)
             TRY(option_set(&plan->options, option->key, option_text(given, option->key)));
+    TRY(implied_workers(&plan->options));
     TRY(accelerator_parse(option_text(given, "device"), &plan->accelerator));
     settings->backend = plan->accelerator.backend;
     settings->on_device = plan->accelerator.module != NULL;

@@ -102,10 +102,7 @@ static enum status read_inputs(struct planning *planning)
     TRY(prediction_set_intra_rate(options, &planning->platform));
     planning->platform.measured.charges = true;
     TRY(workload_read(options, false, &planning->model));
-    TRY(program_layout(options, &planning->platform,
-                       option_given(options, "workers") ? (int)option_int(options, "workers") : 0, &planning->layout));
-    if (planning->layout.workers > SIM_WORKERS_MOST)
-        return fail(STATUS_USAGE, "--nodes: the simulator's limit is %d workers: use fewer", SIM_WORKERS_MOST);
+    TRY(program_layout(options, &planning->platform, (int)option_int(options, "workers"), &planning->layout));
     layout_describe(&planning->layout, &planning->nodes);
     if (planning->model.shards > 1)
         TRY(costs_of_shard(planning->model.shards, &planning->layout, &planning->platform));

@@ -593,14 +593,6 @@ static enum status read_grid(const struct run *run, struct grid *grid)
     }
     TRY(program_specs(option_text(run->options, "allreduce"), &grid->specs, &grid->spec_count));
     TRY(program_counts(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
-    if (option_given(run->options, "nodes") && !option_given(run->options, "workers")) {
-        struct layout layout;
-        TRY(layout_parse(option_text(run->options, "nodes"), 0, &layout));
-        grid->counts[0] = layout.workers;
-        layout_release(&layout);
-        if (grid->counts[0] > SIM_WORKERS_MOST)
-            return fail(STATUS_USAGE, "--nodes: the simulator's limit is %d workers: use fewer", SIM_WORKERS_MOST);
-    }
     for (size_t i = 0; i < grid->count; i++)
         TRY(inject_check_simulated(&run->inject, grid->counts[i]));
     return STATUS_OK;
@@ -693,13 +685,45 @@ static const struct need train_needs[] = {
     "unknown or missing subcommand: use sim allreduce --platform=dgx-a100, "                                           \
     "or sim train --platform=dgx-a100 --profile=a100-amp"
 
+#define SIM_TABLES OPTION_TABLES(options_table, prediction_options, simulator_options)
+
+/* Propose the line with `subcommand` in place of argv[0]. */
+static void propose(char *subcommand, const struct need *needs, int argc, char **argv)
+{
+    char *const typed = argv[0];
+    argv[0] = subcommand;
+    program_propose(SIM_TABLES, needs, false, argc, argv);
+    argv[0] = typed;
+}
+
+/* Without a misspelt subcommand, a model shows that training is meant, and a size shows that an allreduce is. */
+static void propose_subcommand(int argc, char **argv)
+{
+    static char train[] = "train", allreduce[] = "allreduce";
+    static const char *const names[] = {train, allreduce};
+    static const struct need size_needs[] = {
+        {.key = "platform", .message = PLATFORM_MISSING},
+        {.key = "bytes", .message = "the size is missing"},
+        {.key = NULL},
+    };
+    const char *nearest = argc > 1 && argv[1][0] != '-' ? nearest_spelling(argv[1], names, 2) : NULL;
+    if (nearest == train) {
+        propose(train, train_needs, argc - 1, argv + 1);
+    } else if (nearest == allreduce) {
+        propose(allreduce, allreduce_needs, argc - 1, argv + 1);
+    } else {
+        propose(train, train_needs, argc, argv);
+        propose(allreduce, size_needs, argc, argv);
+    }
+}
+
 /* The options are checked too, so that one message names all faults. */
 static int refuse_subcommand(int argc, char **argv)
 {
     const bool has_word = argc > 1 && argv[1][0] != '-';
+    propose_subcommand(argc, argv);
     (void)fail(STATUS_USAGE, "sim%s%s: " SUBCOMMAND_MISSING, has_word ? " " : "", has_word ? argv[1] : "");
-    return program_error(program_add_faults(OPTION_TABLES(options_table, prediction_options, simulator_options),
-                                            argc - has_word, argv + has_word));
+    return program_error(program_add_faults(SIM_TABLES, argc - has_word, argv + has_word));
 }
 
 int cmd_sim(int argc, char **argv)
@@ -711,8 +735,7 @@ int cmd_sim(int argc, char **argv)
     if (!train && !help && !name_same(what, "allreduce"))
         return refuse_subcommand(argc, argv);
     program_set_needs(train ? train_needs : allreduce_needs);
-    if (!program_options(head, OPTION_TABLES(options_table, prediction_options, simulator_options),
-                         help ? argc : argc - 1, help ? argv : argv + 1, &options, NULL, &exit_code))
+    if (!program_options(head, SIM_TABLES, help ? argc : argc - 1, help ? argv : argv + 1, &options, NULL, &exit_code))
         return exit_code;
     struct run run = {.options = &options, .train = train, .json = option_flag(&options, "json"), .rows = json_array()};
     const enum status status = simulate(&run);

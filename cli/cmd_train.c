@@ -5,6 +5,7 @@
 #include "algos/plan/meetings.h"
 #include "base/clock.h"
 #include "base/file.h"
+#include "cli/common/implied.h"
 #include "cli/common/program.h"
 #include "cli/common/spelling.h"
 #include "cli/common/tensors.h"
@@ -110,6 +111,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     struct train_settings *settings = &plan->settings;
     struct inject inject;
     TRY(complete_options(options, plan));
+    TRY(implied_workers(options)); /* A recipe can set --nodes too. */
     TRY(program_spec(option_text(options, "allreduce"), &settings->spec));
     if (option_given(options, "inject"))
         TRY(inject_parse(option_text(options, "inject"), &inject));

@@ -8,7 +8,9 @@
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
+#include "cli/common/correction.h"
 #include "cli/common/foreign.h"
+#include "cli/common/implied.h"
 #include "cli/common/program.h"
 #include "cli/common/spelling.h"
 #include "comm/bootstrap/job.h"
@@ -55,6 +57,7 @@ static void warn_of_gpus(const struct option_values *values, char **argv)
 }
 
 static const struct need *needs;
+static enum status (*diverted)(const struct option_values *values);
 
 void program_set_needs(const struct need *list)
 {
@@ -144,13 +147,13 @@ static size_t add_wrong_nodes(const struct option_values *values, struct text *f
     return 0;
 }
 
-/* Slurm's --nodes=4 means four nodes. Here it is one node, so a prediction would leave out the network. A sweep
+/* Slurm's --nodes=4 means four nodes. Here it is one node, so a result would leave out the network. A sweep
  * writes one node in that way on purpose, but it always passes -n too. */
 static void warn_of_one_node(const struct option_values *values)
 {
     char warning[160];
     long long workers = 0;
-    if (!is_given(values, "platform") || !is_given(values, "nodes") || is_given(values, "workers"))
+    if (!is_given(values, "nodes") || is_given(values, "workers"))
         return;
     const char *nodes = option_text(values, "nodes");
     const bool is_one_number = nodes[strspn(nodes, "0123456789")] == '\0' && parse_int(nodes, &workers) >= 0;
@@ -192,12 +195,17 @@ enum status program_check_needs(const struct option_values *values)
     return refuse_faults(&faults);
 }
 
-enum status program_check_line(const struct option_values *values)
+static enum status check_line(const struct need *own_needs, const struct option_values *values)
 {
     struct text faults = {0};
-    add_unmet(needs, values, &faults);
+    add_unmet(own_needs, values, &faults);
     (void)add_wrong_names(values, &faults);
     return refuse_faults(&faults);
+}
+
+enum status program_check_line(const struct option_values *values)
+{
+    return check_line(needs, values);
 }
 
 /* Name all faults at once, so that the next try can succeed. `strays` has room for argc words. */
@@ -208,7 +216,11 @@ static enum status parse_words(struct option_values *values, int argc, char **wo
     const char *meant_methods = foreign_methods(values->table, argc, words);
     foreign_options(values->table, &argc, words, &faults);
     const bool has_unknown = faults.length > 0; /* The value of an unknown option may be left as a stray word. */
-    if (option_parse(values, argc, words, has_unknown ? strays : rest) < 0)
+    const bool takes_bare_method = !has_unknown && rest == NULL && option_find(values->table, "allreduce") != NULL;
+    enum status status = option_parse(values, argc, words, has_unknown || takes_bare_method ? strays : rest);
+    if (status == STATUS_OK && takes_bare_method)
+        status = implied_method(values, words, strays);
+    if (status < 0)
         add_fault(&faults, status_message());
     struct text names = {0};
     size_t wrong_names = add_wrong_names(values, &names);
@@ -237,11 +249,60 @@ static enum status parse(struct option_values *values, int argc, char **argv, ch
         status = parse_words(values, argc, words, rest, strays);
     free(strays);
     free(words);
-    if (status >= 0 && !job_is_worker()) {
+    TRY(status);
+    TRY(spelling_rewrite(values));
+    return implied_workers(values);
+}
+
+static enum status check_correction(const struct option *const *tables, const struct need *list, bool has_own_words,
+                                    const struct correction *correction)
+{
+    struct option_values values;
+    char **rest = NULL;
+    enum status status;
+    TRY(option_values_join(&values, tables));
+    TRY_TO(done, NEW(rest, (size_t)correction->count));
+    TRY_TO(done, parse(&values, correction->count, correction->word, has_own_words ? rest : NULL));
+    TRY_TO(done, check_line(list, &values));
+done:
+    free(rest);
+    option_values_release(&values);
+    return status;
+}
+
+void program_propose(const struct option *const *tables, const struct need *list, bool has_own_words, int argc,
+                     char **argv)
+{
+    char error[1024];
+    struct option_values values;
+    struct correction correction = {0};
+    if (job_is_worker()) /* The command would lack its launcher. */
+        return;
+    (void)snprintf(error, sizeof error, "%s", status_message());
+    enum status status = option_values_join(&values, tables);
+    if (status == STATUS_OK)
+        status = correction_make(values.table, argc, argv, &correction);
+    if (status == STATUS_OK && check_correction(tables, list, has_own_words, &correction) == STATUS_OK)
+        correction_propose(&correction);
+    correction_release(&correction);
+    option_values_release(&values);
+    (void)fail(STATUS_USAGE, "%s", error);
+}
+
+/* Parse the line of the running command. A rejected line gets a correction. So does a valid line that is only
+ * checked, because the name of its command is misspelt. */
+static enum status parse_typed(const struct option *const *tables, struct option_values *values, int argc, char **argv,
+                               char **rest)
+{
+    const struct need *own_needs = needs; /* Parsing consults other commands, which set theirs. */
+    const enum status status = parse(values, argc, argv, rest);
+    if (status == STATUS_USAGE || (status == STATUS_OK && diverted == program_check_line))
+        program_propose(tables, own_needs, rest != NULL, argc, argv);
+    if (status == STATUS_OK && !job_is_worker()) {
         warn_of_gpus(values, argv);
         warn_of_one_node(values);
     }
-    return status < 0 ? status : spelling_rewrite(values);
+    return status;
 }
 
 void program_warn(const struct option_values *values)
@@ -251,8 +312,6 @@ void program_warn(const struct option_values *values)
         program_note(NULL, text_string(&warning));
     text_release(&warning);
 }
-
-static enum status (*diverted)(const struct option_values *values);
 
 void program_divert(enum status (*instead)(const struct option_values *values))
 {
@@ -281,7 +340,8 @@ bool program_options(const char *head, const struct option *const *tables, int a
     if (status == STATUS_OK && rest != NULL)
         status = NEW(words, (size_t)argc);
     if (status == STATUS_OK)
-        status = topic != NULL ? print_help(head, values->table, topic) : parse(values, argc, argv, words);
+        status =
+            topic != NULL ? print_help(head, values->table, topic) : parse_typed(tables, values, argc, argv, words);
     if (status == STATUS_OK && topic == NULL && diverted != NULL) {
         status = diverted(values);
     } else if (status == STATUS_OK && topic == NULL) {

@@ -9,6 +9,8 @@
 #include "base/names.h"
 
 #define ANY "*"
+#define PER_NODE " --nproc-per-node --gpus-per-node --ntasks-per-node "
+#define LAYOUT_ADVICE "use --nodes=4x8 for 4 nodes of 8 workers"
 #define LIKE_METHOD " --algorithm --algorithms --algo --algos --methods --communicator "
 
 static const struct foreign {
@@ -16,98 +18,126 @@ static const struct foreign {
     const char *key;      /* this entry applies only to chorale commands that have the option `key` */
     const char *accepted; /* ignore the option if it has this value; ANY = always ignore, NULL = always reject */
     const char *advice;
+    const char *meant; /* the replacement in a corrected command, if only one is likely */
+    enum foreign_role role;
 } foreign[] = {
     /* chorale's other commands */
     {" --wire --bucket --bucket-cap-mb --overlap ", "measured-step", NULL,
-     "plan chooses it: leave it out, or set it in chorale sim train"},
+     .advice = "plan chooses it: leave it out, or set it in chorale sim train"},
     {" --from --log --logs ", "measured-step", NULL,
-     "run chorale calibrate --from=LOG --out=mine.txt, and pass --platform=mine.txt"},
-    {" --gpu --device ", "parameters", NULL, "use --profile=a100-amp for the kind of GPU, and -n for their number"},
+     .advice = "run chorale calibrate --from=LOG --out=mine.txt, and pass --platform=mine.txt"},
+    {" --gpu --device ", "parameters", NULL,
+     .advice = "use --profile=a100-amp for the kind of GPU, and -n for their number"},
     {" --method --methods --algorithms --platforms --profiles ", "canonical", NULL,
-     "list takes plain words, as in chorale list methods platforms profiles ring"},
-    {" --inner-steps --local-steps ", "allreduce", NULL, "write it like --method=diloco:period=50"},
-    {" --sync-every --sync-period ", "allreduce", NULL, "give the method a period, as in --method=local:period=8"},
-    {" --collective ", "extended", NULL, "bench times only an allreduce: leave it out, or use chorale explain"},
-    {" --csv ", "columns", NULL, "did you mean --format=csv?"},
+     .advice = "list takes plain words, as in chorale list methods platforms profiles ring"},
+    {" --inner-steps --local-steps ", "allreduce", NULL, .advice = "write it like --method=diloco:period=50"},
+    {" --sync-every --sync-period ", "allreduce", NULL,
+     .advice = "give the method a period, as in --method=local:period=8"},
+    {" --collective ", "extended", NULL,
+     .advice = "bench times only an allreduce: leave it out, or use chorale explain"},
+    {" --csv ", "columns", NULL, .advice = "did you mean --format=csv?", .meant = "--format=csv"},
     /* nccl-tests and OSU */
-    {" --minbytes --min-bytes ", "begin", NULL, "did you mean -b?"},
-    {" --maxbytes --max-bytes -M --mem-limit ", "end", NULL, "set the largest size with -e"},
-    {" -i --stepbytes ", "iters", NULL, "use -f for the factor between sizes, or --iters=N for iterations"},
-    {" --count --numel --elements ", "sizes", NULL, "use --bytes=4K for 1024 elements of f32"},
-    {" --stepfactor ", "factor", NULL, "did you mean -f?"},
-    {" --iterations --steps ", "iters", NULL, "did you mean --iters=N?"},
-    {" -x --skip --warmup-iters -u --validation-warmup ", "warmup", NULL, "did you mean --warmup=N?"},
-    {" -m --message-size --agg-iters ", "sizes", "1", "use --sizes=FROM..TO for sizes; calls cannot be aggregated"},
-    {" --datatype --type ", "dtype", NULL, "did you mean --dtype?"},
-    {" -T --timeout ", "dtype", NULL, "use --dtype for the element type, or --deadline=SECONDS for a timeout"},
-    {" -t --nthreads ", "iters", "1", "each worker is a process; set their number with -n"},
-    {" -z --blocking ", "iters", "0", "every call is blocking; leave it out"},
-    {" -a --average ", "iters", "1", "times are always averaged over the workers; leave it out"},
-    {" -N --run-cycles ", "repeats", "1", "did you mean --repeats=N?"},
-    {" -p --parallel-init -r --root ", "iters", ANY, "it has no effect; leave it out"},
-    {" -G --cudagraph -C --report-cputime -R --local-register -y --stream-null ", "iters", "0", "it is not supported"},
-    {" -J --out --output --output-file ", "extended", NULL, "use --format=csv >FILE, or --json --rows=FILE"},
-    {" --full --tail-lat ", "extended", NULL, "did you mean --extended?"},
-    {" --validation ", "check", NULL, "did you mean --check?"},
-    {" -l ", "in-place", NULL, "did you mean --in-place=only?"},
-    {" --accelerator --cuda ", "device", NULL, "did you mean --device=cuda?"},
-    {" -g --ngpus ", "workers", "1", "each worker uses one GPU; set their number with -n"},
-    {" --log --logs --input --nccl ", "from", NULL, "did you mean --from=FILE?"},
+    {" --minbytes --min-bytes ", "begin", NULL, .advice = "did you mean -b?", .meant = "-b"},
+    {" --maxbytes --max-bytes -M --mem-limit ", "end", NULL, .advice = "set the largest size with -e"},
+    {" -i --stepbytes ", "iters", NULL, .advice = "use -f for the factor between sizes, or --iters=N for iterations"},
+    {" --count --numel --elements ", "sizes", NULL, .advice = "use --bytes=4K for 1024 elements of f32"},
+    {" --stepfactor ", "factor", NULL, .advice = "did you mean -f?", .meant = "-f"},
+    {" --iterations --steps ", "iters", NULL, .advice = "did you mean --iters=N?", .meant = "--iters"},
+    {" -x --skip --warmup-iters -u --validation-warmup ", "warmup", NULL, .advice = "did you mean --warmup=N?",
+     .meant = "--warmup"},
+    {" -m --message-size --agg-iters ", "sizes", "1",
+     .advice = "use --sizes=FROM..TO for sizes; calls cannot be aggregated"},
+    {" --datatype --type ", "dtype", NULL, .advice = "did you mean --dtype?", .meant = "--dtype"},
+    {" -T --timeout ", "dtype", NULL,
+     .advice = "use --dtype for the element type, or --deadline=SECONDS for a timeout"},
+    {" -t --nthreads ", "iters", "1", .advice = "each worker is a process; set their number with -n"},
+    {" -z --blocking ", "iters", "0", .advice = "every call is blocking; leave it out"},
+    {" -a --average ", "iters", "1", .advice = "times are always averaged over the workers; leave it out"},
+    {" -N --run-cycles ", "repeats", "1", .advice = "did you mean --repeats=N?", .meant = "--repeats"},
+    {" -p --parallel-init -r --root ", "iters", ANY, .advice = "it has no effect; leave it out"},
+    {" -G --cudagraph -C --report-cputime -R --local-register -y --stream-null ", "iters", "0",
+     .advice = "it is not supported"},
+    {" -J --out --output --output-file ", "extended", NULL, .advice = "use --format=csv >FILE, or --json --rows=FILE"},
+    {" --full --tail-lat ", "extended", NULL, .advice = "did you mean --extended?", .meant = "--extended"},
+    {" --validation ", "check", NULL, .advice = "did you mean --check?", .meant = "--check"},
+    {" -l ", "in-place", NULL, .advice = "did you mean --in-place=only?", .meant = "--in-place=only"},
+    {" --cuda ", "device", NULL, .advice = "did you mean --device=cuda?", .meant = "--device=cuda"},
+    {" --accelerator ", "device", NULL, .advice = "use --device=cuda"},
+    {" -g --ngpus ", "workers", "1", .advice = "each worker uses one GPU; set their number with -n"},
+    {" --log --logs --input --nccl ", "from", NULL, .advice = "did you mean --from=FILE?", .meant = "--from"},
     {" --latency --rtt ", "platform", NULL,
-     "run chorale parse network 10Gbit/s >network.txt, set the latency of its link inter, and pass "
-     "--platform=network.txt"},
+     .advice = "run chorale parse network 10Gbit/s >network.txt, set the latency of its link inter, and pass "
+               "--platform=network.txt"},
     {" --straggler --stragglers ", "inject", NULL,
-     "write it like --inject=straggler=0:4, for rank 0 at a quarter of the speed"},
-    {" --synthetic ", "data", NULL, "use --data=synthetic"},
+     .advice = "write it like --inject=straggler=0:4, for rank 0 at a quarter of the speed"},
+    {" --synthetic ", "data", NULL, .advice = "use --data=synthetic", .meant = "--data=synthetic"},
+    {" --bandwidth --rate ", "iters", NULL,
+     .advice = "use --inject=bandwidth=1GB/s to limit the links, or --platform=100Gbit/s --extended to predict times"},
     {" --network --cluster --link --bandwidth --rate ", "platform", NULL,
-     "describe the network by a file or a rate, as in --platform=100Gbit/s"},
-    {" -b -e -f ", "bytes", NULL, "give the sizes with --bytes; sim allreduce takes a range such as 1K..1M:x4"},
+     .advice = "describe the network by a file or a rate, as in --platform=100Gbit/s", .meant = "--platform"},
+    {" -b -e -f ", "bytes", NULL,
+     .advice = "give the sizes with --bytes; sim allreduce takes a range such as 1K..1M:x4"},
     /* torchrun, mpirun and srun */
-    {" --nnodes --nproc-per-node --gpus-per-node ", "parameters", NULL, "use --nodes=4x8 for 4 nodes of 8 workers"},
-    {" --nproc-per-node --gpus-per-node ", "node-workers", NULL, "did you mean --node-workers=N?"},
-    {" --gpu --nproc-per-node --nproc --world-size -np --np --ntasks --ranks --nranks --num-gpus ", "workers", NULL,
-     "did you mean -n?"},
-    {" --nnodes ", "deadline", "1", "for several hosts, start chorale under mpirun, srun or torchrun --no-python"},
+    {PER_NODE, "node-workers", NULL, .advice = "did you mean --node-workers=N?", .meant = "--node-workers"},
+    {PER_NODE, "deadline", NULL, .advice = "did you mean -n?", .meant = "-n", .role = FOREIGN_PER_NODE},
+    {PER_NODE, "nodes", NULL, .advice = LAYOUT_ADVICE, .role = FOREIGN_PER_NODE},
+    {" --gpu ", "workers", NULL, .advice = "set the number of workers with -n"},
+    {" --nproc --world-size -np --np --ntasks --ranks --nranks --num-gpus ", "workers", NULL,
+     .advice = "did you mean -n?", .meant = "-n"},
+    {" --nnodes ", "deadline", "1",
+     .advice = "for several hosts, start chorale under mpirun, srun or torchrun --no-python"},
+    {" --nnodes ", "nodes", NULL, .advice = LAYOUT_ADVICE, .role = FOREIGN_NODE_COUNT},
     {" --node-rank --rdzv-endpoint --rdzv-backend --rdzv-id --max-restarts -H --host --hostfile ", "deadline", NULL,
-     "pass it to torchrun or mpirun, and start chorale under that launcher"},
+     .advice = "pass it to torchrun or mpirun, and start chorale under that launcher"},
     {" --master-addr --master-port --dist-url --rank --local-rank ", "deadline", NULL,
-     "set MASTER_ADDR, MASTER_PORT, RANK and WORLD_SIZE in the environment"},
-    {" --standalone ", "deadline", NULL, "-n already starts all workers on this host; leave it out"},
-    {" --bind-to --cpu-bind ", "bind", NULL, "did you mean --bind?"},
-    {" --tag-output --tee ", "label", NULL, "did you mean --label?"},
+     .advice = "set MASTER_ADDR, MASTER_PORT, RANK and WORLD_SIZE in the environment"},
+    {" --standalone ", "deadline", NULL, .advice = "-n already starts all workers on this host; leave it out"},
+    {" --bind-to --cpu-bind ", "bind", NULL, .advice = "did you mean --bind?", .meant = "--bind"},
+    {" --tag-output ", "label", NULL, .advice = "did you mean --label?", .meant = "--label"},
+    {" --tee ", "label", NULL, .advice = "use --label, which takes no value"},
     /* PyTorch, ChainerMN and Horovod */
     {" -b --batch-size --batchsize --train-batch-size --per-device-train-batch-size ", "batch", NULL,
-     "did you mean --batch=N?"},
-    {" --learning-rate --base-lr ", "lr", NULL, "did you mean --lr=RATE?"},
-    {" --epoch --num-epochs --max-epochs -E ", "epochs", NULL, "did you mean --epochs=N?"},
-    {" --step --max-steps --num-steps --iterations --iters --num-iters ", "steps", NULL, "did you mean --steps=N?"},
-    {" -a --arch --model-name ", "model", NULL, "did you mean --model=NAME?"},
+     .advice = "did you mean --batch=N?", .meant = "--batch"},
+    {" --learning-rate --base-lr ", "lr", NULL, .advice = "did you mean --lr=RATE?", .meant = "--lr"},
+    {" --epoch --num-epochs --max-epochs -E ", "epochs", NULL, .advice = "did you mean --epochs=N?",
+     .meant = "--epochs"},
+    {" --step --max-steps --num-steps --iterations --iters --num-iters ", "steps", NULL,
+     .advice = "did you mean --steps=N?", .meant = "--steps"},
+    {" -a --arch --model-name ", "model", NULL, .advice = "did you mean --model=NAME?", .meant = "--model"},
     {" --model ", "profile", NULL,
-     "a simulation needs the model's times: use --profile=a100-amp (ResNet-50), or --parameters=1B --pass=0.3s"},
-    {" --params --num-params ", "parameters", NULL, "did you mean --parameters=N?"},
-    {" --step-time --compute --compute-time ", "parameters", NULL, "use --pass for one worker's time"},
-    {" --amp --dtype --fp16 --bf16 ", "precision", NULL, "did you mean --precision=bf16?"},
-    {" --dataset --data-path --data-dir --train-dir ", "data", NULL, "did you mean --data=PATH, or --data=synthetic?"},
-    {" -j --num-workers ", "loaders", NULL, "did you mean --loaders=N?"},
+     .advice =
+         "a simulation needs the model's times: use --profile=a100-amp (ResNet-50), or --parameters=1B --pass=0.3s"},
+    {" --params --num-params ", "parameters", NULL, .advice = "did you mean --parameters=N?", .meant = "--parameters"},
+    {" --step-time --compute --compute-time ", "parameters", NULL, .advice = "use --pass for one worker's time",
+     .meant = "--pass"},
+    {" --amp --bf16 ", "precision", NULL, .advice = "did you mean --precision=bf16? It needs --device=cuda",
+     .meant = "--precision=bf16"},
+    {" --fp16 ", "precision", NULL, .advice = "did you mean --precision=f16? It needs --device=cuda",
+     .meant = "--precision=f16"},
+    {" --dtype ", "precision", NULL, .advice = "did you mean --precision?", .meant = "--precision"},
+    {" --dataset --data-path --data-dir --train-dir ", "data", NULL,
+     .advice = "did you mean --data=PATH, or --data=synthetic?", .meant = "--data"},
+    {" -j --num-workers ", "loaders", NULL, .advice = "did you mean --loaders=N?", .meant = "--loaders"},
     {" --gradient-accumulation-steps --accumulate-grad-batches --batches-per-allreduce ", "accumulate", NULL,
-     "did you mean --accumulate=N?"},
-    {" --model-ema --model-ema-decay ", "ema", NULL, "did you mean --ema=DECAY?"},
-    {" --wd ", "weight-decay", NULL, "did you mean --weight-decay=RATE?"},
-    {LIKE_METHOD, "allreduce", NULL, "did you mean --method=SPEC?"},
-    {" --backend --dist-backend ", "allreduce", NULL, "use --method=ring, or another name from chorale list"},
-    {" --bucket-cap-mb --bucket-size ", "bucket", NULL, "use --bucket=25M, with the unit"},
-    {" --checkpoint --weights ", "init", NULL, "did you mean --init=FILE?"},
-    {" --dtype --fp16 --bf16 --compression ", "wire", NULL, "use --wire=f16, or a name from chorale list wires"},
+     .advice = "did you mean --accumulate=N?", .meant = "--accumulate"},
+    {" --model-ema --model-ema-decay ", "ema", NULL, .advice = "did you mean --ema=DECAY?", .meant = "--ema"},
+    {" --wd ", "weight-decay", NULL, .advice = "did you mean --weight-decay=RATE?", .meant = "--weight-decay"},
+    {LIKE_METHOD, "allreduce", NULL, .advice = "did you mean --method=SPEC?", .meant = "--method"},
+    {" --backend --dist-backend ", "allreduce", NULL, .advice = "use --method=ring, or another name from chorale list"},
+    {" --bucket-cap-mb ", "bucket", NULL, .advice = "use --bucket=25M, with the unit", .meant = "--bucket",
+     .role = FOREIGN_MEGABYTES},
+    {" --bucket-size ", "bucket", NULL, .advice = "use --bucket=25M, with the unit"},
+    {" --checkpoint --weights ", "init", NULL, .advice = "did you mean --init=FILE?", .meant = "--init"},
+    {" --bf16 ", "wire", NULL, .advice = "use --wire=bf16"},
+    {" --dtype --fp16 --compression ", "wire", NULL, .advice = "use --wire=f16, or a name from chorale list wires"},
     {" -o --output --output-dir --out-dir --outdir --save-dir --checkpoint-dir --checkpoint-path --ckpt-dir --log-dir "
      "--logdir ",
-     "out", NULL, "did you mean --out=PATH?"},
+     "out", NULL, .advice = "did you mean --out=PATH?", .meant = "--out"},
 };
 
 static bool has_letter(const struct option *table, char letter)
 {
-    while (table->key != NULL && table->letter != letter)
-        table++;
-    return table->key != NULL;
+    return option_find_letter(table, letter) != NULL;
 }
 
 /* Look up `name` among other tools' options. Returns NULL if `name` is unknown or is one of this command's own
@@ -167,16 +197,27 @@ static enum status check_misplaced(const struct option *table, const char *text,
                 equals != NULL ? equals + 1 : "VALUE");
 }
 
+enum { NAME_BYTES = 48 };
+
+/* Copy the name of the option in `text`, with '-' for '_', and return its length in `text`. */
+static size_t copy_name(const char *text, char name[NAME_BYTES])
+{
+    const bool is_long = text[1] == '-' || strncmp(text, "-np", 3) == 0;
+    const size_t length = is_long ? strcspn(text, "=") : 2;
+    (void)snprintf(name, NAME_BYTES, "%.*s", (int)length, text);
+    for (char *at = strchr(name, '_'); at != NULL; at = strchr(at, '_'))
+        *at = '-';
+    return length;
+}
+
 /* Check whether `text` is another tool's option. If the option is harmless, set *dropped to the number of arguments to
  * skip: 1 for "-g1", 2 for "-g 1". */
 static enum status check_argument(const struct option *table, const char *text, const char *next, int *dropped)
 {
-    char name[48] = "";
+    char name[NAME_BYTES];
     if (text[0] != '-' || text[1] == '\0')
         return STATUS_OK;
-    const size_t length = text[1] == '-' || strncmp(text, "-np", 3) == 0 ? strcspn(text, "=") : 2;
-    for (size_t i = 0; i < length && i < sizeof name - 1; i++)
-        name[i] = text[i] == '_' ? '-' : text[i];
+    const size_t length = copy_name(text, name);
     const struct foreign *row = find_foreign(table, name);
     if (row == NULL)
         return STATUS_OK;
@@ -277,4 +318,50 @@ void foreign_options(const struct option *table, int *argc, char **argv, struct 
             argv[kept++] = argv[i];
     }
     *argc = kept;
+}
+
+/* Return the key that an unknown option with one or two dashes is a misspelling of, or NULL. */
+static const char *misspelt_key(const struct option *table, int argc, char **argv, int index)
+{
+    char key[NAME_BYTES];
+    struct text owners = {0};
+    const char *text = argv[index];
+    const bool is_long = text[1] == '-';
+    const char *name = text + (is_long ? 2 : 1);
+    (void)snprintf(key, sizeof key, "%.*s", (int)strcspn(name, "="), name);
+    const bool is_known = is_long ? option_find_typed(table, key) != NULL : has_letter(table, key[0]);
+    if (is_known || check_misplaced(table, text, argc, argv) < 0 || check_separated(table, text, argc, argv) < 0)
+        return NULL;
+    if (is_long && add_owners != NULL)
+        add_owners(key, &owners);
+    const bool has_owner = owners.length > 0;
+    text_release(&owners);
+    return has_owner ? NULL : option_nearest(table, key);
+}
+
+struct foreign_meaning foreign_meaning(const struct option *table, int argc, char **argv, int index)
+{
+    char name[NAME_BYTES];
+    const char *text = argv[index];
+    struct foreign_meaning meaning = {.role = FOREIGN_PLAIN};
+    if (text[0] != '-' || text[1] == '\0')
+        return meaning;
+    const char *after_name = text + copy_name(text, name);
+    const char *equals = strchr(text, '=');
+    const bool has_attached_number = *after_name >= '0' && *after_name <= '9';                   /* as in -b32 */
+    const bool is_whole_name = *after_name == '\0' || *after_name == '=' || has_attached_number; /* unlike -batch */
+    const struct foreign *row = is_whole_name ? find_foreign(table, name) : NULL;
+    if (equals != NULL)
+        meaning.value = equals + 1;
+    else if (has_attached_number)
+        meaning.value = after_name;
+    if (row != NULL) {
+        meaning.role = row->role;
+        (void)snprintf(meaning.option, sizeof meaning.option, "%s", row->meant != NULL ? row->meant : "");
+        return meaning;
+    }
+    const char *key = misspelt_key(table, argc, argv, index);
+    if (key != NULL)
+        (void)snprintf(meaning.option, sizeof meaning.option, "--%s", key);
+    return meaning;
 }

@@ -15,6 +15,7 @@
 #include "base/memory.h"
 #include "base/names.h"
 #include "base/text.h"
+#include "cli/common/correction.h"
 #include "comm/bootstrap/job.h"
 #include "sim/platform.h"
 
@@ -30,7 +31,8 @@ void program_set_first_fault(const char *message)
 
 int program_error(enum status status)
 {
-    fprintf(stderr, "chorale: %s%s%s\n", first_fault, first_fault[0] != '\0' ? "; " : "", status_message());
+    fprintf(stderr, "chorale: %s%s%s%s\n", first_fault, first_fault[0] != '\0' ? "; " : "", status_message(),
+            correction_text());
     return status_exit_code(status);
 }
 

@@ -42,8 +42,9 @@ void program_note(void *context, const char *line);
 
 /* Parse a command's arguments, or print its help, which starts with `head`. Returns true if the command should run;
  * release *values afterwards. Returns false if the program should exit with *exit_code. On success, *rest receives a
- * NULL-terminated array of the positional arguments, which the caller must free. Pass NULL for `rest` to reject
- * positional arguments. */
+ * NULL-terminated array of the positional arguments, which the caller must free. Pass NULL for `rest` if the command
+ * has none of its own. They then are the value of --method if the command has that option, and are otherwise rejected.
+ * --nodes sets the default of -n. */
 bool program_options(const char *head, const struct option *const *tables, int argc, char **argv,
                      struct option_values *values, char ***rest, int *exit_code);
 /* Make program_options() pass the parsed options to instead(), and then end the command without running it. */
@@ -66,6 +67,10 @@ enum status program_check_line(const struct option_values *values) MUST_CHECK;
 void program_set_first_fault(const char *message);
 /* Append the faults of a command line's options to this thread's latest error. Returns STATUS_USAGE. */
 enum status program_add_faults(const struct option *const *tables, int argc, char **argv) MUST_CHECK;
+/* Let the next error line end with the corrected command (correction.h), if the corrected line is valid and has all that
+ * `list` names. Keeps this thread's latest error. program_options() calls this for a line that it rejects. */
+void program_propose(const struct option *const *tables, const struct need *list, bool has_own_words, int argc,
+                     char **argv);
 
 /* Print a warning on stderr if an option is valid but probably a mistake. */
 void program_warn(const struct option_values *values);

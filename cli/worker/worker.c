@@ -386,6 +386,10 @@ enum status worker_open(const struct option_values *options, int workers, unsign
     TRY(join(&job, wants, worker));
     worker->restarted = job_generation(worker->job) > 0;
     int size = job_full_size(worker->job);
+    if (workers > 0 && workers != size && !option_given(options, "workers"))
+        return fail(STATUS_USAGE,
+                    "--nodes=%s has %d worker%s, but the job that started this program has %d: change or omit --nodes",
+                    option_text(options, "nodes"), workers, plural((size_t)workers), size);
     if (workers > 0 && workers != size)
         return fail(STATUS_USAGE, "-n %d: the job that started this program has %d worker%s: use -n %d or omit -n",
                     workers, size, plural((size_t)size), size);

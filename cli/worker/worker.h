@@ -45,7 +45,7 @@ struct worker {
     bool reported;         /* joining failed and the launcher prints the error, so do not print it again */
 };
 
-/* Return the value of -n, or 0 if it is not set. */
+/* Return the value of -n, or the count that --nodes implies, or else 0. */
 int worker_count(const struct option_values *options);
 
 /* Start `workers` copies of this command and wait for them. Prints any error and returns the exit code. */
