@@ -51,13 +51,14 @@ struct codec {
 #define CODEC_DECAY_OPTION                                                                                             \
     {                                                                                                                  \
         .key = "decay", .type = OPTION_REAL, .default_text = "1", .min = 0, .max = 1,                                  \
-        .help = "factor on the residual in each exchange; 0 = no error feedback"                                       \
+        .help = "decay factor of the error-feedback residual in each exchange; 0 = no error feedback"                  \
     }
 /* The option of f16 and bf16. wire_format_spares_weights() reads it. */
 #define CODEC_WEIGHTS_OPTION                                                                                           \
     {                                                                                                                  \
         .key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded",                  \
-        .help = "rounded: a method's exchange also rounds the worker's own weights, as up to 0.4.0"                    \
+        .help = "exact = a training method keeps each worker's own weights in f32; rounded = an exchange rounds them " \
+                "too, as in releases up to 0.4.0"                                                                      \
     }
 #define CODEC_ROUNDED_WEIGHTS ":weights=rounded"
 /* The `ratio` option of top-k and random-k. codec_ratio_count() returns how many of `count` elements are sent. */

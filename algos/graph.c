@@ -10,8 +10,8 @@ const struct option graph_common[] = {
      .type = OPTION_CHOICE,
      .choices = OVER_CHOICES,
      .default_text = "auto",
-     .help = "vertices of the graph: workers, or nodes or sites with an exact mean inside each; auto = nodes if "
-             "there are several and any has several workers"},
+     .help = "what the graph connects: single workers, or whole nodes or sites whose workers average exactly; auto = "
+             "nodes if the job has several nodes, and some node has several workers"},
     {.key = NULL},
 };
 

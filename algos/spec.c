@@ -199,9 +199,10 @@ static enum status parse_at(const char *text, enum option_type type, int depth, 
 
 static enum status misplaced_gathering(const struct gathering *gathering)
 {
-    return fail(STATUS_USAGE,
-                "%s is a gathering: use it in a training method, as in gossip:graph=pair or diloco:inner=quorum",
-                gathering->name);
+    return fail(
+        STATUS_USAGE,
+        "%s is a partner selection rule: use it in a training method, as in gossip:graph=pair or diloco:inner=quorum",
+        gathering->name);
 }
 
 /* Validate a nested spec and append its canonical spelling, without brackets. Modifies `value`. */

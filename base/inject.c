@@ -88,7 +88,7 @@ static enum status parse_bandwidth(const char *entry, const char *value, double 
     if (status == STATUS_USAGE)
         return wrong(entry, status_message());
     if (status != STATUS_OK || !isfinite(*bytes_per_s) || *bytes_per_s < 1)
-        return wrong(entry, "expected a rate with its unit, as in 100MB/s or 1Gbit/s");
+        return wrong(entry, "expected a bandwidth with its unit, as in 100MB/s or 1Gbit/s");
     return STATUS_OK;
 }
 
@@ -124,7 +124,8 @@ static enum status parse_straggler(const char *entry, char *value, struct inject
 static enum status parse_vary(const char *entry, const char *value, struct inject *inject)
 {
     if (units_number(value, &inject->vary) != STATUS_OK || inject->vary < 0 || inject->vary > LARGEST_FACTOR)
-        return wrong(entry, "expected a share from 0 to 1000, as in vary=0.2 for passes that take up to 20 % longer");
+        return wrong(entry,
+                     "expected a share from 0 to 1000, as in vary=0.2 for iterations that take up to 20 % longer");
     return STATUS_OK;
 }
 
@@ -371,8 +372,8 @@ enum status inject_check_simulated(const struct inject *inject, int workers)
         return STATUS_OK;
     if (inject->rules > 0 || inject->node_bandwidth > 0)
         return fail(STATUS_USAGE,
-                    "--inject: %s= applies only to real links: set latency and bandwidth in the platform "
-                    "file, or use vary= for random pass times",
+                    "--inject: %s= applies only to real links: set latency and bandwidth in the platform file, or use "
+                    "vary= for random compute times",
                     inject->rules > 0 ? kind_name[inject->rule[0].kind] : "node-bandwidth");
     if (inject->crashes > 0)
         return fail(STATUS_USAGE,

@@ -396,7 +396,7 @@ enum status parse_quantity(const char *string, const char *dimension, double *va
         const char *expected;
     } dimensions[] = {
         {"s", time_scale, "a number with its unit: use one of s, ms, us, ns, ps, min, h"},
-        {"B/s", rate_scale, "a number with its unit: use a rate such as 10Gbit/s, 100Mbps, 12.5GB/s or 1GiB/s"},
+        {"B/s", rate_scale, "a number with its unit: use a bandwidth such as 10Gbit/s, 100Mbps, 12.5GB/s or 1GiB/s"},
         {"s/B", cost_scale, "a number with its unit: use one of s/B, us/B, ns/B, ps/B"},
         {"B", bytes_scale, "a number with its unit: use one of B, kB, MB, GB, TB, KiB, MiB, GiB, TiB"},
         {"images/s", images_scale, "a number with its unit: use images/s"},

@@ -15,7 +15,7 @@
 #include "cli/worker/library.h"
 
 static const char head[] =
-    "usage: chorale bench --method=SPECS -n COUNTS [options]\n"
+    "usage: chorale bench [--method=]SPECS -n COUNTS [options]\n"
     "Times allreduce calls at each size and prints the columns of nccl-tests. For a training method,\n"
     "it times the communication of an average step.\n";
 
@@ -24,11 +24,12 @@ static const struct option options_table[] = {
      .repeats = true,
      .type = OPTION_SPEC,
      .default_text = "ring",
-     .help = "algorithms (see chorale list); `all` selects every exact allreduce (gossip is not exact)"},
+     .help = "algorithms or training methods (see chorale list); `all` selects every exact allreduce algorithm"},
     {.key = "workers",
      .letter = 'n',
      .type = OPTION_STRING,
-     .help = "worker counts, e.g. 4 or 2,3,5 or 2..16:x2; omit -n under mpirun, srun or torchrun (default 2)"},
+     .help = "worker counts, e.g. 4 or 2,3,5 or 2..16:x2; omit -n under mpirun, srun or torchrun (default: from "
+             "--nodes, or 2)"},
     {.key = "begin", .letter = 'b', .type = OPTION_SIZE, .default_text = "8", .help = "smallest vector in bytes"},
     {.key = "end", .letter = 'e', .type = OPTION_SIZE, .default_text = "64M", .help = "largest vector in bytes"},
     {.key = "factor",
@@ -74,7 +75,7 @@ static const struct option options_table[] = {
     {.key = "wire",
      .group = "measurement",
      .type = OPTION_STRING,
-     .help = "compress data on the wire, e.g. f16 or top-k:ratio=0.01 (see chorale list)"},
+     .help = "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01 (see chorale list)"},
     {.key = "in-place",
      .group = "measurement",
      .type = OPTION_CHOICE,
@@ -126,8 +127,8 @@ static const struct option options_table[] = {
     {.key = "platform",
      .group = "output",
      .type = OPTION_STRING,
-     .help = "also predict each time, and its bound, on this cluster (a file, or a name in experiments/platforms/); "
-             "the table shows them with --extended"},
+     .help = "also predict each time and its lower bound on this cluster (a platform file, or a name from chorale list "
+             "platforms); the table shows them with --extended"},
     {.key = "rows", .group = "output", .type = OPTION_STRING, .help = "write the JSON to this file instead of stdout"},
     {.key = NULL},
 };
@@ -176,7 +177,7 @@ static enum status read_inject(struct plan *plan, struct bench_settings *s)
         return STATUS_OK;
     TRY(inject_parse(text, &inject));
     if (inject.vary > 0)
-        return fail(STATUS_USAGE, "--inject: vary= lengthens passes, but a benchmark has none: use jitter=");
+        return fail(STATUS_USAGE, "--inject: vary= changes compute times, but a benchmark has none: use jitter=");
     inject_describe(&inject, &plan->inject);
     s->inject = text_string(&plan->inject);
     return text_check(&plan->inject);
@@ -356,7 +357,7 @@ static enum status measure(const struct plan *plan, const struct worker *worker)
     /* Only rank 0 fails here. A failure on another rank could abort the job before rank 0 has printed the results. */
     if (faults > 0 && prints)
         status = fail(STATUS_FORMAT,
-                      "bench: %zu rows are wrong: incorrect elements, results that are not bitwise equal, or "
+                      "bench: %zu rows are wrong: incorrect elements, results that are not bitwise identical, or "
                       "unexpected byte or message counts",
                       faults);
 done:

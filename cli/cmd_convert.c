@@ -4,9 +4,10 @@
 #include "cli/common/program.h"
 #include "cli/train/init.h"
 
-static const char head[] = "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
-                           "Writes a checkpoint's model for PyTorch, averaged over its workers.\n"
-                           "If a run's final-model cannot be averaged, it writes worker 0's model and says so.\n";
+static const char head[] =
+    "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
+    "Writes a checkpoint's model for PyTorch, averaged over its workers.\n"
+    "If a run's final-model file cannot be averaged, it writes worker 0's model and prints a note.\n";
 
 static const struct option options_table[] = {
     {.key = "save", .type = OPTION_STRING, .help = "safetensors file to write"},

@@ -41,7 +41,8 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = DATA_RULES_NEWEST,
-     .help = "inspect, pack: rules that select a data set's files, as in chorale train (default: the newest)"},
+     .help = "inspect, pack: version of the rules that decide which files are used, as in chorale train (default: the "
+             "newest)"},
     {.key = "image-size",
      .type = OPTION_INT,
      .unit = "pixels",

@@ -27,7 +27,7 @@ static const struct option *shared_options(void)
         if (choice_index("model|image-size", option->key) >= 0)
             table[count].default_text = NULL;
         if (strcmp(option->key, "model") == 0)
-            table[count].help = "network that the weights belong to";
+            table[count].help = "model that the weights belong to";
         count++;
     }
     return table;

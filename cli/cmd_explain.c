@@ -12,44 +12,54 @@
 #include "sim/work.h"
 
 static const char head[] =
-    "usage: chorale explain --method=SPEC -n N [options]\n"
+    "usage: chorale explain [--method=]SPEC -n N [options]\n"
     "Prints an algorithm's rounds, messages, bytes and cost formula. For up to 8 workers it also draws\n"
-    "the rounds. For a training method, it first prints the memory, the acts of each step, and the\n"
-    "computation that hides each exchange.\n";
+    "the rounds. For a training method, it first prints the memory use, the operations of each step, and\n"
+    "the computation that overlaps each exchange.\n";
 
 #define OPS_PER_S 2e7              /* the order of magnitude at which one core counts messages */
 enum { ESTIMATED_WORKERS = 1024 }; /* smaller teams are quick */
 
 static const struct option options_table[] = {
-    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithms (see chorale list)"},
+    {.key = "allreduce",
+     .type = OPTION_SPEC,
+     .default_text = "ring",
+     .help = "algorithms or training methods (see chorale list)"},
     {.key = "workers",
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "4",
-     .help = "worker counts: 8 or 2,3,5 or 4..64:x2"},
-    {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "bytes of the f32 vector, without --profile"},
+     .help = "worker counts: 8 or 2,3,5 or 4..64:x2; --nodes also sets the count"},
+    {.key = "bytes",
+     .type = OPTION_SIZE,
+     .default_text = "1M",
+     .help = "size of the f32 vector in bytes, unless --profile sets it"},
     {.key = "collective",
      .type = OPTION_SPEC,
-     .help = "explain this instead of an allreduce, e.g. broadcast:root=2 (see chorale list)"},
+     .help = "collective to explain instead of an allreduce, e.g. broadcast:root=2 (see chorale list)"},
     {.key = "platform",
      .type = OPTION_STRING,
-     .help = "cluster descriptions (names or files), used to estimate the algorithm's time in seconds"},
+     .help =
+         "clusters on which to estimate the algorithm's time: platform files, or names from chorale list platforms"},
     {.key = "bucket",
      .type = OPTION_STRING,
-     .help = "bucket size in bytes, tensor, or all (default 25M for a GPU's profile, else 4M)"},
-    {.key = "wire", .type = OPTION_STRING, .help = "wire format (default f32, or the method's own)"},
+     .help = "gradient bucket size in bytes; tensor = one bucket per tensor; all = one bucket (default 25M for a GPU's "
+             "profile, else 4M)"},
+    {.key = "wire",
+     .type = OPTION_STRING,
+     .help = "wire format, which compresses the data that is sent (default f32, or the method's own)"},
     {.key = "steps",
      .type = OPTION_INT,
      .min = 1,
      .max = 1e6,
-     .help = "count the bytes of a run of this length (default: one period of the method and its graph)"},
+     .help = "count the bytes of a run with this many steps (default: one period of the method and its graph)"},
     {.key = "seed",
      .type = OPTION_INT,
      .default_text = "1",
      .min = 0,
      .max = 9007199254740992.0,
      .help = "seed of random graphs, for the byte counts only"},
-    {.key = "json", .type = OPTION_FLAG, .help = "print the figures as JSON, without acts and pictures"},
+    {.key = "json", .type = OPTION_FLAG, .help = "print the figures as JSON, without the operations and diagrams"},
     {.key = NULL},
 };
 

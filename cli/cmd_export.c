@@ -8,7 +8,7 @@
 #include "sim/platform.h"
 
 static const char head[] =
-    "usage: chorale export --method=SPEC -n N --format=FORMAT --out=FILE [options]\n"
+    "usage: chorale export [--method=]SPEC -n N --format=FORMAT --out=FILE [options]\n"
     "Writes a schedule for another program. Formats:\n"
     "  msccl    MSCCL XML for RCCL or --method=msccl:file=FILE; any vector size, at most 64 workers\n"
     "  simgrid  input for SimGrid's smpirun -replay, for size --bytes; an addition costs 1 flop\n"
@@ -23,7 +23,7 @@ static const struct option options_table[] = {
      .default_text = "4",
      .min = 1,
      .max = 16384,
-     .help = "number of workers"},
+     .help = "number of workers; --nodes also sets it"},
     {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
     {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
     {.key = "format",
@@ -74,7 +74,7 @@ static enum status note_runtime_limits(const struct exporter *exporter)
     /* With few chunks, the thread blocks are less even, so half of the limit is kept free. */
     const double fitting_chunks = fmax(1, (double)shape->chunks * EXPORT_RCCL_STEPS / steps / 2);
     if (is_invented)
-        text_addf(&note, ": invent it again with --chunks=%d", 1 << ilogb(fitting_chunks));
+        text_addf(&note, ": rerun chorale invent with --chunks=%d", 1 << ilogb(fitting_chunks));
     else
         text_add(&note, ": use fewer chunks, or an algorithm with fewer rounds");
     program_note(NULL, text_string(&note));

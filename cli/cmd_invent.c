@@ -15,11 +15,14 @@
 
 static const char head[] =
     "usage: chorale invent --platform=FILE -n N --bytes=SIZE --out=FILE [options]\n"
-    "Packs trees onto a platform's links, proves them, and compares them with the tuned catalogue and with\n"
-    "the bound (docs/invent.md). Under a launcher, it measures the best candidates and chooses by that.\n";
+    "Synthesizes an allreduce by packing trees onto a cluster's links, verifies it, and compares it with\n"
+    "the best built-in algorithm and with the lower bound (docs/invent.md). Under a launcher, it times\n"
+    "the best candidates on the real network and chooses the fastest.\n";
 
 static const struct option options_table[] = {
-    {.key = "platform", .type = OPTION_STRING, .help = "the cluster: a file, or a name in experiments/platforms/"},
+    {.key = "platform",
+     .type = OPTION_STRING,
+     .help = "the cluster: a platform file, or a name from chorale list platforms"},
     {.key = "workers",
      .letter = 'n',
      .type = OPTION_INT,
@@ -31,9 +34,11 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = INVENT_CHUNKS_MOST,
-     .help = "the most chunks of the vector, which limits the messages; use a power of two for MSCCL (default: the "
-             "fastest count)"},
-    {.key = "out", .type = OPTION_STRING, .help = "file for the schedule; it is not written if the catalogue wins"},
+     .help = "maximum number of chunks that the vector is split into, which limits the number of messages; use a power "
+             "of two for MSCCL (default: the fastest count)"},
+    {.key = "out",
+     .type = OPTION_STRING,
+     .help = "file for the schedule; it is not written if a built-in algorithm is the best choice"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

@@ -21,7 +21,7 @@
 #include "sim/work.h"
 
 static const char head[] =
-    "usage: chorale sim allreduce|train --method=SPECS -n COUNTS --platform=FILE [options]\n"
+    "usage: chorale sim allreduce|train [--method=]SPECS -n COUNTS --platform=FILE [options]\n"
     "Predicts the time of an allreduce or a training step on a simulated platform (docs/simulation.md).\n"
     "Training uses the compute times of a profile, or --parameters and --pass. Nothing is measured.\n";
 
@@ -35,10 +35,10 @@ static const struct option options_table[] = {
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "4",
-     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; with --nodes, its workers"},
+     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; --nodes also sets the count"},
     {.key = "platform",
      .type = OPTION_STRING,
-     .help = "clusters to simulate: platform files, or names in experiments/platforms/"},
+     .help = "clusters to simulate: platform files, or names from chorale list platforms"},
     {.key = "bytes",
      .type = OPTION_STRING,
      .default_text = "1M",
@@ -60,7 +60,7 @@ static const struct option options_table[] = {
      .default_text = "1",
      .min = 0,
      .max = 9007199254740992.0,
-     .help = "seed of random graphs and of vary=, for chorale sim train"},
+     .help = "seed of random graphs and of --inject=vary=, for chorale sim train"},
     {.key = "inject",
      .group = "training",
      .type = OPTION_STRING,
@@ -69,7 +69,7 @@ static const struct option options_table[] = {
     {.key = "bucket",
      .group = "exchange",
      .type = OPTION_STRING,
-     .help = "gradient bucket size in bytes, tensor, or all " BUCKET_DEFAULT_TEXT},
+     .help = "gradient bucket size in bytes; tensor = one bucket per tensor; all = one bucket " BUCKET_DEFAULT_TEXT},
     {.key = "tiny-buckets",
      .group = "exchange",
      .type = OPTION_CHOICE,
@@ -80,18 +80,19 @@ static const struct option options_table[] = {
      .type = OPTION_SECONDS,
      .min = 0,
      .max = 1,
-     .help = "least time that each send and each receive of chorale's schedules costs the host, such as 7us for a GPU"},
+     .help = "minimum host time per send and per receive in chorale's own algorithms, such as 7us for a GPU"},
     {.key = "as-library",
      .group = "exchange",
      .type = OPTION_FLAG,
-     .help = "in training, run each allreduce as NCCL's calls run: from the last worker's start to the last one's end"},
+     .help = "in training, simulate each allreduce like an NCCL call: it starts when the last worker is ready, and "
+             "ends for all workers together"},
     {.key = "staging",
      .group = "costs",
      .type = OPTION_CHOICE,
      .default_text = "none",
      .choices = STAGING_NAMES,
-     .help = "how chorale's schedules pass a GPU's data through the host in training: as chorale.launch (vector), or "
-             "as chorale train (segments)"},
+     .help = "how chorale's own algorithms stage GPU data through host memory in training: vector = whole buckets, as "
+             "in chorale.launch; segments = pipelined, as in chorale train"},
     {.key = "overlap",
      .group = "exchange",
      .type = OPTION_CHOICE,
@@ -108,8 +109,8 @@ static const struct option options_table[] = {
     {.key = "wire",
      .group = "exchange",
      .type = OPTION_STRING,
-     .help =
-         "wire format (see chorale list); the platform states what encoding costs (default f32, or the method's own)"},
+     .help = "wire format (see chorale list); the platform file states the cost of encoding (default f32, or the "
+             "method's own)"},
     {.key = "overlap-reduction",
      .group = "costs",
      .type = OPTION_CHOICE,
@@ -396,7 +397,7 @@ static void add_refusal(struct run *run, const char *name, int workers)
         json_object_set_new(row, "refused", json_string(status_message()));
         json_array_append_new(run->rows, row);
     } else {
-        printf("%-36s %6d refused: %s\n", name, workers, status_message());
+        printf("%-36s %6d rejected: %s\n", name, workers, status_message());
     }
     if (run->refused.length == 0)
         text_add(&run->refused, status_message());

@@ -20,8 +20,8 @@
 #include "nn/train/files/inherit.h"
 
 static const char head[] =
-    "usage: chorale train --method=SPEC -n N [options]\n"
-    "Trains a network on N workers, and writes metrics.jsonl and summary.json to a folder.\n"
+    "usage: chorale train [--method=]SPEC -n N [options]\n"
+    "Trains a model on N workers, and writes metrics.jsonl and summary.json to a folder.\n"
     "With --platform, the workers share one process and time is simulated; see --help=simulated.\n";
 
 /* The parsed command line. It is checked before workers start, so that a usage error is printed only once. */
@@ -127,7 +127,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     if (settings->backend == NULL)
         return fail(STATUS_REFUSED, "--device=%s: the module for this device does not support training",
                     option_text(options, "device"));
-    if (settings->spec.kind == SPEC_EXTERNAL)
+    if (settings->spec.kind == SPEC_EXTERNAL && !option_given(options, "platform")) /* A launcher would not help. */
         TRY(library_possible(&settings->spec, settings->on_device ? plan->accelerator.name : NULL));
     if (option_given(options, "init")) {
         TRY(init_read(options, false, &plan->weights));

@@ -12,16 +12,16 @@
 #include "sim/verify_gathering.h"
 
 static const char head[] =
-    "usage: chorale verify --method=SPECS -n COUNTS [--json]\n"
-    "Proves, without running it, that a schedule adds every worker's input exactly once. It also rules\n"
+    "usage: chorale verify [--method=]SPECS -n COUNTS [--json]\n"
+    "Proves, without running it, that an algorithm adds every worker's input exactly once. It also rules\n"
     "out deadlocks, races and dividing a mean twice. These properties are reported where they hold:\n"
-    "  equal bits     all workers get bitwise identical results.\n"
-    "  same order     all elements are summed in the same order.\n"
-    "  whole inputs   no partial sum is sent.\n"
-    "For a training method, it proves every schedule that the method cycles through. It also checks the\n"
-    "method's acts without data, and tests them on a toy problem. Each check is printed by name.\n"
+    "  bitwise identical  all workers get exactly the same result.\n"
+    "  same order         all elements are summed in the same order.\n"
+    "  whole inputs       no partial sum is sent.\n"
+    "For a training method, it proves every exchange that the method uses. It also checks the method's\n"
+    "operations statically, and tests them on a toy problem. Each check is printed by name.\n"
     "It does not run the trainer, so it checks neither the handling of NaNs nor the bytes sent.\n"
-    "A method with a gathering is tested on random timelines with stragglers, deaths and joins.\n"
+    "An asynchronous method is tested on random timelines with stragglers, failures and joining workers.\n"
     "For --method=auto, it proves every schedule chosen for vectors from 4 B to 1 GiB.\n"
     "For --collective=broadcast, it proves every root, unless one is given as in broadcast:root=2.\n";
 
@@ -34,15 +34,15 @@ static const struct option options_table[] = {
     {.key = "collective",
      .repeats = true,
      .type = OPTION_SPEC,
-     .help = "prove these instead of --method: broadcast, allgather, reduce-scatter or all"},
+     .help = "collectives to prove instead of --method: broadcast, allgather, reduce-scatter or all"},
     {.key = "workers",
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "1..64",
-     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2"},
+     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; --nodes also sets the count"},
     {.key = "nodes",
      .type = OPTION_STRING,
-     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites; must match -n"},
+     .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
@@ -354,7 +354,7 @@ static void print_checks(const struct totals *totals)
         if (!check.applies)
             continue;
         if (passed > 0)
-            printf("  %-10s %4zu %-16s %s\n", check.name, passed, check.on_toy ? "tested on a toy" : "checked on acts",
+            printf("  %-10s %4zu %-16s %s\n", check.name, passed, check.on_toy ? "toy problem" : "static check",
                    check.claim);
         if (passed < totals->checked)
             printf("  %-10s %4zu %-16s %s\n", passed > 0 ? "" : check.name, totals->checked - passed, "skipped",
@@ -370,7 +370,7 @@ static void end_spec(const struct proofs *proofs, const char *name)
     printf("%-32s %zu of %zu worker counts %s", name, proofs->current.proved, proofs->count,
            method ? "passed" : "proved");
     if (proofs->current.proved > 0 && !method)
-        printf("%s%s%s", proofs->current.equal_bits ? ", equal bits" : "",
+        printf("%s%s%s", proofs->current.equal_bits ? ", bitwise identical" : "",
                proofs->current.same_order ? ", same order" : "", proofs->current.whole_inputs ? ", whole inputs" : "");
     printf("\n");
     if (method)
@@ -400,7 +400,7 @@ static enum status add_row(struct proofs *proofs, const char *name, int workers,
                    (unsigned)row->followed, (unsigned)row->chunks);
     } else if (proofs->current.failed++ < PRINTED_FAILURES) {
         printf("%s -n %d: %s: %s\n", name, workers,
-               row->refused     ? "refused"
+               row->refused     ? "rejected"
                : row->cut_short ? "not checked"
                                 : "BROKEN",
                row->reason);
@@ -447,7 +447,7 @@ static enum status finish(const struct proofs *proofs)
     if (proofs->rows != NULL) {
         TRY(program_print_json(json_pack("{s:O}", "results", proofs->rows)));
     } else {
-        printf("%zu proved, %zu refused, %zu broken", proofs->proved, proofs->refused, proofs->broken);
+        printf("%zu proved, %zu rejected, %zu broken", proofs->proved, proofs->refused, proofs->broken);
         if (proofs->cut_short > 0)
             printf(", %zu not checked", proofs->cut_short);
         printf("\n");

@@ -182,7 +182,8 @@ static enum status test_exact(const struct method_plan *plan, const struct meeti
     TRY_TO(done, toy_finish(run, rate_of(list->steps - 1)));
     for (int rank = 0; rank < list->workers; rank++)
         if (toy.value[rank][PARAMETERS] != toy_vector(run, rank, PARAMETERS)[0])
-            status = fail(STATUS_INTERNAL, "worker %d ends with other bits than with an allreduce", rank);
+            status =
+                fail(STATUS_INTERNAL, "the result of worker %d is not bitwise identical to that of an allreduce", rank);
 done:
     toy_destroy(run);
     return status;
@@ -228,7 +229,7 @@ static enum status test_replay(const struct method_plan *plan, const struct meet
                run_ahead(&shuffled, (int)rng_below(list->entries, draw, (uint64_t)list->workers), next, &performed));
     for (int rank = 0; rank < list->workers; rank++)
         if (ordered.value[rank][PARAMETERS] != shuffled.value[rank][PARAMETERS])
-            status = fail(STATUS_INTERNAL, "worker %d ends with other bits", rank);
+            status = fail(STATUS_INTERNAL, "the result of worker %d is not bitwise identical", rank);
 done:
     meetings_destroy(stored);
     text_release(&text);
@@ -236,12 +237,12 @@ done:
 }
 
 const struct gathering_check gathering_checks[GATHERING_CHECKS] = {
-    {"progress", "no worker starves on random timelines with deaths", test_progress},
+    {"progress", "no worker starves on random timelines with failures", test_progress},
     {"still", "without gradients, equal models do not change", test_still},
-    {"mean", "without gradients or deaths, unequal models keep their mean", test_mean},
-    {"exact", "a quorum of all has the bits of an allreduce", test_exact},
+    {"mean", "without gradients or failures, different models keep their mean", test_mean},
+    {"exact", "a quorum of all is bitwise identical to an allreduce", test_exact},
     {"sequence", "the outer states of all meetings form one sequence", test_sequence},
-    {"replay", "following the stored list in a random order changes no bit", test_replay},
+    {"replay", "replaying the list in a random order is bitwise identical", test_replay},
 };
 
 /* ---- random timelines ---- */

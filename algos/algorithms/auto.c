@@ -49,22 +49,26 @@
     }
 
 static const struct option auto_options[] = {
-    {.key = "costs", .type = OPTION_FILE, .help = "choose by the times in this file from chorale bench --format=csv"},
+    {.key = "costs",
+     .type = OPTION_FILE,
+     .help = "choose by measured times: a CSV file from chorale bench --format=csv"},
     FIGURE("latency", "0.5", "us", 0, "latency per message"),
     FIGURE("bandwidth", "13", "GB/s", 1e-6, "bandwidth per worker and direction"),
     FIGURE("reduce", "0.012", "ns/B", 0, "reduction time per byte"),
     FIGURE("overhead", "0.12", "us", 0, "CPU time per message sent or received"),
     FIGURE("inter-latency", NULL, "us", 0,
-           "latency per message between nodes (default: latency; at least 25 if workers share a node)"),
+           "latency per message between nodes (default: the value of latency=, but at least 25 us if workers share a "
+           "node)"),
     FIGURE("inter-bandwidth", NULL, "GB/s", 1e-6,
-           "bandwidth per node and direction (default: bandwidth; at most 3 if workers share a node)"),
+           "bandwidth per node and direction (default: the value of bandwidth=, but at most 3 GB/s if workers share a "
+           "node)"),
     FIGURE("far-latency", "20000", "us", 0, "latency per message between sites"),
     FIGURE("far-bandwidth", "0.118", "GB/s", 1e-6, "bandwidth per site and direction"),
     {.key = "release",
      .type = OPTION_CHOICE,
      .default_text = "current",
      .choices = "current|0.5.0|0.3.0|81d4c50|e98d41f",
-     .help = "choose as an earlier release did, and among its schedules"},
+     .help = "reproduce the choices of an earlier release, using only that release's algorithms"},
     {.key = NULL},
 };
 

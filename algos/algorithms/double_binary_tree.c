@@ -28,7 +28,7 @@
 
 static const struct option double_options[] = {
     TREE_CHUNKS_OPTION,
-    OVER_OPTION("vertices of the trees: workers, or nodes or sites with a chain inside each"),
+    OVER_OPTION("what the trees connect: single workers, or whole nodes or sites whose workers form a chain"),
     {.key = NULL},
 };
 

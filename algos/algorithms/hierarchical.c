@@ -38,7 +38,7 @@ static const struct option hierarchical_options[] = {
     {.key = "intra",
      .type = OPTION_SPEC,
      .default_text = "ring",
-     .help = "algorithm within a node; needs separate reduce and gather phases"},
+     .help = "algorithm within a node; it must have separate reduce and gather phases, as ring has"},
     {.key = "inter", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithm between nodes"},
     {.key = "group",
      .type = OPTION_STRING,
@@ -47,8 +47,8 @@ static const struct option hierarchical_options[] = {
      .type = OPTION_CHOICE,
      .choices = "auto|nodes|sites",
      .default_text = "auto",
-     .help =
-         "what inter connects; with sites, intra also runs among a site's nodes; auto = sites if there are several"},
+     .help = "whether the inter= algorithm runs between nodes or between sites; with sites, intra= also runs among the "
+             "nodes of a site; auto = sites if there are several"},
     {.key = NULL},
 };
 

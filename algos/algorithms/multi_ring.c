@@ -28,7 +28,7 @@ static const struct option multi_ring_options[] = {
      .min = 1,
      .max = 64,
      .help = "number of rings; with more than 2, workers also send to non-adjacent ranks"},
-    OVER_OPTION("where the strides apply: to all workers, or within nodes or sites"),
+    OVER_OPTION("where the rings take different routes: among all workers, or only within each node or site"),
     {.key = NULL},
 };
 

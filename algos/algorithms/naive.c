@@ -41,7 +41,7 @@ static double naive_cost(const struct shape *shape, const struct cost_model *mod
 const struct algorithm algorithm_naive = {
     .name = "naive",
     .aliases = "linear",
-    .summary = "linear reduce to worker 0, then broadcast; the reference",
+    .summary = "linear reduce to worker 0, then broadcast; the simplest baseline",
     .source = "folklore (basic linear)",
     .traits = TRAIT_ANY_SIZE | TRAIT_HALVES | TRAIT_EQUAL_BITS | TRAIT_SAME_ORDER | TRAIT_WHOLE_INPUTS,
     .shape = naive_shape,

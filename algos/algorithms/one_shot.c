@@ -34,7 +34,7 @@ static double one_shot_cost(const struct shape *shape, const struct cost_model *
 const struct algorithm algorithm_one_shot = {
     .name = "one-shot",
     .aliases = "",
-    .summary = "all send to all in one round; for tiny vectors and few workers",
+    .summary = "all-to-all exchange in one round; for tiny vectors and few workers",
     .source = "NCCL, MSCCL (one-phase all-pairs)",
     .traits = TRAIT_ANY_SIZE | TRAIT_EQUAL_BITS | TRAIT_SAME_ORDER | TRAIT_WHOLE_INPUTS,
     .shape = one_shot_shape,

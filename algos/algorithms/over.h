@@ -8,7 +8,7 @@
 #define OVER_OPTION(text)                                                                                              \
     {                                                                                                                  \
         .key = "over", .type = OPTION_CHOICE, .choices = OVER_CHOICES, .default_text = "auto",                         \
-        .help = text "; auto = nodes if there are several and any has several workers"                                 \
+        .help = text "; auto = nodes if the job has several nodes, and some node has several workers"                  \
     }
 
 #endif

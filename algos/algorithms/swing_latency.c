@@ -35,7 +35,7 @@ static enum status swing_emit(const struct shape *shape, int rank, uint32_t roun
 const struct algorithm algorithm_swing_latency = {
     .name = "swing-latency",
     .aliases = "",
-    .summary = "for small vectors on a ring; ranks round differently if p >= 8",
+    .summary = "Swing for small vectors; not bitwise identical from 8 workers on",
     .source = "De Sensi, Bonato, Saam, Hoefler 2024",
     .traits = TRAIT_ANY_SIZE,
     .shape = swing_shape,

@@ -114,7 +114,8 @@ static enum status read_messages(struct reader *reader, struct region *scratch, 
     while ((status = lines_next(&reader->lines)) == STATUS_OK)
         TRY(add_message(reader, shape));
     if (status == STATUS_AGAIN && trees->messages != due)
-        return lines_fail(&reader->lines, "the file has only %zu of %zu messages: copy or invent it again",
+        return lines_fail(&reader->lines,
+                          "the file has only %zu of %zu messages: copy it again, or rerun chorale invent",
                           trees->messages, due);
     return status == STATUS_AGAIN ? STATUS_OK : status;
 }
@@ -159,7 +160,7 @@ static const struct option options[] = {
 const struct algorithm algorithm_trees = {
     .name = "trees",
     .aliases = "",
-    .summary = "one tree per chunk, from a file of chorale invent; for unequal links",
+    .summary = "trees that chorale invent synthesized for heterogeneous links",
     .source = "tree packing, as in Blink and ForestColl",
     .traits = TRAIT_NEEDS_FILE | TRAIT_EQUAL_BITS,
     .options = options,

@@ -30,7 +30,7 @@ static double allgather_cost(const struct shape *shape, const struct cost_model 
 const struct algorithm collective_allgather = {
     .name = "allgather",
     .aliases = "",
-    .summary = "all workers get chunk r of worker r, around a ring",
+    .summary = "ring allgather: all workers receive chunk r from worker r",
     .source = "NCCL, MPICH; Thakur, Rabenseifner, Gropp 2005",
     .goal = GOAL_ALLGATHER,
     .traits = TRAIT_ANY_SIZE | TRAIT_EQUAL_BITS | TRAIT_WHOLE_INPUTS,

@@ -56,7 +56,7 @@ static enum status broadcast_emit(const struct shape *shape, int rank, uint32_t 
 const struct algorithm collective_broadcast = {
     .name = "broadcast",
     .aliases = "",
-    .summary = "all workers get the root's vector, down a pipelined binary tree",
+    .summary = "broadcast of the root's vector along a pipelined binary tree",
     .source = "Open MPI; Pjesivac-Grbovic et al. 2007",
     .goal = GOAL_BROADCAST,
     .traits = TRAIT_ANY_SIZE | TRAIT_EQUAL_BITS | TRAIT_WHOLE_INPUTS,

@@ -31,7 +31,7 @@ static double reduce_scatter_cost(const struct shape *shape, const struct cost_m
 const struct algorithm collective_reduce_scatter = {
     .name = "reduce-scatter",
     .aliases = "",
-    .summary = "worker r gets the sum of chunk r, directly from all others",
+    .summary = "direct reduce-scatter: worker r receives the sum of chunk r",
     .source = "MPICH; Thakur, Rabenseifner, Gropp 2005",
     .goal = GOAL_REDUCE_SCATTER,
     .traits = TRAIT_ANY_SIZE | TRAIT_WHOLE_INPUTS,

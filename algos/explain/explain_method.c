@@ -65,7 +65,7 @@ static enum status add_overlap(const struct method_plan *plan, uint64_t step, ui
         .step = step, .number = number, .buckets = 2 * (size_t)plan->facts.fragments, .started = SIZE_MAX};
     TRY(stall_exchange(plan, &stall));
     const size_t passes = stall.passed / stall.buckets;
-    text_add(text, "        hidden behind ");
+    text_add(text, "        overlapped with ");
     if (stall.started >= stall.passed)
         text_add(text, "nothing");
     else
@@ -165,7 +165,7 @@ static enum status add_acts(const struct method_plan *plan, struct text *text)
     const uint64_t end = plan->cycle.start + plan->cycle.period;
     struct script script;
     uint64_t step = 0, begin[SHOWN_GROUPS + 1] = {0};
-    text_add(text, "\nActs of worker 0 at a learning rate of 0.1. ");
+    text_add(text, "\nOperations of worker 0 at a learning rate of 0.1. ");
     text_add(text, plan->gathering != NULL ? "Consecutive exchanges form one meeting.\n"
                                            : "The overlap assumes buckets and no clipping.\n");
     for (int group = 0; step < end && group < SHOWN_GROUPS; step = begin[++group])
@@ -233,7 +233,7 @@ static void add_identities(const struct method *method, struct text *text)
         text_addf(&line, "%s equals %s%s%s, %s, %s", identity->spec, identity->equals,
                   identity->one_worker ? " on one worker" : "",
                   identity->constant_rate ? " at a constant learning rate" : "",
-                  identity->bitwise ? "bit for bit" : "up to rounding", optimizers[identity->optimizers]);
+                  identity->bitwise ? "bitwise identical" : "up to rounding", optimizers[identity->optimizers]);
         text_add(&line, method->wire != NULL ? "; needs --wire=f32" : "");
         add_wrapped("identity", &line, text);
     }
@@ -245,20 +245,20 @@ static void add_identities(const struct method *method, struct text *text)
 static void add_gathering(const struct method_plan *plan, struct text *text)
 {
     const struct spec *spec = plan->gathering;
-    text_addf(text, "gathering    %s\n", spec->gathering->summary);
+    text_addf(text, "partners     %s\n", spec->gathering->summary);
     text_addf(text, "meetings     need %d of %d workers to arrive", plan->quorum, plan->layout.workers);
     for (const struct option *option = spec->table; option->key != NULL; option++)
         text_addf(text, "%s %s=%s", option == spec->table ? ";" : ",", option->key,
                   option_text(&spec->options, option->key));
     text_add(text, "\n             Means use " MEETING_ALLREDUCE ", or all pairs for models in 16 bits.\n"
-                   "             The final acts include all living workers.\n"
+                   "             The final operations include all surviving workers.\n"
                    "             Times and bytes depend on the platform; chorale sim train prints them.\n");
 }
 
 static const char *conserved(const struct method_plan *plan)
 {
     if (!plan_conserves_mean(plan))
-        return "a model that all workers share, but not the mean of unequal models";
+        return "a model that all workers share, but not the mean of different models";
     return plan->facts.weighted ? "the mean of the workers' models, weighted by their push-sum weights"
                                 : "the mean of the workers' models";
 }

@@ -234,7 +234,7 @@ enum status stability_warning_alone(const struct method_plan *plan, struct sgd_s
     TRY(count_models(plan, own_wire, &models));
     if (models * ALONE_STEPS > (double)plan->cycle.period + 1e-6)
         return STATUS_OK;
-    text_addf(warning, "%s may diverge: its workers train alone for long, and the learning rate ", plan->method->name);
+    text_addf(warning, "%s may diverge: its workers take many local steps, and the learning rate ", plan->method->name);
     text_add_real(warning, sgd.rate, 3);
     text_addf(warning, " is high for one worker's batch of %d: use 1/%.0f of the learning rate", batch,
               ceil(2 * excess));

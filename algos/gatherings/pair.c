@@ -34,7 +34,7 @@ static double pair_gather(const struct gathering_input *now, enum attendance *at
 
 const struct gathering gathering_pair = {
     .name = "pair",
-    .summary = "a worker meets a random partner, which keeps computing",
+    .summary = "each worker exchanges with a random partner, which keeps computing",
     .source = "Lian et al. 2018",
     .style = GATHERS_VISITED,
     .gather = pair_gather,

@@ -13,12 +13,13 @@ static const struct option quorum_options[] = {
      .default_text = "0",
      .max = 1e6,
      .unit = "workers",
-     .help = "workers that a meeting needs; 0 = three quarters of all, rounded up"},
+     .help =
+         "number of workers that must arrive before an exchange starts; 0 = three quarters of all workers, rounded up"},
     {.key = "grace",
      .type = OPTION_SECONDS,
      .default_text = "0.3",
      .max = 1e6,
-     .help = "seconds that a complete quorum waits for further workers"},
+     .help = "seconds to wait for further workers after the quorum is reached"},
     {.key = NULL},
 };
 
@@ -43,7 +44,7 @@ static double quorum_gather(const struct gathering_input *now, enum attendance *
 
 const struct gathering gathering_quorum = {
     .name = "quorum",
-    .summary = "the first workers to arrive meet, and leave the stragglers out",
+    .summary = "the first workers to arrive exchange, without the stragglers",
     .source = "Chen et al. 2016; Liu et al. 2024",
     .options = quorum_options,
     .style = GATHERS_ARRIVED,

@@ -43,7 +43,7 @@ static void d2_step(const struct moment *now, struct script *script)
 const struct method method_d2 = {
     .name = "d2",
     .aliases = "exact-diffusion",
-    .summary = "gossip that corrects for unequal data without extra traffic",
+    .summary = "gossip that corrects for non-IID data without extra traffic",
     .source = "Tang et al. 2018; Yuan et al. 2017",
     .options = d2_options,
     .step = d2_step,

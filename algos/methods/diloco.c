@@ -27,8 +27,8 @@ static const struct option diloco_options[] = {
     {.key = "inner",
      .type = OPTION_SPEC,
      .default_text = "ring",
-     .help = "allreduce algorithm or gathering for the outer gradient"},
-    STEPS_OPTION("period", "30", 1, "interval between outer steps"),
+     .help = "allreduce algorithm or partner selection rule for the outer gradient"},
+    STEPS_OPTION("period", "30", 1, "number of local steps between outer steps"),
     {.key = "rate", .type = OPTION_REAL, .default_text = "0.7", .max = 10, .help = "outer learning rate"},
     {.key = "momentum", .type = OPTION_REAL, .default_text = "0.9", .max = 1, .help = "outer momentum"},
     {.key = "outer",
@@ -41,24 +41,27 @@ static const struct option diloco_options[] = {
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS,
-     .help = "parts of the model that are exchanged in turn; at most period"},
-    STEPS_OPTION("late", "0", 0, "delay before an outer step is applied; less than period"),
+     .help = "number of parts of the model that are exchanged in turn, as in Streaming DiLoCo; at most the period"},
+    STEPS_OPTION("late", "0", 0,
+                 "delay in steps before an outer step is applied, which overlaps the exchange with compute; less than "
+                 "the period"),
     {.key = "keep",
      .type = OPTION_REAL,
      .default_text = "0",
      .max = 1,
-     .help = "share of the worker's own model that survives an outer step"},
+     .help = "mixing factor: the weight of the worker's own model when an outer step is applied"},
     {.key = "update",
      .type = OPTION_CHOICE,
      .default_text = "immediate",
      .choices = "immediate|delayed",
-     .help = "with inner=newest: make an outer step at each arrival, or one for as many arrivals as there are workers"},
+     .help = "with inner=newest: immediate = one outer step whenever a worker arrives; delayed = one outer step after "
+             "every n arrivals, for n workers"},
     {.key = "stripes",
      .type = OPTION_INT,
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS / 2.0,
-     .help = "evenly spaced runs of layers in each fragment; more than 1 selects strided fragments"},
+     .help = "number of evenly spaced blocks of layers in each fragment; more than 1 gives strided fragments"},
     {.key = NULL},
 };
 
@@ -175,7 +178,7 @@ static enum status diloco_setup(const struct option_values *options, struct cycl
         return fail(STATUS_USAGE, "late=%s: a fragment must arrive before it is sent again: use less than period (%s)",
                     option_text(options, "late"), option_text(options, "period"));
     if (is_chosen(options, "update", "delayed") && !is_chosen(options, "inner", "newest"))
-        return fail(STATUS_USAGE, "update=delayed: only workers that arrive alone can be collected: use inner=newest");
+        return fail(STATUS_USAGE, "update=delayed: this option needs asynchronous outer steps: use inner=newest");
     cycle->start = count_of(options, "late");
     return setup_period(options, cycle);
 }

@@ -42,7 +42,7 @@ static enum status double_buffered_setup(const struct option_values *options, st
 const struct method method_double_buffered = {
     .name = "double-buffered",
     .aliases = "db",
-    .summary = "hides the allreduce behind the next step; gradients are one step old",
+    .summary = "overlaps the allreduce with the next step; gradients are stale by 1",
     .source = "ChainerMN 1.2",
     .options = double_buffered_options,
     .own = {{.name = "mean"}},

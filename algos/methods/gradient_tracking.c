@@ -34,7 +34,7 @@ static void tracking_step(const struct moment *now, struct script *script)
 const struct method method_gradient_tracking = {
     .name = "gradient-tracking",
     .aliases = "tracking",
-    .summary = "gossip that also tracks the mean gradient, for unequal data",
+    .summary = "gossip that also tracks the mean gradient, for non-IID data",
     .source = "Nedic, Olshevsky, Shi 2017",
     .options = tracking_options,
     .step = tracking_step,

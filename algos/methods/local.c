@@ -16,15 +16,17 @@ static const struct option local_options[] = {
     {.key = "inner",
      .type = OPTION_SPEC,
      .default_text = "ring",
-     .help = "allreduce algorithm or gathering for the means"},
-    STEPS_OPTION("period", "8", 1, "interval between means"),
+     .help = "allreduce algorithm or partner selection rule for averaging the models"},
+    STEPS_OPTION("period", "8", 1, "number of local steps between model averages"),
     STEPS_OPTION("warmup", "0", 0, "synchronous steps at the start of training"),
-    STEPS_OPTION("late", "0", 0, "delay before a mean is applied; at most period"),
+    STEPS_OPTION(
+        "late", "0", 0,
+        "delay in steps before an average is applied, which overlaps the exchange with compute; at most the period"),
     {.key = "momentum",
      .type = OPTION_CHOICE,
      .default_text = "keep",
      .choices = "keep|mean|reset",
-     .help = "treatment of the optimizer's momentum after each round"},
+     .help = "what happens to the optimizer's momentum when the models are averaged"},
     {.key = NULL},
 };
 

@@ -39,7 +39,7 @@ static void quasi_global_step(const struct moment *now, struct script *script)
 const struct method method_quasi_global = {
     .name = "quasi-global",
     .aliases = "qg",
-    .summary = "gossip with momentum from the model's movement, for unequal data",
+    .summary = "gossip with momentum from the model's movement, for non-IID data",
     .source = "Lin et al. 2021",
     .options = quasi_global_options,
     .step = quasi_global_step,

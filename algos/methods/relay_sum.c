@@ -33,7 +33,8 @@ static const struct option relay_sum_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "skip",
      .choices = "skip|initial",
-     .help = "leave out the models that have not arrived yet, or count the initial model in their place"},
+     .help = "how to treat models that have not arrived yet: leave them out of the average, or use the initial model "
+             "instead"},
     {.key = NULL},
 };
 
@@ -128,7 +129,7 @@ static enum status relay_sum_setup(const struct option_values *options, struct c
 const struct method method_relay_sum = {
     .name = "relay-sum",
     .aliases = "relay-sgd",
-    .summary = "relays sums of models along a chain or trees, for unequal data",
+    .summary = "relays sums of models along a chain or trees, for non-IID data",
     .source = "Vogels et al. 2021",
     .options = relay_sum_options,
     .step = relay_sum_step,

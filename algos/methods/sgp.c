@@ -26,7 +26,8 @@ static const struct option sgp_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "adapt-then-combine",
      .choices = "adapt-then-combine|overlapped|combine-then-adapt",
-     .help = "add the neighbours' shares after the update, one step later, or before the update"},
+     .help = "when to add the neighbours' messages: after the optimizer step, one step later, or before the optimizer "
+             "step"},
     {.key = NULL},
 };
 
@@ -66,7 +67,7 @@ static void sgp_finish(const struct moment *now, struct script *script)
 const struct method method_sgp = {
     .name = "sgp",
     .aliases = "push-sum",
-    .summary = "push-sum gossip: allows directed graphs and late messages",
+    .summary = "push-sum gossip: allows directed graphs and delayed messages",
     .source = "Assran et al. 2019",
     .options = sgp_options,
     .step = sgp_step,

@@ -15,7 +15,7 @@ enum { SHARED = OWN, VELOCITY };
 
 static const struct option slowmo_options[] = {
     {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = "allreduce algorithm for the outer gradient"},
-    STEPS_OPTION("period", "12", 1, "interval between outer steps"),
+    STEPS_OPTION("period", "12", 1, "number of local steps between outer steps"),
     {.key = "rate", .type = OPTION_REAL, .default_text = "1", .max = 10, .help = "outer learning rate"},
     {.key = "momentum", .type = OPTION_REAL, .default_text = "0.5", .max = 1, .help = "outer momentum"},
     {.key = NULL},

@@ -23,7 +23,7 @@ static void synchronous_step(const struct moment *now, struct script *script)
 const struct method method_synchronous = {
     .name = "synchronous",
     .aliases = "sync",
-    .summary = "applies each step's mean gradient in that step; the default",
+    .summary = "synchronous data parallelism, as in DDP; the default",
     .source = "Goyal et al. 2017",
     .options = synchronous_options,
     .step = synchronous_step,

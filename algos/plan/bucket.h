@@ -22,8 +22,10 @@
 #define BUCKET_CPU ((size_t)4 << 20)
 #define BUCKET_GPU ((size_t)25 << 20)
 #define BUCKET_TINY_SHARE 64 /* A bucket is tiny if it holds less than the limit divided by this. */
-#define BUCKET_DEFAULT_TEXT "(default with overlap 25M for a GPU and 4M for a CPU, otherwise all)"
-#define BUCKET_TINY_TEXT "a bucket below 1/64 of --bucket joins the next one, or is kept (default join for a GPU)"
+#define BUCKET_DEFAULT_TEXT "(default: 25M for a GPU and 4M for a CPU, or all without overlap)"
+#define BUCKET_TINY_TEXT                                                                                               \
+    "what happens to a bucket smaller than 1/64 of --bucket: keep = it is exchanged by itself; join = it is merged "   \
+    "with the next bucket (default join for a GPU)"
 
 /* Return how many floats fit into bucket `number`. The limit is `most`; bucket 0 is also capped at BUCKET_FIRST. */
 static inline size_t bucket_room(size_t number, size_t most)

@@ -247,8 +247,8 @@ static enum status gather(struct matching *loop)
         if (loop->attends[rank] == ATTENDS_NOT)
             continue;
         if (visited ? !now.worker[rank].free : !now.worker[rank].waits)
-            return fail(STATUS_INTERNAL, "the gathering %s chose worker %d, which %s", gathering->name, rank,
-                        visited ? "is not free" : "has not arrived");
+            return fail(STATUS_INTERNAL, "the partner selection rule %s chose worker %d, which %s", gathering->name,
+                        rank, visited ? "is not free" : "has not arrived");
         loop->member[members++] = (struct meeting_member){.rank = rank, .visited = visited};
     }
     return members > 0 ? meet(loop, members) : STATUS_OK;
@@ -323,7 +323,7 @@ enum status matching_stuck(const struct matching *loop)
         if (!loop->list->worker[rank].alive && dead++ < NAMED_WORKERS)
             text_addf(&names, "%s%d", dead > 1 ? ", " : "", rank);
     if (dead == 0)
-        return fail(STATUS_INTERNAL, "the gathering %s forms no meeting, although all workers wait",
+        return fail(STATUS_INTERNAL, "the partner selection rule %s forms no meeting, although all workers wait",
                     loop->plan->gathering->gathering->name);
     text_add_fixed(&time, matching_idle_s(loop), 1);
     fail(STATUS_REFUSED,

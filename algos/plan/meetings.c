@@ -116,7 +116,8 @@ static enum status add_pass(struct meetings *list, const struct method_plan *pla
         return fail(STATUS_USAGE, "worker %d begins a pass after the last one of the run", entry->rank);
     TRY(plan_script(plan, entry->rank, (struct plan_step){.step = worker->steps, .rate = 1}, &script));
     if (script.act[0].kind != ACT_PASS)
-        return fail(STATUS_INTERNAL, "%s: with a gathering, each step must begin with its pass", plan->method->name);
+        return fail(STATUS_INTERNAL, "%s: with a partner selection rule, each step must begin with its pass",
+                    plan->method->name);
     worker->rate_step = plan->lockstep ? worker->steps : list->passes / (uint64_t)list->workers;
     worker->steps++;
     worker->act = 0;
@@ -381,7 +382,8 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
     struct text method = {0};
     *list = NULL;
     if (plan->gathering == NULL || steps == 0)
-        return fail(STATUS_USAGE, "a list of meetings needs at least one step of a method with a gathering");
+        return fail(STATUS_USAGE,
+                    "a list of meetings needs at least one step of a method with a partner selection rule");
     TRY(NEW(*list, 1));
     **list = (struct meetings){.workers = plan->layout.workers, .steps = steps, .threads = 1};
     spec_canonical(&plan->spec, &method);

@@ -17,7 +17,8 @@ static enum status unsuitable_gathering(const struct gathering *gathering)
     for (size_t i = 0; i < count; i++)
         if ((methods[i]->gatherings & gathering->style) != 0)
             text_addf(&names, "%s%s", names.length > 0 ? ", " : "", methods[i]->name);
-    fail(STATUS_REFUSED, "its equations do not hold under the gathering %s: use a method that supports it (%s)",
+    fail(STATUS_REFUSED,
+         "its equations do not hold under the partner selection rule %s: use a method that supports it (%s)",
          gathering->name, text_string(&names));
     text_release(&names);
     return STATUS_REFUSED;
@@ -30,7 +31,8 @@ static enum status add_gathering(struct method_plan *plan, struct carrier *carri
     if ((plan->method->gatherings & gathering->style) == 0)
         return unsuitable_gathering(gathering);
     if (carrier != plan->carrier)
-        return fail(STATUS_REFUSED, "%s=%s: only the main exchange can use a gathering: set it with %s=", carrier->key,
+        return fail(STATUS_REFUSED,
+                    "%s=%s: only the main exchange can use a partner selection rule: set it with %s=", carrier->key,
                     gathering->name, plan->carrier[0].key);
     plan->gathering = &carrier->gathering;
     plan->quorum = gathering->quorum != NULL ? gathering->quorum(&carrier->gathering.options, workers) : 1;
@@ -51,7 +53,7 @@ static enum status check_gathering(const struct method_plan *plan)
     if (plan->cycle.start > 0)
         return fail(
             STATUS_REFUSED,
-            "%s allows no warm-up and no late results: members may be at different steps: remove warmup= or late=",
+            "%s allows no warm-up and no delayed results: members may be at different steps: remove warmup= or late=",
             name);
     if (plan->facts.weighted || plan->method->wire != NULL)
         return fail(STATUS_REFUSED, "%s carries no push-sum weights or compressed exchanges: use fixed partners", name);

@@ -10,7 +10,7 @@ static const char *why_not_deterministic(const struct shape *shape)
         return "it uses different schedules for different sizes, which changes the summation order";
     if ((shape->traits & TRAIT_SAME_ORDER) == 0)
         return "its chunks are added up in different orders";
-    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers may end with different bits" : NULL;
+    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers' results may not be bitwise identical" : NULL;
 }
 
 static enum status schedule_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
@@ -39,8 +39,8 @@ static enum status refuse_gathering(const struct spec *spec)
     if (!spec_gathers(spec))
         return STATUS_OK;
     return fail(STATUS_REFUSED,
-                "%s with a gathering has no fixed schedule: its partners depend on time: use chorale sim train, or "
-                "chorale train --platform",
+                "%s with a partner selection rule has no fixed schedule: its partners depend on time: use chorale sim "
+                "train, or chorale train --platform",
                 spec_name(spec));
 }
 

@@ -91,8 +91,8 @@ enum status traffic_of_run(const struct traffic_request *request, uint64_t first
     size_t *bytes, busiest = 0, all = 0;
     enum status status = STATUS_OK;
     if (request->plan->gathering != NULL)
-        return fail(STATUS_REFUSED,
-                    "the bytes cannot be counted: a gathering's meetings depend on time: use chorale sim train");
+        return fail(STATUS_REFUSED, "the bytes cannot be counted: with a partner selection rule, the exchanges depend "
+                                    "on timing: use chorale sim train");
     TRY(traffic_check_method(request->plan, request->encoding.wire));
     TRY(NEW(bytes, workers));
     for (uint64_t step = 0; status >= 0 && step <= steps; step++) {

@@ -138,7 +138,7 @@ static enum status join_call(struct shuffle *s, struct worker *w, const struct a
     TRY(find_call(s, task, w->sequence[task->number]++, index));
     struct call *call = &s->call[*index];
     if (call->task.when.step != task->when.step || call->task.bucket != task->bucket)
-        return fault(w, task, "the workers start the exchanges of one team in different orders");
+        return fault(w, task, "the workers start the exchanges of one process group in different orders");
     if (gossips && task->act.fragments == 1 && task->from[0] == task->to)
         return fault(w, task, "a gossip exchange overwrites the input that its neighbours read");
     if (task->sent == task->from[0] || task->sent == task->to)

@@ -242,13 +242,13 @@ const struct method_check method_checks[METHOD_CHECKS] = {
     {"rest", "the shares of the parameters add up to 1", NULL},
     {"mass", "no push-sum weight is lost", NULL},
     {"direction", "the model moves against the gradient", NULL},
-    {"scale", "equal gradients move a team no further than one worker", NULL},
+    {"scale", "equal gradients move the workers no further than one worker", NULL},
     {"still", "without gradients, equal models do not change", test_still},
-    {"mean", "without gradients, unequal models keep their mean", test_mean},
+    {"mean", "without gradients, different models keep their mean", test_mean},
     {"downhill", "all workers approach the optimum", test_downhill},
-    {"exact", "all workers have equal bits after each step", test_exact},
-    {"orders", "20 random orders and bucket sizes change no bit", test_orders},
-    {"restart", "a restart after every step changes no bit", test_restart},
+    {"exact", "all workers are bitwise identical after each step", test_exact},
+    {"orders", "20 random orders and bucket sizes are bitwise identical", test_orders},
+    {"restart", "a restart after every step is bitwise identical", test_restart},
 };
 
 enum status verify_method(const struct method_plan *plan, const char *exceptions[METHOD_CHECKS])

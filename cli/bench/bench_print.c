@@ -339,13 +339,13 @@ static void print_text(const struct bench_row *row)
     if (row->decision_changed && row->decided != NULL)
         printf("# decided: %s\n", row->decided);
     if (row->refused != NULL)
-        printf("# refused: %s\n", row->refused);
+        printf("# rejected: %s\n", row->refused);
     else if (row->settings->format == BENCH_OSU)
         osu_row(row);
     else
         nccl_row(row);
     if (row->bound.time_s > 0)
-        printf("# bound on this platform: %.2f us, set by %s\n", row->bound.time_s * 1e6, row->bound.link);
+        printf("# lower bound on this platform: %.2f us, set by %s\n", row->bound.time_s * 1e6, row->bound.link);
     print_repeats(row);
     print_overflows(row);
 }

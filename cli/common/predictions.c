@@ -10,7 +10,7 @@ const struct option prediction_options[] = {
      .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites (default: from --platform)"},
     {.key = "profile",
      .type = OPTION_STRING,
-     .help = "the model to train and its compute times: a profile file, or a name in experiments/profiles/"},
+     .help = "the model to train and its compute times: a profile file, or a name from chorale list profiles"},
     {.key = "segment",
      .type = OPTION_SIZE,
      .default_text = DEFAULT_SEGMENT_TEXT,
@@ -24,19 +24,20 @@ const struct option simulator_options[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 1e13,
-     .help = "instead of a profile: the model's parameters, such as 7B"},
+     .help = "number of model parameters, such as 7B; with --pass, replaces --profile"},
     {.key = "step",
      .type = OPTION_SECONDS,
      .min = 1e-6,
      .max = 1e6,
-     .help = "with --parameters: one worker's time for forward and backward, such as 1.2s"},
+     .help = "with --parameters: time of one forward and backward pass on one worker, such as 1.2s"},
     {.key = "shards",
      .group = "model",
      .type = OPTION_INT,
      .default_text = "1",
      .min = 1,
      .max = 65536,
-     .help = "consecutive workers that share one replica, as in FSDP; their own traffic must be part of the step"},
+     .help = "number of consecutive workers that shard one model replica, as in FSDP; the compute time must include "
+             "their traffic"},
     {.key = "gpu-memory",
      .group = "model",
      .type = OPTION_SIZE,
@@ -46,12 +47,13 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_CHOICE,
      .choices = "platform|gpu",
-     .help = "cost of reducing, encoding and mixing: the platform's, or at most a GPU's (default: gpu for "
-             "--parameters or a GPU's profile, unless calibrate has measured the sums)"},
+     .help = "cost of reductions, encoding and gossip averaging: platform = as in the platform file; gpu = at most the "
+             "cost on a GPU (default: gpu for --parameters or a GPU's profile, unless calibrate has measured the "
+             "reductions)"},
     {.key = "intra-rate",
      .type = OPTION_STRING,
-     .help = "rate of the link within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: "
-             "from --platform)"},
+     .help = "bandwidth within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: from "
+             "--platform)"},
     {.key = "batch",
      .type = OPTION_INT,
      .default_text = "32",
@@ -65,16 +67,17 @@ const struct option simulator_options[] = {
      .default_text = "1",
      .min = 1,
      .max = 4096,
-     .help = "batches per worker and training step"},
+     .help = "gradient accumulation: batches per worker in each training step"},
     {.key = "whole-tensors",
      .group = "model",
      .type = OPTION_FLAG,
-     .help = "cut buckets as chorale train does, even if the profile lists no layers; up to 10 times slower"},
+     .help = "fill buckets with whole tensors, as chorale train does, even if the profile lists no layers; simulates "
+             "up to 10 times slower"},
     {.key = "library-overhead",
      .group = "costs",
      .type = OPTION_FLAG,
-     .help = "charge derived schedules the overhead of NCCL or MPI, even if the platform file lacks that line; plan "
-             "always does"},
+     .help = "on a platform fitted to NCCL or MPI logs, add that library's overhead to chorale's own algorithms, even "
+             "if the platform file lacks the line `derived overhead`; plan always adds it"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
@@ -86,7 +89,7 @@ enum status prediction_set_intra_rate(const struct option_values *options, struc
     if (text == NULL)
         return STATUS_OK;
     if (parse_quantity(text, "B/s", &rate) < 0 || !(rate >= 1 && rate <= FASTEST_RATE))
-        return fail(STATUS_USAGE, "--intra-rate=%s: give a rate with its unit, such as 230GB/s", text);
+        return fail(STATUS_USAGE, "--intra-rate=%s: give a bandwidth with its unit, such as 230GB/s", text);
     platform->intra.seconds_per_byte = 1 / rate;
     platform->intra_pieces.count = 0;
     platform->intra_is_given = true;

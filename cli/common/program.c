@@ -224,8 +224,8 @@ enum status program_find(const char *folder, const char *text, char path[4096])
     const bool is_cut_rate =
         strcmp(folder, "platforms") == 0 && text[0] != '\0' && text[strspn(text, "0123456789")] == '\0';
     if (is_cut_rate)
-        return fail(STATUS_USAGE, "%s is no platform: write a rate with its unit and without a comma, as in 2.5Gbit/s",
-                    text);
+        return fail(STATUS_USAGE,
+                    "%s is not a platform: write a bandwidth with its unit and without a comma, as in 2.5Gbit/s", text);
     bundled_folder(folder, bundled, sizeof bundled);
     return find_bundled(bundled, folder, text, path);
 }
@@ -254,7 +254,7 @@ static void note_rate(const struct platform *platform)
     text_add_real(&note, platform->intra.latency_s * 1e6, 6);
     text_add(&note, " us and ");
     text_add_real(&note, 1e-9 / platform->intra.seconds_per_byte, 6);
-    text_add(&note, " GB/s within a node, unless an option sets that rate");
+    text_add(&note, " GB/s within a node, unless an option sets that bandwidth");
     program_note(NULL, text_string(&note));
     text_release(&note);
 }
@@ -273,8 +273,8 @@ enum status program_platform_noted(const char *text, struct platform *platform, 
     const bool is_rate_and_more = text[0] >= '0' && text[0] <= '9' && strstr(text, "/s,") != NULL;
     if (is_rate_and_more && !file_exists(text))
         return fail(STATUS_USAGE,
-                    "%s is no platform: give one rate alone; chorale parse network RATE prints a file in which you can "
-                    "set the latency",
+                    "%s is not a platform: give one bandwidth alone; chorale parse network RATE prints a file in which "
+                    "you can set the latency",
                     text);
     if (!platform_is_rate(text)) {
         TRY(program_find("platforms", text, path));

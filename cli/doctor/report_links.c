@@ -7,7 +7,7 @@
 
 enum { LISTED_HOSTS = 8, NAMED_LINKS = 28 }; /* A larger job gets the medians and its faulty links only. */
 
-static const char slow_cure[] = "check its cable, the rate of its port, and other traffic or load";
+static const char slow_cure[] = "check its cable, the speed of its port, and other traffic or load";
 
 static const char *speed_text(struct link_speed speed, char text[96])
 {

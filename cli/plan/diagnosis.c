@@ -10,14 +10,14 @@ static void add_mended_step(const struct advice *advice, enum fault_kind kind, s
 {
     const double mended_s = advice->mended_step_s[kind];
     const double gain = advice->today.result.step_s / mended_s - 1;
-    const char *condition = kind == FAULT_SHORTFALL ? "At the nominal rate" : "Without this drop in bandwidth";
+    const char *condition = kind == FAULT_SHORTFALL ? "At the nominal bandwidth" : "Without this drop in bandwidth";
     if (isnan(mended_s))
         return;
     if (gain >= ADVICE_LEAST_GAIN)
         text_addf(text, "Fix this first. %s, the baseline step would take %.2f ms, a gain of up to %ld %%.\n",
                   condition, mended_s * 1e3, lround(100 * gain));
     else if (kind == FAULT_SHORTFALL)
-        text_add(text, "At the nominal rate, the baseline step would gain less than 1 %.\n");
+        text_add(text, "At the nominal bandwidth, the baseline step would gain less than 1 %.\n");
     else
         text_add(text,
                  "Buckets of such sizes are slow, but a fix would gain less than 1 % with the baseline's buckets.\n");
@@ -161,9 +161,8 @@ static void add_limit_named(const struct planning *planning, struct text *text)
     const bool is_unchecked =
         planning->platform.measured.curves > 0 && planning->platform.measured.node_bytes_per_s == 0;
     if (advice->limit == COST_BANDWIDTH && is_unchecked)
-        text_add(
-            text,
-            "If the network's nominal rate is far higher, fix the network first. calibrate --node-rate checks that.\n");
+        text_add(text, "If the network's nominal bandwidth is far higher, fix the network first. calibrate --node-rate "
+                       "checks that.\n");
 }
 
 /* The claim that the network hardly matters rests on overlap, which a script can lose. */

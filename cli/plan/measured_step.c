@@ -98,7 +98,7 @@ static bool add_rival(const struct planning *planning, const struct step_parts *
     const double rest_share = planning_rest_with(planning, parts, rival) / parts->measured_s;
     const bool explains_all = rest_share <= PLANNING_CLEAR_SHARE;
     if (candidate_stands_in(rival))
-        text_addf(text, "A %s at this link rate explains ", candidate_algorithm(rival));
+        text_addf(text, "A %s at this link bandwidth explains ", candidate_algorithm(rival));
     else
         text_addf(text, "NCCL's %s, as your logs measured it, explains ", candidate_algorithm(rival));
     if (explains_all)

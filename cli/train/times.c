@@ -118,8 +118,8 @@ enum status times_check_nodes(struct times *times, const struct method_plan *pla
         layout_describe_sites(&column->layout, &theirs);
         const enum status status =
             fail(STATUS_REFUSED,
-                 "--platform=%s: this --method can compute other bits on its nodes %s than on %s: use --nodes=%s, "
-                 "or train for this platform alone",
+                 "--platform=%s: this --method can round differently on its nodes %s than on %s: use --nodes=%s, or "
+                 "train for this platform alone",
                  column->platform.name, text_string(&theirs), text_string(&ours), text_string(&ours));
         text_release(&ours);
         text_release(&theirs);

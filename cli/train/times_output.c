@@ -15,7 +15,7 @@
 void times_print_models(const struct times *times, const char *learnt, size_t parameters)
 {
     const struct profile *profile = &times->profile;
-    printf("Time is simulated. Learnt: %s, %zu parameters. Timed: ", learnt, parameters);
+    printf("Time is simulated. Trained model: %s, %zu parameters. Timed model: ", learnt, parameters);
     if (times->timed == NULL)
         printf("as recorded in --meetings, regardless of --platform, --profile and --inject\n");
     else
@@ -120,9 +120,10 @@ static json_t *limits_json(const struct times *times, const json_t *summary)
     return json_pack(
         "[s* s s*]",
         own ? NULL
-            : "Times and bytes belong to the timed model. The steps to an accuracy hold only for the learnt model.",
+            : "Times and bytes belong to the timed model. The steps to an accuracy hold only for the trained model.",
         "Evaluation, checkpoints and data loading cost no simulated time. Message sizes do not depend on data.",
-        meets ? "The simulator decides the meetings. Steps and rates count the passes of all workers, not staleness."
+        meets ? "The simulator decides the meetings. Steps and throughput count the iterations of all workers, not "
+                "staleness."
               : NULL);
 }
 

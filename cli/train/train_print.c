@@ -85,7 +85,7 @@ static void print_exchange(const struct train_settings *settings, const struct c
     else
         printf("exchanged in buckets of up to %zu B", settings->bucket);
     if (settings->live)
-        printf(", by a thread beside the passes");
+        printf(", by a background thread");
     else
         printf(", overlap %s", settings->overlap ? "bucket" : "none");
     if (settings->platform == NULL && !settings->live)
@@ -112,7 +112,7 @@ static void print_schedule(const struct learning_rate *rate, uint64_t steps)
         printf("%s %llu", k > 0 ? "," : "", (unsigned long long)rate->milestone[k]);
     }
     if (within == 0)
-        printf(" (%s: the rate stays constant)", rate->milestones > 0 ? "beyond this run" : "no milestones");
+        printf(" (%s: the learning rate stays constant)", rate->milestones > 0 ? "beyond this run" : "no milestones");
 }
 
 /* Warn if the run is too short, or the batch too small, for the learning-rate schedule. */
@@ -121,18 +121,19 @@ static void print_odd_schedule(const struct learning_rate *rate, uint64_t steps)
     const double warm = rate->warmup_began + (double)rate->warmup, scaled = learning_rate_scaled(rate);
     const bool smooth = rate->schedule == RATE_COSINE || rate->schedule == RATE_POLYNOMIAL;
     if (smooth && learning_rate_last(rate) != rate->end)
-        printf("--lr-end=%g exceeds the scaled rate for %zu images: the rate stays at %g\n", rate->end,
-               rate->global_batch, scaled);
+        printf("--lr-end=%g exceeds the scaled learning rate for %zu images: the learning rate stays at %g\n",
+               rate->end, rate->global_batch, scaled);
     if (rate->warmup == 0)
         return;
     if (learning_rate_first(rate) != rate->warmup_from)
-        printf("--warmup-lr=%g exceeds the scaled rate for %zu images: no warm-up\n", rate->warmup_from,
+        printf("--warmup-lr=%g exceeds the scaled learning rate for %zu images: no warm-up\n", rate->warmup_from,
                rate->global_batch);
     if (warm > (double)steps)
-        printf("the warm-up ends at step %.0f, after the run: the rate of %g is not reached\n", warm, scaled);
+        printf("the warm-up ends at step %.0f, after the run: the learning rate of %g is not reached\n", warm, scaled);
     for (int k = 0; rate->schedule == RATE_STEP && k < rate->milestones && rate->milestone[k] < steps; k++)
         if (rate->milestone[k] > 0 && (double)rate->milestone[k] < warm) { /* 0 can mean "passed before resuming" */
-            printf("the rate falls at step %llu already, within the warm-up\n", (unsigned long long)rate->milestone[k]);
+            printf("the learning rate decays at step %llu already, within the warm-up\n",
+                   (unsigned long long)rate->milestone[k]);
             break;
         }
 }
@@ -200,12 +201,12 @@ void train_print_start(void *context, const struct train_start *start)
     print_data(settings, start);
     print_device(settings, start);
     if (settings->meetings != NULL && settings->platform == NULL)
-        printf("repeating %s: workers wait for their listed partners, so the times do not show the method's speed\n",
+        printf("replaying %s: workers wait for their listed partners, so the times do not show the method's speed\n",
                settings->meetings);
     if (settings->live)
         printf("rank 0 matches the workers as they arrive, and lists their meetings in meetings.txt; a step is %d "
-               "pass%s of any workers\n",
-               start->order->workers, start->order->workers == 1 ? "" : "es");
+               "iteration%s of any workers\n",
+               start->order->workers, plural((size_t)start->order->workers));
     if (start->decided[0] != '\0')
         printf("decided: %s\n", start->decided);
     if (start->steps < start->period)
@@ -297,7 +298,8 @@ static void print_passes(const json_t *summary)
     const json_t *passes = json_object_get(summary, "passes_of_workers");
     const size_t workers = json_array_size(passes);
     size_t slowest = 0, fastest = 0;
-    printf("%.4g passes/s of all workers; this counts work, not what is learnt\npasses of each worker:",
+    printf("throughput: %.4g iterations/s of all workers; this measures work, not convergence\n"
+           "iterations of each worker:",
            number(summary, "passes_per_s"));
     for (size_t rank = 0; rank < workers; rank++) {
         const json_int_t count = json_integer_value(json_array_get(passes, rank));

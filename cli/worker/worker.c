@@ -43,8 +43,8 @@ const struct option worker_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "auto",
      .choices = "auto|shm|tcp|net|verbs|efa|shm+tcp|shm+verbs|shm+efa|loopback",
-     .help = "how workers exchange data; `shm+` adds shared memory within a host. `auto` uses that, and between hosts "
-             "the best provider that works"},
+     .help = "network transport; the prefix `shm+` adds shared memory within a host; `auto` uses shared memory within "
+             "a host, and the best working libfabric provider between hosts"},
     {.key = "provider",
      .group = "network",
      .type = OPTION_STRING,
@@ -68,14 +68,14 @@ const struct option worker_options[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 64,
-     .help =
-         "number of receive operations posted in advance, per peer and lane, which is like an NCCL channel "
-         "(default 4; with --transport=tcp or net and no GPU, 8, or 32 if a round trip to rank 0 takes over 0.1 ms)"},
+     .help = "number of receive operations posted in advance, per peer and lane; a lane is like an NCCL channel "
+             "(default 4; with --transport=tcp or net and no GPU, the default is 8, or 32 if a round trip to rank 0 "
+             "takes over 0.1 ms)"},
     {.key = "nodes",
      .group = "network",
      .type = OPTION_STRING,
-     .help = "use this node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites (default: the real "
-             "one)"},
+     .help = "node layout that the algorithms assume, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites; "
+             "it also sets the number of workers (default: the job's real layout)"},
     {.key = "inject",
      .group = "network",
      .type = OPTION_STRING,

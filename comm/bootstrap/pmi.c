@@ -85,7 +85,7 @@ static enum status request(const char *line, const char *expected)
     if (!pmi_value(pmi.reply, "cmd", command, sizeof command) || strcmp(command, expected) != 0)
         return failed("PMI: unexpected reply", pmi.reply);
     if (pmi_value(pmi.reply, "rc", code, sizeof code) && strcmp(code, "0") != 0)
-        return failed("PMI: request refused", pmi.reply);
+        return failed("PMI: request rejected", pmi.reply);
     return STATUS_OK;
 }
 

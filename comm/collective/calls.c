@@ -118,7 +118,7 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
         }
     }
     if (!any)
-        text_add(text, "waiting for the members of a team");
+        text_add(text, "waiting for the members of a process group");
 }
 
 static void describe_call(const struct collective *c, char *text, size_t size)
@@ -129,7 +129,7 @@ static void describe_call(const struct collective *c, char *text, size_t size)
         snprintf(data, sizeof data, "of %zu bytes", c->count);
     else
         snprintf(data, sizeof data, "%s %s of %zu elements", reduce_op_name(c->op), dtype_name(c->dtype), c->count);
-    snprintf(text, size, "rank %d called %s %s%s in segments of %zu bytes%s%s (call %u of its team)",
+    snprintf(text, size, "rank %d called %s %s%s in segments of %zu bytes%s%s (call %u of its process group)",
              c->team->ranks[c->team->rank], c->name, data, c->on_device ? " in device memory" : "", c->mail->segment,
              format[0] != '\0' ? " on the wire as " : "", format, (unsigned)c->owner.epoch);
 }

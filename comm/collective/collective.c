@@ -119,7 +119,7 @@ static enum status check_request(const struct collective_request *request)
 {
     const struct shape *shape = request->shape;
     if (shape->workers != request->team->size)
-        return fail(STATUS_USAGE, "%s: the schedule is for %d workers, but the team has %d", request->name,
+        return fail(STATUS_USAGE, "%s: the schedule is for %d workers, but the process group has %d", request->name,
                     shape->workers, request->team->size);
     if (request->on_device && request->team->comm->calls.link == NULL)
         return fail(STATUS_USAGE, "%s: on_device is set, but the communicator has no device", request->name);

@@ -18,14 +18,15 @@ static enum status check_ranks(const struct comm *comm, const int *ranks, int co
     *mine = -1;
     for (int i = 0; i < count; i++) {
         if (ranks[i] < 0 || ranks[i] >= comm_size(comm))
-            return fail(STATUS_USAGE, "team: rank %d is not in 0..%d", ranks[i], comm_size(comm) - 1);
+            return fail(STATUS_USAGE, "process group: rank %d is not in 0..%d", ranks[i], comm_size(comm) - 1);
         for (int j = 0; j < i; j++)
             if (ranks[j] == ranks[i])
-                return fail(STATUS_USAGE, "team: rank %d is listed twice", ranks[i]);
+                return fail(STATUS_USAGE, "process group: rank %d is listed twice", ranks[i]);
         if (ranks[i] == comm_rank(comm))
             *mine = i;
     }
-    return *mine >= 0 ? STATUS_OK : fail(STATUS_USAGE, "team: this worker, rank %d, is not a member", comm_rank(comm));
+    return *mine >= 0 ? STATUS_OK
+                      : fail(STATUS_USAGE, "process group: this worker, rank %d, is not a member", comm_rank(comm));
 }
 
 struct agreement {
@@ -92,7 +93,7 @@ static enum status agree_on_id(struct comm *comm, struct team *team)
         TRY(await_messages(comm, &agreement, 1));
     }
     if (agreement.header.sequence >= TEAM_IDS)
-        return fail(STATUS_REFUSED, "team: more than %d teams at once: destroy some first", TEAM_IDS - 1);
+        return fail(STATUS_REFUSED, "process group: more than %d groups at once: destroy some first", TEAM_IDS - 1);
     team->id = (uint8_t)agreement.header.sequence;
     return STATUS_OK;
 }
@@ -103,7 +104,7 @@ enum status team_create(struct comm *comm, const int *ranks, int count, struct t
     int mine = -1;
     struct team *team;
     if (count < 1)
-        return fail(STATUS_USAGE, "team: at least one worker is needed");
+        return fail(STATUS_USAGE, "process group: at least one worker is needed");
     TRY(check_ranks(comm, ranks, count, &mine));
     TRY(NEW(team, 1));
     *team = (struct team){.comm = comm, .rank = mine, .size = count};

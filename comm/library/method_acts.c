@@ -254,7 +254,8 @@ int chorale_method_messages(chorale_method *method, size_t index, chorale_on_mes
     TRY(method_check_exchange(method, index));
     const struct act *act = &method->script.act[index];
     if (carrier_of(method, act) != CHORALE_BY_MESSAGES)
-        return fail(STATUS_USAGE, "messages: act %zu has another carrier: use chorale_method_exchange()", index);
+        return fail(STATUS_USAGE, "messages: act %zu uses another communication backend: use chorale_method_exchange()",
+                    index);
     for (const struct bucket *bucket = method->sent; bucket < method->sent + method->buckets; bucket++) {
         struct shape *shape;
         if (!act_covers(act, bucket))

@@ -147,7 +147,7 @@ int chorale_method_times_with(chorale_method *method, int shards, const chorale_
     if (shards == 1 && count == 0)
         return chorale_method_times(method, seconds, bytes);
     if (method->facts.asynchronous)
-        return fail(STATUS_REFUSED, "%s: further collectives would change who meets whom: use fixed partners",
+        return fail(STATUS_REFUSED, "%s: further collectives would change the selected partners: use fixed partners",
                     method->facts.method);
     TRY(check_calls(&calls));
     if (shards > method->platform.node_workers && unequal_any(&method->platform.unequal))

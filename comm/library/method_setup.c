@@ -29,7 +29,8 @@ static enum status check_options(const chorale_group *group, const chorale_metho
         if (((const unsigned char *)options)[i] != 0)
             return fail(STATUS_REFUSED, "method: an option is newer than libchorale " CHORALE_VERSION ": update it");
     if (!isfinite(options->pass_seconds) || options->pass_seconds < 0)
-        return fail(STATUS_USAGE, "method: the time of a pass is negative or not finite: use seconds");
+        return fail(STATUS_USAGE,
+                    "method: the time of a forward and backward pass is negative or not finite: use seconds");
     if (group == NULL && (options->workers < 1 || options->workers > WORKERS_MOST))
         return fail(STATUS_USAGE, "method: %d workers cannot be simulated: use 1 to %d", options->workers,
                     WORKERS_MOST);
@@ -245,7 +246,8 @@ static enum status plan_meetings(chorale_method *method, const chorale_method_op
         return STATUS_OK;
     if (method->group != NULL && !stored)
         return fail(STATUS_REFUSED,
-                    "%s: partners meet by time only on simulated workers: simulate it, and pass the stored meetings",
+                    "%s: partner selection by timing works only on simulated workers: simulate it, and pass the stored "
+                    "meetings",
                     method->facts.method);
     return method_list_meetings(method, stored ? options->meetings : NULL);
 }

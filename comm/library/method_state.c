@@ -223,7 +223,7 @@ static enum status load(chorale_method *method, int rank, const void *state, siz
     chorale_method *twin = NULL;
     TRY(check_worker(method, rank, "load"));
     if (method->facts.asynchronous)
-        return fail(STATUS_REFUSED, "load: an asynchronous run cannot resume: repeat it from its list of meetings");
+        return fail(STATUS_REFUSED, "load: an asynchronous run cannot resume: replay it from its list of meetings");
     if (method->finishes)
         return fail(STATUS_USAGE, "load: the run has finished: open a new method");
     TRY(read_header(state, bytes, &header));

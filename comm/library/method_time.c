@@ -37,7 +37,7 @@ enum status method_request(const chorale_method *method, uint64_t steps, struct 
 {
     const char *missing = steps == 0                         ? "the number of steps"
                           : method->platform.name[0] == '\0' ? "a platform"
-                          : method->pass_s == 0              ? "the time of a pass"
+                          : method->pass_s == 0              ? "the time of a forward and backward pass"
                                                              : NULL;
     if (missing != NULL)
         return fail(STATUS_USAGE, "%s: simulating time needs %s: add that option", method->facts.method, missing);
@@ -100,7 +100,7 @@ static enum status recall_meetings(chorale_method *method, const char *text, uin
     const enum status status = sim_clock_recall(list, &method->clock);
     method->clock.meetings = list;
     if (passes > 0 && steps_within(list, passes) < list->steps)
-        return fail(STATUS_USAGE, "meetings: a worker makes more than %llu passes: use the steps of the stored run",
+        return fail(STATUS_USAGE, "meetings: a worker makes more than %llu iterations: use the steps of the stored run",
                     (unsigned long long)passes);
     return status;
 }

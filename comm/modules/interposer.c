@@ -49,7 +49,7 @@ static const struct {
     [TYPE] = {"type",
               "chorale reduces float, double and signed integers of 32 and 64 bits (osu_allreduce: -T mpi_float)"},
     [OPERATOR] = {"operator", "chorale supports only MPI_SUM, MPI_MIN and MPI_MAX"},
-    [REFUSED] = {"the algorithm refuses this worker count", "`chorale list` shows others"},
+    [REFUSED] = {"the algorithm does not support this worker count", "`chorale list` shows others"},
     [INTERCOMM] = {"intercommunicator", "chorale supports only intracommunicators"},
     [OUTSIDE] = {"communicator with processes from outside MPI_COMM_WORLD", "chorale cannot connect to them"},
     [MANY] = {"more than 255 communicators at once", "free unused communicators earlier"},

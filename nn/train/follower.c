@@ -66,8 +66,8 @@ static enum status send_report(struct follower *follower, struct matchmaker_repo
 static enum status report_hang(struct job *job, double computing_s, double usual_s)
 {
     fail(STATUS_TIMEOUT,
-         "rank %d on %s: its computation seems to hang: it has taken %.1f s, and a usual pass takes %.3g s: check that "
-         "worker, or raise --deadline",
+         "rank %d on %s: its computation seems to hang: it has taken %.1f s, and a usual iteration takes %.3g s: check "
+         "that worker, or raise --deadline",
          job_rank(job), job_host(job), computing_s, usual_s);
     return job_fail(job, STATUS_TIMEOUT, status_message());
 }

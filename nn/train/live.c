@@ -57,8 +57,8 @@ static enum status open_log(struct live *live, const struct meetings_log_mark *s
     TRY_TO(done, meetings_log_open(&request, &live->log));
     if (!meetings_log_hash(live->log, &hash))
         trainer->request->note(trainer->request->context,
-                               "--resume: the checkpoint's " LIST_NAME " is missing or was changed: the run goes on "
-                               "without a list, so it cannot be repeated");
+                               "--resume: the checkpoint's " LIST_NAME
+                               " is missing or was changed: the run goes on without a list, so it cannot be replayed");
 done:
     text_release(&path);
     text_release(&saved_path);

@@ -44,9 +44,9 @@ static void warn_of_threads(const struct trainer *trainer)
                        "--meetings: its workers had %d thread%s each, and these have %d: rounding may differ", theirs,
                        plural((size_t)theirs), ours);
     else
-        (void)snprintf(
-            line, sizeof line,
-            "--meetings: its workers had unequal --threads: rounding differs unless each has the same again");
+        (void)snprintf(line, sizeof line,
+                       "--meetings: its workers had different --threads: rounding differs unless each worker has its "
+                       "original count");
     trainer->request->note(trainer->request->context, line);
 }
 

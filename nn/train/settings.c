@@ -140,19 +140,19 @@ struct setting {
  * differing option, which should be the one that the user set. */
 static const struct setting table[] = {
     ROW("allreduce", CUSTOM(describe_spec), RESULT, "basics", VALUE(SPEC, "ring"),
-        "algorithm or method; see chorale list"),
-    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", MODEL_NAMES), "network to train"),
+        "allreduce algorithm or training method; see chorale list"),
+    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", MODEL_NAMES), "model to train"),
     ROW("data", FIELD(data), LOCAL, "basics", STRING(NULL),
         "data set as PATH, FORMAT:PATH or synthetic; see chorale data --help (default Debian's Fashion-MNIST)"),
-    ROW("batch", FIELD(batch), RESULT, "basics", INT("16", 1, 65536), "images per worker and step"),
+    ROW("batch", FIELD(batch), RESULT, "basics", INT("16", 1, 65536), "batch size per worker, in images"),
     ROW("steps", FIELD(steps), WORKERS, "basics", INT(NULL, 1, 1e12), "run length in steps, instead of --epochs"),
     ROW("epochs", FIELD(epochs), COMPARED, "basics", REAL("1", 1e-6, 1e6), "run length in epochs"),
     ROW("optimizer", FIELD(optimizer.rule), RESULT, "basics", CHOICE("sgd", "sgd|nesterov|lars|adamw"),
-        "update rule; adamw changes three defaults to PyTorch's: --lr=0.001 --lr-batch=0 --weight-decay=0.01"),
+        "optimizer; adamw changes three defaults to match PyTorch: --lr=0.001 --lr-batch=0 --weight-decay=0.01"),
     ROW("lr", FIELD(lr), RESULT, "basics", REAL("0.1", 0, 1e6),
         "base learning rate; scaled by the ratio of the global batch size to --lr-batch"),
     ROW("device", CUSTOM(describe_device), RESULT, "basics", STRING("cpu"),
-        "cpu, cuda, cuda:NUMBER, or replay:FILE to emulate a device by sleeping for the times in a profile"),
+        "cpu, cuda, cuda:NUMBER, or replay:FILE, which computes nothing and sleeps for the compute times of a profile"),
     ROW("eval", CUSTOM(describe_eval), WORKERS, "basics", STRING("epoch"),
         "interval of evaluations on the test set: epoch, a number of steps, end or never"),
     ROW("recipe", FIELD(recipe), SUMMARY, "basics", STRING(NULL),
@@ -165,12 +165,13 @@ static const struct setting table[] = {
     ROW("augment", FIELD(augment), WORKERS, "data", CHOICE(NULL, "none|crop-flip"),
         "augmentation of training images (default crop-flip for colour photographs, otherwise none)"),
     ROW("shard", CUSTOM(describe_shard), RESULT, "data", STRING("global"),
-        "split of the data among workers: global = reshuffled every epoch; fixed = as in ChainerMN; label = sorted by "
-        "label; dirichlet:ALPHA = random class proportions, more unequal for a smaller ALPHA"),
+        "how the data is split among workers: global = reshuffled every epoch; fixed = as in ChainerMN; label = sorted "
+        "by label; dirichlet:ALPHA = random class proportions, more strongly non-IID for a smaller ALPHA"),
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
     ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("4", 1, DATA_RULES_NEWEST),
-        "rules that select a data set's files; 1 to 3 are those of earlier releases (docs/data.md)"),
+        "version of the rules that decide which files of a data set are used; 1 to 3 reproduce earlier releases "
+        "(docs/data.md)"),
     ROW("holdout", FIELD(holdout), RESULT, "data", INT("0", 0, 1e9),
         "keep this many training images out of training, and evaluate on them instead of the test set; 0 = off"),
     ROW("eval-images", FIELD(eval_images), WORKERS | SUMMARY, "data", INT("0", 0, 1e9),
@@ -211,7 +212,8 @@ static const struct setting table[] = {
     ROW("lr-schedule", FIELD(schedule), COMPARED, MODEL, CHOICE("step", "constant|step|cosine|polynomial"),
         "learning-rate schedule after the warm-up"),
     ROW("decay-epochs", FIELD(decay_epochs), COMPARED, MODEL, STRING(NULL),
-        "epochs after which the step schedule lowers the rate, e.g. 30,60,80 (default 1/3, 2/3 and 8/9 of the run)",
+        "epochs after which the step schedule lowers the learning rate, e.g. 30,60,80 (default 1/3, 2/3 and 8/9 of the "
+        "run)",
         .schedules = "step", CUSTOM(describe_decay)),
     ROW("decay-factor", FIELD(decay_factor), COMPARED, MODEL, REAL("0.1", 0, 1),
         "factor by which the step schedule multiplies the learning rate", .schedules = "step"),
@@ -230,15 +232,17 @@ static const struct setting table[] = {
         "limit --warmup-lr and --lr-end to the scaled learning rate, unless they exceed --lr"),
 
     ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, "none|bucket"),
-        "none = use the gradient after the backward pass; bucket = update and exchange each bucket as soon as it is "
-        "ready (default bucket, except with MPI)"),
+        "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
+        "update each bucket as soon as its gradients are ready (default bucket, except with MPI)"),
     ROW("bucket", CUSTOM(describe_bucket), COMPARED, "exchange", STRING(NULL),
         "gradient bucket size in bytes; tensor = one bucket per tensor; all or 0 = one bucket " BUCKET_DEFAULT_TEXT),
     ROW("tiny-buckets", FIELD(joins_tiny), RESULT, "exchange", CHOICE(NULL, "keep|join"), BUCKET_TINY_TEXT),
     ROW("wire", CUSTOM(describe_wire), RESULT, "exchange", STRING(NULL),
-        "data format on the wire, e.g. f16 or top-k:ratio=0.01; see chorale list (default f32, or the method's own)"),
+        "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01; see chorale list (default "
+        "f32, or the method's own)"),
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
-        "error feedback on a graph that changes with each step: one residual for all its turns, or one for each"),
+        "error-feedback residuals on a time-varying graph: shared = one residual in all; per-turn = one for each step "
+        "of the graph's period"),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, replacing older ones; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
@@ -252,21 +256,23 @@ static const struct setting table[] = {
     ROW("loss-scale", FIELD(loss_scale), RESULT, "device", REAL(NULL, 1, 16777216),
         "loss scale for --precision=f16, a power of two (default 1024)"),
     ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(NULL, "fixed|dynamic"),
-        "fixed = an overflow of f16 ends the run; dynamic = all workers skip that step and halve the loss scale "
-        "(default dynamic, but fixed with --loss-scale or an asynchronous method)"),
+        "response to an overflow of f16: fixed = the run fails; dynamic = all workers skip that step and halve the "
+        "loss scale (default dynamic, but fixed with --loss-scale or an asynchronous method)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
     ROW("winograd", FIELD(narrow_winograd), SUMMARY, "device", CHOICE("auto", "auto|avx2"),
-        "code for 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds differently"),
+        "implementation of 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds "
+        "differently"),
     ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
     ROW("pointwise", FIELD(onednn_pointwise), SUMMARY, "device", CHOICE("auto", "auto|onednn"),
-        "code for 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds differently"),
-    {.option = {.key = "engines", .type = OPTION_STRING, .group = "device", .help = "accepted, but has no effect"}},
+        "implementation of 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds "
+        "differently"),
+    {.option = {.key = "engines", .type = OPTION_STRING, .group = "device", .help = "obsolete option without effect"}},
     {.option = {.key = "convolutions",
                 .type = OPTION_CHOICE,
                 .choices = "graph|legacy",
                 .group = "device",
-                .help = "accepted, but convolutions always use cuDNN's graph API"}},
+                .help = "obsolete option without effect; convolutions always use cuDNN's graph API"}},
     ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(NULL),
         "write the measured layer times to this file, for --device=replay and chorale sim"),
 
@@ -280,23 +286,27 @@ static const struct setting table[] = {
     ROW("change-workers", FIELD(change_workers), WORKERS, "checkpoints", FLAG,
         "allow --resume with a different worker count or batch size"),
     ROW("tolerate", FIELD(tolerate), WORKERS | SUMMARY, "checkpoints", INT("0", 0, 1023),
-        "number of dead or hung workers that the run can do without; methods with an allreduce need --checkpoint"),
+        "fault tolerance: the number of failed or hung workers that the run survives; methods with an allreduce need "
+        "--checkpoint"),
     ROW("max-restarts", FIELD(max_restarts), LOCAL, "checkpoints", INT("0", 0, 1e6),
-        "with -n and --tolerate: total number of times that killed workers are started again"),
+        "with -n and --tolerate: total number of times that killed workers are restarted"),
 
     ROW("platform", FIELD(platform), LOCAL, "simulated time", STRING(NULL),
-        "clusters to simulate, as files or names such as ethernet-1g,ethernet-10g. All -n workers then train in this "
-        "process and share --threads threads"),
+        "clusters to simulate, as platform files or bundled names such as ethernet-1g,ethernet-10g. All -n workers "
+        "then train in this process and share --threads threads"),
     ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(NULL),
-        "compute times and size of the timed model, as a file or a name such as p100-fp32 (default: measure --model)"),
+        "compute times and gradient size for the simulated clock, as a profile file or a bundled name such as "
+        "p100-fp32 (default: measure --model on this host)"),
     ROW("reduce-on", .type = NO_FIELD, LOCAL, "simulated time", CHOICE(NULL, "platform|gpu"),
-        "simulated cost of sums, as in chorale sim train (default: gpu for a GPU's --profile)"),
+        "where the simulated reductions run, as in chorale sim train (default: gpu for a GPU's --profile)"),
     ROW("eval-workers", FIELD(eval_workers), LOCAL, "simulated time", INT("8", 0, 1024),
-        "number of evenly spaced workers whose own models the last evaluation tests"),
+        "number of workers, evenly spaced by rank, whose local models are tested in the last evaluation"),
     ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(NULL),
-        "meetings.txt of an asynchronous run to repeat; without --platform, on real workers with that run's --threads"),
+        "replay an asynchronous run from its meetings.txt, which lists the workers of each exchange; without "
+        "--platform, real workers replay it with that run's --threads"),
     ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(NULL),
-        "folder of a finished run; add the times of --platform and --inject to it without training"),
+        "folder of a finished run, to which simulated times for --platform and --inject are added without training "
+        "again"),
 
     /* These values are not parsed here. They are listed so that they are compared and saved like the options above. */
     {.option.key = "seed", FIELD(seed), .uses = RESULT, VALUE(INT, NULL)},
@@ -513,7 +523,7 @@ static enum status resolve_checkpoint(struct train_settings *settings)
         return fail(STATUS_USAGE, "--checkpoint=%s: expected epoch, a number of steps, end, or never", when);
     settings->checkpoint_steps = (uint64_t)steps;
     if (settings->profile != NULL && (settings->resume != NULL || strcmp(when, "never") != 0))
-        return fail(STATUS_REFUSED, "--%s: an emulated device learns nothing, so it has no checkpoints",
+        return fail(STATUS_REFUSED, "--%s: an emulated device trains no model, so it has no checkpoints",
                     settings->resume != NULL ? "resume" : "checkpoint");
     return STATUS_OK;
 }
@@ -542,7 +552,7 @@ static enum status resolve_meetings(struct train_settings *settings)
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: a run with --meetings keeps no moving average: remove the option");
     if (settings->profile != NULL)
-        return fail(STATUS_REFUSED, "--meetings: an emulated device has no result to repeat: use --device=cpu");
+        return fail(STATUS_REFUSED, "--meetings: an emulated device has no result to replay: use --device=cpu");
     return STATUS_OK;
 }
 
@@ -552,9 +562,8 @@ static enum status resolve_live(struct train_settings *settings)
         return STATUS_OK;
     settings->overlap = false; /* as in a repeat, and with its buckets */
     if (settings->tolerate > 0)
-        return fail(STATUS_REFUSED,
-                    "--tolerate: a worker that dies in a meeting spoils its partners' models: remove the "
-                    "option, and restart with --resume after a failure");
+        return fail(STATUS_REFUSED, "--tolerate: a worker that fails during an asynchronous exchange corrupts its "
+                                    "partners' models: remove the option, and restart with --resume after a failure");
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: asynchronous workers keep no moving average: remove the option");
     if (settings->change_workers)

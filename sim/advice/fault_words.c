@@ -39,7 +39,7 @@ static void add_channels(struct channels channels, struct text *text)
         text_addf(text, "\nThe lines of %d of the log's %d receiving channels lack GDRDMA", channels.without_gdr,
                   channels.receiving);
     text_add(text, ", so data passes through host memory. That may be the cause:\n"
-                   "with GPUDirect RDMA, NCCL can reach about 93 % of the nominal rate.");
+                   "with GPUDirect RDMA, NCCL can reach about 93 % of the nominal bandwidth.");
 }
 
 static void describe_shortfall(const struct fault *fault, struct text *text)
@@ -48,7 +48,7 @@ static void describe_shortfall(const struct fault *fault, struct text *text)
         add_subject(fault->curve, text);
     else
         text_add(text, "Between nodes, chorale");
-    text_addf(text, " reaches %ld %% of the nominal rate: ", lround(100 * fault->reached / fault->expected));
+    text_addf(text, " reaches %ld %% of the nominal bandwidth: ", lround(100 * fault->reached / fault->expected));
     add_rate(fault->reached, text);
     text_add(text, ", where ");
     text_add_real(text, fault->expected * 8e-9, 6);
@@ -137,7 +137,7 @@ static void add_saving(const struct platform *platform, const struct fault *faul
 {
     const struct library_curve *curve = fault->curve;
     if (curve == NULL) {
-        text_addf(text, "At that rate, large vectors would travel up to %.1f times as fast.\n",
+        text_addf(text, "At that bandwidth, large vectors would travel up to %.1f times as fast.\n",
                   nccl_mpi_rate(&platform->measured) / fault->reached);
         return;
     }

@@ -345,7 +345,7 @@ static enum status add_trees(const struct invent_request *request, const struct 
         if (keeps && !gains(costly_s, invention->tuned.time_s)) { /* The cost slows the catalogue too. */
             if (other.known == 0)
                 TRY(tune_catalogue(costly, &other));
-            invention->why_no_trees = "the gain of trees does not survive 1 us per send and receive";
+            invention->why_no_trees = "trees gain nothing if each send and receive costs 1 us";
             keeps = gains(costly_s, other.tuned.time_s);
         }
         invention->finalists += keeps;
@@ -392,7 +392,7 @@ static enum status search(const struct invent_request *request, struct invention
 {
     const struct platform *platform = request->network.platform;
     const size_t workers = (size_t)request->network.layout->workers;
-    *invention = (struct invention){.why_no_trees = "the catalogue is within the simulator's error of the bound"};
+    *invention = (struct invention){.why_no_trees = "the catalogue is within the simulator's error of the lower bound"};
     if (workers > INVENT_WORKERS_MOST || request->count > INVENT_BYTES_MOST / sizeof(float) / workers)
         return fail(STATUS_REFUSED,
                     "invent: the limits are %d workers, and %zuG in all their vectors together: use fewer workers "

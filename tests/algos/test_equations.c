@@ -688,7 +688,7 @@ Test(identities, are_explained_with_their_limits)
 {
     static const char *const cases[][2] = {
         {"local", "local:period=1 equals synchronous, up to rounding, only with SGD or Nesterov"},
-        {"local", "local equals synchronous on one worker, bit for bit, with every optimizer\n"},
+        {"local", "local equals synchronous on one worker, bitwise identical, with every optimizer\n"},
         {"local", "declares its identities"},
         {"slowmo", "at a constant"},
         {"choco", "--wire=f32"},

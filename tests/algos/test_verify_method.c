@@ -259,13 +259,13 @@ Test(verify_method, a_false_claim_of_equal_bits_is_found)
 Test(explain_method, derives_acts_overlap_and_memory)
 {
     static const char *const cases[][2] = {
-        {"synchronous", "gradient = mean(gradient) by ring\n        hidden behind the rest of backward\n"},
+        {"synchronous", "gradient = mean(gradient) by ring\n        overlapped with the rest of backward\n"},
         {"synchronous", "equal on all workers"},
         {"synchronous", "3 vectors: parameters, gradient, momentum; AdamW adds one\n"},
-        {"double-buffered", "hidden behind the rest of backward, and the next step\n"},
-        {"gossip:graph=ring", "parameters = mix(parameters) by ring\n        hidden behind the rest of backward\n"},
+        {"double-buffered", "overlapped with the rest of backward, and the next step\n"},
+        {"gossip:graph=ring", "parameters = mix(parameters) by ring\n        overlapped with the rest of backward\n"},
         {"gossip", "4 vectors"},
-        {"gossip:order=overlapped", "hidden behind forward and backward\n"},
+        {"gossip:order=overlapped", "overlapped with forward and backward\n"},
         {"sgp:order=overlapped", ", and the next step\n"},
         {"local:period=9,warmup=4", "steps 4 to 11\n"},
         {"diloco:period=12,fragments=2,late=3", ", and the next 3 steps\n"},

@@ -116,7 +116,7 @@ class Faults(Case):
         report = self.calibrate({4: lambda _: 12}, "--node-rate=800Gbit/s")
         (fault,) = self.json(words)["faults"]
         for text in report, self.text(words):
-            self.assertRegex(text, r"\AOn 4 nodes, NCCL reaches 12 % of the nominal rate")
+            self.assertRegex(text, r"\AOn 4 nodes, NCCL reaches 12 % of the nominal bandwidth")
         self.assertEqual(fault["kind"], "shortfall")
         report = self.calibrate({4: lambda _: 93}, "--node-rate=800Gbit/s")
         healthy = self.json(words)

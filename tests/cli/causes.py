@@ -163,7 +163,7 @@ class OtherAlgorithm(Case):
         self.assertAlmostEqual(ring["unexplained_ms"], 1707 - ring["step_ms"])
         self.assertEqual(self.json(ring["sim"][len("chorale ") :])["step_ms"], ring["step_ms"])
         text = self.text(f"{self.SLOW} --measured-step=1.707s")
-        self.assertIn("A ring at this link rate explains the whole step", text)
+        self.assertIn("A ring at this link bandwidth explains the whole step", text)
         self.assertNotIn("find its cause first", text)
 
     def test_the_proposed_tree_has_the_stated_gain(self):

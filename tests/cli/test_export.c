@@ -48,7 +48,7 @@ Test(export, writes_every_format)
 Test(export, exported_xml_works_with_verify_explain_sim_and_bench)
 {
     succeeds("export --allreduce=double-binary-tree -n 5 --out=tree.xml", "tree.xml");
-    succeeds("verify --allreduce=msccl:file=tree.xml -n 5", "1 proved, 0 refused, 0 broken");
+    succeeds("verify --allreduce=msccl:file=tree.xml -n 5", "1 proved, 0 rejected, 0 broken");
     succeeds("explain --allreduce=msccl:file=tree.xml -n 5", "double-binary-tree");
     succeeds("sim allreduce --allreduce=msccl:file=tree.xml -n 5 --bytes=1M --platform=" FDR, "msccl:file=tree.xml");
     struct outcome outcome;

@@ -192,9 +192,9 @@ Test(replicas, test_a_stated_sample_of_workers_and_images)
 Test(replicas, time_each_step_on_each_platform)
 {
     expect_output("\"$CHORALE\" " TIMED "-n 3 --overlap=none --platform=ideal,slow --out=run >out && head -1 out && "
-                  "grep -E '^ +8 +[0-9.]+ +[0-9.]+ +8.000 +24.000$' out && grep 'only for the learnt' out && "
+                  "grep -E '^ +8 +[0-9.]+ +[0-9.]+ +8.000 +24.000$' out && grep 'only for the trained' out && "
                   "grep 'slow: 30.000 s, 0.16 MB sent' out",
-                  "Timed: big, 0.012 MB, on abacus (a stand-in)");
+                  "Timed model: big, 0.012 MB, on abacus (a stand-in)");
     json_t *summary = run("train --add-times=run --platform=slow --inject=straggler=1:4");
     json_t *log = read_log("run/metrics.jsonl");
     cr_expect_str_eq(string_of(summary, "mode"), "simulated");

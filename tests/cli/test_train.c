@@ -186,17 +186,17 @@ Test(train, prints_the_learning_rate_schedule)
         const char *words, *expected;
     } cases[] = {{"--steps=20", ", step x0.1 at steps 7, 14, 18, warm-up 0 steps"},
                  {"--steps=3 --decay-epochs=0.001 --decay-factor=0.5",
-                  ", step x0.5 at step 8 (beyond this run: the rate stays constant)"},
-                 {"--steps=3 --decay-epochs=", ", step (no milestones: the rate stays constant)"},
+                  ", step x0.5 at step 8 (beyond this run: the learning rate stays constant)"},
+                 {"--steps=3 --decay-epochs=", ", step (no milestones: the learning rate stays constant)"},
                  {"--steps=3 --lr-schedule=cosine --lr-end=0.01 --warmup-steps=1",
                   ", cosine from 0.003125 to 0.003125 at step 3, warm-up 1 step from 0 to 0.003125\n"
-                  "--lr-end=0.01 exceeds the scaled rate for 8 images: the rate stays at 0.003125\n"},
+                  "--lr-end=0.01 exceeds the scaled learning rate for 8 images: the learning rate stays at 0.003125\n"},
                  {"--steps=3 --lr-schedule=polynomial --lr-end=0.001 --warmup-steps=2 --warmup-lr=0.1",
                   ", polynomial from 0.003125 to 0.001 at step 3, warm-up 2 steps from 0.003125 to 0.003125\n"
-                  "--warmup-lr=0.1 exceeds the scaled rate for 8 images: no warm-up\n"},
+                  "--warmup-lr=0.1 exceeds the scaled learning rate for 8 images: no warm-up\n"},
                  {"--steps=2 --warmup-steps=5",
-                  "\nthe warm-up ends at step 5, after the run: the rate of 0.003125 is not reached\n"},
-                 {"--steps=20 --warmup-steps=8", "\nthe rate falls at step 7 already, within the warm-up\n"},
+                  "\nthe warm-up ends at step 5, after the run: the learning rate of 0.003125 is not reached\n"},
+                 {"--steps=20 --warmup-steps=8", "\nthe learning rate decays at step 7 already, within the warm-up\n"},
                  {"--steps=1 --lr-schedule=constant",
                   "1 step, global batch 8, lr 0.1 for 256 images, scaled to 0.003125 for 8, constant"}};
     for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {

@@ -68,7 +68,7 @@ Test(usage, rejects_invalid_options)
     REFUSED("bench --alreduce=ring", 2, "--alreduce", "did you mean --allreduce?");
     REFUSED("list --jsn", 2, "--jsn", "did you mean --json?");
     REFUSED("bench -n", 2, "--workers");
-    REFUSED("bench -n 2 ring", 2, "\"ring\"");
+    REFUSED("bench -n 2 rong", 2, "\"rong\"", "did you mean ring?");
     REFUSED("bench --iters=0", 2, "--iters=0", "from 1");
     REFUSED("bench --iters=3x", 2, "--iters=3x", "whole number");
     REFUSED("bench --dtype=f33", 2, "element type f33", "did you mean f32?");

@@ -145,5 +145,5 @@ Test(values, long_work_is_estimated_and_a_killed_proof_is_not_broken)
                   "1\n");
     expect_script("ulimit -t 1; \"$CHORALE\" verify --allreduce=ring -n 16384 >out; echo $?; tail -n 1 out; "
                   "! grep BROKEN out",
-                  "1\n0 proved, 0 refused, 0 broken, 1 not checked\n");
+                  "1\n0 proved, 0 rejected, 0 broken, 1 not checked\n");
 }

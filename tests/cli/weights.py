@@ -385,7 +385,7 @@ class Weights(InFolder):
             ("bn2.bias", None, "missing"),
             ("fc.bias", None, "missing"),
             ("fc.weight", None, "missing"),
-            ("extra", np.zeros(1, "f4"), "no part"),
+            ("extra", np.zeros(1, "f4"), "not part"),
             ("bn1.bias", np.full(16, np.nan, "f4"), "not finite"),
             ("bn1.running_var", -np.ones(16, "f4"), "negative"),
             ("bn1.bias", np.zeros(16), "F64"),

@@ -317,7 +317,7 @@ Test(pmi, fails_on_bad_replies)
     longest[sizeof longest - 1] = '\0';
     expect_bad_start("", false, "within the deadline");
     expect_bad_start("cmd=response_to_init rc=0\n", true, "PMI_FD: ");
-    expect_bad_start("cmd=response_to_init rc=1 msg=no\n", false, "refused");
+    expect_bad_start("cmd=response_to_init rc=1 msg=no\n", false, "rejected");
     expect_bad_start("cmd=barrier_out\n", false, "unexpected reply");
     expect_bad_start("\n", false, "unexpected reply");
     expect_bad_start("cmd=response_to_init rc=0\ncmd=my_kvsname\n", false, "no kvsname");

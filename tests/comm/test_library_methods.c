@@ -374,7 +374,7 @@ static void own_the_vectors(struct player *p)
     for (size_t wrong = 0; wrong <= acts; wrong += acts)
         MUST(chorale_method_exchange(method, wrong, model, NULL, &work) == CHORALE_USAGE && error_has("no exchange"));
     MUST(chorale_method_exchange(method, 1, model, model, &work) == CHORALE_USAGE);
-    MUST(chorale_method_messages(method, 1, NULL, NULL) == CHORALE_USAGE && error_has("another carrier"));
+    MUST(chorale_method_messages(method, 1, NULL, NULL) == CHORALE_USAGE && error_has("another communication backend"));
     OK(chorale_method_exchange(method, 1, model, NULL, &work));
     OK(chorale_wait(work, 0));
     MUST(model[0] == 1 && model[SHORT - 1] == 1);
@@ -592,7 +592,7 @@ Test(simulated, asynchronous_runs_fit_the_loops_and_can_be_repeated)
         cr_assert_float_eq(seconds[run.facts->steps], 32, 3);
         cr_assert_float_eq(seconds[run.facts->steps], repeated[run.facts->steps], 1e-6);
         stored.steps = 20;
-        FAILS(chorale_method_open(NULL, &stored, &method), CHORALE_USAGE, "more than 20 passes");
+        FAILS(chorale_method_open(NULL, &stored, &method), CHORALE_USAGE, "more than 20 iterations");
         chorale_method_close(run.method);
         chorale_method_close(again.method);
     }

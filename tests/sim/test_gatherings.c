@@ -230,7 +230,7 @@ Test(gatherings, an_unreachable_quorum_names_the_missing_workers)
 Test(gatherings, unsupported_combinations_are_refused)
 {
     static const char *const cases[][2] = {{"async-diloco:fragments=2", "use fragments=1"},
-                                           {"diloco:inner=quorum,late=1", "no late results"},
+                                           {"diloco:inner=quorum,late=1", "no delayed results"},
                                            {"ad-psgd:warmup=3", "no warm-up"},
                                            {"ad-psgd:period=3", "all workers at one step"},
                                            {"sgp:graph=pair", "do not hold"},
@@ -242,8 +242,8 @@ Test(gatherings, unsupported_combinations_are_refused)
     struct shape *shape;
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
         EXPECT_FAIL(STATUS_REFUSED, cases[i][1], plan_of(cases[i][0], 5, &plan));
-    EXPECT_FAIL(STATUS_USAGE, "is a gathering", plan_of("quorum", 5, &plan));
-    EXPECT_FAIL(STATUS_USAGE, "is a gathering", plan_of("hierarchical:inter=pair", 5, &plan));
+    EXPECT_FAIL(STATUS_USAGE, "is a partner selection rule", plan_of("quorum", 5, &plan));
+    EXPECT_FAIL(STATUS_USAGE, "is a partner selection rule", plan_of("hierarchical:inter=pair", 5, &plan));
     OK(plan_of("async-diloco", 5, &plan));
     OK(wire_format_parse("top-k", &wire));
     EXPECT_FAIL(STATUS_REFUSED, "residual", traffic_check_method(plan, &wire));

@@ -111,7 +111,7 @@ if mkdir "$group" 2>/dev/null && echo $((64 << 20)) >"$group/memory.limit_in_byt
     expect "the error names the worker" one_line 'rank 1 on [^:]*: killed by signal 9 \(SIGKILL\).*memory'
     expect "buffers above the cgroup limit" ends_with 0 "$chorale" run -n 3 -- \
         sh -c "test \$RANK = 1 && echo \$\$ >$group/cgroup.procs; $worker --allreduce=ring -b 64M -e 64M --iters=2 -w 0"
-    expect "they are refused" grep -q 'refused: bench: the host of rank 1 has too little memory' out
+    expect "they are refused" grep -q 'rejected: bench: the host of rank 1 has too little memory' out
     expect "nothing is left behind" nothing_is_left
 else
     printf 'jobs: skipped: out of memory: cannot create a memory cgroup\n'

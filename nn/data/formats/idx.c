@@ -42,7 +42,7 @@ static enum status find_file(const char *folder, const char *prefix, const char 
     TRY(format_in(&set->memory, path, "%s/%s-%s", folder, prefix, rest));
     TRY(format_in(&set->memory, &packed, "%s.gz", *path));
     if (file_exists(packed) && file_exists(*path))
-        text_addf(set_note(set), "%s-%s is read, not the .gz beside it", prefix, rest);
+        text_addf(set_note(set), "%s-%s is read, not the .gz next to it", prefix, rest);
     else if (file_exists(packed))
         *path = packed;
     return STATUS_OK;

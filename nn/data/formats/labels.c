@@ -341,7 +341,8 @@ static enum status use_truth(struct search *search, const char *path)
     if (map == NULL)
         return fail(
             STATUS_FORMAT,
-            "%s has the development kit's own class numbers; put the kit's meta.mat or map_clsloc.txt beside it", path);
+            "%s has the development kit's own class numbers; put the kit's meta.mat or map_clsloc.txt next to it",
+            path);
     TRY(devkit_read(&search->memory, map, &devkit));
     return use_devkit(search, path, &devkit, &truth);
 }

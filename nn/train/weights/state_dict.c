@@ -271,7 +271,7 @@ static enum status describe(struct reading *reading, const char *wanted, struct 
     weights->has_normalisation = own || weights->assumes_imagenet;
     if (own && !weights_parse_normalisation(reading->about, &weights->normalisation))
         return fail(STATUS_FORMAT, "\"mean\" or \"std\" in %s is invalid: each needs three numbers",
-                    stated != NULL ? "its metadata" : "the config.json beside it");
+                    stated != NULL ? "its metadata" : "the config.json next to it");
     weights->class_names = json_incref(json_object_get(reading->about, "class_names"));
     const enum status status = create_model(reading, name, weights);
     return status == STATUS_USAGE ? STATUS_FORMAT : status;
@@ -305,7 +305,7 @@ static enum status check_entries(const struct reading *reading, const struct wei
         for (entry = first; entry < end && strcmp(entry->name, name) != 0;)
             entry++;
         if (entry == end)
-            return fail(STATUS_FORMAT, "tensor %.200s is no part of %s: check --model", name, model);
+            return fail(STATUS_FORMAT, "tensor %.200s is not part of %s: check --model", name, model);
     }
     return STATUS_OK;
 }

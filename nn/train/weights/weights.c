@@ -115,7 +115,7 @@ void weights_warn(const struct weights *weights, void (*note)(void *context, con
                       "writes their average");
     if (weights->assumes_imagenet)
         note(context, "--init: the weights do not state their normalisation, so ImageNet's is assumed: for another, "
-                      "put timm's config.json beside them");
+                      "put timm's config.json next to them");
 }
 
 bool weights_fit(const struct weights *weights, int classes)
