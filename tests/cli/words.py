@@ -2,6 +2,7 @@
 """words.py PROGRAM - checks the synonyms of options, and the hints for a newcomer's mistakes."""
 
 import json
+import os
 import pathlib
 import re
 import shlex
@@ -10,9 +11,11 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from unittest import mock
 
 PROGRAM = str(pathlib.Path(sys.argv[1]).resolve())
 SYNONYMS = [("method", "allreduce"), ("pass", "step"), ("bytes", "sizes"), ("workers", "gpus")]
+CORRECTED = "; corrected command: "
 TINY = "--model=lenet --image-size=16 --data=synthetic --batch=2"
 
 
@@ -30,9 +33,159 @@ class Words(unittest.TestCase):
         self.assertEqual(done.returncode, code, f"{command}: {done.stderr}")
         return done
 
-    def test_every_command_has_both_words_of_an_idea_or_neither(self):
+    def commands(self):
         overview = self.chorale("--help").stdout.split("commands:\n")[1].split("\n\n")[0]
-        for command in (line.split()[0] for line in overview.splitlines()):
+        return [line.split()[0] for line in overview.splitlines()]
+
+    def test_a_bare_method_is_the_value_of_method(self):
+        for command, methods in (
+            ("explain -n 4", "ring"),
+            ("explain --json", "diloco:period=3,inner=[hierarchical:inter=rhd]"),
+            ("verify -n 2..4", "rhd,ring"),
+            ("verify -n 2", "methods"),
+            ("export --out=a.xml", "rhd"),
+            ("sim allreduce --platform=ideal --bytes=1K --costs-out=a.csv", "rhd,rd"),
+            ("plan --platform=ideal -n 2 --parameters=1M --pass=1s", "chain"),
+            ("parse option sim train", "local:period=4,ring"),
+        ):
+            expected = self.chorale(f"{command} --method={methods}").stdout
+            found = self.chorale(f"{command} {methods}").stdout
+            if command.startswith("sim"):  # Its table has wall times.
+                self.assertRegex((self.folder / "a.csv").read_text(), "halving.*\nrecursive-d")
+            else:
+                self.assertEqual(found, expected, command)
+
+    def test_workers_get_a_bare_method(self):
+        summary = self.chorale(f"train rd -n 2 {TINY} --steps=1 --eval=never --json").stdout
+        self.assertEqual(json.loads(summary)["allreduce"], "recursive-doubling")
+        rows = json.loads(self.chorale("bench naive -e 8 chain --iters=1 --json").stdout)["rows"]
+        self.assertEqual({row["allreduce"] for row in rows}, {"naive", "chain"})
+
+    def test_a_bare_method_overrides_a_recipe(self):
+        (self.folder / "recipe").write_text("allreduce=chain\nnodes=2x1\n")
+        done = self.chorale(f"train naive --recipe=recipe {TINY} --steps=1 --eval=never --json")
+        summary = json.loads(done.stdout)
+        self.assertEqual((summary["allreduce"], summary["workers"]), ("naive", 2))
+
+    def test_a_word_that_may_be_no_method_is_rejected(self):
+        for command, hint in (
+            ("explain rong", "did you mean ring?"),
+            ("explain ring --method=ring", "--method is given too"),
+            ("bench --allreduce=ring rhd", "--method is given too"),
+            ("explain ring --collective=broadcast", "it replaces --method"),
+            ("train --resume ring", "write --resume=ring"),
+            ("train -- ring", "nothing after --"),
+            ("train ring rhd", "ring rhd"),
+            ("eval ring", "unexpected word"),
+            ("invent ring", "unexpected word"),
+        ):
+            self.assertIn(hint, self.chorale(command, 2).stderr, command)
+
+    def test_nodes_imply_the_workers_in_every_command(self):
+        model = "--platform=ideal --parameters=1M --pass=1s --json"
+        train = f"train {TINY} --steps=1 --eval=never --json"
+        self.chorale(f"{train} --out=run")
+        lines = {
+            "bench": ["bench -e 8 --iters=1 --json"],
+            "eval": ["eval --init=run --data=synthetic --eval-images=1 --batch=1"],
+            "explain": ["explain --json"],
+            "export": ["export --out=a.xml"],
+            "invent": ["invent --platform=ideal --bytes=1K --out=a.trees --json"],
+            "plan": [f"plan {model}"],
+            "sim": [f"sim train {model}", "sim allreduce --platform=ideal --json"],
+            "train": [train, f"{train} --platform=ideal"],
+            "verify": ["verify ring --json"],
+        }
+        for command in self.commands():
+            options = json.loads(self.chorale(f"{command} --help=json").stdout)["options"]
+            has_nodes = any(option["key"] == "nodes" for option in options)
+            # The -n of calibrate describes logs, and the scripts have their own parser.
+            if has_nodes and command not in ("calibrate", "sweep", "study"):
+                self.assertIn(command, lines)
+        for line in (line for command in lines.values() for line in command):
+            done = self.chorale(f"{line} --nodes=2+1")
+            if not line.startswith("eval"):  # It prints no count, but rejects a wrong one.
+                self.assertRegex(done.stdout, r'"workers": ?3\b|on 3 workers', line)
+            self.assertIn("pass -n 3", self.chorale(f"{line} --nodes=2+1 -n 2", 2).stderr, line)
+        self.assertIn("the limit is 1024", self.chorale("train --nodes=64x64", 2).stderr)
+
+    def test_nodes_do_not_hide_a_forgotten_srun(self):
+        train = f"train {TINY} --steps=1 --eval=never --nodes=2x1"
+        with mock.patch.dict(os.environ, SLURM_NTASKS="2", SLURM_JOB_ID="1"):
+            for line in train, "bench --nodes=2x1 -e 8":
+                self.assertIn("use srun", self.chorale(line, 2).stderr)
+            self.chorale(f"{train} --platform=ideal")
+            self.chorale("explain --nodes=2x1")
+
+    def corrected(self, command):
+        """Return the words of the corrected command, as a shell reads them, or None."""
+        done = self.chorale(command, 2)
+        (line,) = done.stderr.splitlines()
+        self.assertEqual(done.stdout, "")
+        if CORRECTED not in line:
+            return None
+        script = "printf '%s\\n' " + line.split(CORRECTED)[1]
+        return subprocess.check_output(["sh", "-c", script], text=True).splitlines()
+
+    def test_an_option_with_one_meaning_gets_the_corrected_command(self):
+        model = "--parameters=1M --pass=1s"
+        sim = f"sim train --platform=ideal {model}"
+        train = "train --model=lenet --image-size=16 --data=synthetic --steps=1 --eval=never"
+        odd = shlex.quote("--out=a b;$HOME`c`'*")
+        for typed, meant in (
+            (f"{train} --batch-size=3 {odd}", f"{train} --batch=3 {odd}"),
+            (f"{train} rd --learning_rate 0.1 -b2", f"{train} rd --lr 0.1 --batch=2"),
+            (f"{train} --world-size=2 --decay-epochs ''", f"{train} -n 2 --decay-epochs ''"),
+            (f"{train} --bucket-cap-mb 25 -lr=0.1", f"{train} --bucket=25M --lr=0.1"),
+            (f"{train} --gpus-per-node=2", f"{train} -n 2"),
+            (f"{train} --nodes=2 --nproc-per-node=1", f"{train} --nodes=2x1"),
+            (f"{sim} --nodes 4 --gpus-per-node 8", f"{sim} --nodes=4x8"),
+            (f"{sim} --nproc_per_node=8 --nnodes=2", f"{sim} --nodes=2x8"),
+            (f"{sim} --world-size=16 --gpus-per-node=8", f"{sim} -n 16 --nodes=2x8"),
+            (f"sim train {model} --bandwidth=10Gbit/s", f"sim train {model} --platform=10Gbit/s"),
+            (f"sim --platform=ideal {model}", sim),
+            (f"sim rd --platfrom=ideal {model}", f"sim train rd --platform=ideal {model}"),
+            (f"sim trian --platform=ideal {model}", sim),
+            (f"simulate train --platform=ideal {model} --batch-size=8", f"{sim} --batch=8"),
+            ("sim --platform=ideal --bytes=1K", "sim allreduce --platform=ideal --bytes=1K"),
+            ("explian ring -n 4", "explain ring -n 4"),
+            ("bench --algo rd -np 2 -e 8 --csv", "bench --method rd -n 2 -e 8 --format=csv"),
+            ("run --lable -- echo --batch-size", "run --label -- echo --batch-size"),
+        ):
+            with self.subTest(typed):
+                self.assertEqual(self.corrected(typed), [PROGRAM, *shlex.split(meant)])
+                self.chorale(meant)
+
+    def test_a_long_corrected_command_is_whole(self):
+        path = "a/" * 900
+        self.assertEqual(self.corrected(f"export --output={path}")[-1], f"--out={path}")
+
+    def test_a_doubtful_or_invalid_command_is_not_proposed(self):
+        sim = "sim train --platform=ideal --parameters=1M --pass=1s"
+        for typed in (
+            "train --batch-size=many",
+            "train --batch-size=2 --verbose",
+            "train --batch-size=2 --batch=4",
+            "train --batch-size=2 --method=rong",
+            "train --algo=ring rhd",
+            "train --nnodes=2 --nproc-per-node=4",
+            "train --nodes=2x2 --nproc-per-node=4",
+            "train --batch-size=2 --out='a\nb'",
+            "sim train --batch-size=2",
+            "sim --platform=ideal",
+            f"{sim} --gpus-per-node=8",
+            f"{sim} -n 6 --gpus-per-node=4",
+            f"{sim} --bandwidth=1Gbit/s",
+            "sim allreduce --bandwidth=100",
+            "plan --platform=ideal -n 2 --parameters=1M --steps=1",
+            "run -n 2 ls --lable",
+            "parse option train --batch-size=2",
+            "trian --lr=high",
+        ):
+            self.assertIsNone(self.corrected(typed), typed)
+
+    def test_every_command_has_both_words_of_an_idea_or_neither(self):
+        for command in self.commands():
             options = json.loads(self.chorale(f"{command} --help=json").stdout)["options"]
             names = {name for option in options for name in (option["key"], option["synonym"])}
             for one, other in SYNONYMS:
@@ -107,7 +260,7 @@ class Words(unittest.TestCase):
             ("sim train --method=ddp", "did you mean synchronous?"),
             ("sim train --np=2 --platform=ideal --profile=h100", "the bundled profiles are"),
             ("sim allreduce --platform=none --wire=f17", "f17"),
-            ("parse network 25Gbit/s,50us", "one rate alone"),
+            ("parse network 25Gbit/s,50us", "one bandwidth alone"),
             ("sim --batch-size=64", "--profile=a100-amp; unknown option --batch-size"),
             ("sim step --method=rong", "--profile=a100-amp; unknown algorithm rong"),
             ("train train.py", "chorale.launch"),
@@ -115,7 +268,7 @@ class Words(unittest.TestCase):
             ("train --sync-every=8", "--method=local:period=8"),
             ("bench --output=a.csv", "--format=csv >FILE"),
             ("calibrate osu.log --ranks=8", "-n and --node-workers"),
-            ("bench all_gather", "leave it out if it names no allreduce"),
+            ("bench all_gather", "is read as --method: all_gather is not an allreduce"),
             ("sim train --compute=400ms", "use --pass"),
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
@@ -137,8 +290,7 @@ class Words(unittest.TestCase):
             self.assertIn(hint, lines[0], command)
 
     def test_a_misspelt_command_never_runs(self):
-        overview = self.chorale("--help").stdout.split("commands:\n")[1].split("\n\n")[0]
-        for command in (line.split()[0] for line in overview.splitlines()):
+        for command in self.commands():
             for options in "", "--json", "--help", "-n 1 -- touch a", "info a", "help":
                 done = self.chorale(f"{command}x {options}", 2)
                 self.assertEqual(done.stdout, "", (command, options))
@@ -149,7 +301,7 @@ class Words(unittest.TestCase):
         """Return the command after doing literally what its refusal says."""
         (line,) = self.chorale(command, 2).stderr.splitlines()
         words = command.split()
-        for fault in line.split("; "):
+        for fault in line.split(CORRECTED)[0].split("; "):
             if "unknown option" in fault:
                 key = re.findall(r"--[\w-]+", fault)[0]
                 (typed,) = (word for word in words if word.partition("=")[0] == key)
@@ -170,12 +322,12 @@ class Words(unittest.TestCase):
             "plan -n 2 --wire=f16 --steps=10",
             "invent --method=ring --bytes=1K",
             "export --algo=ring --wire=f16",
-            "verify --method=ring --nodes=2x2",
+            "verify --method=ring --nodes=2x2 -n 3",
             "explain --nodes=2 -n 8",
-            "explain --nodes=3",
+            "explain --nodes=3 -n 4",
             "bench --algo=ring --np=2 --min-bytes=8 --max-bytes=8 --steps=1",
             f"{train} --checkpoint-dir=c",
-            f"{train} --out=a --nodes=2x1",
+            f"{train} --out=a --nodes=2x1 -n 1",
             f"{train} --out=b --batch-size=2 --learning-rate=0.1 --bucket-cap-mb=25",
             "sweep --algo=ring --np=2 --nodes=2x1 --modes=simulated --dry-run",
         ):
@@ -203,7 +355,7 @@ class Words(unittest.TestCase):
         self.assertEqual(self.chorale("help train").stdout, self.chorale("train --help").stdout)
 
     def test_no_first_help_is_longer_than_a_screen(self):
-        for command in "sim train", "plan", "study", "sweep", "calibrate":
+        for command in self.commands():
             self.assertLessEqual(
                 len(self.chorale(f"{command} --help").stdout.splitlines()), 40, command
             )
