@@ -114,11 +114,12 @@ its options after a colon, as in `--method=diloco:period=50`. The guide to
 [training methods](../methods.md) explains how to choose and tune them.
 """
 METHOD_COLUMNS = f"""
-The table is for {WORKERS} workers and default options. "Defaults" shows the default
-[gossip graph](graphs.md), and the period, which is the number of steps between exchanges. "Models
-sent" is the data that the busiest worker sends in an average step, as a multiple of the model's
-size. It is missing for [asynchronous methods](../asynchronous.md), whose traffic depends on timing.
-"Vectors held" is the number of model-sized vectors in each worker's memory when it trains with SGD.
+The table is for {WORKERS} workers and default options. "Models sent" is the data that the busiest
+worker sends in an average step, as a multiple of the model's size. It is missing for
+[asynchronous methods](../asynchronous.md), whose traffic depends on timing. "Vectors held" is the
+number of model-sized vectors in each worker's memory when it trains with SGD. "Defaults" shows the
+default [gossip graph](graphs.md) and the default period, which is the number of steps between
+exchanges.
 """
 METHOD_OPTIONS = """
 Several methods have the options `inner` and `graph`. `inner` selects the
@@ -146,7 +147,7 @@ def _method_row(catalogue: Catalogue, entry: Row, defaults: str) -> list[Any]:
     """Return the row of a method, or of a preset."""
     explained = catalogue.explain(entry["name"])
     figures = [_in_vectors(explained.get("step_bytes")), explained["memory_vectors"]]
-    return [link(entry["name"]), defaults, *figures, summary(entry)]
+    return [link(entry["name"]), *figures, summary(entry), defaults]
 
 
 def _methods(catalogue: Catalogue) -> str:
@@ -155,7 +156,7 @@ def _methods(catalogue: Catalogue) -> str:
         rows.append(_method_row(catalogue, method, _defaults(method)))
         for preset in catalogue.presets_of([method]):
             rows.append(_method_row(catalogue, preset, f"a preset of {code(method['name'])}"))
-    head = ["Method", "Defaults", "Models sent", "Vectors held", "Idea, and when to use it"]
+    head = ["Method", "Models sent", "Vectors held", "Idea, and when to use it", "Defaults"]
     body = [
         *paragraphs(METHODS.format(count=len(catalogue.methods))),
         "## Summary",

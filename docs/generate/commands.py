@@ -56,9 +56,11 @@ and, if PyTorch is installed, a DDP step on two workers.
 """
 CONVENTIONS = [
     "`chorale COMMAND --help` prints the most common options of a command, and `--help=all` prints "
-    "all of them. `--help=json` prints the same information for scripts.",
+    "all of them. `--help=json` describes the options for scripts.",
     "A *spec* (`SPEC`) names an [allreduce algorithm](algorithms.md) or a "
     "[training method](methods.md), optionally with options, as in `diloco:period=50`.",
+    "Where a command's usage shows `[--method=]SPEC`, you can omit the flag, as in "
+    "`chorale explain ring`.",
     "A *worker* is one process of a job, which corresponds to a rank in MPI or NCCL.",
     "A *platform* describes a cluster's network for the simulator. A *profile* describes the size "
     "of a model and its compute times on a device.",

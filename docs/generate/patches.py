@@ -18,25 +18,25 @@ patch lasts until the process ends. Some patches depend on private names, and if
 release lacks such a name, chorale prints one line that names it.
 [_patches.py](../../python/chorale/_patches.py) applies all patches.
 
-Each heading below states when its patches are applied. The two launchers are
+Each heading below states when its patches are applied, and each item names the patched attributes
+and the purpose of the patch. The two launchers are
 [`chorale.launch`](commands/launch.md) and [`chorale.simulate`](commands/simulate.md), and `Method`
 is [`chorale.torch.Method`](python/torch.md#choraletorchmethod).
 """
 
 
-def _row(patch: _patches.Patch) -> list[str]:
-    names = ["several" if name == "*" else markdown.code(name) for name in patch.names]
+def _item(patch: _patches.Patch) -> str:
     owner = markdown.code(_patches.short_name(patch.owner))
-    return [owner, ", ".join(names), markdown.inline(patch.purpose, DOCS)]
+    names = "Several attributes" if "*" in patch.names else markdown.codes(patch.names)
+    return f"{names} of {owner}: to {markdown.inline(patch.purpose, DOCS)}."
 
 
 def pages() -> dict[str, str]:
-    rows: dict[str, list[list[str]]] = {}
+    items: dict[str, list[str]] = {}
     for patch in _patches.PATCHES:
-        rows.setdefault(patch.condition, []).append(_row(patch))
+        items.setdefault(patch.condition, []).append(_item(patch))
     body = markdown.paragraphs(INTRODUCTION)
-    for condition, group in rows.items():
-        body.append(f"## {condition}")
-        body.append(markdown.table(["Class or module", "Attributes", "Purpose"], group))
+    for condition, group in items.items():
+        body += [f"## {condition}", markdown.bullets(group)]
     page = markdown.page("What chorale patches in PyTorch", "python/chorale/_patches.py", body)
     return {"torch-patches.md": page}
