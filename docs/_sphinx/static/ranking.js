@@ -5,6 +5,8 @@
 const EXCERPT_BEFORE = 70; // characters
 const EXCERPT_LENGTH = 220;
 const EXACT_ENTRY = 100; // Sphinx's score if the query is the whole name of an option or function
+const TITLE_SCORE = 15;
+const SECTION_SCORE = 3; // for each doubling of a term's occurrences
 const WORDS_IN_HEADING = 5; // A word in a heading counts as this many in the text.
 
 const occurrences = (text, term) => text.toLowerCase().split(term).length - 1;
@@ -24,17 +26,20 @@ function excerptOf(text, terms) {
 }
 
 // Points the hit at the section that fits best, gives it an excerpt, and returns its new score.
+// The terms are the whole query, followed by the stems of its words.
 function improve(hit, terms) {
   const [page, , anchor, , score, , kind] = hit;
   const sections = SECTIONS[page];
   const heavier = (one, other) => (weightOf(other, terms) > weightOf(one, terms) ? other : one);
-  const section = sections.find((one) => `#${one.anchor}` === anchor) ?? sections.reduce(heavier);
   const title = sections[0].heading;
+  const isInTitle = occurrences(title, terms[0]) > 0;
+  const best = isInTitle ? sections[0] : sections.reduce(heavier);
+  const section = sections.find((one) => `#${one.anchor}` === anchor) ?? best;
   hit[1] = section === sections[0] ? title : `${title} › ${section.heading}`;
   hit[2] = `#${section.anchor}`;
   hit[3] = excerptOf(section.text, terms);
   const isPartOfName = kind === "index" && score < EXACT_ENTRY;
-  return (isPartOfName ? 0 : score) + 3 * weightOf(section, terms);
+  return (isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weightOf(section, terms);
 }
 
 document.addEventListener("DOMContentLoaded", () => {
