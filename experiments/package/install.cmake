@@ -25,7 +25,8 @@ install(DIRECTORY convex links platforms profiles recipes sweep DESTINATION ${da
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(csv|md|png|svg|pdf)$" EXCLUDE)
 install(FILES ${CMAKE_SOURCE_DIR}/python/chorale/results/chainermn-2017.csv DESTINATION ${data}/plots)
-install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md" PATTERN __pycache__ EXCLUDE)
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md"
+        REGEX "/(__pycache__|_sphinx|generate)$" EXCLUDE)
 file(GLOB scripts CONFIGURE_DEPENDS *.py)
 list(FILTER scripts EXCLUDE REGEX "/chorale.py$")
 install(PROGRAMS ${scripts} hosts.sh python.sh run.sh DESTINATION ${data})

@@ -28,6 +28,11 @@ skip_if_sanitized() {
     ! grep -q '^CHORALE_SANITIZE:STRING=.' "$build/CMakeCache.txt" || skip "other programs cannot load a sanitized library"
 }
 
+# has_manual FOLDER: it holds every page of docs/, also those in subfolders, and nothing that only builds the site.
+has_manual() {
+    diff <(cd "$root/docs" && find . -name '*.md' | sort) <(cd "$1" && find . -type f -o -empty | sort)
+}
+
 # This Python program prints "sum 3 6" on three workers.
 python_sum='import array, chorale
 with chorale.open() as group:

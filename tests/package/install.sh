@@ -31,7 +31,7 @@ shows 'ring' "$root/tests/package/batch_job.sh" chorale --platform=installed --p
 shows ring "$python" moved/share/chorale/plots/ranking.py results/tiny/runs.csv
 test -z "$(find -L moved -type l)" # No link is broken.
 test -x moved/share/chorale/hosts.sh
-test -s moved/share/chorale/docs/values.md
+has_manual moved/share/chorale/docs
 shows 'DiLoCo' moved/share/chorale/studies/bandwidth.sh --models=1B --workers=2
 test -s results/bandwidth/table.md
 

@@ -18,6 +18,7 @@ shows Successfully "$python" -m pip install --no-index --no-deps --target=site "
 shows 'Requires-Dist: matplotlib' cat "site/chorale-$version.dist-info/METADATA"
 shows 'chorale._autoload:register' cat "site/chorale-$version.dist-info/entry_points.txt"
 shows True "$python" -c 'import site, sys; site.addsitedir("site"); print("chorale_autoload" in sys.modules)'
+has_manual site/chorale/share/chorale/docs
 
 export PYTHONPATH=$scratch/site PATH=$scratch/site/bin:$PATH
 shows "^$version $scratch/site/chorale/libchorale.so.0$" "$python" -c 'import chorale; print(chorale.version(), chorale._library.find())'
