@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Checks the Markdown files: links, named source files, and every command in an `sh` block.
 It also checks the generated tables against the program, and the table of environment variables against the sources.
+Every page that a source or a release (released/pages.txt) names must exist, and links must lead from the README to each.
 
     tests/docs.py BUILD [FILE...]
 
@@ -23,12 +24,22 @@ import tempfile
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots", "tests", "docs")
 READS = r"\b(?:getenv|environment_variable|environment_number)\("
+UNLISTED = "<!-- not in the navigation -->"  # Such a page only points onwards from a path that a release names.
 BLOCK = re.compile(r"(?:<!-- needs: (.*?) -->\s*)?^ *```(\w*)\n((?s:.*?))^ *```$", re.M)
 
 
 def anchors(path):
     headings = re.findall(r"^#+ (.*)", BLOCK.sub("", path.read_text()), re.M)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    texts = [re.sub(r"\]\([^)]*\)", "", heading) for heading in headings]  # without the addresses of links
+    names = [re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in texts]
+    repetitions = [names[:index].count(name) for index, name in enumerate(names)]
+    return {f"{name}-{repetition}" if repetition else name for name, repetition in zip(names, repetitions)}
+
+
+def leads_somewhere(link, path):
+    name, _, anchor = link.partition("#")
+    target = path.parent / name if name else path
+    return target.exists() and (not anchor or anchor in anchors(target))
 
 
 def links(path):
@@ -52,9 +63,7 @@ def check_references(path):
     """Yields (subject, error or None), as all checks do."""
     prose = BLOCK.sub("", path.read_text())
     for link in links(path):
-        name, _, anchor = link.partition("#")
-        target = path.parent / name if name else path
-        yield link, None if target.exists() and (not anchor or anchor in anchors(target)) else "broken link"
+        yield link, None if leads_somewhere(link, path) else "broken link"
     for name in re.findall(rf"`((?:{'|'.join(FOLDERS)})/[a-z0-9_./-]+)[` ]", prose):
         if "mine" not in name:  # Readers create these files.
             yield name, None if (ROOT / name).exists() or (path.parent / name).exists() else "no such file"
@@ -65,8 +74,9 @@ def check_references(path):
             if language == "c":
                 yield block, None if any(block in text for text in sources().values()) else "no source has these lines"
         reached = reachable_from(path)
-        for page in sorted((ROOT / "docs").glob("*.md")):
-            yield page.name, None if page in reached else "no chain of links leads from the README to this page"
+        for page in sorted((ROOT / "docs").rglob("*.md")):
+            is_fine = page in reached or UNLISTED in page.read_text().splitlines()
+            yield str(page.relative_to(ROOT)), None if is_fine else "no chain of links leads from the README to this page"
 
 
 @functools.lru_cache(None)
@@ -103,8 +113,14 @@ def check_manual(path, build):
         yield "table", "stale: run docs/tables.py build/release" if path in stale_pages(build) else None
     if path == ROOT / "README.md":
         for source, text in sources().items():
-            for name in sorted(set(re.findall(r"\bdocs/[a-z-]+\.md", text))):
-                yield name, None if (ROOT / name).exists() else f"{source.relative_to(ROOT)} names a missing page"
+            for name in sorted(set(re.findall(r"\bdocs/[a-z0-9_/-]+\.md(?:#[\w-]+)?", text))):
+                yield name, None if leads_somewhere(name, path) else f"{source.relative_to(ROOT)} names a missing page"
+        for name in released_pages():
+            yield name, None if leads_somewhere(name, path) else "a release names it: keep a page or heading that points onwards"
+
+
+def released_pages():
+    return [line for line in (ROOT / "tests/released/pages.txt").read_text().splitlines() if not line.startswith("#")]
 
 
 @functools.lru_cache(None)
