@@ -7,7 +7,7 @@
 #   --no-build     install and configure only
 #   --cuda         fail before building unless CUDA and cuDNN are found
 #   --cuda-if-gpu  leave the CUDA module out of this build unless a GPU is visible, because nvcc is slow
-#   --ci           also install the linters, two MPIs, Slurm and programs to test with; warnings become errors
+#   --ci           also install the linters, Sphinx, two MPIs, Slurm and programs to test with; warnings become errors
 #   --quiet        print errors only
 #
 # PYTHON selects the interpreter. The tools' output goes to build/setup-NAME.log. Its end is printed when a step fails.
@@ -39,6 +39,7 @@ optional iproute2              iproute-tc          has_traffic_control
 optional dataset-fashion-mnist -                   test -d /usr/share/datasets/fashion-mnist'
 ci_packages=(ccache clang-format clang-tidy shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
              python3-mpi4py python3-torch hpcc lammps lammps-examples chromium fonts-wqy-microhei
+             chromium-driver python3-selenium
              file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers
              python3-torchvision python3-scipy libsimgrid-dev locales debootstrap curl)
 preset=release
@@ -208,6 +209,9 @@ if $ci && ! cmp -s .ci/requirements.txt build/tools/requirements.txt; then
     logged "python3 -m venv build/tools" "$(experiments/python.sh ensurepip)" -m venv --clear build/tools
     logged "pip install -r .ci/requirements.txt" build/tools/bin/python -m pip install -r .ci/requirements.txt
     cp .ci/requirements.txt build/tools/
+fi
+if $ci; then
+    logged "docs/build.sh --install" docs/build.sh --install
 fi
 
 # ---- configure, build ----

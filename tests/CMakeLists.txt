@@ -308,6 +308,8 @@ foreach(release e98d41f 81d4c50 73ec0af fdafe462 8c2cca34)
 endforeach()
 set(python_modules torch)
 chorale_test(python ${here}/python/run.py ${build})
+set(python_modules selenium)
+chorale_test(site ${here}/docs_site.py)
 
 # Each group shares a resource: Slurm's ports, torch's environment, or the manual that `cmake --install` generates.
 set_tests_properties(slurm cluster PROPERTIES RESOURCE_LOCK slurm)
