@@ -38,13 +38,14 @@ class ExpensiveSteps(InTree):
         self.write("bin/git", '#!/bin/sh\necho "$COMMIT"\n')
         self.write("tests/run.sh", '#!/bin/bash\necho "${!#}" >>calls\n[[ ${!#} != "$FAILING" ]]\n')
 
-    def run_ci(self, word, commit="00000", failing="", elapsed_s=0):
+    def run_ci(self, word, commit="00000", failing="", elapsed_s=0, more_skips=""):
         """Return the outcome, and the expensive steps in the order in which they ran."""
         environment = {
             **os.environ,
             "PATH": f"{self.root}/bin:{os.environ['PATH']}",
             "COMMIT": commit,
             "FAILING": failing,
+            "CI_MORE_SKIPS": more_skips,
             "SECONDS": str(elapsed_s),  # bash counts on from this value.
         }
         self.write("calls", "")
@@ -81,6 +82,15 @@ class ExpensiveSteps(InTree):
         self.assertIn(".ci/run first second third", done.stdout)
         self.assertNotIn("all is well", done.stdout)
         self.assertEqual(self.run_ci("again")[1], STEPS)
+
+    def test_a_machine_can_allow_more_skips(self):
+        self.write("tests/run.sh", '#!/bin/bash\ncat "${1#--skips=}"\n')
+        self.write("more.txt", "jobs no cgroup\n")
+        usual = (ROOT / ".ci/skips.txt").read_text()
+        printed = self.run_ci("jobs", more_skips="more.txt")[0].stdout
+        self.assertIn(usual + "jobs no cgroup\n", printed)
+        self.assertIn(usual + "ci: jobs: ok", self.run_ci("jobs")[0].stdout)
+        self.assertEqual(self.run_ci("jobs", more_skips="missing.txt")[0].returncode, 2)
 
     def test_a_build_without_expensive_steps_fails(self):
         self.write("bin/ctest", "#!/bin/sh\n")

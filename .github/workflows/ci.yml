@@ -1,0 +1,48 @@
+# Runs .ci/run, which needs root on Debian 12, in a container. docs/testing.md describes the checks.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: debian:12
+      # The tests create network and mount namespaces, check that no killed worker remains as a zombie,
+      # and need more shared memory than Docker's 64 MB.
+      options: --privileged --init --shm-size=4g
+    env:
+      CI_MORE_SKIPS: .ci/skips-github.txt
+    steps:
+      # .ci/run installs all other packages itself. Its first check needs Python, and the checkout needs git.
+      - name: Install what the image lacks
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends ca-certificates git python3
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v4
+      # The tests newest and verbs take oneDNN 3 and libfabric 2 from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs
+          path: |
+            build/setup-*.log
+            build/*/Testing/Temporary/LastTest.log
