@@ -14,31 +14,31 @@ from .markdown import code, codes
 
 DOCS = "../../"
 
-# The guide of each command: the text of the link, and its target below docs/.
+# The guide of each command, below docs/.
 GUIDES = {
-    "list": ("Allreduce algorithms", "algorithms.md"),
-    "bench": ("Benchmark an allreduce", "benchmark.md"),
-    "train": ("Train a model", "training.md"),
-    "eval": ("Train a model", "training.md"),
-    "convert": ("Train a model", "training.md"),
-    "sim": ("Simulate a cluster", "simulation.md"),
-    "plan": ("Find what would speed up DDP", "planning.md"),
-    "invent": ("Synthesize an allreduce", "invent.md"),
-    "sweep": ("Compare algorithms over GPU counts", "sweep.md"),
-    "study": ("Compare training methods at equal time", "study.md"),
-    "plot": ("Compare algorithms over GPU counts", "sweep.md"),
-    "verify": ("Allreduce algorithms", "algorithms.md"),
-    "explain": ("Allreduce algorithms", "algorithms.md"),
-    "export": ("Allreduce algorithms", "algorithms.md"),
-    "run": ("Run on several hosts", "running.md"),
-    "data": ("Data sets", "data.md"),
-    "calibrate": ("Calibrate the simulator", "calibrate.md"),
-    "parse": ("Units, limits and environment variables", "values.md"),
-    "doctor": ("Troubleshooting", "troubleshooting.md"),
-    "launch": ("Use chorale from PyTorch", "pytorch.md"),
-    "simulate": ("Use chorale from PyTorch", "pytorch.md"),
+    "list": "algorithms.md",
+    "bench": "benchmark.md",
+    "train": "training.md",
+    "eval": "training/weights.md",
+    "convert": "training/weights.md",
+    "sim": "simulation.md",
+    "plan": "planning.md",
+    "invent": "invent.md",
+    "sweep": "sweep.md",
+    "study": "study.md",
+    "plot": "sweep/plot.md",
+    "verify": "algorithms.md",
+    "explain": "algorithms.md",
+    "export": "algorithms.md",
+    "run": "running.md",
+    "data": "data.md",
+    "calibrate": "calibrate.md",
+    "parse": "values.md",
+    "doctor": "troubleshooting.md",
+    "launch": "pytorch/methods.md",
+    "simulate": "pytorch/simulate.md",
 }
-DEFAULT_GUIDE = ("Which command to use", "overview.md")
+DEFAULT_GUIDE = "overview.md"
 
 # The names of a value in a synopsis. Any other type is its own name, such as SIZE or N|node.
 PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}
@@ -132,11 +132,11 @@ def _options(command: Command) -> list[str]:
 
 
 def _page(title: str, command: Command) -> str:
-    guide, target = GUIDES.get(command.name, DEFAULT_GUIDE)
+    guide = GUIDES.get(command.name, DEFAULT_GUIDE)
     introduction = (
         f"Use {code(title)} to {markdown.inline(command.summary, DOCS)}. "
-        f"This page lists the command's options. For examples, see [{guide}]({DOCS}{target}), and "
-        "for terms and units, the [conventions of all commands](../commands.md#conventions)."
+        f"This page lists the command's options. The [guide]({DOCS}{guide}) has examples, and the "
+        "[conventions of all commands](../commands.md#conventions) explain terms and units."
     )
     body = [markdown.wrapped(introduction), *_usage(command), *_options(command)]
     return markdown.page(title, f"the help of {title}", body)

@@ -74,7 +74,7 @@ PAGES = [
         `step(worker)`, which is called after each optimizer step. It may also define
         `start(worker)` and `finish(worker)`, which are called before the first step and after the
         last one. Further parameters of these functions need defaults, and become the options of the
-        method. See [Use chorale from PyTorch](../../pytorch.md) for an example.""",
+        method. The [guide](../../pytorch/custom-method.md) has an example.""",
         [Part("chorale._training._plugin_engine", ["Worker"], prefix="")],
     ),
     Page(
@@ -110,7 +110,7 @@ PAGES = [
         "The base class, options, statistics and tables for your own experiment scripts",
         """Four modules of the package `chorale.lab` help you write an experiment script like those
         in the folder `experiments/`, which measures a list of cases and prints a table.
-        [Testing and contributing](../../testing.md) has an example.""",
+        [Run and write experiments](../../experiments.md) has an example.""",
         [Part(f"chorale.lab.{name}") for name in ("experiment", "options", "stats", "tables")],
     ),
 ]
