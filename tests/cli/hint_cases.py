@@ -1,0 +1,485 @@
+"""The table of hints.py.
+
+A case is a command, a pattern for its message, and an optional template for the next command.
+The part of the command after " | " provokes the message, and is left out afterwards. Each group of
+the pattern is one proposal. It replaces {} in the template, which by default appends it.
+"""
+
+REMOVE = "{kept}"  # The proposal is to remove the option.
+WHOLE = "{}"  # The proposal is a command.
+PLACEHOLDERS = {
+    "CHECKPOINT": "saved",
+    "DECAY": "0.9",
+    "FILE": "new.safetensors",
+    "FOLDER": "new",
+    "FROM": "8",
+    "N": "2",
+    "NAME": "lenet",
+    "PATH": "new",
+    "RATE": "0.01",
+    "SECONDS": "60",
+    "SPEC": "rhd",
+    "STEPS": "1",
+    "TO": "16",
+}
+
+BENCH = "chorale bench -e 8 --iters=1 -w 0"
+SMALL = "--model=lenet --image-size=16 --batch=2 --threads=1"
+START = f"chorale train {SMALL} --data=synthetic --eval=never"
+TRAIN = f"{START} --steps=1"
+SIMULATED = f"{TRAIN} -n 2 --platform=ideal"
+ASYNCHRONOUS = f"{TRAIN} -n 2 --method=ad-psgd"
+REPLAY = "chorale train --device=replay:quick.txt --steps=1"
+RESUME = f"{START} --lr-schedule=constant --steps=3 --out=saved"
+RELAY = f"{START} --lr-schedule=constant --method=relay-sum:missing=initial"
+MEETINGS = f"{START} --meetings=met/meetings.txt"
+MET = f"{MEETINGS} --method=ad-psgd -n 2 --steps=2"
+EVAL = "chorale eval --data=synthetic --eval-images=2 --batch=2 --threads=1"
+ALLREDUCE = "chorale sim allreduce --platform=ideal"
+MODEL = "--parameters=1M --pass=0.1s"
+SIM = f"chorale sim train --platform=ideal {MODEL}"
+PLAN = f"chorale plan --platform=ideal -n 2 {MODEL}"
+TOY = 'CHORALE_MODULES="$BUILD/toy"'  # a mock of the GPU
+MPI = "mpiexec.mpich -n 2"
+TINY_SET = f"chorale train {SMALL} --data=digits --eval=never --steps=1"
+INVENT = "chorale invent --bytes=1K"
+
+# A case gets those of these files that its command names.
+FIXTURES = [
+    "printf 'model lenet classes=1000 image_size=16 parameters=84216\\ndevice emulated\\n"
+    "step fixed=1ms per_image=0ms backward=0.5\\n' >quick.txt",
+    f"{START} --lr-schedule=constant --steps=2 -n 2 --out=saved",
+    f"{START} --steps=9 --out=decayed",
+    f"{START} --steps=2 --lr-schedule=cosine --out=cosine",
+    f"{TRAIN} --checkpoint=never --out=unsaved",
+    f"{START} --steps=2 -n 2 --method=ad-psgd --platform=ideal --out=met",
+    "chorale convert --init=saved --save=weights.safetensors",
+    f"{RELAY} --steps=1 -n 2 --out=relayed",
+    "mkdir -p blocked/checkpoint-000000001 unfinished && cp saved/metrics.jsonl unfinished",
+    # A data set of four black images in the format of MNIST.
+    r"""mkdir digits && for part in train t10k; do
+        printf '\0\0\10\3\0\0\0\4\0\0\0\20\0\0\0\20' >digits/$part-images-idx3-ubyte
+        head -c 1024 /dev/zero >>digits/$part-images-idx3-ubyte
+        printf '\0\0\10\1\0\0\0\4\0\1\0\1' >digits/$part-labels-idx1-ubyte
+    done""",
+    "echo allreduce,workers,bytes,time_us >empty.csv",
+    "cp -r digits damaged && truncate -s 100 damaged/train-images-idx3-ubyte",
+    "printf 'bytes,time_us\\n1024,10\\n65536,40\\n1048576,500\\n16777216,8000\\n' >times.csv",
+]
+
+OTHER_TOOLS = [
+    (
+        f"{PLAN} | --wire=f16",
+        r"set it in (chorale sim train)",
+        f"{{}} --platform=ideal {MODEL} --wire=f16",
+    ),
+    (
+        "chorale plan --platform=ideal | --gpu=a100",
+        r"use (--profile=\S+) .* and -n",
+        "{kept} {} -n 2",
+    ),
+    (f"{TRAIN} | --inner-steps=50", r"like (--method=\S+)"),
+    (f"{TRAIN} | --sync-every=8", r"as in (--method=\S+)"),
+    (f"{TRAIN} | --period=8", r"like (--method=\S+)"),
+    ("chorale list | --methods", r"as in (chorale list .*)", WHOLE),
+    (f"{BENCH} | --csv", r"mean (--format=csv)\?"),
+    (f"{BENCH} | --minbytes=8", r"mean (-b)\?", "{kept} {} 8"),
+    (f"{BENCH} | --maxbytes=8", r"size with (-e)", "{kept} {} 8"),
+    (f"{BENCH} | -i 2", r"use (-f) .* or (--iters)=N", "{kept} {} 2"),
+    (f"{BENCH} | --count=8", r"use (--bytes=\S+)"),
+    (f"{BENCH} | --stepfactor=4", r"mean (-f)\?", "{kept} {} 4"),
+    (f"{BENCH} | --iterations=2", r"mean (--iters=N)\?"),
+    (f"{BENCH} | -x 2", r"mean (--warmup=N)\?"),
+    (f"{BENCH} | -m 8:16", r"use (--sizes=\S+)"),
+    (f"{BENCH} | --datatype=f64", r"mean (--dtype)\?", "{kept} {}=f64"),
+    (f"{BENCH} | -T f64", r"use (--dtype) ", "{kept} {}=f64"),
+    (f"{BENCH} | -T 60", r"or (--deadline=SECONDS)"),
+    (f"{BENCH} | -t 2", r"number with (-n)", "{kept} {} 2"),
+    (f"{BENCH} | -g 2", r"number with (-n)", "{kept} {} 2"),
+    (f"{BENCH} | --gpu=2", r"workers with (-n)", "{kept} {} 2"),
+    (f"{BENCH} | -N 2", r"mean (--repeats=N)\?"),
+    (f"{BENCH} | --output=a", r"use (--format=csv >FILE), or (--json --rows=FILE)"),
+    (f"{BENCH} | --full", r"mean (--extended)\?"),
+    (f"{BENCH} | --validation", r"mean (--check)\?"),
+    (f"{BENCH} | -l", r"mean (--in-place=only)\?"),
+    (f"{BENCH} | --bandwidth=1GB/s", r"use (--inject=\S+) .* or (--platform=\S+ --extended)"),
+    (f"{BENCH} | --straggler=0", r"like (--inject=\S+),"),
+    (f"{BENCH} | --world-size=2", r"mean (-n)\?", "{kept} {} 2"),
+    (f"{BENCH} | --bind-to none", r"mean (--bind)\?", "{kept} {}=none"),
+    (
+        "chorale sim allreduce | --latency=5us",
+        r"run (chorale parse .*txt), set .* --platform=network.txt",
+        "{} && {kept} --platform=network.txt",
+    ),
+    ("chorale sim allreduce | --bandwidth=1", r"as in (--platform=\S+)"),
+    (f"{ALLREDUCE} | -b 1K", r"with (--bytes);", "{kept} {}=1K..1M:x4"),
+    (f"{ALLREDUCE} | --gpus-per-node=8", r"use (--nodes=\S+)"),
+    ("chorale run | --tag-output -- true", r"mean (--label)\?", "{kept} {} -- true"),
+    ("chorale run | --tee 3 -- true", r"use (--label),", "{kept} {} -- true"),
+    (f"{TRAIN} | --synthetic", r"use (--data=\w+)"),
+    (f"{TRAIN} | --dataset=a", r"or (--data=\w+)\?"),
+    (f"{TRAIN} | --batch-size=2", r"mean (--batch=N)\?"),
+    (f"{TRAIN} | --learning-rate=1", r"mean (--lr=RATE)\?"),
+    (f"{START} | --num-epochs=1", r"mean (--epochs)=N\?", "{kept} {}=0.0001"),
+    (f"{START} | --max-steps=2", r"mean (--steps=N)\?"),
+    (f"{TRAIN} | --arch=lenet", r"mean (--model=NAME)\?"),
+    (f"{TRAIN} | --dtype=f32", r"mean (--precision)\?", "{kept} {}=f32"),
+    (f"{TRAIN} | -j 2", r"mean (--loaders=N)\?"),
+    (f"{TRAIN} | --batches-per-allreduce=2", r"mean (--accumulate=N)\?"),
+    (f"{TRAIN} | --model-ema", r"mean (--ema=DECAY)\?"),
+    (f"{TRAIN} | --wd=0", r"mean (--weight-decay=RATE)\?"),
+    (f"{TRAIN} | --algo=rhd", r"mean (--method=SPEC)\?"),
+    (f"{TRAIN} | --backend=gloo", r"use (--method=\w+)"),
+    (f"{TRAIN} | --bucket-size=25", r"use (--bucket=\w+)"),
+    (f"{TRAIN} | --output-dir=a", r"mean (--out=PATH)\?"),
+    (f"{TRAIN} | --moementum=0", r"mean (--momentum)\?", "{kept} {}=0"),
+    (f"{EVAL} | --weights=saved", r"mean (--init=)FILE\?", "{kept} {}saved"),
+    (f"{SIM} | --fp16", r"use (--wire=\w+)"),
+    (f"{SIM} | --bf16", r"use (--wire=\w+)"),
+    (
+        "chorale sim train --platform=ideal | --model=resnet50",
+        r"use (--profile=\S+) .* or (--parameters=\S+ --pass=[\w.]+)",
+    ),
+    ("chorale sim train --platform=ideal --pass=1s | --params=2", r"mean (--parameters=N)\?"),
+    (
+        "chorale sim train --platform=ideal --parameters=1M | --compute=1s",
+        r"use (--pass) ",
+        "{kept} {}=1s",
+    ),
+    ("chorale explain | --verbose", r"option (--verbose): leave it out", REMOVE),
+    ("chorale | version", r"mean (--version)\?"),
+    ("chorale platforms", r"as in (chorale list \w+)", WHOLE),
+]
+
+MISSING = [
+    ("chorale convert --save=new.safetensors", r"pass (--init=)CHECKPOINT", "{kept} {}saved"),
+    ("chorale convert --init=saved", r"pass (--save=FILE)"),
+    (EVAL, r"pass (--init=)FILE", "{kept} {}weights.safetensors"),
+    ("chorale export", r"pass (--out=FILE)"),
+    ("chorale export | --out=", r"pass (--out=FILE)"),
+    (f"{INVENT} -n 2 --platform=ideal", r"pass (--out=FILE)"),
+    (f"{INVENT} -n 2 --platform=ideal | --out=", r"pass (--out=FILE)"),
+    (f"{INVENT} --out=a --platform=ideal", r"pass (-n \d+)"),
+    (f"{INVENT} --out=a -n 2", r"pass (--platform=\S+)"),
+    (f"chorale plan -n 2 {MODEL}", r"pass (--platform=[\w-]+)"),
+    (f"chorale plan --platform=ideal {MODEL}", r"pass (-n \d+), or (--nodes=\S+)"),
+    ("chorale sim allreduce", r"pass (--platform=\S+)"),
+    ("chorale sim", r"use (sim allreduce \S+), or (sim train .*)", "chorale {}"),
+    ("chorale sim train --platform=ideal", r"pass (--profile=\S+) "),
+    ("chorale sim train --platform=ideal --parameters=1M", r"use (--pass=\S+)"),
+    (
+        f"chorale sim train --platform=ideal | {MODEL} --profile=a100-amp",
+        r"either (--profile=\S+), or",
+    ),
+    ("chorale run", r"as in (chorale run .*)", WHOLE),
+    ("chorale parse", r"as in (chorale parse .*)", WHOLE),
+]
+
+LAYOUTS = [
+    ("chorale explain -n 8 | --nodes=2", r"pass (--nodes=\w+),"),
+    ("chorale explain | -n 8 --nodes=3", r"pass (--nodes=\w+ -n \d+),"),
+    ("chorale explain --nodes=2x2 | -n 8", r"pass (-n \d+)"),
+    ("chorale explain | --nodes=3", r"pass (--nodes=\w+)"),
+    (f"chorale run -n 2 -- {BENCH} | -n 3", r"use (-n \d+) or"),
+    (f"chorale run -n 2 -- {BENCH} | --nodes=2x2", r"omit (--nodes)", REMOVE),
+    (f"SLURM_NTASKS=2 SLURM_JOB_ID=1 {BENCH}", r"or (-n N) to start"),
+]
+
+EXCHANGES = [
+    (f"{BENCH} --method=one-shot --wire=int8 | --dtype=f64", r"use (--dtype=f32), or"),
+    (f"{BENCH} --method=one-shot --op=max | --wire=int8", r"use (--wire=f16) or"),
+    (f"{BENCH} --method=gossip | --dtype=i32", r"use (--dtype=f32) or"),
+    (f"{BENCH} --method=naive:deterministic=1 | --wire=int8", r"leave (--wire) out", REMOVE),
+    (f"{BENCH} --rows=a", r"needs (--format=json)"),
+    (f"{BENCH} --columns=bytes", r"needs (--format=csv)"),
+    (f"{SIM} --nodes=2x2 --method=gossip | --wire=int8", r"or (--wire=f16) or"),
+    (f"{SIM} --method=sparta:inner=pairwise | --wire=top-k", r"or (--wire=random-k)"),
+    (f"{SIM} --method=ad-psgd | --wire=int8", r"use (--wire=f32), f16"),
+    (f"{SIM} --method=d2 | --wire=f16", r"drift: use (--wire=f32)"),
+    (
+        f"{SIM} --method=gossip | --wire=sign",
+        r"use --wire=(f16), (bf16) or (int8)",
+        "{kept} --wire={}",
+    ),
+    (
+        f"{TRAIN} -n 2 --method=gossip:graph=random-matching --wire=int8 | --residuals=per-turn",
+        r"use (--residuals=shared)",
+    ),
+    ("chorale verify -n 2 | --method=broadcast", r"or (--collective=\w+) in"),
+]
+
+PREDICTIONS = [
+    (
+        f"{ALLREDUCE} --efficiency=50",
+        r"use (chorale sim train)",
+        f"{{}} --platform=ethernet-1g {MODEL} --efficiency=50",
+    ),
+    (
+        f"{ALLREDUCE} --inject=vary=0.1",
+        r"use (chorale sim train)",
+        f"{{}} --platform=ideal {MODEL} --inject=vary=0.1",
+    ),
+    (
+        f"{ALLREDUCE} --as-library",
+        r"use (chorale sim train)",
+        f"{{}} --platform=ideal {MODEL} --as-library",
+    ),
+    (f"{SIM} --costs-out=a", r"use (chorale sim allreduce)", "{} --platform=ideal --costs-out=a"),
+    (f"{SIM} --inject=die=1@0.15s,restart=1s:1", r"length with (--steps)", "{kept} {}=4"),
+    (
+        f"{SIM} --method=gossip:graph=quorum --steps=9 --inject=die=1@0.1s,die=2@0.1s",
+        r"add (join=) to --inject",
+        "{kept},{}1@1s",
+    ),
+    (f"{ALLREDUCE} -n 64 --bytes=1G | --segment=8", r"a larger (--segment)", "{kept} {}=16M"),
+    (f"{SIM} -n 4096 | --bucket=8", r"a larger (--bucket)", "{kept} -n 64 {}=25M"),
+    (f"{SIM} --parameters=7B --segment=0", r"pass (--shards=\d+) or more"),
+    (f"{PLAN} --nodes=1x2 --platform=10Gbit/s", r"such as (--intra-rate=\S+)\."),
+    (PLAN, r"Pass (--measured-step) to", "{kept} {}=1s"),
+    (PLAN, r"pass (--reduce-on=platform)"),
+    (
+        f"chorale plan --platform=ideal --nodes=2x2 {MODEL} | --shards=4",
+        r"pass (--shards=\d+), with",
+    ),
+]
+
+TRAININGS = [
+    (f"{TRAIN} --tolerate=1 --checkpoint=1 | -n 1", r"use (-n \d+) or more"),
+    (f"{TRAIN} --tolerate=1 --checkpoint=1 --max-restarts=1", r"add (-n)", "{kept} {} 2"),
+    (f"{TRAIN} -n 2 --checkpoint=1 --max-restarts=1", r"requires (--tolerate)", "{kept} {}=1"),
+    (f"{TRAIN} -n 2 --tolerate=1", r"add (--checkpoint=STEPS)"),
+    (f"{TRAIN} --out=new --change-workers", r"requires (--resume)"),
+    (f"{TRAIN} --eval-workers=1", r"add (--platform)", "{kept} {}=ideal"),
+    (f"{TRAIN} -n 2 --inject=report=1s", r"chorale train (--platform)", "{kept} {}=ideal"),
+    (
+        f"{TRAIN} -n 2 --method=ad-psgd --inject=die=1@0.0001s",
+        r"chorale train (--platform)",
+        "{kept} {}=ideal",
+    ),
+    (f"{TRAIN} --inject=die=0@5:stop | -n 1", r"use (-n \d+) or more"),
+    (f"{TRAIN} --warmup-lr=0.0001", r"add (--warmup-steps) or", "{kept} {}=1"),
+    (f"{TRAIN} | --loss-scale=512", r"(--loss-scale): .* remove the option", REMOVE),
+    (f"{TRAIN} | --precision=bf16", r"(--precision)=.* remove the option", REMOVE),
+    (f"{TRAIN} | --workspace=1G", r"(--workspace): .* remove the option", REMOVE),
+    (f"{TRAIN} -n 2 --method=gossip | --bn=sync", r"use (--bn=averaged) or"),
+    (f"{TRAIN} --resume", r"pass (--out=FOLDER) or"),
+    (f"{TRAIN} | --resume=digits", r"start a run with (--out=FOLDER --resume)"),
+    (f"{TRAIN} | --out=unsaved --resume", r"another (--out=FOLDER) without"),
+    (f"{TRAIN} --out=new | --resume new", r"write (--resume=new) if", "{kept} && {kept} {}"),
+    (f"{TRAIN} | train.py", r'"(train.py)": leave it out', REMOVE),
+    (f"{SIMULATED} | --bn=sync", r"use (--bn=averaged) or"),
+    (f"{SIMULATED} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
+    (
+        f"{SIMULATED} --wire=int8 --method=gossip | --residuals=per-turn",
+        r"(--residuals)=.* remove the option",
+        REMOVE,
+    ),
+    (f"{SIMULATED} | --method=mpi", r"another (--method)", "{kept} {}=ring"),
+    (f"{TRAIN} -n 8 --method=hierarchical --platform=ideal,fdr-4gpu", r"use (--nodes=\S+),"),
+    (f"{ASYNCHRONOUS} | --last=keep", r"use (--last=drop)"),
+    (f"{ASYNCHRONOUS} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
+    (f"{ASYNCHRONOUS} | --tolerate=1", r"(--tolerate): .* remove the option", REMOVE),
+    (
+        f"{ASYNCHRONOUS} --out=new --resume | --change-workers",
+        r"(--change-workers): .* remove the option",
+        REMOVE,
+    ),
+    (f"{REPLAY} | --last=keep", r"use (--last=drop)"),
+    (f"{REPLAY} -n 2 | --bn=sync", r"remove (--bn)", REMOVE),
+    (f"{REPLAY} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
+    (f"{REPLAY} | --data=synthetic", r"(--data): .* remove the option", REMOVE),
+    (f"{REPLAY} | --save=a.safetensors", r"(--save): .* remove the option", REMOVE),
+    ("chorale train --steps=1 | --device=replay", r"(replay:)FILE", "{kept} --device={}quick.txt"),
+    (f"{MET} | --method=async-diloco", r"use (--method=\S+)"),
+    (f"{MET} | -n 3", r"use (-n \d+)"),
+    (f"{MET} | --steps=3", r"use (--steps=\d+)"),
+    (f"{MET} | --checkpoint=1", r"(--checkpoint): .* remove the option", REMOVE),
+    (f"{MET} | --tolerate=1", r"(--tolerate): .* remove the option", REMOVE),
+    (f"{MET} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
+    (f"{RESUME} -n 2", r"add (--resume), or"),
+    (f"{RESUME} --resume | -n 1", r"use (-n \d+), or (--change-workers)"),
+    (f"{RESUME} --resume -n 2 | --init=weights.safetensors", r"omit (--init)", REMOVE),
+    (
+        f"{START} --out=decayed --resume | --steps=20",
+        r"the same --decay-epochs, --epochs or (--steps)",
+        "{kept} {}=9",
+    ),
+    (
+        f"{START} --out=cosine --lr-schedule=cosine --resume | --steps=20",
+        r"--epochs or (--steps)",
+        "{kept} {}=2",
+    ),
+    (f"{START} --steps=4 | --lr=1e6", r"lower (--lr)", "{kept} {}=0.01"),
+    (
+        "chorale train --add-times=saved --platform=ideal",
+        r"pass (--profile) with",
+        "{kept} {}=p100-fp32",
+    ),
+    (
+        "chorale train --add-times=saved --platform=ideal --profile=p100-fp32 | --lr=1",
+        r"(--lr): .* remove the option",
+        REMOVE,
+    ),
+    (f"{EVAL} --init=saved | --ema", r"remove (--ema)", REMOVE),
+    (f"{EVAL} --init=weights.safetensors | --ema", r"remove (--ema)", REMOVE),
+    (f"{EVAL} --init=saved | --model=cnn", r"remove (--model)", REMOVE),
+]
+
+OTHERS = [
+    (
+        f"chorale plan -n 2 {MODEL} | --from=times.csv",
+        r"run (chorale calibrate --from=)LOG --out=mine.txt, and pass --platform=mine.txt",
+        "{}times.csv -n 2 --node-workers=1 --out=mine.txt && {kept} --platform=mine.txt",
+    ),
+    (
+        "chorale calibrate -n 2 --node-workers=1 | --log=times.csv",
+        r"mean (--from=)FILE",
+        "{kept} {}times.csv",
+    ),
+    (
+        "chorale calibrate -n 2 times.csv | --gpus-per-node=1",
+        r"mean (--node-workers)=N",
+        "{kept} {}=1",
+    ),
+    ("chorale explain | --model=resnet50", r"use (--profile=\S+)"),
+    ("chorale explain --method=d2 | --wire=f16", r"(--wire=f32)"),
+    (
+        "chorale export --out=a | --method=ad-psgd",
+        r"(chorale train --platform)",
+        f"{{}}=ideal {SMALL} --data=synthetic --eval=never --steps=1 -n 2 --method=ad-psgd",
+    ),
+    (
+        "chorale explain | --method=ring:deterministic=1",
+        r"in (chorale list --long)",
+        "{} | grep -q same-order",
+    ),
+    (
+        "chorale explain | --method=auto:costs=empty.csv",
+        r"output of (chorale bench --json)",
+        "{} -e 8 --iters=1 >new && {kept} -n 2 --method=auto:costs=new",
+    ),
+    (f"{BENCH} | --end=1T --begin=1T", r"a smaller (--end)", "{kept} {}=8"),
+    (
+        f"taskset -c $(cut -d' ' -f39 /proc/self/stat) {BENCH} -n 2 | --bind=core",
+        r"use (--bind=none)",
+    ),
+    (
+        f"{SIM} --method=ad-psgd -n 1024 | --steps=100000",
+        r"use (--steps)=\d+ or fewer",
+        "{kept} {}=2",
+    ),
+    (f"{REPLAY} | --model=cnn", r"remove (--model)", REMOVE),
+    (
+        "chorale train --platform=ideal --profile=p100-fp32 | --add-times=met",
+        r"train again with this (--platform)",
+        f"{ASYNCHRONOUS} {{}}=ideal",
+    ),
+    (
+        f"{TINY_SET} --steps=1 --eval=end -n 2 --method=gossip --platform=ideal | --eval-workers=1",
+        r"see (--eval-workers)",
+        "{kept} {}=2",
+    ),
+    (f"{TINY_SET} --batch=8", r"or (--last=keep)"),
+    (f"{TINY_SET} | --accumulate=8", r"lower (--accumulate)", "{kept} {}=2"),
+    (f"{TRAIN} | --data=damaged", r"another set with (--data=)", "{kept} {}synthetic"),
+    (f"{TRAIN} | --data=unsaved", r"(--data=)FOLDER accepts", "{kept} {}digits"),
+    (f"{TRAIN} --out=unfinished", r"or (--resume) to restart"),
+    (f"{TRAIN} | --out=blocked --resume", r"another (--out=FOLDER)"),
+    (
+        f"{RELAY} --steps=2 --out=relayed --resume --change-workers | -n 3",
+        r"use (-n \d+)",
+    ),
+    (
+        f"{START} --lr-schedule=cosine --out=cosine --resume | --epochs=2",
+        r"--epochs or (--steps)",
+        "{kept} {}=2",
+    ),
+    (
+        f"{REPLAY} --meetings=met/meetings.txt --method=ad-psgd -n 2 --steps=2",
+        r"use (--device=cpu)",
+        f"{MET} {{}}",
+    ),
+]
+
+DEVICES = [
+    (f"{TOY} {BENCH} | --cuda", r"mean (--device=cuda)\?"),
+    (f"{TOY} {BENCH} | --accelerator", r"use (--device=cuda)"),
+    (f"{TOY} {BENCH} --gpus=2", r"only with (--device=cuda)"),
+    (f"{TOY} {BENCH} --device=cuda --method=one-shot | --wire=int8", r"use (--wire=f16) or"),
+    (f"{TOY} {TRAIN} --device=cuda | --amp", r"mean (--precision=bf16)\?"),
+    (f"{TOY} {TRAIN} --device=cuda | --fp16", r"mean (--precision=f16)\?"),
+    (f"{TOY} {TRAIN} --precision=bf16", r"or use (--device=cuda)"),
+    (
+        f"{TOY} {TRAIN} --device=cuda | --loss-scale=512",
+        r"or use (--precision=f16)",
+        "{kept} {} --loss-scale=512",
+    ),
+    (f"{TOY} {TRAIN} --device=cuda | --clip=1", r"(--clip): .* remove the option", REMOVE),
+]
+
+# These run if MPICH and its module are installed.
+MPI_CASES = [
+    (f"{BENCH} --method=mpi", r"use mpiexec (-n \d+) chorale", "mpiexec.mpich {} {kept}"),
+    (
+        f"{TOY} {BENCH} --method=mpi | --device=cuda",
+        r"leave out (--device=cuda)",
+        f"{MPI} {BENCH} --method=mpi",
+    ),
+    (f"{MPI} {BENCH} --method=mpi | --wire=f16", r"leave out (--wire=)", REMOVE),
+    (f"{MPI} {BENCH} --method=mpi | --dtype=f16", r"use (--dtype=f32), f64"),
+    (f"{MPI} {BENCH} --method=mpi | --inject=delay=1us", r"omit (--inject)", REMOVE),
+    (f"{MPI} {TRAIN} --method=mpi | --wire=f16", r"remove (--wire=)", REMOVE),
+    (f"{MPI} {TRAIN} --method=mpi | --overlap=bucket", r"use (--overlap=none)"),
+    (
+        f"{MPI} {TRAIN} --checkpoint=1 | --tolerate=1",
+        r"use (-n),",
+        f"{TRAIN} --checkpoint=1 --tolerate=1 {{}} 2",
+    ),
+    (
+        f"{MPI} {TRAIN} --checkpoint=1 --tolerate=1 | --method=mpi",
+        r"another (--method)",
+        f"{TRAIN} -n 2 --checkpoint=1 --tolerate=1 {{}}=ring",
+    ),
+]
+
+CASES = OTHER_TOOLS + MISSING + LAYOUTS + EXCHANGES + PREDICTIONS + TRAININGS + OTHERS + DEVICES
+
+# Parts of the paths or texts of hints that no case follows, by the reason. The test still checks
+# that their options exist.
+NOT_FOLLOWED = {
+    "needs CUDA or NCCL": [
+        "nn/cuda/",
+        "nccl",
+        "needs GPU memory",
+        "a device can't",
+        "the GPUs cannot",
+        "--loss-scaling=dynamic",
+    ],
+    "needs several hosts or adapters": ["cli/doctor/", "comm/transport/", "comm/bootstrap/star.c"],
+    "depends on time, load or the machine's limits": [
+        "raise --deadline",
+        "cut short",
+        "on %ld cores",
+        "nn/data/loader.c",
+        "MiB are available",
+        "sim/calibrate.c",
+    ],
+    "needs a download, or a machine without the data set": ["data fetch"],
+    "needs a full or forbidden folder": ["nn/train/files/folder.c", "free some space"],
+    "needs a run that fails at one certain point": ["lower --lr", "for that earlier model"],
+    "needs foreign, changed or old files": [
+        "state_dict.c",
+        "cli/cmd_convert.c",
+        "have changed",
+        "has changed",
+        "--add-times: MPI",
+        "depends on the run length",
+    ],
+    "needs a simulation of minutes": [
+        "use a larger --segment",
+        "or a larger --segment",
+        "add a log of one node",
+    ],
+    "an earlier check gives the hint": ["comm/modules/mpi.c", "no profile of compute times"],
+    "is a part of another text": ["; needs --wire=f32", "unless --profile is given"],
+}
