@@ -1,29 +1,95 @@
-/* aligned.c - see aligned.h. */
+/* aligned.c - see aligned.h, which has the grammar and the numbered rules. */
 #include "base/formats/aligned.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #define BLANKS " \t\r"
+#define DIGITS "0123456789"
 
 enum { TAB_COLUMNS = 8, QUANTITY_BYTES = 32 };
 
-static const char *next_line(const char *line)
-{
-    line += strcspn(line, "\n");
-    return line + (*line != '\0');
-}
+/* ---- lines and words ---- */
 
 static bool is_line_end(const char *at)
 {
     return *at == '\n' || *at == '\0';
 }
 
-/* A word in quotes may have blanks. */
+static const char *next_line(const char *line)
+{
+    const char *end = line + strcspn(line, "\n");
+    return *end == '\n' ? end + 1 : end;
+}
+
+static const char *skip_gap(const char *at)
+{
+    return at + strspn(at, BLANKS);
+}
+
 static size_t word_length(const char *word)
 {
-    const size_t quoted = *word == '"' ? 1 + strcspn(word + 1, "\"\n") : 0;
+    size_t quoted = 0;
+    if (*word == '"')
+        quoted = 1 + strcspn(word + 1, "\"\n");
     return quoted + strcspn(word + quoted, BLANKS "\n");
+}
+
+static const char *next_word(const char *word)
+{
+    return skip_gap(word + word_length(word));
+}
+
+static bool is_number(const char *word)
+{
+    return strspn(word, DIGITS ".,") == word_length(word);
+}
+
+bool aligned_is_unit(const char *word)
+{
+    static const char *const dimensions[] = {"s", "B/s", "B"};
+    char quantity[QUANTITY_BYTES];
+    const size_t length = word_length(word);
+    const bool is_other_letter = length == 1 && *word != 's';
+    const bool has_digit = strcspn(word, DIGITS BLANKS "\n") < length;
+    const bool is_too_long = length + sizeof "1" > sizeof quantity;
+    if (is_other_letter || has_digit || is_too_long)
+        return false;
+
+    (void)snprintf(quantity, sizeof quantity, "1%.*s", (int)length, word);
+    for (size_t i = 0; i < sizeof dimensions / sizeof *dimensions; i++) {
+        double value;
+        if (parse_quantity(quantity, dimensions[i], &value) >= 0)
+            return true;
+    }
+    return false;
+}
+
+/* ---- cells ---- */
+
+/* True if the gap after `word` lies within a cell. Another word must follow in the line. */
+static bool gap_joins(const char *word, size_t least_blanks)
+{
+    const char *gap = word + word_length(word);
+    const char *next = skip_gap(gap);
+    const bool is_single_space = *gap == ' ' && next == gap + 1;
+    if (!is_single_space) /* rule 1 */
+        return false;
+    if (is_number(word) && is_number(next)) /* rule 2 */
+        return false;
+    if (*next == '(' || *next == '[') /* rule 3 */
+        return true;
+    if (is_number(word) && aligned_is_unit(next)) /* rule 4 */
+        return true;
+    return least_blanks > 1; /* rule 5 */
+}
+
+static size_t cell_length(const char *cell, size_t least_blanks)
+{
+    const char *last_word = cell;
+    while (!is_line_end(next_word(last_word)) && gap_joins(last_word, least_blanks))
+        last_word = next_word(last_word);
+    return (size_t)(last_word - cell) + word_length(last_word);
 }
 
 static size_t indentation(const char *line)
@@ -34,77 +100,35 @@ static size_t indentation(const char *line)
     return columns;
 }
 
-/* "B" alone is more likely the name of a site than a byte, and "s1" is no unit either. */
-bool aligned_is_unit(const char *word)
+static bool has_empty_first_cell(const char *line, size_t least_blanks)
 {
-    char quantity[QUANTITY_BYTES];
-    const size_t length = word_length(word);
-    const bool is_letter = length == 1 && *word != 's';
-    const bool has_digit = strcspn(word, "0123456789" BLANKS "\n") < length;
-    double value;
-    if (is_letter || has_digit || length + 2 > sizeof quantity)
+    const char *first_word = skip_gap(line);
+    const bool begins_with_corner = memchr(first_word, '\\', word_length(first_word)) != NULL;
+    if (begins_with_corner)
         return false;
-    (void)snprintf(quantity, sizeof quantity, "1%.*s", (int)length, word);
-    return parse_quantity(quantity, "s", &value) >= 0 || parse_quantity(quantity, "B/s", &value) >= 0 ||
-           parse_quantity(quantity, "B", &value) >= 0;
-}
 
-static bool is_number(const char *word)
-{
-    return strspn(word, "0123456789.,") == word_length(word);
-}
-
-static const char *next_word(const char *word)
-{
-    const char *gap = word + word_length(word);
-    return gap + strspn(gap, BLANKS);
-}
-
-static bool ends_cell(const char *word, size_t least_blanks)
-{
-    const char *gap = word + word_length(word), *next = next_word(word);
-    const bool is_one_blank = next == gap + 1 && *gap == ' ';
-    if (is_line_end(next) || !is_one_blank)
-        return true;
-    if (is_number(word) && is_number(next))
-        return true;
-    const bool continues_cell = *next == '(' || *next == '[' || (is_number(word) && aligned_is_unit(next));
-    return least_blanks == 1 && !continues_cell;
-}
-
-static size_t cell_length(const char *cell, size_t least_blanks)
-{
-    const char *word = cell;
-    while (!ends_cell(word, least_blanks))
-        word = next_word(word);
-    return (size_t)(word - cell) + word_length(word);
-}
-
-/* The corner of a matrix and the heading of an index are often empty. A word such as "from\to" is the corner. */
-static bool lacks_first_cell(const char *line, size_t least_blanks)
-{
-    const char *first = line + strspn(line, BLANKS);
-    if (memchr(first, '\\', word_length(first)) != NULL)
-        return false;
     const char *below = next_line(line);
-    const size_t length = cell_length(below + strspn(below, BLANKS), least_blanks);
-    return length > 0 && *below != '#' && indentation(line) >= indentation(below) + length;
+    const size_t length_below = cell_length(skip_gap(below), least_blanks);
+    const bool has_row_below = length_below > 0 && *below != '#';
+    return has_row_below && indentation(line) >= indentation(below) + length_below;
 }
+
+/* ---- the text ---- */
 
 static void separate_line(const char *line, size_t least_blanks, struct text *separated)
 {
-    const char *at = line + strspn(line, BLANKS);
-    if (*at == '#') {
+    const char *cell = skip_gap(line);
+    if (*cell == '#') {
         text_add(separated, "#");
-        at += 1 + strspn(at + 1, BLANKS);
-    } else if (lacks_first_cell(line, least_blanks)) {
+        cell = skip_gap(cell + 1);
+    } else if (has_empty_first_cell(line, least_blanks)) {
         text_add(separated, ALIGNED_SEPARATOR);
     }
-    while (!is_line_end(at)) {
-        const size_t length = cell_length(at, least_blanks);
-        text_add_bytes(separated, at, length);
-        at += length + strspn(at + length, BLANKS);
-        if (!is_line_end(at))
+    while (!is_line_end(cell)) {
+        const size_t length = cell_length(cell, least_blanks);
+        text_add_bytes(separated, cell, length);
+        cell = skip_gap(cell + length);
+        if (!is_line_end(cell))
             text_add(separated, ALIGNED_SEPARATOR);
     }
     text_add(separated, "\n");
