@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/file.h"
-#include "base/formats/records.h"
+#include "base/formats/bench_records.h"
 #include "base/memory.h"
 #include "base/names.h"
 #include "cli/calibrate_job.h"

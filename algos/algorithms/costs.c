@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/formats/records.h"
+#include "base/formats/bench_records.h"
 #include "base/memory.h"
 
 static enum status find_curve(struct costs *costs, const char *spec, int workers, size_t row, struct cost_curve **curve)

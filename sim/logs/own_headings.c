@@ -1,7 +1,6 @@
 /* own_headings.c - see own_headings.h. */
 #include "sim/logs/own_headings.h"
 
-#include <math.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -13,16 +12,23 @@
 
 enum { UNIT_BYTES = 24, COLUMNS_SHOWN = 12 };
 
-static double value_of_unit(const char *unit, const char *ending, const char *dimension)
-{
-    char one[2 * UNIT_BYTES];
-    (void)snprintf(one, sizeof one, "1%.*s%s", UNIT_BYTES, unit, ending);
-    return unit[0] == '\0' || table_unit(unit) != NULL ? (double)NAN : time_parse_as(one, dimension);
-}
-
 static bool is_unit(const char *word, enum time_role role)
 {
-    return !isnan(time_unit(word, role));
+    return time_unit(word, role) > 0;
+}
+
+/* True if the text after a cell's number is a unit of this role, which is a size or a time. */
+static bool is_unit_of_cell(const char *rest, enum time_role role)
+{
+    return rest[0] != '\0' && unit_value(rest, role == TIMES_SIZE ? UNIT_SIZE : UNIT_TIME) > 0;
+}
+
+/* True for a unit of bytes or bits, such as "MiB" or "Gbit". */
+static bool is_amount(const char *word)
+{
+    char per_second[UNIT_BYTES + sizeof "/s"];
+    (void)snprintf(per_second, sizeof per_second, "%s/s", word);
+    return is_unit(word, TIMES_SIZE) || (word[0] != '\0' && unit_value(per_second, UNIT_BANDWIDTH) > 0);
 }
 
 /* Copy the word of a heading that is a unit of this role. A rate such as "GB/s" has none, and two count as none. */
@@ -36,7 +42,7 @@ static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_B
         (void)snprintf(word, sizeof word, "%.*s", (int)length, at);
         if (has_amount && is_unit(word, TIMES_TIME))
             return false;
-        has_amount |= is_unit(word, TIMES_SIZE) || value_of_unit(word, "/s", "B/s") > 0;
+        has_amount |= is_amount(word);
         const bool is_wanted = is_unit(word, role) && at != table_counted_unit(heading);
         if (is_wanted && unit[0] != '\0' && time_unit(unit, role) != time_unit(word, role))
             return false;
@@ -51,7 +57,7 @@ static bool find_unit(const char *heading, enum time_role role, char unit[UNIT_B
 static bool is_figure(const char *cell)
 {
     const char *rest = table_unit(cell);
-    return rest != NULL && (*rest == '\0' || value_of_unit(rest, "", "B") > 0 || value_of_unit(rest, "", "s") > 0);
+    return rest != NULL && (*rest == '\0' || is_unit_of_cell(rest, TIMES_SIZE) || is_unit_of_cell(rest, TIMES_TIME));
 }
 
 static bool heads_numbers(const struct table_row *row, const struct table_row *next, const void *context)
@@ -217,7 +223,7 @@ static bool propose_column(const struct table *table, size_t column, enum time_r
     const bool is_plain_size = role == TIMES_SIZE && time_role_of(heading) == role;
     if (find_unit(heading, role, unit))
         text_addf(entry, "%s_%s=%zu", name, unit, column + 1);
-    else if (is_plain_size || value_of_unit(own_unit, "", role == TIMES_SIZE ? "B" : "s") > 0)
+    else if (is_plain_size || is_unit_of_cell(own_unit, role))
         text_addf(entry, "%s=%zu", name, column + 1);
     else
         return false;

@@ -15,7 +15,7 @@ void time_doubts_keep_units(struct time_doubts *doubts, const json_t *row, size_
     json_t *cell;
     json_object_foreach((json_t *)row, key, cell)
     {
-        if (isnan(time_unit(json_string_value(cell), time_role_of(key))))
+        if (time_unit(json_string_value(cell), time_role_of(key)) == 0)
             continue;
         doubts->units = row;
         doubts->units_at = at;

@@ -1,10 +1,13 @@
 /* time_headings.h - what the headings of a table of times mean. docs/tables.md lists them.
  *
- * Sizes are in bytes, and times in seconds. A row is a record of records.h. The functions keep no state. */
+ * The heading of a quantity is a name, which a unit may follow, as in "time_us", "Time (ms)" or "t_avg[usec]". The units
+ * are those of table_units.h, so 0 stands for "no unit". Sizes are in bytes, and times in seconds. A row is a record of
+ * records.h. The functions keep no state. */
 #ifndef CHORALE_SIM_LOGS_TIME_HEADINGS_H
 #define CHORALE_SIM_LOGS_TIME_HEADINGS_H
 
-#include "base/formats/records.h"
+#include "base/formats/table_records.h"
+#include "base/formats/table_units.h"
 
 #define HEADINGS_SIZE "size|message_size|msg_size|payload"
 #define HEADINGS_UNIT "unit|units"
@@ -21,19 +24,20 @@ struct time_cell {
 };
 
 enum time_role time_role_of(const char *heading);
-/* True if the numbers of this column are used. */
-bool time_has_figures(const char *heading);
-/* Return the value of a text such as "4KiB" in the dimension "B", "s" or "B/s", or NaN. */
-double time_parse_as(const char *word, const char *dimension);
-/* Return the value of a unit of this role, such as "KiB" or "(ms)". Other words, other roles and NULL give NaN. */
+/* Return the value of a unit of this role, such as "KiB" or "(ms)". Other words, other roles and NULL give 0. */
 double time_unit(const char *word, enum time_role role);
 /* True if `word` is a unit of the heading's role, but not the one that the heading gives to a plain number. */
 bool time_unit_differs(const char *word, const char *heading);
 
-/* Return the first value in a column called one of `names`. Its unit is that of the cell, as in "4.07ms", or that of
- * the heading, or else `usual`. */
-struct time_cell time_quantity(const json_t *row, const char *names, const char *dimension, double usual);
+/* Return the first value in a column called one of `names`. Its unit is that of the cell, as in "4.07ms", or else that
+ * of the heading. Without either, a size counts bytes, and any other cell has no value. */
+struct time_cell time_quantity(const json_t *row, const char *names, enum unit_kind kind);
 struct time_cell time_bytes(const json_t *row);
 struct time_cell time_seconds(const json_t *row);
+
+/* Return the style of a table of times. `decimal` is as in struct table. */
+struct records_style time_records_style(char decimal);
+/* Like records_of_table(), for JSON or a table with a heading for the size. */
+enum status time_records(const char *text, char decimal, json_t **rows) MUST_CHECK;
 
 #endif

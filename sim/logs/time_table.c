@@ -130,9 +130,9 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype"),
                *transport = record_word(row, "transport"), *allreduce = allreduce_of(row);
     const char *placement = record_word(json_object_get(row, "placement"), "nodes");
-    const double bytes = time_bytes(row).value, algbw = time_quantity(row, "algbw", "B/s", NAN).value;
+    const double bytes = time_bytes(row).value, algbw = time_quantity(row, "algbw", UNIT_BANDWIDTH).value;
     struct measurement made = {.time_s = time_seconds(row).value,
-                               .in_place_s = time_quantity(row, "in_place", "s", NAN).value,
+                               .in_place_s = time_quantity(row, "in_place", UNIT_TIME).value,
                                .unpaused = transport != NULL};
     struct layout layout;
     int per_node = 0, per_rank = 0;
@@ -227,13 +227,12 @@ static enum status with_decimal_cure(enum status status)
 
 static enum status find_rows(const char *text, const struct measurements *list, json_t **rows)
 {
-    const struct records_style style = {.has_figures = time_has_figures, .decimal = list->decimal};
     struct table table;
     if (list->headings == NULL)
-        return with_decimal_cure(records_of_table(text, style, rows));
+        return with_decimal_cure(time_records(text, list->decimal, rows));
     enum status status = own_headings_parse(text, list->headings, &table);
     if (status >= 0)
-        status = with_decimal_cure(records_of_cells(&table, style, rows));
+        status = with_decimal_cure(records_of_cells(&table, time_records_style(list->decimal), rows));
     table_release(&table);
     return status;
 }

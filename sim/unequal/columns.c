@@ -49,9 +49,7 @@ static struct heading title_of(const struct table *table)
 /* Offer two units, and return the value of the first. */
 static double offer_units(const struct table *table, enum role role, struct questions *questions)
 {
-    static const char *const delays[] = {"ms", "us", "ns", NULL};
-    static const char *const rates[] = {"Mbit/s", "MB/s", "Gbit/s", "GB/s", "MiB/s", "GiB/s", "kbit/s", "kB/s", NULL};
-    const char *const *units = role == ROLE_RATE ? rates : delays;
+    const char *const *units = units_usual(heading_unit_kind(role));
     const double told = title_of(table).unit[role];
     size_t first = 0;
     for (size_t i = 0; units[i] != NULL; i++)

@@ -131,12 +131,14 @@ bool heading_is(const char *text, const char *other)
 
 /* ---- units ---- */
 
+enum unit_kind heading_unit_kind(enum role role)
+{
+    return role == ROLE_RATE ? UNIT_BANDWIDTH : UNIT_TIME;
+}
+
 double heading_unit(const char *unit, enum role role)
 {
-    char quantity[LINE_BYTES];
-    double value = 0;
-    (void)snprintf(quantity, sizeof quantity, "1 %s", unit);
-    return parse_quantity(quantity, role == ROLE_RATE ? "B/s" : "s", &value) >= 0 ? value : 0;
+    return unit_value(unit, heading_unit_kind(role));
 }
 
 /* True if "s" or "per second" follows this word. */
@@ -162,16 +164,15 @@ static bool has_doubtful_rate(const struct words *words)
     return has(words, "kbps|mbps|gbps");
 }
 
-/* No delay is given in minutes, so "min" is the minimum. The second of "packets per second" is no unit of time, and
- * neither is the country of "to US" or "us_east". */
+/* The second of "packets per second" is no unit of time, and neither is the country of "to US" or "us_east". */
 static double time_unit_at(const struct words *words, int index)
 {
-    const double unit = heading_unit(words->typed[index], ROLE_DELAY);
+    const double unit = unit_value_among_words(words->typed[index], UNIT_TIME);
     const bool follows_per = index > 0 && is_one_of(words, index - 1, "per");
     const bool follows_direction = index > 0 && is_one_of(words, index - 1, "from|to");
     const bool begins_region = is_one_of(words, index + 1, "east|west|central");
     const bool is_country = is_one_of(words, index, "us") && (follows_direction || begins_region);
-    return unit <= 1 && !follows_per && !is_country ? unit : 0;
+    return !follows_per && !is_country ? unit : 0;
 }
 
 struct found_unit {

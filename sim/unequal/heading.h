@@ -4,6 +4,7 @@
 #ifndef CHORALE_SIM_UNEQUAL_HEADING_H
 #define CHORALE_SIM_UNEQUAL_HEADING_H
 
+#include "base/formats/table_units.h"
 #include "sim/unequal/table.h"
 
 /* How well a heading fits a role. The best column gets the role, and a tie is an error. */
@@ -34,5 +35,6 @@ bool heading_is(const char *text, const char *other);
 /* Return the value of a unit such as "ms" or "Mbit/s" for ROLE_DELAY or ROLE_RATE. Returns 0 for any other text, and for
  * a unit with two meanings. */
 double heading_unit(const char *unit, enum role role);
+enum unit_kind heading_unit_kind(enum role role);
 
 #endif
