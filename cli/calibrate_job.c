@@ -149,7 +149,7 @@ static enum status measure(struct calibration *c, struct measurements *list, str
     }
     if (nodes > 2 && !streams)
         text_add(&c->slow, "the pairs of nodes were not timed: that needs --largest=256K or more\n");
-    text_addf(report, "the fit is %s after %d passes: the last one changed its times by %.0f %%%s\n%s",
+    text_addf(report, "the fit is %s after %d repetitions: the last one changed its times by %.0f %%%s\n%s",
               change <= STABLE ? "stable" : "NOT stable", passes, 100 * change,
               change <= STABLE ? "" : "; calibrate again when hosts and network are idle", text_string(&c->slow));
     if (nodes > 1 && streams)

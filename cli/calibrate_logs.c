@@ -27,9 +27,10 @@ static bool name_has_number(const char *path, int number)
     return false;
 }
 
-static const char *columns_cure(const struct measurements *list)
+static const char *columns_hint(const struct measurements *list)
 {
-    return list->is_table ? "; if columns say it, name them instead, as in --headings=workers=COLUMN,nodes=COLUMN" : "";
+    return list->takes_headings ? "; if columns say it, name them instead, as in --headings=workers=COLUMN,nodes=COLUMN"
+                                : "";
 }
 
 /* Take the next entry of --workers. A single entry serves all files. A pattern sorts 32 before 8, so a file whose name
@@ -50,7 +51,7 @@ static enum status next_workers(const char *path, const struct option_values *op
         return fail(
             STATUS_USAGE,
             "%s does not say how many workers ran: pass -n 16 and --node-workers=8, or -n 16,32 for two such files%s",
-            path, columns_cure(list));
+            path, columns_hint(list));
     const int nodes = *workers / (int)fmax(1, (double)option_int(options, "node-workers"));
     if (named > 0 && !name_has_number(path, *workers) && !name_has_number(path, nodes) &&
         !option_flag(options, "force"))
@@ -100,12 +101,12 @@ static enum status complete_rows(const char *path, const struct option_values *o
             return fail(
                 STATUS_USAGE,
                 "%s has runs of %d and of %d workers, without their whole lists of ranks: pass --node-workers=N%s",
-                path, row.workers, last, columns_cure(list));
+                path, row.workers, last, columns_hint(list));
         if (row.nodes == 0 || row.workers == 0)
             return fail(
                 STATUS_USAGE,
                 "%s does not say how many workers share a node, or its hosts have equal names: pass --node-workers=N%s",
-                path, columns_cure(list));
+                path, columns_hint(list));
         alone += row.workers == 1;
         if (row.bytes >= option_size(options, "smallest") && row.bytes <= option_size(options, "largest"))
             list->row[kept++] = row;
@@ -266,11 +267,11 @@ static enum status judge_library(const struct measured *measured, struct text *r
         if (nccl_mpi_exceeds(measured, curve))
             text_addf(report,
                       "%d nodes reached %.0f Gbit/s, so --node-rate does not limit them: NVLink may join them, or the "
-                      "rate is not the sum over all interfaces\n",
+                      "option is not the sum over all interfaces\n",
                       curve->nodes, nccl_mpi_bandwidth(curve) * 8e-9);
     }
     if (rate == 0)
-        text_add(report, "without --node-rate, the logs cannot be checked against the network's nominal rate\n");
+        text_add(report, "without --node-rate, the logs cannot be checked against the network's nominal bandwidth\n");
     if (rate == 0 && lacks_gdr(measured))
         text_add(report, "channel lines lack GDRDMA, so data passes through host memory: pass --node-rate to see "
                          "whether the bandwidth falls short\n");
@@ -278,7 +279,7 @@ static enum status judge_library(const struct measured *measured, struct text *r
         text_add(report,
                  "the logs are of one node, so times between nodes rest on --node-rate alone: add a log of 4 nodes\n");
     else if (measured->library.nodes < NCCL_MPI_NODES_ENOUGH)
-        text_addf(report, "so few nodes flatter the network: add a log of 4 nodes%s\n",
+        text_addf(report, "on so few nodes, the network looks too fast: add a log of 4 nodes%s\n",
                   rate > 0 ? "" : ", or pass --node-rate");
     return STATUS_OK;
 }

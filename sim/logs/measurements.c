@@ -54,9 +54,10 @@ static const struct {
     {"BusBW (Gbps)", "the output of DeepSpeed's ds_bench is not read: run all_reduce_perf, or write its sizes and "
                      "durations into a CSV with the columns bytes, time_us, nodes and workers"},
     {"\"numCycle\":", "the JSON lines of rccl-tests are not read: pass its CSV or its log"},
-    {"bits/sec", "iperf measures a link, not an allreduce: give its rate to chorale plan, as in --platform=940Mbit/s"},
+    {"bits/sec",
+     "iperf measures a link, not an allreduce: give its bandwidth to chorale plan, as in --platform=940Mbit/s"},
     {"#iterations",
-     "perftest (ib_write_bw) measures a link, not an allreduce: run all_reduce_perf, or give the rate to "
+     "perftest (ib_write_bw) measures a link, not an allreduce: run all_reduce_perf, or give the bandwidth to "
      "chorale plan, as in --platform=100Gbit/s"}};
 
 /* Return the length of a colour code, or of a label such as "[1,0]<stdout>:" or "Mon Mar  2 10:11:12 2026<stdout>:".
@@ -179,7 +180,7 @@ static enum status read_log(const char *text, enum status (*reader)(struct log_l
     return status;
 }
 
-static const char *cure_of(size_t skip)
+static const char *remedy_of(size_t skip)
 {
     if (skip == SKIP_UNTITLED)
         return ": add that line, and pass -n and --node-workers";
@@ -200,7 +201,7 @@ static enum status explain_nothing(const char *text, const struct measurements *
         TRY(own_headings_ask(text));
     if (list->skipped[most] > 0)
         return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s%s",
-                    list->skipped[most], plural(list->skipped[most]), skip_reasons[most], cure_of(most));
+                    list->skipped[most], plural(list->skipped[most]), skip_reasons[most], remedy_of(most));
     return fail(STATUS_FORMAT,
                 "no finished allreduce on several workers was found, and no table with a heading for the size: "
                 "pass the output of all_reduce_perf, osu_allreduce, "
@@ -221,8 +222,9 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     text_release(&log);
     if (status >= 0)
         status = read_log(text, read_printed_tables, list);
-    list->is_table = list->count == before;
-    if (status >= 0 && list->is_table)
+    const bool may_be_table = status >= 0 && list->count == before;
+    list->takes_headings = may_be_table && own_headings_apply_to(text);
+    if (may_be_table)
         status = read_time_table(text, list);
     if (status >= 0 && list->count == before)
         status = explain_nothing(text, list);

@@ -51,7 +51,7 @@ struct measurements {
     size_t count, capacity;
     struct region runs;      /* holds what the rows' `run` points to */
     const char *tool;        /* the kind of the latest file */
-    bool is_table;           /* the latest file is a table, and no log */
+    bool takes_headings;     /* the latest file is a table to which `headings` can apply */
     char conditions[96];     /* the device or transport, if a file names it; a description for people */
     bool over_tcp;           /* the latest row that names its transport was measured over TCP */
     double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */

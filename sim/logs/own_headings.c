@@ -196,12 +196,25 @@ static enum status check_widths(const struct table *table)
     return STATUS_OK;
 }
 
+static enum status find_whole_table(const char *text, struct table *table)
+{
+    TRY(find_table(text, table));
+    TRY(check_title(text, table));
+    return check_widths(table);
+}
+
+bool own_headings_apply_to(const char *text)
+{
+    struct table table;
+    const bool is_accepted = find_whole_table(text, &table) >= 0;
+    table_release(&table);
+    return is_accepted;
+}
+
 enum status own_headings_parse(const char *text, const char *headings, struct table *table)
 {
     struct text_list entries;
-    TRY(find_table(text, table));
-    TRY(check_title(text, table));
-    TRY(check_widths(table));
+    TRY(find_whole_table(text, table));
     if (list_split(headings, &entries) < 0)
         return fail_context(STATUS_USAGE, "--headings");
     const enum status status = rename_columns(table, &entries);
@@ -211,23 +224,35 @@ enum status own_headings_parse(const char *text, const char *headings, struct ta
 
 /* ---- asking ---- */
 
-/* Append an entry of --headings if the column shows a unit of this role. A size without one is in bytes. */
-static bool propose_column(const struct table *table, size_t column, enum time_role role, struct text *entry)
+/* True if the column shows a unit of this role, in its heading or in its first cell. A size without one is in bytes.
+ * The cell overrules the heading, because the first heading of a grid often describes the other columns. */
+static bool shows_role(const struct table *table, size_t column, enum time_role role)
 {
     const char *heading = table->row[0].cell[column];
     const char *own_unit = table_unit(table->row[1].cell[column]);
-    const char *name = role == TIMES_SIZE ? "size" : "time";
     char unit[UNIT_BYTES];
     if (own_unit == NULL)
         return false;
-    const bool is_plain_size = role == TIMES_SIZE && time_role_of(heading) == role;
-    if (find_unit(heading, role, unit))
-        text_addf(entry, "%s_%s=%zu", name, unit, column + 1);
-    else if (is_plain_size || is_unit_of_cell(own_unit, role))
-        text_addf(entry, "%s=%zu", name, column + 1);
-    else
-        return false;
-    return true;
+    if (own_unit[0] != '\0')
+        return is_unit_of_cell(own_unit, role);
+    return find_unit(heading, role, unit) || (role == TIMES_SIZE && time_role_of(heading) == role);
+}
+
+/* A column that shows both roles, such as "ms per MiB", is neither. */
+static bool is_candidate(const struct table *table, size_t column, enum time_role role)
+{
+    const enum time_role other = role == TIMES_SIZE ? TIMES_TIME : TIMES_SIZE;
+    return shows_role(table, column, role) && !shows_role(table, column, other);
+}
+
+/* Append an entry of --headings. It repeats the unit of the heading, as check_units() demands. */
+static void add_entry(const struct table *table, size_t column, enum time_role role, struct text *text)
+{
+    char unit[UNIT_BYTES];
+    text_add(text, role == TIMES_SIZE ? "size" : "time");
+    if (find_unit(table->row[0].cell[column], role, unit))
+        text_addf(text, "_%s", unit);
+    text_addf(text, "=%zu", column + 1);
 }
 
 static size_t column_of(const struct table_row *header, enum time_role role)
@@ -242,17 +267,22 @@ static size_t column_of(const struct table_row *header, enum time_role role)
 static size_t propose(const struct table *table, enum time_role role, struct text *text)
 {
     const size_t known = column_of(table->row, role);
-    struct text entries = {0};
-    size_t candidates = 0;
-    if (known < table->row->cells && propose_column(table, known, role, text))
+    if (known < table->row->cells && is_candidate(table, known, role)) {
+        add_entry(table, known, role, text);
         return 1;
-    for (size_t column = 0; column < table->row->cells; column++)
-        candidates += propose_column(table, column, role, &entries);
+    }
+    size_t candidates = 0;
+    size_t last = 0;
+    for (size_t column = 0; column < table->row->cells; column++) {
+        if (is_candidate(table, column, role)) {
+            candidates++;
+            last = column;
+        }
+    }
     if (candidates == 1)
-        text_add(text, text_string(&entries));
+        add_entry(table, last, role, text);
     else
         text_add(text, role == TIMES_SIZE ? "size_UNIT=COLUMN" : "time_UNIT=COLUMN");
-    text_release(&entries);
     return candidates;
 }
 

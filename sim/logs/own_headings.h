@@ -10,6 +10,8 @@
  * heading, and the heading or the number of the column that gets it. Other columns with the same role lose theirs.
  * Call table_release() even after a failure. */
 enum status own_headings_parse(const char *text, const char *headings, struct table *table) MUST_CHECK;
+/* True if own_headings_parse() accepts the text, so that a message may propose --headings for it. */
+bool own_headings_apply_to(const char *text);
 /* For a text that gave no times. If it has the shape of a table, fail with STATUS_FORMAT, and propose its headings. */
 enum status own_headings_ask(const char *text) MUST_CHECK;
 

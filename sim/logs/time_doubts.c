@@ -60,6 +60,8 @@ static enum status check_column_of_units(const json_t *row, const char *heading,
 
 /* ---- warnings ---- */
 
+#define KEEP_ONE_TIME "to choose, remove the other times from the file"
+
 /* Releases have read tables with two times, so such a doubt is a warning. chorale bench's columns leave none. */
 static void note_columns(const json_t *row, struct measurements *list)
 {
@@ -77,12 +79,14 @@ static void note_columns(const json_t *row, struct measurements *list)
         const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
         const bool may_be_algorithm = record_is_called(key, "method") && record_word(row, HEADINGS_ALGORITHM) == NULL;
         if (is_other_time)
-            text_addf(&list->notes,
-                      "%.200s: the time is \"%s\", not \"%s\"; --headings=time_UNIT=COLUMN chooses another\n",
-                      list->name, time, key);
-        if (may_be_algorithm)
+            text_addf(&list->notes, "%.200s: the time is \"%s\", not \"%s\"; %s\n", list->name, time, key,
+                      list->takes_headings ? "--headings=time_UNIT=COLUMN chooses another" : KEEP_ONE_TIME);
+        if (may_be_algorithm && list->takes_headings)
             text_addf(&list->notes,
                       "%.200s: \"%s\" is ignored; if it names chorale's algorithms, pass --headings=allreduce=method\n",
+                      list->name, key);
+        else if (may_be_algorithm)
+            text_addf(&list->notes, "%.200s: \"%s\" is ignored; if it names chorale's algorithms, call it allreduce\n",
                       list->name, key);
     }
 }
@@ -94,9 +98,8 @@ static bool note_other_time(const json_t *first, const json_t *row, struct measu
     const char *own = time_seconds(row).heading;
     if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
         return false;
-    text_addf(&list->notes,
-              "%.200s: the time of row %zu is \"%s\"; --headings=time_UNIT=COLUMN reads only one column\n", list->name,
-              list->at, own);
+    text_addf(&list->notes, "%.200s: the time of row %zu is \"%s\"; %s\n", list->name, list->at, own,
+              list->takes_headings ? "--headings=time_UNIT=COLUMN reads only one column" : KEEP_ONE_TIME);
     return true;
 }
 

@@ -56,17 +56,39 @@ static bool is_selected(const json_t *row, const char *select)
     return word != NULL ? strcmp(word, wanted + 1) == 0 : record_number(row, column) == log_number(wanted + 1);
 }
 
+/* Complete the latest error with the option that keeps only the rows with this value. --select takes one column, so a
+ * second one needs another remedy. */
+static enum status propose_selection(const struct measurements *list, const char *column, const json_t *value)
+{
+    struct text selection = {0};
+    struct text option = {0};
+    text_addf(&selection, "%s=", column);
+    if (json_is_string(value))
+        text_add(&selection, json_string_value(value));
+    else
+        text_add_real(&selection, json_number_value(value), 17);
+    text_add_shell_word(&option, text_string(&selection));
+    const bool can_select = list->select == NULL && (json_is_string(value) || json_is_number(value));
+    if (can_select)
+        (void)fail(STATUS_REFUSED, "%s: choose some, as in --select=%s", status_message(), text_string(&option));
+    else
+        (void)fail(STATUS_REFUSED, "%s: put the rows of each %s into a file of their own", status_message(), column);
+    text_release(&selection);
+    text_release(&option);
+    return STATUS_REFUSED;
+}
+
 /* Rows of different clusters or conditions must not share a fit. */
-static enum status check_alike(const json_t *first, const json_t *row)
+static enum status check_alike(const json_t *first, const json_t *row, const struct measurements *list)
 {
     static const char *const columns[] = {"cluster", "run", "inject"};
     for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
-        const json_t *a = record_member(first, columns[k]), *b = record_member(row, columns[k]),
-                     *known = a != NULL ? a : b;
-        if (a != b && !json_equal(a, b))
-            return fail(STATUS_REFUSED,
-                        "the rows differ in \"%s\", so one fit cannot hold: choose some with --select=%s=%.60s",
-                        columns[k], columns[k], json_is_string(known) ? json_string_value(known) : "VALUE");
+        const json_t *of_first = record_member(first, columns[k]);
+        const json_t *of_row = record_member(row, columns[k]);
+        if (of_first == of_row || json_equal(of_first, of_row))
+            continue;
+        (void)fail(STATUS_REFUSED, "the rows differ in \"%s\", so one fit cannot hold", columns[k]);
+        return propose_selection(list, columns[k], of_first != NULL ? of_first : of_row);
     }
     return STATUS_OK;
 }
@@ -99,9 +121,8 @@ static enum status check_library(const json_t *row, const char **first, struct m
         *first = kind;
     if (name_same(*first, kind))
         return STATUS_OK;
-    return fail(STATUS_REFUSED,
-                "the rows are of %.40s and of %.40s, so one fit cannot hold: choose one, as in --select=%s=%.40s",
-                *first, kind, column, library);
+    (void)fail(STATUS_REFUSED, "the rows are of %.40s and of %.40s, so one fit cannot hold", *first, kind);
+    return propose_selection(list, column, record_member(row, column));
 }
 
 /* Up to 0.4.0, chorale bench named the segment size only in a description: "tcp, ..., segment 131072 B, window 32". */
@@ -210,7 +231,7 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
         if (first == NULL)
             first = row;
         TRY(time_doubts_check(&doubts, first, row, list));
-        TRY(check_alike(first, row));
+        TRY(check_alike(first, row, list));
         TRY(check_library(row, &library, list));
         TRY(read_record(row, "a table", list));
     }
@@ -219,7 +240,7 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
     return STATUS_OK;
 }
 
-static enum status with_decimal_cure(enum status status)
+static enum status with_decimal_hint(enum status status)
 {
     return status == STATUS_USAGE ? fail(status, "%s: pass --decimal=point or --decimal=comma", status_message())
                                   : status;
@@ -229,10 +250,10 @@ static enum status find_rows(const char *text, const struct measurements *list, 
 {
     struct table table;
     if (list->headings == NULL)
-        return with_decimal_cure(time_records(text, list->decimal, rows));
+        return with_decimal_hint(time_records(text, list->decimal, rows));
     enum status status = own_headings_parse(text, list->headings, &table);
     if (status >= 0)
-        status = with_decimal_cure(records_of_cells(&table, time_records_style(list->decimal), rows));
+        status = with_decimal_hint(records_of_cells(&table, time_records_style(list->decimal), rows));
     table_release(&table);
     return status;
 }

@@ -224,7 +224,7 @@ calibration() {
     "$hosts" once 3 --rate=100gbit,100gbit,16mbit --workers=2,1,1 -- "$program" calibrate --largest=256K --smallest=16K --force \
         --deadline=200 --out=mine.txt >out 2>&1 || return 1
     cat out
-    grep -q '^slow node 2 (h3)' out && grep -q '^the fit is .*stable after [3-7] passes' out &&
+    grep -q '^slow node 2 (h3)' out && grep -q '^the fit is .*stable after [3-7] repetitions' out &&
         awk -F 'bandwidth=' '/^link inter node=2 / { found = $2 + 0 > 0 && $2 + 0 < 0.0022 } END { exit !found }' mine.txt &&
         "$program" plan --platform=mine.txt --parameters=1M --step=0.1s --nodes=2+1+1 >out 2>&1
 }
