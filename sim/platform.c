@@ -9,9 +9,13 @@
 #include "base/file.h"
 #include "base/lines.h"
 #include "base/names.h"
+#include "sim/platform_assumed.h"
 
 #define PLATFORM_FILE_LIMIT ((size_t)1 << 20)
 #define SLOWEST_REDUCE 1.0 /* seconds per byte */
+#define NO_TABLE_EITHER                                                                                                \
+    "; a table of pairs needs a header such as from,to,rtt_ms,gbit_s, or, as a matrix, the same names in its header "  \
+    "and its first column"
 
 /* Parser state. Each *_line is the line where that keyword appeared, or 0. */
 struct reading {
@@ -21,6 +25,7 @@ struct reading {
     struct text refusals;      /* One message names the faults of all tables, and all missing lines. */
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
     int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line;
+    bool has_table;
 };
 
 static enum status read_name(struct reading *reading)
@@ -163,6 +168,25 @@ static enum status defer(struct reading *reading, enum status status)
     return text_check(&reading->refusals);
 }
 
+static int count_required_lines(const struct reading *reading)
+{
+    const int lines[] = {reading->platform_line, reading->node_line, reading->intra_line, reading->inter_line,
+                         reading->reduce_line};
+    int count = 0;
+    for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++)
+        if (lines[i] != 0)
+            count++;
+    return count;
+}
+
+static enum status read_table(struct reading *reading)
+{
+    if (reading->notes == NULL)
+        return lines_fail(&reading->lines, "only a platform file can name a table: use link pair");
+    reading->has_table = true;
+    return defer(reading, unequal_read_table(&reading->lines, &reading->platform->unequal, reading->notes));
+}
+
 static enum status read_line(struct reading *reading)
 {
     static const char *const words[] = {"platform", "node",  "link",   "overhead",
@@ -175,9 +199,7 @@ static enum status read_line(struct reading *reading)
     if (status != STATUS_AGAIN)
         return status;
     if (name_same(word, "table"))
-        return reading->notes != NULL
-                   ? defer(reading, unequal_read_table(&reading->lines, &platform->unequal, reading->notes))
-                   : lines_fail(&reading->lines, "only a platform file can name a table: use link pair");
+        return read_table(reading);
     if (name_same(word, "reduce"))
         return read_cost(reading, &reading->reduce_line, "reduce", &platform->reduce_s_per_byte);
     if (name_same(word, "encode"))
@@ -192,11 +214,12 @@ static enum status read_line(struct reading *reading)
     status = measured_read(&reading->lines, &platform->measured);
     if (status != STATUS_AGAIN)
         return status;
+    const bool may_mean_table = reading->notes != NULL && !reading->has_table && count_required_lines(reading) == 0;
     return lines_fail(&reading->lines,
                       "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
                       "site, table, sharing, piece, beyond, encode, mix, fanout and messages, and those that chorale "
-                      "calibrate writes",
-                      word);
+                      "calibrate writes%s",
+                      word, may_mean_table ? NO_TABLE_EITHER : "");
 }
 
 static enum status complete_sites(struct reading *reading)
@@ -211,7 +234,8 @@ static enum status complete_sites(struct reading *reading)
                                          "without sites, remove the line");
     if (reading->far_line == 0 && !unequal->pairs_of_nodes)
         unequal_mirror_delays(unequal);
-    for (int a = 0; reading->far_line == 0 && a < unequal->sites; a++) {
+    const bool has_far_latency = reading->far_line != 0 || reading->platform->assumed.far_latency;
+    for (int a = 0; !has_far_latency && a < unequal->sites; a++) {
         for (int b = 0; b < unequal->sites; b++) {
             const struct pair *pair = unequal->pairs_of_nodes ? NULL : unequal_pair(unequal, a, b);
             if (a != b && (pair == NULL || pair->link.latency_s < 0))
@@ -254,54 +278,81 @@ static enum status read_lines(struct reading *reading)
     while ((status = lines_next(&reading->lines)) == STATUS_OK)
         TRY(read_line(reading));
     TRY(status);
-    TRY(defer(reading, check_required(reading)));
+    const bool has_only_pairs = reading->has_table && count_required_lines(reading) == 0;
+    if (has_only_pairs)
+        platform_assume_for_pairs(reading->lines.name, reading->far_line != 0, reading->platform);
+    else
+        TRY(defer(reading, check_required(reading)));
     TRY(defer(reading, complete_sites(reading)));
     return measured_check(&reading->platform->measured, reading->lines.name);
 }
 
-/* A table says nothing about the nodes themselves, so it cannot stand for a platform. */
-static enum status refuse_bare_table(struct reading *reading, const char *text)
-{
-    const char *name = reading->lines.name;
-    TRY(defer(reading,
-              fail(STATUS_FORMAT,
-                   "%s is a table of pairs, not a platform: run \"chorale parse network 10Gbit/s >network.txt\" with "
-                   "your nodes' rate, add the line \"table %s\" to that file, and use it instead",
-                   name, name)));
-    TRY(defer(reading, unequal_parse_table(text, name, &(struct pairs_options){0}, &reading->platform->unequal,
-                                           reading->notes)));
-    return defer(reading, complete_sites(reading));
-}
-
-static enum status read_text(struct reading *reading, const char *text)
+static enum status read_text(struct reading *reading)
 {
     const enum status status = read_lines(reading);
-    const bool may_be_table = status == STATUS_FORMAT && reading->platform_line == 0 && reading->notes != NULL;
-    /* A line can fail only because it names a site of a refused table. */
+    /* A line can fail only because it names a site of a rejected table. */
     const bool may_be_consequence =
         status == STATUS_FORMAT && reading->notes != NULL && reading->notes->has_unread_delays;
     if (!may_be_consequence)
         TRY(defer(reading, status));
-    if (may_be_table && unequal_is_table(text)) {
-        text_clear(&reading->refusals);
-        TRY(refuse_bare_table(reading, text));
-    }
     return reading->refusals.length > 0 ? fail(STATUS_FORMAT, "%s", text_string(&reading->refusals)) : status;
+}
+
+/* The title of a table can look like one line of a platform, as "Node to node latency" does, but not like two. The
+ * search for a header may replace the latest error, so that is restored. */
+static bool is_bare_table(const struct reading *reading, const char *text, enum status status)
+{
+    if (status >= 0 || reading->notes == NULL || count_required_lines(reading) > 1)
+        return false;
+    struct text error = {0};
+    text_add(&error, status_message());
+    const bool is_table = unequal_is_table(text);
+    (void)fail(status, "%s", text_string(&error));
+    text_release(&error);
+    return is_table;
+}
+
+/* Start again, and read the whole text as a table of pairs. */
+static enum status read_bare_table(const char *text, const char *name, struct pairs_notes *notes,
+                                   struct platform *platform)
+{
+    char line[LINE_BYTES];
+    (void)snprintf(line, sizeof line, "the line \"table %.200s\" of a new platform file", name);
+    *platform = (struct platform){0};
+    pairs_notes_release(notes);
+    TRY(unequal_parse_table(text, name, &(struct pairs_options){.line = line}, &platform->unequal, notes));
+    platform_assume_for_pairs(name, false, platform);
+    return STATUS_OK;
+}
+
+/* Each warning is one line. A platform of only pairs has all its assumptions in one. */
+static void warn_of_assumptions(const struct platform *platform, const char *name, struct text *warnings)
+{
+    const bool has_far_rate = platform->far.seconds_per_byte > 0;
+    if (platform->assumed.nodes) {
+        platform_pairs_note(platform, warnings);
+        text_add(warnings, ". To change these values, edit the output of: chorale parse network ");
+        text_add_shell_word(warnings, strpbrk(name, "\r\n") == NULL ? name : "FILE");
+        text_add(warnings, "\n");
+    } else if (!has_far_rate && unequal_describe_unmeasured(&platform->unequal, warnings) > 0) {
+        text_add(warnings, "\n");
+    }
 }
 
 static enum status parse(const char *text, const char *name, struct pairs_notes *notes, struct platform *platform)
 {
     struct reading reading = {.lines = {.name = name, .next = text}, .platform = platform, .notes = notes};
     *platform = (struct platform){0};
-    const enum status status = read_text(&reading, text);
+    enum status status = read_text(&reading);
     text_release(&reading.refusals);
+    if (is_bare_table(&reading, text, status))
+        status = read_bare_table(text, name, notes, platform);
     TRY(status);
     const bool has_far_rate = platform->far.seconds_per_byte > 0; /* It holds for the pairs without their own. */
-    if (has_far_rate)
-        return STATUS_OK;
-    unequal_guess_rates(&platform->unequal);
-    if (notes != NULL && unequal_describe_unmeasured(&platform->unequal, &notes->warnings) > 0)
-        text_add(&notes->warnings, "\n");
+    if (!has_far_rate)
+        unequal_guess_rates(&platform->unequal);
+    if (notes != NULL)
+        warn_of_assumptions(platform, name, &notes->warnings);
     return STATUS_OK;
 }
 
@@ -319,38 +370,11 @@ bool platform_is_rate(const char *name)
     return meant && !is_bundled && !file_is_plain(name);
 }
 
-/* All other figures are those of the bundled Ethernet platforms. */
-static enum status read_rate(const char *text, struct platform *platform)
-{
-    struct text name = {0};
-    double rate = 0;
-    TRY(parse_quantity(text, "B/s", &rate));
-    if (!(rate >= 1 && rate <= FASTEST_RATE))
-        return fail(STATUS_USAGE, "platform %s: the rate is out of range: use one such as 940Mbit/s", text);
-    *platform = (struct platform){.node_workers = 1,
-                                  .intra = {ASSUMED_INTRA_LATENCY_S, 1 / ASSUMED_INTRA_RATE},
-                                  .inter = {ASSUMED_INTER_LATENCY_S, 1 / rate},
-                                  .reduce_s_per_byte = ASSUMED_REDUCE_S_PER_BYTE};
-    text_add_real(&name, 8 * rate / (8 * rate < 1e9 ? 1e6 : 1e9), 9);
-    (void)snprintf(platform->name, sizeof platform->name, "%s%sbit/s", text_string(&name), 8 * rate < 1e9 ? "M" : "G");
-    text_release(&name);
-    return STATUS_OK;
-}
-
-void platform_rate_note(const struct platform *platform, struct text *text)
-{
-    text_add(text, "a rate as a platform is each node's payload rate in each direction. It assumes ");
-    text_add_real(text, platform->inter.latency_s * 1e6, 6);
-    text_add(text, " us between nodes, sums at ");
-    text_add_real(text, 1e-9 / platform->reduce_s_per_byte, 6);
-    text_add(text, " GB/s, and one worker per node");
-}
-
 enum status platform_read_noted(const char *path, struct platform *platform, struct pairs_notes *notes)
 {
     char *text = NULL;
     if (platform_is_rate(path))
-        return read_rate(path, platform);
+        return platform_assume_for_rate(path, platform);
     TRY(lines_load(path, PLATFORM_FILE_LIMIT, &text));
     const enum status status = parse(text, path, notes, platform);
     free(text);

@@ -2,7 +2,7 @@
  *
  * The topology is a star. Each worker has a full-duplex port within its node. The workers of a node share one
  * full-duplex network interface. A message of n bytes occupies both ends for n * seconds_per_byte, cut-through. Without
- * contention it arrives after latency + n * seconds_per_byte. docs/simulation.md describes the file format.
+ * contention it arrives after latency + n * seconds_per_byte. docs/platforms.md describes the file format.
  */
 #ifndef CHORALE_SIM_PLATFORM_H
 #define CHORALE_SIM_PLATFORM_H
@@ -18,11 +18,12 @@
 
 enum { PIECES_MOST = 12 };
 
-/* A platform that is only a rate assumes these figures, and so do the bundled Ethernets. */
+/* A platform that is only a bandwidth, or only pairs, assumes these values, and so do the bundled Ethernets. */
 #define ASSUMED_INTRA_LATENCY_S 2e-6
 #define ASSUMED_INTRA_RATE 5e9 /* bytes per second, as through shared memory */
 #define ASSUMED_INTER_LATENCY_S 25e-6
 #define ASSUMED_REDUCE_S_PER_BYTE 0.25e-9 /* on one core */
+#define ASSUMED_INTERFACE_RATE 1.25e9     /* bytes per second, for a table of pairs without any bandwidth */
 
 /* The first bytes of a message can cost more or less than the link's bandwidth says. */
 struct pieces {
@@ -35,6 +36,14 @@ struct beyond {
     double cache; /* bytes; 0 = these costs never apply */
     double reduce_s_per_byte;
     double stage_s_per_byte; /* once per exchange, for its largest message */
+};
+
+/* What the reader has supplied for a file that describes only pairs. All is false for any other platform. */
+struct assumed {
+    bool nodes;
+    bool far_latency;      /* Some sites had no latency between them. */
+    bool lacks_bandwidths; /* No pair has one. */
+    bool lacks_latencies;  /* likewise */
 };
 
 struct platform {
@@ -64,6 +73,7 @@ struct platform {
     double
         copy_s_per_byte; /* A training pays this for each byte of f32 before a schedule's exchange, and again after it. */
     bool intra_is_given; /* An option has set the rate within a node. */
+    struct assumed assumed;
 };
 
 /* Return the time of the bytes [begin, end) of a message. Those after the last piece cost `seconds_per_byte`. */
@@ -81,9 +91,11 @@ void platform_scale_network(struct platform *platform, double latency, double pe
 bool platform_is_rate(const char *name);
 /* Append a note with the figures that platform_read() has assumed for a rate. It has no final full stop. */
 void platform_rate_note(const struct platform *platform, struct text *text);
-/* Read a file. A rate in its place describes equal nodes. */
+/* The same for a file that describes only pairs. Appends nothing for any other platform. */
+void platform_pairs_note(const struct platform *platform, struct text *text);
+/* Read a platform file, or a table of pairs (docs/tables.md). A bandwidth in place of the path describes equal nodes. */
 enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
-/* The same, and append what the reader has understood of its tables, and which pairs have no rate. */
+/* The same, and say what the reader has understood of its tables, and what it has assumed. *notes begins as {0}. */
 enum status platform_read_noted(const char *path, struct platform *platform, struct pairs_notes *notes) MUST_CHECK;
 /* Unlike platform_read(), this refuses a line `table`, which names another file. */
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform) MUST_CHECK;

@@ -11,10 +11,10 @@ enum { QUANTITY_BYTES = 64 };
 
 const char *const *units_usual(enum unit_kind kind)
 {
-    static const char *const times[] = {"ms", "us", "ns", NULL};
+    static const char *const times[] = {"ms", "us", "ns", "s", NULL};
     static const char *const sizes[] = {"B", "bytes", "KiB", "KB", "MiB", "MB", "GiB", "GB", NULL};
-    static const char *const bandwidths[] = {"Mbit/s", "MB/s",   "Gbit/s", "GB/s", "MiB/s",
-                                             "GiB/s",  "kbit/s", "kB/s",   NULL};
+    static const char *const bandwidths[] = {"Mbit/s", "MB/s",  "Gbit/s", "GB/s", "MiB/s", "GiB/s", "kbit/s",
+                                             "kB/s",   "KiB/s", "Tbit/s", "TB/s", "bit/s", "B/s",   NULL};
     static const char *const *const lists[] = {[UNIT_TIME] = times, [UNIT_SIZE] = sizes, [UNIT_BANDWIDTH] = bandwidths};
     return lists[kind];
 }

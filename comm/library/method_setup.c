@@ -67,6 +67,8 @@ static enum status place_workers(chorale_method *method, const chorale_method_op
     TRY(method_read_platform(options->platform, &method->platform));
     if (platform_is_rate(options->platform))
         platform_rate_note(&method->platform, &method->platform_note);
+    else
+        platform_pairs_note(&method->platform, &method->platform_note);
     TRY(text_check(&method->platform_note));
     if (options->reduces_on_gpu != 0)
         (void)costs_on_gpu(&method->platform);

@@ -5,9 +5,18 @@
 #include <string.h>
 
 #include "base/names.h"
-#include "sim/unequal/heading.h"
 
 const char *const role_keys[] = {[ROLE_FROM] = "from", [ROLE_TO] = "to", [ROLE_DELAY] = "delay", [ROLE_RATE] = "rate"};
+
+const char *columns_line(const struct pairs_options *options)
+{
+    return options->line != NULL ? options->line : USUAL_LINE;
+}
+
+const char *columns_quantity(enum role role)
+{
+    return role == ROLE_RATE ? "bandwidth" : "delay";
+}
 
 /* ---- questions ---- */
 
@@ -29,9 +38,9 @@ static enum status ask(enum status status, struct questions *questions, struct c
 {
     columns->are_tentative = status >= 0 && questions->doubts.length > 0;
     if (columns->are_tentative)
-        status =
-            fail(STATUS_FORMAT, "%s: add%s" TO_LINE " if that is right; other answers are%s",
-                 text_string(&questions->doubts), text_string(&questions->answers), text_string(&questions->others));
+        status = fail(STATUS_FORMAT, "%s: add%s to %s if that is right; other answers are%s",
+                      text_string(&questions->doubts), text_string(&questions->answers), columns->line,
+                      text_string(&questions->others));
     else if (status >= 0)
         status = text_check(&questions->doubts);
     text_release(&questions->doubts);
@@ -40,30 +49,23 @@ static enum status ask(enum status status, struct questions *questions, struct c
     return status;
 }
 
-/* A title is free text, so it decides nothing. It only chooses the answer that a question offers first. */
-static struct heading title_of(const struct table *table)
+static const char *title_of(const struct table *table)
 {
-    return heading_read(table->title != NULL ? table->title : "");
+    return table->title != NULL ? table->title : "";
 }
 
 /* Offer two units, and return the value of the first. */
-static double offer_units(const struct table *table, enum role role, struct questions *questions)
+static double offer_units(struct unit_offer offer, enum role role, struct questions *questions)
 {
-    const char *const *units = units_usual(heading_unit_kind(role));
-    const double told = title_of(table).unit[role];
-    size_t first = 0;
-    for (size_t i = 0; units[i] != NULL; i++)
-        if (heading_unit(units[i], role) == told)
-            first = i;
-    text_addf(&questions->answers, " %s-unit=%s", role_keys[role], units[first]);
-    text_addf(&questions->others, " %s-unit=%s", role_keys[role], units[first == 0 ? 1 : 0]);
-    return heading_unit(units[first], role);
+    text_addf(&questions->answers, " %s-unit=%s", role_keys[role], offer.first);
+    text_addf(&questions->others, " %s-unit=%s", role_keys[role], offer.second);
+    return heading_unit(offer.first, role);
 }
 
 /* Most delays come from ping, so the round trip is the usual first answer. Returns the ways of that answer. */
 static int offer_ways(const struct table *table, struct questions *questions)
 {
-    const int ways = title_of(table).ways == 1 ? 1 : 2;
+    const int ways = heading_read(title_of(table)).ways == 1 ? 1 : 2;
     text_add(ways == 1 ? &questions->answers : &questions->others, " delays=one-way");
     text_add(ways == 2 ? &questions->answers : &questions->others, " delays=round-trip");
     return ways;
@@ -167,6 +169,13 @@ static void add_subject(const char *heading, const struct columns *columns, stru
         text_addf(text, "\"%.60s\"", heading);
 }
 
+/* The title of a matrix says what its corner and the options leave open. That of a list decides nothing, because it
+ * cannot say which column it means. */
+static struct heading read_title(const struct table *table, const struct columns *columns)
+{
+    return heading_read_title(columns->is_matrix ? title_of(table) : "");
+}
+
 /* An option that names the column overrules its heading. */
 static enum status find_ways(const struct table *table, const char *heading, const struct pairs_options *options,
                              struct columns *columns, struct questions *questions)
@@ -175,6 +184,8 @@ static enum status find_ways(const struct table *table, const char *heading, con
     columns->ways = options->ways > 0 ? options->ways : told;
     if (told > 0 && told != columns->ways && !shape_is_named(options, ROLE_DELAY))
         return fail(STATUS_FORMAT, "\"%s\" contradicts delays= in the line \"table\": correct one", heading);
+    if (columns->ways == 0)
+        columns->ways = read_title(table, columns).ways;
     if (columns->ways > 0)
         return STATUS_OK;
     add_subject(heading, columns, next_doubt(questions));
@@ -183,14 +194,35 @@ static enum status find_ways(const struct table *table, const char *heading, con
     return STATUS_OK;
 }
 
+/* The columns with the cells of a role are those from columns->index[role] up to this one. */
+static size_t end_of_role(const struct table *table, const struct columns *columns, enum role role)
+{
+    return columns->is_matrix ? table->row->cells : columns->index[role] + 1;
+}
+
 /* True if a cell of the role ends in its unit. */
 static bool has_units(const struct table *table, const struct columns *columns, enum role role)
 {
-    const size_t end = columns->is_matrix ? table->row->cells : columns->index[role] + 1;
-    for (size_t column = columns->index[role]; column < end; column++)
+    for (size_t column = columns->index[role]; column < end_of_role(table, columns, role); column++)
         if (has_unit_in_cells(table, column, role))
             return true;
     return false;
+}
+
+/* Return the offer for the first cell that mentions a unit, even a doubtful one, in the columns [first, end). */
+static struct unit_offer offer_of_cells(const struct table *table, size_t first, size_t end, enum role role)
+{
+    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
+        for (size_t column = first; column < end && column < row->cells; column++) {
+            const char *after_number = table_unit(row->cell[column]);
+            if (after_number == NULL || *after_number == '\0')
+                continue;
+            const struct unit_offer offer = heading_offer_units(after_number, role);
+            if (offer.is_mentioned)
+                return offer;
+        }
+    }
+    return heading_offer_units("", role);
 }
 
 /* Return a column such as "unit" that has units of this role, or NO_COLUMN. */
@@ -206,19 +238,74 @@ static size_t column_of_units(const struct table *table, enum role role)
     return NO_COLUMN;
 }
 
+/* The nearest mention of a unit counts: that in the heading, in a column of units, in the cells, or in the title. */
+static struct unit_offer likely_units(const struct table *table, const char *heading, const struct columns *columns,
+                                      enum role role)
+{
+    const size_t units = columns->units_index[role];
+    struct unit_offer offer = heading_offer_units(heading, role);
+    for (size_t i = 1; !offer.is_mentioned && units != NO_COLUMN && i < table->rows; i++)
+        if (units < table->row[i].cells)
+            offer = heading_offer_units(table->row[i].cell[units], role);
+    if (!offer.is_mentioned)
+        offer = offer_of_cells(table, columns->index[role], end_of_role(table, columns, role), role);
+    if (!offer.is_mentioned)
+        offer = heading_offer_units(title_of(table), role);
+    return offer;
+}
+
+static void find_unit(const struct table *table, const char *heading, const struct pairs_options *options,
+                      enum role role, struct columns *columns, struct questions *questions)
+{
+    const double of_heading = heading_read(heading).unit[role];
+    if (of_heading == 0)
+        columns->units_index[role] = column_of_units(table, role);
+    const struct unit_offer offer = likely_units(table, heading, columns, role);
+    columns->likely_unit[role] = offer.first;
+
+    /* A doubtful unit in the corner, such as "GBPS", may contradict the title. */
+    const bool may_use_title = !heading_offer_units(heading, role).is_mentioned;
+    if (options->unit[role] > 0)
+        columns->unit[role] = options->unit[role];
+    else if (of_heading > 0)
+        columns->unit[role] = of_heading;
+    else if (may_use_title)
+        columns->unit[role] = read_title(table, columns).unit[role];
+    if (columns->unit[role] > 0 || has_units(table, columns, role))
+        return;
+
+    /* No option can settle a doubtful unit within a cell. The message about that cell has the remedy. */
+    if (offer_of_cells(table, columns->index[role], end_of_role(table, columns, role), role).is_mentioned)
+        return;
+    add_subject(heading, columns, next_doubt(questions));
+    text_add(&questions->doubts, " has no clear unit");
+    columns->unit[role] = offer_units(offer, role, questions);
+}
+
 static enum status find_meaning(const struct table *table, const struct pairs_options *options, enum role role,
                                 struct columns *columns, struct questions *questions)
 {
     const char *heading = table->row->cell[columns->index[columns->is_matrix ? ROLE_FROM : role]];
-    columns->unit[role] = options->unit[role] > 0 ? options->unit[role] : heading_read(heading).unit[role];
-    if (heading_read(heading).unit[role] == 0)
-        columns->units_index[role] = column_of_units(table, role);
-    if (columns->unit[role] == 0 && !has_units(table, columns, role)) {
-        add_subject(heading, columns, next_doubt(questions));
-        text_add(&questions->doubts, " has no clear unit");
-        columns->unit[role] = offer_units(table, role, questions);
-    }
+    find_unit(table, heading, options, role, columns, questions);
     return role == ROLE_DELAY ? find_ways(table, heading, options, columns, questions) : STATUS_OK;
+}
+
+/* rate-unit= holds for both directions, so it is no remedy if their headings suggest different units. */
+static enum status find_download_unit(const struct table *table, const struct pairs_options *options,
+                                      struct columns *columns, const struct questions *questions)
+{
+    const char *heading = table->row->cell[columns->download];
+    const double own = heading_read(heading).unit[ROLE_RATE];
+    columns->download_unit = own > 0 ? own : options->unit[ROLE_RATE];
+    if (columns->download_unit > 0 || has_unit_in_cells(table, columns->download, ROLE_RATE))
+        return STATUS_OK;
+    const struct unit_offer offer = heading_offer_units(heading, ROLE_RATE);
+    if (offer.is_mentioned && strcmp(offer.first, columns->likely_unit[ROLE_RATE]) != 0)
+        return fail(STATUS_FORMAT, "\"%.60s\" has no clear unit: write %s or %s in that heading", heading, offer.first,
+                    offer.second);
+    if (questions->doubts.length > 0)
+        columns->download_unit = columns->unit[ROLE_RATE];
+    return STATUS_OK;
 }
 
 /* If no heading names an end, ask whether it is the first free column of names. */
@@ -250,18 +337,14 @@ static enum status find_roles(const struct table *table, const struct pairs_opti
         if (columns->index[role] == NO_COLUMN)
             propose_end(table, role, columns, questions);
     if (columns->index[ROLE_FROM] == NO_COLUMN || columns->index[ROLE_TO] == NO_COLUMN)
-        return fail(STATUS_FORMAT, "the column from or to is missing: " OTHER_HEADINGS);
+        return fail(STATUS_FORMAT, "the column from or to is missing: " OTHER_HEADINGS, columns->line);
     if (columns->index[ROLE_DELAY] == NO_COLUMN && columns->index[ROLE_RATE] == NO_COLUMN)
-        return fail(STATUS_FORMAT, "no column is a delay or a rate: " OTHER_HEADINGS);
+        return fail(STATUS_FORMAT, "no column is a delay or a bandwidth: " OTHER_HEADINGS, columns->line);
     for (enum role role = ROLE_DELAY; role < ROLES; role++)
         if (columns->index[role] != NO_COLUMN)
             TRY(find_meaning(table, options, role, columns, questions));
-    if (columns->download != NO_COLUMN) {
-        const double own = heading_read(table->row->cell[columns->download]).unit[ROLE_RATE];
-        columns->download_unit = own > 0 ? own : options->unit[ROLE_RATE];
-        if (columns->download_unit == 0 && questions->doubts.length > 0)
-            columns->download_unit = columns->unit[ROLE_RATE];
-    }
+    if (columns->download != NO_COLUMN)
+        TRY(find_download_unit(table, options, columns, questions));
     return STATUS_OK;
 }
 
@@ -278,32 +361,51 @@ static bool matrix_has(const struct table *table, const struct pairs_options *op
     return false;
 }
 
+/* Nothing says clearly what the matrix holds. The title only chooses the first answer. */
+static void ask_for_role(const struct table *table, struct columns *columns, struct questions *questions)
+{
+    const char *title = title_of(table);
+    const bool suggests_delays = heading_offer_units(title, ROLE_DELAY).is_mentioned;
+    const bool suggests_rates = heading_read(title).fit[ROLE_RATE] != FIT_NONE && !suggests_delays;
+    const enum role role = suggests_rates ? ROLE_RATE : ROLE_DELAY;
+    const struct unit_offer offer = heading_offer_units(title, role);
+    text_add(next_doubt(questions), "neither the corner of the matrix nor its title says clearly what it holds");
+    columns->index[role] = columns->index[ROLE_FROM] + 1;
+    columns->likely_unit[role] = offer.first;
+    columns->unit[role] = offer_units(offer, role, questions);
+    if (role == ROLE_RATE) {
+        text_add(&questions->others, ", or for delays delay-unit=ms delays=round-trip");
+        return;
+    }
+    columns->ways = offer_ways(table, questions);
+    text_addf(&questions->others, ", or for bandwidths only rate-unit=%s", heading_offer_units(title, ROLE_RATE).first);
+}
+
 static enum status find_matrix_role(const struct table *table, const struct pairs_options *options,
                                     struct columns *columns, struct questions *questions)
 {
     const size_t labels = shape_first_filled(&table->row[1]);
-    const bool has_delays = matrix_has(table, options, labels, ROLE_DELAY);
-    const bool has_rates = matrix_has(table, options, labels, ROLE_RATE);
-    const struct heading title = title_of(table);
-    const bool has_titled_rates = !has_delays && title.fit[ROLE_RATE] != FIT_NONE;
-    const enum role role = has_rates || has_titled_rates ? ROLE_RATE : ROLE_DELAY;
+    bool has_delays = matrix_has(table, options, labels, ROLE_DELAY);
+    bool has_rates = matrix_has(table, options, labels, ROLE_RATE);
     columns->index[ROLE_FROM] = labels;
-    columns->index[role] = labels + 1;
     columns->is_transposed = heading_read(table->row->cell[labels]).names_receiver_first;
     if (has_delays && has_rates)
-        return fail(STATUS_FORMAT, "a matrix holds either delays or rates: put each into its own table, with a corner "
-                                   "such as rtt_ms or mbit_s");
-    if (has_delays || has_rates)
-        return find_meaning(table, options, role, columns, questions);
-    text_add(next_doubt(questions), "the corner of the matrix does not say what it holds");
-    columns->unit[role] = offer_units(table, role, questions);
-    if (role == ROLE_RATE) {
-        text_add(&questions->others, ", or for delays delay-unit=ms delays=round-trip");
+        return fail(STATUS_FORMAT,
+                    "a matrix holds either delays or bandwidths: put each into its own table, with a corner "
+                    "such as rtt_ms or mbit_s");
+    if (!has_delays && !has_rates) {
+        const struct heading title = read_title(table, columns);
+        const bool has_doubtful_rates = offer_of_cells(table, labels + 1, table->row->cells, ROLE_RATE).is_mentioned;
+        has_delays = title.fit[ROLE_DELAY] != FIT_NONE;
+        has_rates = title.fit[ROLE_RATE] != FIT_NONE || has_doubtful_rates;
+    }
+    if (!has_delays && !has_rates) {
+        ask_for_role(table, columns, questions);
         return STATUS_OK;
     }
-    columns->ways = offer_ways(table, questions);
-    text_add(&questions->others, ", or only a unit of rate such as rate-unit=Mbit/s (" WITHOUT_DELAYS ")");
-    return STATUS_OK;
+    const enum role role = has_delays ? ROLE_DELAY : ROLE_RATE;
+    columns->index[role] = labels + 1;
+    return find_meaning(table, options, role, columns, questions);
 }
 
 enum status columns_find(const struct table *table, const struct pairs_options *options, struct columns *columns)
@@ -312,6 +414,7 @@ enum status columns_find(const struct table *table, const struct pairs_options *
     *columns = (struct columns){.index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
                                 .units_index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
                                 .download = NO_COLUMN,
+                                .line = columns_line(options),
                                 .is_matrix = shape_is_matrix(table, options)};
     const enum status status =
         (columns->is_matrix ? find_matrix_role : find_roles)(table, options, columns, &questions);

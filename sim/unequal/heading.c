@@ -5,10 +5,11 @@
 #include <string.h>
 
 #include "base/formats/table.h"
+#include "base/formats/table_units.h"
 #include "base/names.h"
 #include "base/option.h"
 
-/* docs/tables.md has the usual words of these lists. */
+/* docs/tables/pairs.md has the usual words of these lists. */
 #define FROM "from|source|src"
 #define TO "to|destination|dest|dst|target"
 #define OTHER_FROM "client|origin|sender|local"
@@ -32,6 +33,7 @@ enum { WORDS_MOST = 24, WORD_BYTES = 32 };
 struct words {
     char typed[WORDS_MOST][WORD_BYTES]; /* A unit needs its letter case. */
     char lower[WORDS_MOST][WORD_BYTES];
+    bool opens_brackets[WORDS_MOST];
     int count;
 };
 
@@ -71,6 +73,7 @@ static bool begins_word(const char *word, const char *at)
 static struct words split(const char *text)
 {
     struct words words = {.count = 0};
+    const char *start = text;
     while (*text != '\0' && words.count < WORDS_MOST) {
         const char *word = text;
         if (!is_in_word(text)) {
@@ -84,6 +87,7 @@ static struct words split(const char *text)
             words.typed[words.count][i] = word[i];
             words.lower[words.count][i] = name_lower(word[i]);
         }
+        words.opens_brackets[words.count] = word > start && (word[-1] == '(' || word[-1] == '[');
         words.count++;
         if (strncmp(text, "'s ", 3) == 0) /* This "s" is no second. */
             text += 2;
@@ -131,14 +135,14 @@ bool heading_is(const char *text, const char *other)
 
 /* ---- units ---- */
 
-enum unit_kind heading_unit_kind(enum role role)
+static enum unit_kind unit_kind_of(enum role role)
 {
     return role == ROLE_RATE ? UNIT_BANDWIDTH : UNIT_TIME;
 }
 
 double heading_unit(const char *unit, enum role role)
 {
-    return unit_value(unit, heading_unit_kind(role));
+    return unit_value(unit, unit_kind_of(role));
 }
 
 /* True if "s" or "per second" follows this word. */
@@ -216,6 +220,78 @@ static struct words without_counted_unit(const char *text)
     return split(rest);
 }
 
+/* ---- proposing a unit ---- */
+
+/* True for "Mbit/s" and "Mbps", but not for the "Gigabit" of "Gigabit Ethernet". */
+static bool is_spelled_per_second(const struct words *words, int index)
+{
+    const char *word = words->lower[index];
+    const size_t length = strlen(word);
+    return is_per_second(words, index) || (length > 2 && strcmp(word + length - 2, "ps") == 0);
+}
+
+/* True if a word that may mean bits or bytes, such as "GBPS", "gb" or "G", has the prefix of `unit`. */
+static bool has_prefix_of(const char *word, const char *unit)
+{
+    char spellings[3 * WORD_BYTES];
+    const int prefix = (int)strcspn(unit, "bB");
+    if (prefix == 0)
+        return name_same(word, "bps");
+    (void)snprintf(spellings, sizeof spellings, "%.*sbps|%.*sb|%.*s", prefix, unit, prefix, unit, prefix, unit);
+    return name_choose(word, spellings, NULL) >= 0;
+}
+
+static bool may_mean_rate(const struct words *words, int index, const char *unit)
+{
+    const char *word = words->typed[index];
+    const bool is_amount = follows_number(words, index) && !is_spelled_per_second(words, index); /* "100 MB files" */
+    if (is_amount)
+        return false;
+    double value = rate_unit_at(words, index);
+    if (value == 0 && strlen(word) > 1) { /* The heading "bandwidth (GB)" has left out the second. */
+        char per_second[WORD_BYTES + 2];
+        (void)snprintf(per_second, sizeof per_second, "%s/s", word);
+        value = heading_unit(per_second, ROLE_RATE);
+    }
+    return value > 0 ? value == heading_unit(unit, ROLE_RATE) : has_prefix_of(word, unit);
+}
+
+static bool may_mean_time(const struct words *words, int index, const char *unit)
+{
+    const bool is_other_word = strcmp(words->typed[index], "US") == 0 || is_one_of(words, index, "second");
+    const bool ends_rate = index > 0 && rate_unit_at(words, index - 1) > 0;
+    if (follows_number(words, index) || is_other_word || ends_rate)
+        return false;
+    return time_unit_at(words, index) == heading_unit(unit, ROLE_DELAY);
+}
+
+static bool mentions(const struct words *words, const char *unit, enum role role)
+{
+    for (int index = 0; index < words->count; index++)
+        if (role == ROLE_RATE ? may_mean_rate(words, index, unit) : may_mean_time(words, index, unit))
+            return true;
+    return false;
+}
+
+struct unit_offer heading_offer_units(const char *text, enum role role)
+{
+    const struct words words = split(text);
+    const char *const *usual = units_usual(unit_kind_of(role));
+    struct unit_offer offer = {.first = usual[0]};
+    for (const char *const *unit = usual; *unit != NULL && offer.second == NULL; unit++) {
+        if (!mentions(&words, *unit, role))
+            continue;
+        if (offer.is_mentioned)
+            offer.second = *unit;
+        else
+            offer.first = *unit;
+        offer.is_mentioned = true;
+    }
+    if (offer.second == NULL)
+        offer.second = offer.first == usual[0] ? usual[1] : usual[0];
+    return offer;
+}
+
 /* ---- roles ---- */
 
 /* Beside the word for an end, a heading may name only the kind of place. "Site A" and "host2" name ends too. */
@@ -231,11 +307,22 @@ static enum fit fit_of_end(const struct words *words, const char *usual, const c
     return has(words, other) || (places > 0 && has(words, numbered)) ? FIT_WEAK : FIT_NONE;
 }
 
+/* True for "RTT/2" and "RTT / 2", but not for a date such as "05/2026". */
+static bool is_divided_by_two(const char *text)
+{
+    for (const char *slash = strchr(text, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        const char *divisor = slash + 1 + name_blanks(slash + 1);
+        if (divisor[0] == '2' && !is_digit(divisor[1]) && divisor[1] != '/')
+            return true;
+    }
+    return false;
+}
+
 static int ways_of(const char *text, const struct words *words)
 {
     const bool one_way = has(words, ONE_WAY) || has_phrase(words, "one|1|each|per|single", "way");
     const bool round_trip = has(words, ROUND_TRIP) || has_phrase(words, "two|2|both", "way|ways");
-    if ((round_trip || has(words, PING)) && strstr(text, "/2") != NULL)
+    if ((round_trip || has(words, PING)) && is_divided_by_two(text))
         return 1;
     if (has(words, "half") && !has_phrase(words, "half", "duplex"))
         return round_trip || has(words, PING) ? 1 : WAYS_CONTRADICT;
@@ -312,5 +399,79 @@ struct heading heading_read(const char *text)
     heading.names_units = has(&words, "unit|units") && !heading.names_other_figure;
     heading.is_upload = has(&words, UPLOAD) && !has(&words, DOWNLOAD);
     heading.is_download = has(&words, DOWNLOAD) && !has(&words, UPLOAD);
+    return heading;
+}
+
+/* ---- the title of a matrix ---- */
+
+/* A title speaks of all cells, so it often has the plural of a heading's word. */
+static void make_singular(struct words *words)
+{
+    for (int index = 0; index < words->count; index++) {
+        char *word = words->lower[index];
+        if (is_one_of(words, index, "latencies"))
+            (void)snprintf(word, WORD_BYTES, "latency");
+        else if (is_one_of(words, index, "delays|pings|rtts|trips|roundtrips|times|rates|speeds|bandwidths"))
+            word[strlen(word) - 1] = '\0';
+    }
+}
+
+/* In free text, a word is a unit only where one is expected, as in "RTT in ms", "RTT (ms)" and "RTT, ms". That excludes
+ * "MS Azure", "second run", "every 5 s", "10 Gbit/s links" and "in us regions". */
+static bool is_place_of_unit(const struct words *words, int index, enum role role)
+{
+    const int length = role == ROLE_RATE && is_per_second(words, index) ? 2 : 1;
+    const bool ends_title = index + length >= words->count;
+    const bool follows_in = index > 0 && is_one_of(words, index - 1, "in");
+    const bool follows_name =
+        index == 0 || is_one_of(words, index - 1, DELAY "|" ROUND_TRIP "|" PING "|" RATE "|trip|time");
+    const bool is_also_word = is_one_of(words, index, "us|second");
+    if (strcmp(words->typed[index], "US") == 0 || (role == ROLE_RATE && !is_spelled_per_second(words, index)))
+        return false;
+    if (words->opens_brackets[index])
+        return ends_title || !is_one_of(words, index, "second");
+    if (follows_in)
+        return ends_title || !is_also_word;
+    return follows_name && ends_title;
+}
+
+static struct found_unit find_unit_of_title(const struct words *words, enum role role)
+{
+    struct found_unit found = {0};
+    for (int index = 0; index < words->count; index++) {
+        const double value = role == ROLE_RATE ? rate_unit_at(words, index) : time_unit_at(words, index);
+        if (value > 0 && is_place_of_unit(words, index, role))
+            add_unit(&found, value);
+    }
+    return found;
+}
+
+/* "Round 2" and "first half of May" say nothing about the ways. */
+static int ways_of_title(const char *title, const struct words *words)
+{
+    const bool has_other_round = has(words, "round") && !has_phrase(words, "round", "trip");
+    const bool has_other_half = has(words, "half") && !has_phrase(words, "half", ROUND_TRIP "|" PING);
+    const int ways = ways_of(title, words);
+    return has_other_round || has_other_half || ways == WAYS_CONTRADICT ? 0 : ways;
+}
+
+struct heading heading_read_title(const char *title)
+{
+    struct words words = without_counted_unit(title);
+    make_singular(&words);
+    const struct found_unit time = find_unit_of_title(&words, ROLE_DELAY);
+    const struct found_unit rate = find_unit_of_title(&words, ROLE_RATE);
+    const bool names_delay = time.exists || has(&words, DELAY) || ways_of_title(title, &words) > 0;
+    const bool names_rate = rate.exists || has(&words, RATE);
+    const bool names_other = names(&words, OTHER_FIGURE) || names(&words, OTHER_TIME);
+    const bool may_be_cut = words.count == WORDS_MOST;
+
+    struct heading heading = {.ways = 0};
+    if (names_delay == names_rate || names_other || may_be_cut)
+        return heading;
+    const enum role role = names_rate ? ROLE_RATE : ROLE_DELAY;
+    heading.fit[role] = FIT_NAMED;
+    heading.unit[role] = names_rate ? rate.value : time.value;
+    heading.ways = ways_of_title(title, &words);
     return heading;
 }

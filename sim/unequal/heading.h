@@ -1,10 +1,9 @@
 /* heading.h - what the words of a heading say about a column of pairs. Only files in sim/unequal/ use it.
  *
- * docs/tables.md lists the words. Units are in seconds, or in bytes per second. The functions are pure. */
+ * docs/tables/pairs.md lists the words. Units are in seconds, or in bytes per second. The functions are pure. */
 #ifndef CHORALE_SIM_UNEQUAL_HEADING_H
 #define CHORALE_SIM_UNEQUAL_HEADING_H
 
-#include "base/formats/table_units.h"
 #include "sim/unequal/table.h"
 
 /* How well a heading fits a role. The best column gets the role, and a tie is an error. */
@@ -29,12 +28,22 @@ struct heading {
     bool is_upload, is_download;
 };
 
+/* The units that a message proposes. Both are static texts. */
+struct unit_offer {
+    const char *first, *second;
+    bool is_mentioned; /* The first one comes from the user's text. Otherwise it is only the most common one. */
+};
+
 struct heading heading_read(const char *text);
+/* Read the title of a matrix. That is free text, so only `fit`, `unit` and `ways` are set, and only as far as the words
+ * leave no doubt. At most one of ROLE_DELAY and ROLE_RATE fits. */
+struct heading heading_read_title(const char *title);
+/* Return the units that a text without a clear unit most likely means, such as Gbit/s and GB/s for "GBPS". */
+struct unit_offer heading_offer_units(const char *text, enum role role);
 /* True if the two headings have the same words, whatever their case and separators. */
 bool heading_is(const char *text, const char *other);
 /* Return the value of a unit such as "ms" or "Mbit/s" for ROLE_DELAY or ROLE_RATE. Returns 0 for any other text, and for
  * a unit with two meanings. */
 double heading_unit(const char *unit, enum role role);
-enum unit_kind heading_unit_kind(enum role role);
 
 #endif

@@ -5,7 +5,7 @@
 #include "sim/unequal/site_name.h"
 
 static const char *const drop_reasons[DROPS] = {[DROP_SELF] = "from a place to itself",
-                                                [DROP_EMPTY] = "without figures",
+                                                [DROP_EMPTY] = "without values",
                                                 [DROP_SUMMARY] = "with a total or a mean",
                                                 [DROP_HEADER] = "with the header again",
                                                 [DROP_REMARK] = "with only a remark"};
@@ -39,7 +39,7 @@ static void add_meaning(const struct columns *columns, enum role role, struct te
         return;
     }
     if (role == ROLE_RATE)
-        text_add(text, "the rate");
+        text_add(text, "the bandwidth");
     else
         text_add(text, columns->ways == 2 ? "the round trip, which is halved" : "the delay of one way");
     add_unit(columns->unit[role], role, text);
@@ -68,6 +68,25 @@ static bool may_be_figure(const struct table *table, size_t column, enum role ro
     return table->row->cell[column][0] != '\0' && has_number && !is_something_else;
 }
 
+/* Propose the options that read a column which may_be_figure() has accepted. */
+static void propose_column(const struct table *table, const struct columns *columns, size_t column, enum role role,
+                           struct text *text)
+{
+    const char *own_unit = table_unit(table->row[1].cell[column]);
+    const char *heading = table->row[0].cell[column];
+    const struct unit_offer offer = heading_offer_units(*own_unit != '\0' ? own_unit : heading, role);
+    text_addf(text, ", add %s=%zu", role_keys[role], column + 1);
+    if (*own_unit == '\0')
+        text_addf(text, " %s-unit=%s", role_keys[role], offer.first);
+    if (role == ROLE_DELAY)
+        text_add(text, heading_read(heading).ways == 1 ? " delays=one-way" : " delays=round-trip");
+    text_addf(text, " to %s", columns->line);
+    if (*own_unit != '\0' && heading_unit(own_unit, role) == 0)
+        text_addf(text, ", and write its cells like 12 %s", offer.first);
+    if (*own_unit == '\0' || role == ROLE_DELAY)
+        text_add(text, ", and correct these options if they do not fit");
+}
+
 static void warn_of_ignored(const struct table *table, const struct columns *columns, const char *name,
                             struct text *text)
 {
@@ -76,14 +95,10 @@ static void warn_of_ignored(const struct table *table, const struct columns *col
         if (columns_is_taken(columns, i) || !may_be_figure(table, i, missing))
             continue;
         add_quoted(text, name);
-        text_addf(text, " gives no %s. If that is the ignored column ", role_keys[missing]);
+        text_addf(text, " gives no %s. If that is the ignored column ", columns_quantity(missing));
         add_quoted(text, table->row->cell[i]);
-        if (missing == ROLE_RATE)
-            text_addf(text, ", add rate=%zu" TO_LINE ", and write its cells like 12 Mbit/s\n", i + 1);
-        else
-            text_addf(text,
-                      ", add delay=%zu and delays=round-trip or one-way" TO_LINE ", and write its cells like 12 ms\n",
-                      i + 1);
+        propose_column(table, columns, i, missing, text);
+        text_add(text, "\n");
         return;
     }
 }
@@ -105,7 +120,7 @@ static void describe_columns(const struct table *table, const struct columns *co
             if (columns->index[role] == i)
                 add_meaning(columns, role, text);
         if (columns->download == i) {
-            text_add(text, "the rate from the receiver to the sender");
+            text_add(text, "the bandwidth from the receiver to the sender");
             add_unit(columns->download_unit, ROLE_RATE, text);
         }
         text_add(text, "\n");

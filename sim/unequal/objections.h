@@ -5,7 +5,7 @@
 
 #include "base/text.h"
 
-/* Faults of one kind have one cure. The message has them in this order. */
+/* Faults of one kind have one remedy. The message has them in this order. */
 enum objection_kind {
     OBJECTION_SECOND_TABLE,
     OBJECTION_COLUMNS,

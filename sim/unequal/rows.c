@@ -9,50 +9,71 @@
 
 /* The cells of one direction of a pair. */
 struct entry {
-    const char *cell[ROLES];   /* "" for a figure that the table lacks */
-    double unit[ROLES];        /* of a cell without its own */
-    double stated_unit[ROLES]; /* from a column of units, or 0 */
+    const char *cell[ROLES];        /* "" for a figure that the table lacks */
+    double unit[ROLES];             /* of a cell without its own */
+    const char *stated_unit[ROLES]; /* the cell in a column of units, or NULL */
     size_t line;
 };
 
 /* ---- cells ---- */
 
+static enum status reject_own_unit(const struct columns *columns, const char *cell, const char *own_unit,
+                                   enum role role)
+{
+    const char *quantity = columns_quantity(role);
+    if (strpbrk(own_unit, "0123456789") != NULL)
+        return fail(STATUS_FORMAT,
+                    "the %s \"%.60s\" has several numbers: keep one in each such cell, and give a %s its own %s",
+                    quantity, cell, columns_quantity(role == ROLE_RATE ? ROLE_DELAY : ROLE_RATE),
+                    columns->is_matrix ? "table, with a corner such as rtt_ms or mbit_s" : "column");
+    const struct unit_offer offer = heading_offer_units(own_unit, role);
+    return fail(STATUS_FORMAT, "the %s \"%.60s\" has no clear unit: write each such cell like 12 %s", quantity, cell,
+                offer.is_mentioned ? offer.first : columns->likely_unit[role]);
+}
+
+/* `own_unit` is the text after the cell's number. */
+static enum status find_unit(const struct columns *columns, const struct entry *entry, const char *own_unit,
+                             enum role role, double *unit)
+{
+    const char *cell = entry->cell[role];
+    if (own_unit[0] != '\0') {
+        *unit = heading_unit(own_unit, role);
+        return *unit > 0 ? STATUS_OK : reject_own_unit(columns, cell, own_unit, role);
+    }
+    *unit = entry->unit[role];
+    if (*unit == 0)
+        return fail(STATUS_FORMAT, "the %s \"%s\" has no clear unit: add one such as %s-unit=%s to %s",
+                    columns_quantity(role), cell, role_keys[role], columns->likely_unit[role], columns->line);
+    const double stated = entry->stated_unit[role] != NULL ? heading_unit(entry->stated_unit[role], role) : 0;
+    if (stated > 0 && stated != *unit)
+        return fail(STATUS_FORMAT,
+                    "the %s \"%s\" has another unit in a column of its own: write each such cell like 12 %s",
+                    columns_quantity(role), cell, entry->stated_unit[role]);
+    return STATUS_OK;
+}
+
 /* Returns STATUS_USAGE for a number with two meanings. */
 static enum status parse_figure(const struct pairs_reading *reading, const struct entry *entry, enum role role,
                                 double *value)
 {
-    const char *cell = entry->cell[role], *key = role_keys[role], *own_unit = NULL;
-    const char *example = role == ROLE_RATE ? "Mbit/s" : "ms";
+    const char *cell = entry->cell[role];
+    const char *quantity = columns_quantity(role);
     const char *otherwise = role == ROLE_RATE ? ", or leave the cell empty" : "";
+    const char *own_unit = NULL;
+    double unit = 0;
     const enum status status = table_quantity(&reading->table, cell, value, &own_unit);
     if (status == STATUS_USAGE)
-        return fail(status, "%s: add decimal=point or decimal=comma to the line \"table\"", status_message());
+        return fail(status, "%s: add decimal=point or decimal=comma to %s", status_message(), reading->columns.line);
     if (status < 0)
-        return fail(STATUS_FORMAT, "the %s \"%.60s\" is not a number: write one number in each such cell%s", key, cell,
-                    otherwise);
-    const double unit = own_unit[0] != '\0' ? heading_unit(own_unit, role) : entry->unit[role];
-    if (unit == 0 && strpbrk(own_unit, "0123456789") != NULL)
-        return fail(STATUS_FORMAT,
-                    "the %s \"%.60s\" has several figures: keep one in each such cell, and give a %s its own %s", key,
-                    cell, role == ROLE_RATE ? "delay" : "rate",
-                    reading->columns.is_matrix ? "table, with a corner such as rtt_ms or mbit_s" : "column");
-    if (unit == 0 && own_unit[0] != '\0')
-        return fail(STATUS_FORMAT, "the %s \"%.60s\" has no clear unit: write each such cell like 12 %s", key, cell,
-                    example);
-    if (unit == 0)
-        return fail(STATUS_FORMAT, "the %s \"%s\" has no clear unit: add one such as %s-unit=%s to the line \"table\"",
-                    key, cell, key, example);
-    const bool is_contradicted = entry->stated_unit[role] > 0 && entry->stated_unit[role] != unit;
-    if (is_contradicted && own_unit[0] == '\0')
-        return fail(STATUS_FORMAT,
-                    "the %s \"%s\" has another unit in a column of its own: write each such cell like 12 %s", key, cell,
-                    example);
+        return fail(STATUS_FORMAT, "the %s \"%.60s\" is not a number: write one number in each such cell%s", quantity,
+                    cell, otherwise);
+    TRY(find_unit(&reading->columns, entry, own_unit, role, &unit));
     *value *= unit;
     const bool in_bounds =
         role == ROLE_RATE ? *value >= 1 && *value <= FASTEST_RATE : *value >= 0 && *value <= LONGEST_LATENCY;
     const bool may_fit_another_unit = reading->columns.are_tentative && *value > 0;
     if (!in_bounds && !may_fit_another_unit)
-        return fail(STATUS_FORMAT, "the %s \"%s\" is out of bounds: correct it%s", key, cell, otherwise);
+        return fail(STATUS_FORMAT, "the %s \"%s\" is out of bounds: correct it%s", quantity, cell, otherwise);
     return STATUS_OK;
 }
 
@@ -165,7 +186,7 @@ static void visit_list_row(struct pairs_reading *reading, const struct table_row
             entry.cell[role] = row->cell[columns->index[role]];
     for (enum role role = ROLE_DELAY; role < ROLES; role++)
         if (columns->units_index[role] != NO_COLUMN)
-            entry.stated_unit[role] = heading_unit(row->cell[columns->units_index[role]], role);
+            entry.stated_unit[role] = row->cell[columns->units_index[role]];
     visit(reading, &entry);
     const bool has_download = columns->download != NO_COLUMN && !shape_is_missing(row->cell[columns->download]);
     if (!has_download || site_names_are_same(entry.cell[ROLE_FROM], entry.cell[ROLE_TO]))
@@ -217,7 +238,7 @@ static void keep_rows_of_data(struct pairs_reading *reading)
         } else {
             (void)fail(STATUS_FORMAT,
                        "the row has %zu cell%s, but the header has %zu: remove the row, or write - for a missing "
-                       "figure and quote a cell that has a separator",
+                       "value and quote a cell that has a separator",
                        row->cells, plural(row->cells), header->cells);
             leave_unread(reading, OBJECTION_WIDTH, row->line);
         }

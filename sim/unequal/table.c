@@ -68,8 +68,9 @@ static void cut_off_second_table(struct pairs_reading *reading)
         const struct table_row *row = &table->row[i];
         if (!shape_begins_again(row, row + 1, table_repeats_header(table->row, row)))
             continue;
-        (void)fail(STATUS_FORMAT, "a second table begins: give it its own file and its own line \"table\", and name "
-                                  "its figures like rtt_ms or mbit_s, in a heading or in the corner of a matrix");
+        (void)fail(STATUS_FORMAT, "a second table begins: give it its own file, and write a line \"table FILE\" for "
+                                  "each file into a platform file; name "
+                                  "its values like rtt_ms or mbit_s, in a heading or in the corner of a matrix");
         objections_add(&reading->objections, OBJECTION_SECOND_TABLE, row->line);
         table->rows = i;
         while (table->rows > 2 && table->row[table->rows - 1].cells == 1)
@@ -93,7 +94,7 @@ static enum status find_table(const char *text, const char *name, const struct p
         return fail(STATUS_FORMAT,
                     "%s:1: the columns from and to are missing, and it is no square matrix (JSON, YAML and LaTeX are "
                     "not read): " OTHER_HEADINGS,
-                    name);
+                    name, columns_line(options));
     TRY(status);
     table->decimal = options->decimal;
     remove_tildes(table);
@@ -145,13 +146,15 @@ done:
 bool unequal_is_table(const char *text)
 {
     struct table table;
-    const bool is_table = table_parse_by(text, "", shape_is_header, &(struct pairs_options){0}, &table) >= 0;
+    (void)find_table(text, "", &(struct pairs_options){0}, &table);
+    const bool has_header = table.separator != 0;
     table_release(&table);
-    return is_table;
+    return has_header;
 }
 
 void pairs_notes_release(struct pairs_notes *notes)
 {
     text_release(&notes->reading);
     text_release(&notes->warnings);
+    notes->has_unread_delays = false;
 }

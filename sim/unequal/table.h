@@ -14,13 +14,14 @@ struct pairs_options {
     double unit[ROLES];        /* of a delay in seconds, or of a rate in bytes per second; 0 if it is not given */
     int ways;                  /* 1 or 2 ways that a delay covers; 0 if it is not given */
     char decimal;              /* as in struct table */
+    const char *line;          /* how messages name the place for further options; NULL for the usual line */
 };
 
 /* Each text gets whole lines. The caller releases both. */
 struct pairs_notes {
     struct text reading;    /* how each column was understood */
     struct text warnings;   /* dropped rows, and doubts */
-    bool has_unread_delays; /* A refused table may have delays that the platform now lacks. */
+    bool has_unread_delays; /* A rejected table may have delays that the platform now lacks. */
 };
 
 /* Read the current line, `table FILE`. A relative FILE is in the folder of the file lines->name. */
@@ -30,7 +31,7 @@ enum status unequal_read_table(const struct lines *lines, struct unequal *unequa
  * made-up figures. */
 enum status unequal_parse_table(const char *text, const char *name, const struct pairs_options *options,
                                 struct unequal *unequal, struct pairs_notes *notes) MUST_CHECK;
-/* True if the text has the header of a table of pairs. */
+/* True if the text has the header of a table of pairs, or its shape. */
 bool unequal_is_table(const char *text);
 void pairs_notes_release(struct pairs_notes *notes);
 

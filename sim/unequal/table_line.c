@@ -26,10 +26,11 @@ static size_t first_option(const struct lines *lines)
 static enum status read_unit(const struct lines *lines, const struct field *field, enum role role, double *unit)
 {
     *unit = heading_unit(field->text, role);
-    if (field->given && *unit == 0)
-        return lines_fail(lines, "%s=%s is no clear unit: use one such as %s", field->key, field->text,
-                          role == ROLE_RATE ? "Mbit/s or MB/s" : "ms or us");
-    return STATUS_OK;
+    if (!field->given || *unit > 0)
+        return STATUS_OK;
+    const struct unit_offer offer = heading_offer_units(field->text, role);
+    return lines_fail(lines, "%s=%s is no clear unit: use one such as %s=%s or %s=%s", field->key, field->text,
+                      field->key, offer.first, field->key, offer.second);
 }
 
 /* *options points into `value`. */

@@ -64,7 +64,7 @@ static enum status merge_pair(struct pair *known, const struct pair *added)
     const bool both_given = !known->mirrored && !added->mirrored;
     if (both_given && ((has_latency && adds_latency) || (has_rate && adds_rate)))
         return fail(STATUS_FORMAT, "a pair already has a %s from an earlier line or table: keep one",
-                    has_rate && adds_rate ? "rate" : "delay");
+                    has_rate && adds_rate ? "bandwidth" : "delay");
     const bool overrules = known->mirrored && !added->mirrored;
     if (adds_latency && (!has_latency || overrules))
         known->link.latency_s = added->link.latency_s;
@@ -173,9 +173,12 @@ static enum status find_end(struct unequal *unequal, const char *name, bool crea
         *end = unequal->sites;
         return add_site(unequal, name, 1, 0);
     }
-    if (*end < 0)
-        return fail(STATUS_FORMAT, "unknown site \"%s\": add a line such as \"site %s nodes=1\" above", name, name);
-    return STATUS_OK;
+    if (*end >= 0)
+        return STATUS_OK;
+    char word[SITE_NAME_BYTES];
+    as_word(name, word);
+    return fail(STATUS_FORMAT, "unknown site \"%s\": add a line such as \"site %.*s nodes=1\" above", name,
+                SITE_NAME_BYTES - 1, word);
 }
 
 enum status unequal_find_ends(struct unequal *unequal, const char *from, const char *to, bool creates,
@@ -237,7 +240,7 @@ enum status unequal_read(const struct lines *lines, struct unequal *unequal)
         TRY(lines_word(lines, 3, "second end", other, sizeof other));
     TRY(lines_fields(lines, is_pair ? 4 : 2, is_site ? fields : fields + 1, is_node ? 3 : 2));
     if (!is_site && !fields[1].given && !fields[2].given)
-        return lines_fail(lines, "this link has no figures: add bandwidth= or latency=");
+        return lines_fail(lines, "this link has no values: add bandwidth= or latency=");
     const struct link link = {fields[2].value, fields[1].given ? 1 / fields[1].value : 0};
     const enum status status = is_site   ? add_site(unequal, name, (int)fields[0].value, link.seconds_per_byte)
                                : is_pair ? add_named(unequal, name, other, link)

@@ -77,14 +77,14 @@ int unequal_describe_unmeasured(const struct unequal *unequal, struct text *text
             guessed |= pair != NULL && pair->guessed;
             if (++count > NAMED_MOST)
                 continue;
-            text_add(text, count == 1 ? "the platform has no rate between " : ", ");
+            text_add(text, count == 1 ? "the platform has no bandwidth between " : ", ");
             add_pair_name(unequal, from, to, text);
         }
     }
     if (count > NAMED_MOST)
         text_addf(text, ", and %d more pairs", count - NAMED_MOST);
     if (guessed) {
-        text_add(text, ", so the table's lowest rate of ");
+        text_add(text, ", so the table's lowest bandwidth of ");
         text_add_real(text, 8e-6 / unequal->table_s_per_byte, 6);
         text_add(text, " Mbit/s is assumed: measure them, or add lines of \"link pair\"");
     } else if (count > 0) {

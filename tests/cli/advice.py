@@ -325,11 +325,11 @@ class Inventions(Case):
         words = "invent --platform=p -n 4 --bytes=64M --out=t --json"
         self.write("t.csv", f"{measured}a,d,80,500\nc,d,80,500\n")
         whole = self.run_program(words)
-        self.assertEqual(whole.stderr.count("no rate"), 0)
+        self.assertEqual(whole.stderr.count("no bandwidth"), 0)
         for rest in "", "a,d,80,\n":
             self.write("t.csv", measured + rest)
             partial = self.run_program(words)
-            self.assertIn("no rate between a and d, c and d", partial.stderr)
+            self.assertIn("no bandwidth between a and d, c and d", partial.stderr)
             self.assertEqual(json.loads(partial.stdout), json.loads(whole.stdout))
 
     def test_pairs_without_a_rate_are_named_in_a_file_without_a_table_too(self):
@@ -337,7 +337,7 @@ class Inventions(Case):
         pairs = "link pair a b bandwidth=1Gbit/s\nlink pair a c bandwidth=1Gbit/s\n"
         self.write("p", platform_text(1, "5GB/s", "10Gbit/s", sites + pairs))
         done = self.run_program("invent --platform=p -n 3 --bytes=1M --out=t")
-        self.assertIn("no rate between b and c", done.stderr)
+        self.assertIn("no bandwidth between b and c", done.stderr)
 
     def most_steps(self):
         """Export the file t. Return the most steps of a thread block, and the warnings."""

@@ -4,9 +4,11 @@
 import csv
 import io
 import itertools
+import json
 import pathlib
 import random
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -94,12 +96,11 @@ class Headings(Case):
     def test_the_only_rate_is_not_silently_ignored(self):
         table = "from,to,rtt_ms,mbps (1 % loss)\nparis,tokyo,210,400\n"
         done = self.parse(table)
-        self.assertIn("gives no rate", done.stdout + done.stderr)
+        self.assertIn("gives no bandwidth", done.stdout + done.stderr)
         self.assertEqual(self.pairs(self.parse(table, "rate=4")), PARIS_TOKYO)
 
     def test_the_corner_of_a_matrix_may_be_indented(self):
-        table = "Rates (GB/s)\n   from\\to 0 1\n 0 700 2\n 1 3 700\n"
-        done = self.parse(table, self.cure(self.parse(table)))
+        done = self.parse("Rates (GB/s)\n   from\\to 0 1\n 0 700 2\n 1 3 700\n")
         self.assertEqual(self.pairs(done), {("0", "1"): ("", 16000), ("1", "0"): ("", 24000)})
 
     def test_no_option_overrules_a_column_of_units(self):
@@ -176,16 +177,10 @@ class Headings(Case):
         done = self.parse("from,to,run1 Gbps,run2 Gbps,rtt_ms,run3 Gbps\na,b,1,2,8,3\n")
         self.assertRegex(done.stderr, "their mean.*add rate=3 .* rate=4 rate=6$")
 
-    def test_a_title_chooses_the_first_answer(self):
-        for title, expected in (
-            ("Throughput (MB/s)", ("", 400)),
-            ("iperf3 in Gbit/s,,\n,,", ("", 50000)),
-            ("One-way latency [µs]\n=====", (0.05, "")),
-            ("Monday's pings", (25, "")),
-        ):
-            table = f"{title}\n,a,b\na,,50\nb,,\n"
-            done = self.parse(table, self.cure(self.parse(table)), "link far latency=20ms\n")
-            self.assertEqual(self.pairs(done), {("a", "b"): expected}, title)
+    def test_a_date_does_not_halve_a_round_trip(self):
+        for heading, milliseconds in ("RTT (ms) 05/2026", 105), ("RTT / 2 (ms)", 210):
+            done = self.parse(f"from,to,{heading}\na,b,210\n")
+            self.assertEqual(self.pairs(done), {("a", "b"): (milliseconds, "")}, heading)
 
     def test_options_name_columns_in_any_language(self):
         table = "von;nach;Laufzeit;Tempo\nparis;tokyo;210;400\n"
@@ -213,7 +208,7 @@ class Headings(Case):
         )
         self.assertIn("add rate=8", done.stdout)
         done = self.parse("day,ip,from,to,rtt_ms,link\n2026-01-05,10.0.0.1,a,b,8,100G\n")
-        self.assertRegex(done.stdout, "add rate=6 .* like 12 Mbit/s")
+        self.assertRegex(done.stdout, "add rate=6 .* like 12 Gbit/s")
 
     def test_parse_says_how_each_column_was_read(self):
         lines = self.parse("ip,from,to,rtt_ms,tempo\n10.0.0.4,a,b,8,400\n").stdout.splitlines()
@@ -221,7 +216,7 @@ class Headings(Case):
         self.assertRegex(
             lines[3], "^# .*column 4, .* the round trip, which is halved; 1 means 1 ms"
         )
-        self.assertRegex(lines[5], '^# .*gives no rate.*"tempo", add rate=5')
+        self.assertRegex(lines[5], '^# .*gives no bandwidth.*"tempo", add rate=5')
         (self.folder / "again").write_text("\n".join(lines))
         again = self.run_program("parse", "network", "again").stdout.splitlines()
         self.assertEqual(again, lines[6:])
@@ -256,7 +251,7 @@ class Rows(Case):
         warnings = self.run_program("sim", "allreduce", "--platform=p", "-n2").stderr
         for words in (
             "2 rows from a place to itself",
-            "1 row without figures",
+            "1 row without values",
             "1 row with the header",
         ):
             self.assertIn(words, warnings)
@@ -319,6 +314,155 @@ class Rows(Case):
         self.assertEqual(self.pairs(self.parse(table, "rate=5")), {("a", "b"): (4, 40)})
 
 
+class Titles(Case):
+    MATRIX = ",a,b\na,,50\nb,,\n"
+    FAR = "link far latency=20ms\n"
+
+    def test_a_title_counts_as_the_heading_of_a_matrix(self):
+        done = self.parse("Round-trip times in ms\n,Paris,Tokyo\nParis,-,210\nTokyo,210,-\n")
+        self.assertEqual(
+            self.pairs(done), {("Paris", "Tokyo"): (105, ""), ("Tokyo", "Paris"): (105, "")}
+        )
+        for title, expected in (
+            ("Throughput (MB/s)", ("", 400)),
+            ("iperf3 in Gbit/s,,\n,,", ("", 50000)),
+            ("Bandwidth, Mbps", ("", 50)),
+            ("One-way latencies [µs]\n=====", (0.05, "")),
+            ("# Pings in ms between our sites", (25, "")),
+            ("RTT in us", (0.025, "")),
+            ("RTT (ms) on 10 Gbit/s links", (25, "")),
+            ("RTT (ms) over Gigabit Ethernet", (25, "")),
+            ("Ping (ms), 12/2025, second run", (25, "")),
+            ("RTT/2 in ms", (50, "")),
+        ):
+            done = self.parse(f"{title}\n{self.MATRIX}", more=self.FAR)
+            self.assertEqual(self.pairs(done), {("a", "b"): expected}, title)
+
+    def test_a_title_that_leaves_a_doubt_gets_a_question(self):
+        for title in (
+            "Monday's pings",
+            "Pings every 5 s",
+            "RTT on 10 Gbit/s links",
+            "Pings on Gbps links",
+            "RTT in us regions",
+            "RTT in US",
+            "MS Azure RTT",
+            "RTT (second run)",
+            "Latency (ms)",
+            "Latency (ms), round 2",
+            "RTT (ms), first half of May",
+            "RTT (ms) and bandwidth (Mbit/s)",
+            "RTT jitter (ms)",
+            "Bandwidth (GBPS)",
+        ):
+            done = self.parse(f"{title}\n{self.MATRIX}", more=self.FAR)
+            self.assertIn("if that is right", done.stderr, title)
+
+    def test_the_corner_and_the_options_overrule_the_title(self):
+        for corner, options, expected in (
+            ("mbit_s", "", ("", 50)),
+            ("one_way_us", "", (0.05, "")),
+            ("us", "", (0.025, "")),
+            ("", "delays=one-way", (50, "")),
+            ("", "rate-unit=MB/s", ("", 400)),
+        ):
+            done = self.parse(f"RTT (ms)\n{corner}{self.MATRIX}", options, self.FAR)
+            self.assertEqual(self.pairs(done), {("a", "b"): expected}, (corner, options))
+
+    def test_the_title_of_a_list_decides_nothing(self):
+        self.assertIn("no clear unit", self.parse("RTT (ms)\nfrom,to,rtt\na,b,8\n").stderr)
+
+
+class TableAsPlatform(Case):
+    SITES = "from,to,rtt_ms,mbit_s\nparis,tokyo,210,400\nparis,ohio,90,900\ntokyo,ohio,130,700\n"
+
+    def read(self, table, name="t.csv"):
+        """Return the result of `parse network`, and its only line about assumptions."""
+        (self.folder / name).write_text(table, encoding="utf-8")
+        done = self.run_program("parse", "network", name)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        (note,) = [line for line in done.stdout.splitlines() if "assume" in line]
+        return done, note
+
+    def predicted_us(self, platform):
+        command = "sim allreduce --method=ring,all-pairs -n6 --bytes=8M"
+        done = self.run_program(*command.split(), f"--platform={platform}")
+        times = [row.split()[3] for row in done.stdout.splitlines() if not row.startswith("#")]
+        self.assertEqual(len(times), 2, done.stderr)
+        return times
+
+    def test_the_nodes_get_the_highest_bandwidth(self):
+        done, note = self.read(self.SITES)
+        self.assertEqual(self.pairs(done)["paris", "tokyo"], (105, 400))
+        self.assertIn(
+            "platform t\nnode workers=1\nlink intra latency=2us bandwidth=5GB/s\n"
+            "link inter latency=25us bandwidth=0.1125GB/s\nreduce cost=0.25ns/B\n",
+            done.stdout,
+        )
+        self.assertRegex(note, "one node per site, one worker per node, interfaces of 900 Mbit/s")
+        self.assertNotIn("without a latency", note)
+
+    def test_each_missing_value_is_assumed_and_stated(self):
+        for table, line, words in (
+            ("from,to,rtt_ms\na,b,8\n", "bandwidth=1.25GB/s", "10000 Mbit/s .*no bandwidth"),
+            ("from,to,mbps\na,b,8\n", "link far latency=25us", "0.025 ms .*no latency"),
+            (
+                "from,to,rtt_ms,mbps\na,b,8,400\na,c,20,80\n",
+                "link far latency=10000us",
+                "10 ms between sites without.* b and c.* lowest bandwidth of 80 Mbit/s",
+            ),
+            (
+                "from,to,rtt_ms,mbps\n0,1,8,400\n",
+                "link inter latency=4000us",
+                "4 ms between nodes without",
+            ),
+        ):
+            done, note = self.read(table)
+            self.assertIn(line, done.stdout)
+            self.assertRegex(note, words)
+
+    def test_a_title_may_look_like_a_line_of_a_platform(self):
+        for title in "Table 1: RTT (ms)", "Node to node RTT (ms)", "Platform rtt_ms", "# RTT (ms)":
+            done, _ = self.read(f"{title}\nrtt_ms,a,b\na,,8\nb,,\n")
+            self.assertEqual(self.pairs(done), {("a", "b"): (4, "")}, title)
+
+    def test_the_printed_platform_predicts_the_same_times(self):
+        partial = "from,to,rtt_ms,mbps\na,b,8,400\na,c,20,80\n"
+        for table in self.SITES, partial:
+            done, _ = self.read(table, "São Paulo #2.csv")
+            self.assertIn("platform São-Paulo--2\n", done.stdout)
+            (self.folder / "p").write_text(done.stdout, encoding="utf-8")
+            self.assertEqual(self.predicted_us("São Paulo #2.csv"), self.predicted_us("p"))
+
+    def test_each_command_states_the_assumptions_once(self):
+        self.read(self.SITES)
+        for command in (
+            "sim allreduce --method=ring -n3 --bytes=1M",
+            "sim train --method=ring -n3 --profile=p100-fp32",
+            "plan -n3 --profile=p100-fp32",
+            "invent -n3 --bytes=1M --out=schedule",
+        ):
+            done = self.run_program(*command.split(), "--platform=t.csv")
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.assertEqual(done.stderr.count("interfaces of 900 Mbit/s"), 1, command)
+
+    def test_a_file_of_tables_gets_the_same_nodes(self):
+        (self.folder / "delays.csv").write_text("from,to,rtt_ms\nparis,tokyo,210\n")
+        (self.folder / "rates.csv").write_text("from,to,mbps\nparis,tokyo,400\n")
+        done, note = self.read("table delays.csv\ntable rates.csv\n", "both.txt")
+        self.assertEqual(self.pairs(done), PARIS_TOKYO)
+        self.assertIn("interfaces of 400 Mbit/s", note)
+
+    def test_a_file_that_is_neither_gets_both_formats(self):
+        (self.folder / "t.csv").write_text("to,rtt_ms\nb,8\n")
+        done = self.run_program("parse", "network", "t.csv")
+        self.assertRegex(done.stderr, "a platform has lines of .* header such as from,to")
+
+    def test_a_faulty_platform_is_not_taken_for_a_table(self):
+        (self.folder / "p").write_text(f"{HEAD}from,to,rtt_ms\na,b,8\n")
+        self.assertIn("p:6: unknown word", self.run_program("parse", "network", "p").stderr)
+
+
 class Aligned(Case):
     def test_ordinary_layouts(self):
         for table in (
@@ -361,7 +505,7 @@ class Refusals(Case):
         done = self.parse(table)
         for words in (
             r'line 2: the delay "<1".*\(likewise line 3\)',
-            'line 3: the rate "fast"',
+            'line 3: the bandwidth "fast"',
             "line 5: this pair appears twice",
             "no latency from b to c",
         ):
@@ -390,17 +534,6 @@ class Refusals(Case):
                 self.assertIn("t.csv:5: a second table begins", done.stderr)
                 self.assertNotIn("also", done.stderr)
 
-    def test_a_table_in_place_of_a_platform_gets_the_whole_recipe(self):
-        (self.folder / "t.csv").write_text("from,to,rate\na,b,400\n")
-        done = self.run_program("parse", "network", "t.csv")
-        command = re.search(r'"chorale (.*?) >', done.stderr).group(1).split()
-        table, far = re.findall(r'"((?:table|link) .*?)"', done.stderr)
-        lines = f"{self.run_program(*command).stdout}{table} {self.cure(done)}\n{far}\n"
-        (self.folder / "p").write_text(lines)
-        self.assertEqual(
-            self.pairs(self.run_program("parse", "network", "p")), {("a", "b"): ("", 400)}
-        )
-
     def test_unknown_headings_do_not_hide_the_faults_of_rows(self):
         done = self.parse('A End,Z End,rtt_ms,mbps\na,b,22,"2,500"\na,b,23,900\n')
         self.assertRegex(
@@ -420,9 +553,9 @@ class Refusals(Case):
 
     def test_all_missing_lines_are_named(self):
         (self.folder / "t.csv").write_text("from,to,rtt_ms,mbps\nparis,tokyo,210,400\n")
-        (self.folder / "p").write_text("table t.csv\n")
+        (self.folder / "p").write_text("platform p\ntable t.csv\n")
         lines = re.findall('"(.*?)"', self.run_program("parse", "network", "p").stderr)
-        (self.folder / "p").write_text("\n".join([*lines, "table t.csv\n"]))
+        (self.folder / "p").write_text("\n".join(["platform p", *lines, "table t.csv\n"]))
         self.assertEqual(self.pairs(self.run_program("parse", "network", "p")), PARIS_TOKYO)
 
 
@@ -607,6 +740,185 @@ class Times(Case):
             self.assertIn(words, done.stderr)
         done = self.calibrate(f"{table}3     8192  260\n", "--headings=time_us=4")
         self.assertIn("line 3 has 3 cells", done.stderr)
+
+
+class Hints(Case):
+    """Each case provokes a message, passes its proposal, and checks the values that are read."""
+
+    OPTIONS = r"add (?:one such as )?((?:[\w-]+=\S+ )+)"
+    FAR = "link far latency=20ms\n"
+    # Each table has one pair. The numbers are its milliseconds of one way, and its Mbit/s.
+    PAIRS = (
+        ("SOURCE,DESTINATION,RTT (MS),BANDWIDTH (GBPS)\na,b,64,4.8", (32, 4800)),
+        ("from,to,KBPS\na,b,4000", ("", 4)),
+        ("from,to,rate (BPS)\na,b,4e6", ("", 4)),
+        ("from,to,gb_s\na,b,4", ("", 4000)),
+        ("from,to,gib_s\na,b,1", ("", 8589.93459)),
+        ("from,to,bandwidth (GB)\na,b,4", ("", 32000)),
+        ("from,to,Speed (G)\na,b,4", ("", 4000)),
+        ("from,to,Gbps (GB/s)\na,b,4", ("", 4000)),
+        ("from,to,bw,unit\na,b,4,Gbit/s", ("", 4000)),
+        ("from,to,rtt,unit\na,b,4,us", (0.002, "")),
+        ("from,to,rtt_us (ns)\na,b,4", (0.002, "")),
+        ("Speeds in Gbit/s\nfrom,to,speed\na,b,4", ("", 4000)),
+        ("Pings in seconds\nfrom,to,rtt\na,b,0.4", (200, "")),
+        ("from,to,latency_ms\na,b,8", (4, "")),
+        ("from,to,tcp_mbps,udp_mbps\na,b,400,9", ("", 400)),
+        ("von,nach,rtt_ms\na,b,8", (4, "")),
+        ("from;to;rtt_ms\na;b;8.000", (4, "")),
+        ("from,to,bw\na,a,9 Gbit/s\na,b,4", ("", 4000)),
+        ("from,to,rtt_ms,tempo\na,b,8,400", (4, 400)),
+        ("from,to,rtt_ms,link (G)\na,b,8,4", (4, 4000)),
+        ("from,to,mbps,dauer\na,b,400,8", (4, 400)),
+        (",a,b\na,,8\nb,,", (4, "")),
+        ("GBPS,a,b\na,,4\nb,,", ("", 4000)),
+        ("Bandwidth (Mbit/s)\nGBPS,a,b\na,,4\nb,,", ("", 4000)),
+        ("Bandwidth (GBPS)\n,a,b\na,,4\nb,,", ("", 4000)),
+        ("RTT on 10 Gbit/s links\n,a,b\na,,8\nb,,", (4, "")),
+        ("One-way latency\n,a,b\na,,8\nb,,", (8, "")),
+    )
+
+    def proposal(self, pattern, done):
+        found = re.search(pattern, done.stderr + done.stdout)
+        self.assertIsNotNone(found, done.stderr + done.stdout)
+        return found.group(1)
+
+    def test_options_of_the_line_table(self):
+        for table, expected in self.PAIRS:
+            with self.subTest(table):
+                options = self.proposal(self.OPTIONS, self.parse(f"{table}\n", more=self.FAR))
+                done = self.parse(f"{table}\n", options, self.FAR)
+                self.assertEqual(self.pairs(done), {("a", "b"): expected})
+
+    def test_options_for_a_table_that_is_the_platform(self):
+        for table, expected in self.PAIRS:
+            with self.subTest(table):
+                (self.folder / "my t.csv").write_text(f"{table}\n")
+                asked = self.run_program("parse", "network", "my t.csv")
+                line = self.proposal('the line "(table .*?)" of a new platform file', asked)
+                (self.folder / "p").write_text(f"{line} {self.proposal(self.OPTIONS, asked)}\n")
+                done = self.run_program("parse", "network", "p")
+                self.assertEqual(self.pairs(done), {("a", "b"): expected})
+
+    def test_the_second_answer_of_a_question(self):
+        for table, expected in (
+            ("from,to,GBPS\na,b,4\n", ("", 32000)),
+            ("from,to,rtt\na,b,8\n", (0.004, "")),
+            ("from,to,latency_ms\na,b,8\n", (8, "")),
+            ("from,to,tcp_mbps,udp_mbps\na,b,400,9\n", ("", 9)),
+        ):
+            options = self.proposal("other answers are (.*)", self.parse(table, more=self.FAR))
+            self.assertEqual(
+                self.pairs(self.parse(table, options, self.FAR)), {("a", "b"): expected}
+            )
+
+    def test_the_example_for_a_table_with_unknown_headings(self):
+        table = "von,nach,dauer,tempo\nparis,tokyo,210,400\n"
+        options = self.proposal("like (from=.*)", self.parse(table))
+        self.assertEqual(self.pairs(self.parse(table, options)), PARIS_TOKYO)
+
+    def test_a_doubtful_unit_in_an_option(self):
+        table = "from,to,rtt_ms,bw\na,b,8,4\n"
+        option = self.proposal(r"use one such as (\S+)", self.parse(table, "rate-unit=GBPS"))
+        self.assertEqual(self.pairs(self.parse(table, option)), {("a", "b"): (4, 4000)})
+
+    def test_units_that_no_option_can_settle(self):
+        for table, expected in (
+            ("from,to,bw\na,b,4 GBPS\n", {("a", "b"): ("", 4000)}),
+            (",a,b\na,,4 GBPS\nb,,\n", {("a", "b"): ("", 4000)}),
+            (
+                "from,to,up (Mbit/s),down (GBPS)\na,b,40,4\n",
+                {("a", "b"): ("", 40), ("b", "a"): ("", 4000)},
+            ),
+        ):
+            asked = self.parse(table, more=self.FAR)
+            self.assertNotIn("rate-unit=", asked.stderr)
+            unit = self.proposal(r"(?:like 12|write) (\S+/s)", asked)
+            done = self.parse(table.replace("GBPS", unit), more=self.FAR)
+            self.assertEqual(self.pairs(done), expected)
+
+    def test_lines_of_the_platform(self):
+        (self.folder / "t.csv").write_text("from,to,mbps\nRome,New York,400\n")
+        lines = "site Rome nodes=2\n"
+        for _missing in "site", "link far":
+            (self.folder / "p").write_text(f"{HEAD}{lines}table t.csv\n")
+            asked = self.run_program("parse", "network", "p")
+            lines += self.proposal('add a line such as "(.*?)"', asked) + "\n"
+        (self.folder / "p").write_text(f"{HEAD}{lines}table t.csv\n")
+        done = self.run_program("parse", "network", "p")
+        self.assertEqual(self.pairs(done), {("Rome", "New-York"): ("", 400)})
+
+    def calibrate(self, table, *options):
+        (self.folder / "t").write_text(table, encoding="utf-8")
+        return self.run_program("calibrate", "--from=t", *options)
+
+    def test_options_that_read_the_times(self):
+        """A case has a table, its first options, the proposal, and what fills its blanks."""
+        headings = r"(--headings=[^ ;\n]+)"
+        layout = "nodes,gpus,bytes,time_us"
+        for table, given, pattern, blanks in (
+            ("nodes,gpus,msg_KiB,p50_ms\n3,6,4,0.25", "", headings, []),
+            ("nodes,gpus,Time in us,t\n3,6,4K,0.25ms", "", headings, []),
+            ("nodes,gpus,MiB,took\n3,6,4K,0.25ms", "", headings, []),
+            ("Time in us,6 GPUs,9 GPUs\n4K,250,9", "-n6 --node-workers=2", headings, ["us", "2"]),
+            ("nodes,gpus,bytes,ms per MiB,t\n3,6,4096,9,250", "", headings, ["us", "5"]),
+            ("nodes,gpus,n,p50_ms\n3,6,4,0.25", "", headings, ["KiB", "3"]),
+            ("nodes,gpus,bytes,time_us,avg_ms\n3,6,4096,9,0.25", "", headings, ["ms", "5"]),
+            ("hosts,procs,bytes,time_us\n3,6,4096,250", "", headings, ["2", "1"]),
+            (f"method,{layout}\nnccl,3,6,4096,250", "", headings, []),
+            ("nodes;gpus;bytes;time_us\n3;6;4096;250.000", "", r"pass (--decimal=\w+)", []),
+            ("nodes,bytes,time_us\n3,4096,250", "", r"(--node-workers=N)", ["2"]),
+            (f"{layout},wrong\n3,6,4096,250,1", "", r"(--keep-wrong)", []),
+            (f"{layout}\n2,6,4096,250", "--node-workers=2", r"(--force)", []),
+            (f"run,{layout}\n7,3,6,4096,250\n8,3,6,4096,9", "", "(--select=.*)", []),
+            (f"cluster,{layout}\nBo's A,3,6,4096,250\nB,3,6,4096,9", "", "(--select=.*)", []),
+            (f"library,{layout}\nnccl,3,6,4096,9\nmy lib,3,6,4096,250", "", "(--select=.*)", []),
+        ):
+            with self.subTest(table):
+                options = ["--rows", *given.split()]
+                proposed = self.proposal(pattern, self.calibrate(f"{table}\n", *options))
+                for value in blanks:
+                    proposed = re.sub(r"UNIT|COLUMN|N$", value, proposed, count=1)
+                done = self.calibrate(f"{table}\n", *options, *shlex.split(proposed))
+                self.assertEqual(done.stdout.splitlines()[1:], [Times.ROW], done.stderr)
+
+    def test_the_counts_of_a_table_without_any(self):
+        table = "bytes,time_us\n4096,250\n"
+        options = self.proposal(r"pass (-n \d+ and \S+),", self.calibrate(table, "--rows"))
+        done = self.calibrate(table, "--rows", *options.replace(" and ", " ").split())
+        self.assertEqual(done.stdout.splitlines()[1:], ["nccl,2,16,4096,250,"])
+
+    def test_options_that_allow_a_fit(self):
+        sizes = [1 << power for power in (10, 20, 24, 28)]
+
+        def run_on(nodes, slowdown=1):
+            return "".join(f"{nodes},8,{size},{slowdown * size // 1024}\n" for size in sizes)
+
+        for rows, pattern, line in (
+            (run_on(1), r"(--node-rate=\S+)", "nominal rate=800Gbit/s"),
+            (run_on(4) + run_on(4, 50), "(--force)", "1M=1024us"),
+            (run_on(4) + f"4,8,{1 << 30},1\n", "(--force)", "1G=1us"),
+        ):
+            table = f"nodes,gpus,bytes,time_us\n{rows}"
+            asked = self.calibrate(table)
+            self.assertNotEqual(asked.returncode, 0)
+            self.assertIn(line, self.calibrate(table, self.proposal(pattern, asked)).stdout)
+
+    def test_the_platform_for_a_log_of_a_link(self):
+        for log, gigabytes in ("941 Mbits/sec\n", 0.1175), ("#bytes #iterations\n", 12.5):
+            rate = self.proposal(r"--platform=(\S+)", self.calibrate(log))
+            done = self.run_program("parse", "network", rate)
+            self.assertIn(f"bandwidth={gigabytes}GB/s", done.stdout)
+
+    def test_no_option_is_proposed_that_the_file_cannot_take(self):
+        row = {"bytes": 4096, "time_us": 250, "avg_us": 9, "method": "ring"}
+        for rows in [row], [{**row, "nodes": 3, "gpus": 6}]:
+            message = self.calibrate(json.dumps(rows), "--rows").stderr
+            self.assertRegex(message, "how many workers|remove the other times")
+            self.assertNotIn("--headings", message)
+        table = "cluster,run,nodes,gpus,bytes,time_us\na,1,3,6,8,9\na,2,3,6,8,9\n"
+        message = self.calibrate(table, "--rows", "--select=cluster=a").stderr
+        self.assertIn("each run into a file", message)
 
 
 class Properties(Case):

@@ -168,8 +168,8 @@ Test(unequal, a_table_has_units_and_ways)
                                            {"from,to,rtt_ms,rate\na,b,1,1\n", "rate-unit=Mbit/s"},
                                            {"from,to,rtt_ms\na,b,1\na,c\n", "t.csv:3"},
                                            {"from,to,gbit_s\na,b,0\n", "out of bounds"},
-                                           {",a,b\na,0,5\nb,5,0\n", "does not say what it holds"},
-                                           {"from,a,b\na,0,5\nb,5,0\n", "does not say what it holds"},
+                                           {",a,b\na,0,5\nb,5,0\n", "says clearly what it holds"},
+                                           {"from,a,b\na,0,5\nb,5,0\n", "says clearly what it holds"},
                                            {"from,to,rtt_ms\n1,2,5\n1,3,5\n2,3,5\n", "number them from 0"},
                                            {"from,to,gbit_s\n", "no pair"}};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
