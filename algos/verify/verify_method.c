@@ -235,10 +235,10 @@ static enum status test_restart(const struct method_plan *plan, const char **exc
 /* ---- all checks ---- */
 
 const struct method_check method_checks[METHOD_CHECKS] = {
-    {"pure", "the same step always has the same acts", NULL},
+    {"pure", "the same step always has the same operations", NULL},
     {"matching", "all workers emit the same exchanges", NULL},
-    {"cycle", "the acts repeat with the declared period", NULL},
-    {"lifetime", "no act reads the gradient of an earlier step", NULL},
+    {"cycle", "the operations repeat with the declared period", NULL},
+    {"lifetime", "no operation reads the gradient of an earlier step", NULL},
     {"rest", "the shares of the parameters add up to 1", NULL},
     {"mass", "no push-sum weight is lost", NULL},
     {"direction", "the model moves against the gradient", NULL},

@@ -112,7 +112,8 @@ static void add_verdict(const struct report *report, struct text *text)
                   file_is_plain(report->request->path) ? ", and the old one is unchanged" : "");
         return;
     }
-    text_addf(text, "A synthesized allreduce is %.0f %% faster than the catalogue's best: ", 100 * gain_of(report));
+    text_addf(text,
+              "A synthesized allreduce is %.0f %% faster than the best built-in algorithm: ", 100 * gain_of(report));
     add_time(deciding_s(report->chosen), text);
     text_add(text, " against ");
     add_time(deciding_s(rival), text);

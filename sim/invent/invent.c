@@ -392,11 +392,12 @@ static enum status search(const struct invent_request *request, struct invention
 {
     const struct platform *platform = request->network.platform;
     const size_t workers = (size_t)request->network.layout->workers;
-    *invention = (struct invention){.why_no_trees = "the catalogue is within the simulator's error of the lower bound"};
+    *invention = (struct invention){
+        .why_no_trees = "the best built-in algorithm is within the simulator's error of the lower bound"};
     if (workers > INVENT_WORKERS_MOST || request->count > INVENT_BYTES_MOST / sizeof(float) / workers)
         return fail(STATUS_REFUSED,
-                    "invent: the limits are %d workers, and %zuG in all their vectors together: use fewer workers "
-                    "or bytes, or compare the catalogue with chorale sim allreduce",
+                    "invent: the limits are %d workers, and %zuG in all their vectors together: use fewer workers or "
+                    "bytes, or compare the built-in algorithms with chorale sim allreduce",
                     INVENT_WORKERS_MOST, INVENT_BYTES_MOST >> 30);
     TRY(sim_bound(&request->network, request->count, sizeof(float), &invention->bound));
     TRY(tune_catalogue(request, invention));
