@@ -68,7 +68,7 @@ def counts_of(options, cluster):
         most = MOST_WORKERS_PER_CORE.get(mode, 10**9) * CORES
         left = [count for count in counts if count > most]
         if left and options["gpus"]:
-            log(f"{mode}: {','.join(map(str, left))} workers are too many for {CORES} cores: left to the simulation")
+            log(f"{mode}: {','.join(map(str, left))} workers are too many for {CORES} cores, so this mode skips them")
         chosen[mode] = [count for count in counts if count <= most]
     return chosen
 
@@ -306,9 +306,9 @@ def emulation(options):
         return emulated.Namespaces
     hosts, why = emulated.choose(options["emulate"])
     if hosts is emulated.Loopback and any(isinstance(link, tuple) for link in [*options["link"], options["measured-link"]]):
-        sys.exit(f"sweep: hosts with their own rates need network namespaces: {why or 'leave out --emulate'}")
+        sys.exit(f"sweep: hosts with different bandwidths need network namespaces: {why or 'leave out --emulate'}")
     if why:
-        log(f"emulated hosts use libfabric on loopback, with a rate limit per node, instead of network namespaces ({why})")
+        log(f"emulated hosts use libfabric on loopback, with a bandwidth limit per node, instead of network namespaces ({why})")
     return hosts
 
 
@@ -327,7 +327,7 @@ def fill_in(options, specs, counts):
     if "measured" in options["modes"] and not options["data"]:
         options["data"] = origin.default_data()
         if options["data"] == origin.GENERATED:
-            log("Fashion-MNIST is not installed, so training times generated images: for real ones, run chorale data fetch fashion-mnist")
+            log("Fashion-MNIST is not installed, so the sweep trains on generated images: for real images, run chorale data fetch fashion-mnist")
     if options["scaling"] == "strong" and not options["batch"]:
         every = (count for mode in counts.values() for count in mode)
         multiple = functools.reduce(lambda a, b: a * b // math.gcd(a, b), every, 1)
@@ -402,9 +402,9 @@ def run_and_report(work, planned, batch, argv):
     def show():
         record()
         if has_curves(settings) and plots_script(settings, "scaling.py", "scaling.png"):
-            log(f"the picture so far: {os.path.relpath(os.path.join(settings.folder, 'scaling.png'))}")
+            log(f"the scaling figure so far: {os.path.relpath(os.path.join(settings.folder, 'scaling.png'))}")
         if plots_script(settings, "efficiency.py", "efficiency.png"):
-            log(f"the figure so far: {os.path.relpath(os.path.join(settings.folder, 'efficiency.png'))}")
+            log(f"the step time figure so far: {os.path.relpath(os.path.join(settings.folder, 'efficiency.png'))}")
 
     try:
         if batch is None:
@@ -435,7 +435,7 @@ def run_and_report(work, planned, batch, argv):
     if any(row["limited_by"] == "images" for row in rows):
         log("some cells waited for images: give each worker more cores or --loaders, or use --data=synthetic")
     if any(row["limited_by"] == "processors" for row in rows):
-        log("the processors limit some cells: use fewer workers, or the mode emulated with a slower --link")
+        log("the CPUs limited some cells instead of the network: use fewer workers, or the mode emulated with a slower --link")
     if any(row["doubt"] and not row["limited_by"] for row in rows):
         log("uncertain cells are hollow in the plot: measure them again with --retry on an idle machine")
     record()

@@ -145,7 +145,7 @@ class Printer:
 
         size = f"{plural(len(members), 'cell')} on {plural(nodes, 'node')}"
         if tries_network:
-            size += ", and a trial of the network"
+            size += ", and a network test"
         print(f"# {size}: {_minutes(quiet_s, noisy_s)}")
         indent = ""
         if sbatch:

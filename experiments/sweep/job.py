@@ -74,7 +74,7 @@ class Job:
     data: str = UNKNOWN
     after: str = ""  # the name of the job on one or two nodes that must pass first
     defaults: str = FORMER  # the release whose defaults apply, which that one did not store
-    tries_network: bool = False  # It begins with a trial of the network, for the large jobs.
+    tries_network: bool = False  # It begins with a network test, for the large jobs.
     folder: str = dataclasses.field(default="", compare=False)
 
     @property
@@ -119,7 +119,7 @@ class Job:
 
     def contents(self) -> str:
         """Say what the job runs, as in "3 cells"."""
-        parts = ["a trial of the network"] if self.tries_network else []
+        parts = ["a network test"] if self.tries_network else []
         if self.cells:
             parts.append(plural(len(self.cells), "cell"))
         return " and ".join(parts)

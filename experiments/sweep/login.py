@@ -187,14 +187,14 @@ class Login:
         for small in range(1, min(nodes - 1, NETWORK_NODES) + 1):
             flaw = preflight.flaw(self.work, planned, small, pending)
             if flaw:
-                cure = "correct it or leave it out, and run the command again"
+                cure = "fix it or leave that algorithm out, and run the command again"
                 raise Failure(f"{flaw}: larger jobs need that to work: {cure}")
         slow_paths.check_rows(self.work, planned, pending, nodes)
         settings = self.work.settings
         is_slow = any(job.outcome().slow_network for job in self.finished)
         if is_slow and slow_paths.needs_trial(settings, nodes) and not settings.options["retry"]:
-            cure = "cure its cause, and run the command again"
-            raise Failure(f"larger jobs would time that slow path too: {cure}")
+            cure = "fix its cause, and run the command again"
+            raise Failure(f"larger jobs would use the same slow path: {cure}")
 
     def _submit_jobs(self, planned: Sequence[Submission]) -> None:
         """Submit jobs, which are in rising order."""
@@ -209,7 +209,7 @@ class Login:
         # A dependency needs the number, which is unknown if a sweep was killed during sbatch.
         if after and not after.number:
             if slow_paths.needs_trial(settings, job.nodes):
-                cause = "sbatch printed no job number, so no job can wait for the network's trial"
+                cause = "sbatch printed no job number, so no job can wait for the network test"
                 raise Failure(f"{cause}: sweep inside an allocation, or add --allow-fallbacks")
             after = None
         self.batch.submit(job, after, settings.program.path, self.work.table)

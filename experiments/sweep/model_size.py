@@ -35,10 +35,14 @@ def misuse(options: Mapping[str, Any], given: Collection[str]) -> str:
         if other in given:
             return f"the model is given twice: pass either --{other}, or --parameters and --pass"
     if "measured" in options["modes"]:
-        cure = "use --modes=simulated, emulated or replayed, or name a --model"
-        return f"the mode measured cannot train a model that has only --parameters: {cure}"
+        return (
+            "the mode measured cannot train a model that has only --parameters: use"
+            " --modes=simulated or --modes=replayed, or replace --parameters and --pass"
+            " with --model"
+        )
     if options["scaling"] == "strong":
-        return "--scaling=strong needs the time of each batch size: use --profile instead of --pass"
+        cure = "replace --parameters and --pass with --profile"
+        return f"--scaling=strong needs the time of each batch size: {cure}"
     return ""
 
 
@@ -55,9 +59,11 @@ def lack_of_memory(options: Mapping[str, Any], workers: int) -> str:
     present = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     if needed <= present:
         return ""
+    without_link = " without --link" if "link" in options["given"] else ""
     return (
         f"--parameters: the workers of one cell need up to {needed / BYTES_PER_GB:.0f} GB, but this"
         f" host has {present / BYTES_PER_GB:.0f} GB: lower --gpus, or use --modes=simulated"
+        f"{without_link}"
     )
 
 

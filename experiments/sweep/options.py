@@ -41,15 +41,15 @@ FORMER_SHORT_SPECS = "ring rhd hierarchical naive double-buffered gossip none"
 
 USAGE = """usage: chorale sweep [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
-Compares algorithms over worker counts, and prints a ranking. Writes runs.csv, scaling.png,
-efficiency.png and report.html to --out. Run the same command again to resume.
-A cell is one algorithm at one worker count in one of these modes (with their default counts):
-  simulated  predicts times from --platform and --profile (2,4,8,16,32,64,128)
-  emulated   exchanges real data between hosts with limited links, which it creates on this
-             machine, and sleeps for the compute times of --profile (1,4,8)
-  replayed   is like emulated, but on one host without a limit (1,2,4,8)
-  measured   trains --model; without --modes, between emulated hosts (1,2)
-A method gets the fastest exact schedule for its cell, unless its spec has inner=.
+Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
+runs.csv, scaling.png, efficiency.png and report.html to --out. Repeat the command to resume.
+A cell is one algorithm at one worker count in one of these modes (default counts in parentheses):
+  simulated  predicts the times from --platform and --profile (2,4,8,16,32,64,128)
+  emulated   exchanges real data between emulated hosts with limited bandwidth; the workers sleep
+             for the compute times of --profile instead of computing (1,4,8)
+  replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
+  measured   really trains --model; by default between emulated hosts (1,2)
+A training method such as diloco uses the allreduce that simulates fastest, unless you set inner=.
 Exit codes: 0 done or submitted; 1 a cell or the plot failed; 2 wrong usage; 130 interrupted.
 See docs/sweep.md and docs/cluster.md, which an installation has in share/chorale.
 """
@@ -70,7 +70,7 @@ def links(text):
     for entry in text.split(",") if re.search(joint, text) else [text]:
         parts = [list(map(float, plain("rates", part))) for part in re.split(joint, entry)]
         if not all(part and all(LINK_RANGE[0] <= rate <= LINK_RANGE[1] for rate in part) for part in parts):
-            raise ValueError("use rates from 1Mbit/s to 1000Gbit/s")
+            raise ValueError("use bandwidths from 1Mbit/s to 1000Gbit/s")
         rates = tuple(rate for part in parts for rate in part)
         found += rates if len(parts) == 1 or len(set(rates)) == 1 else [rates]
     return list(dict.fromkeys(found))
@@ -80,7 +80,7 @@ def one_link(text):
     """Parse a rate into bit/s. `none` becomes 0."""
     found = [0.0] if text.strip().lower() == "none" else links(text)
     if len(found) > 1:
-        raise ValueError("use one rate, or none")
+        raise ValueError("use one bandwidth, or none")
     return found[0]
 
 
@@ -101,7 +101,7 @@ def name(text):
 def device(text):
     text = re.sub("^gpu", "cuda", text.strip().lower())
     if not re.fullmatch(r"cpu|cuda(:\d+)?", text):
-        raise ValueError("use cpu, cuda or cuda:NUMBER; for replayed cells use --modes and --profile")
+        raise ValueError("use cpu, cuda or cuda:NUMBER; to sleep instead of computing, leave --device out and use --modes=replayed")
     return text
 
 
@@ -157,62 +157,62 @@ def file_of(kind):
 
 GROUPS = {
     "basics": [
-        Option("allreduce", SPECS, "algorithms and methods (see chorale list), or all; may be repeated", repeats=True),
+        Option("allreduce", SPECS, "allreduce algorithms and training methods to compare (see chorale list), or all; may be repeated", repeats=True),
         Option("gpus", None, "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated", counts, letter="n"),
-        Option("modes", "simulated,emulated,measured", "modes to run; without --method and --modes, some are left out of the slower modes", modes),
-        Option("link", "1Gbit/s", "rates of an emulated host's link, in each direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s has a slow first host", links),
-        Option("platform", "fdr-4gpu", "name or file of the simulated cluster; on a real one, it selects the methods' schedules", file_of("platform")),
-        Option("profile", "p100-fp32", "compute times for all but measured cells", file_of("profile")),
-        Option("parameters", None, "instead of --profile and measured cells: the model's size, such as 7B", whole(1, MOST_PARAMETERS)),
-        Option("pass", None, "with --parameters: the time of forward and backward", Type("seconds", pass_time)),
-        Option("model", "resnet50", "neural network for measured cells (see chorale train --help)"),
-        Option("device", "cpu", "device for measured cells: cpu, cuda or cuda:NUMBER; workers may share a GPU", device),
-        Option("batch", None, "batch size per worker (default 16 if measured, 128 if emulated, else 32)", whole(1, 65536)),
+        Option("modes", "simulated,emulated,measured", "modes to run; without --method and --modes, the slower modes run only some of the default algorithms", modes),
+        Option("link", "1Gbit/s", "bandwidths to compare for each emulated host's link, per direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s gives the first host a slower link", links),
+        Option("platform", "fdr-4gpu", "cluster to simulate: a bundled name, a platform file or a bandwidth; on a real cluster, it is used to choose each method's allreduce", file_of("platform")),
+        Option("profile", "p100-fp32", "model size and compute times for all modes except measured: a bundled name or a profile file", file_of("profile")),
+        Option("parameters", None, "parameter count of your own model, such as 7B; replaces --profile, and excludes the mode measured", whole(1, MOST_PARAMETERS)),
+        Option("pass", None, "with --parameters: one worker's time for a forward and backward pass", Type("seconds", pass_time)),
+        Option("model", "resnet50", "model to train in the mode measured (see chorale train --help)"),
+        Option("device", "cpu", "device to train on in the mode measured: cpu, cuda or cuda:NUMBER; on one host, workers may share a GPU", device),
+        Option("batch", None, "batch size per worker (default 16 in the mode measured, 128 in emulated, otherwise 32; 32 on a cluster's GPUs)", whole(1, 65536)),
         Option("out", None, "output folder (default results/default)", FILE),
         Option("dry-run", None, "print the commands and the estimated node-hours, and run nothing", FLAG),
     ],
     "results": [
-        Option("name", "default", "instead of --out: name of the output folder in --results", name),
-        Option("results", "results", "folder that holds the output folder", FILE),
-        Option("keep", None, "reuse rows that another build of the program produced", FLAG),
-        Option("defaults", None, "release whose default algorithms, schedules, buckets, steps, links, profiles and costs apply (default: current; with --keep, that of the latest row)", choice("current", *reversed(defaults.EARLIER))),
-        Option("allow-fallbacks", None, "on a cluster, skip the network's trial, and go on after a slow path, such as no CUDA IPC", FLAG),
-        Option("retry", None, "measure uncertain cells again", FLAG),
+        Option("name", "default", "instead of --out: name of the output folder inside --results", name),
+        Option("results", "results", "parent folder of the output folder that --name names", FILE),
+        Option("keep", None, "when resuming, also reuse the results of other builds or releases of chorale", FLAG),
+        Option("defaults", None, "use this release's default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current; with --keep, the release of the latest stored result)", choice("current", *reversed(defaults.EARLIER))),
+        Option("allow-fallbacks", None, "on a cluster, skip the network test, and continue even if a run falls back to a slow path, such as TCP instead of RDMA", FLAG),
+        Option("retry", None, "repeat the measurements that are marked as uncertain", FLAG),
     ],
     "timing": [
-        Option("steps", None, "timed steps per run, rounded up to whole rounds of the method (default 10; 3 if emulated, 8 with --measured-link, 200 on GPUs; at least 32 for an asynchronous method)", whole(2, 1000000)),
-        Option("timing-skip", None, "untimed first steps (default 2; 1 if emulated, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
-        Option("repeats", "1", "minimum runs per cell", whole(1, 1000)),
-        Option("cell-seconds", "30", "time limit for repeating a noisy cell", whole(0, 10**6, "time")),
-        Option("scaling", "weak", "weak fixes the batch per worker; strong makes --batch the global batch", choice("weak", "strong")),
+        Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco (default 10; 3 in the mode emulated, 8 with --measured-link, 200 on GPUs; at least 32 for an asynchronous method)", whole(2, 1000000)),
+        Option("timing-skip", None, "untimed steps at the start of each run (default 2; 1 in the mode emulated, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
+        Option("repeats", "1", "minimum number of runs per algorithm and worker count", whole(1, 1000)),
+        Option("cell-seconds", "30", "time limit for repeating a noisy measurement of one algorithm at one worker count", whole(0, 10**6, "time")),
+        Option("scaling", "weak", "weak keeps the batch size per worker fixed; strong makes --batch the global batch size", choice("weak", "strong")),
         Option("seed", "1", "random seed", whole(0, 2**53)),
     ],
     "training": [
         Option("data", None, "data set, as in chorale train (default: Fashion-MNIST if it is installed, else generated images)", data_set),
-        Option("image-size", "64", "image size in pixels for measured cells", whole(8, 1024)),
-        Option("precision", None, "precision of activations for measured cells, as in chorale train"),
-        Option("loss-scaling", None, "fixed or dynamic, for f16 in measured cells, as in chorale train"),
-        Option("loaders", None, "image-loading threads per worker in measured cells, as in chorale train", whole(0, 1024)),
-        Option("bn", "local", "batch-norm statistics for measured cells, as in chorale train"),
-        Option("threads", None, "compute threads per worker (default: cores / largest measured worker count)", whole(1, 4096)),
+        Option("image-size", "64", "image size in pixels in the mode measured; on a cluster's GPUs the default is 224", whole(8, 1024)),
+        Option("precision", None, "precision of activations in the mode measured, as in chorale train"),
+        Option("loss-scaling", None, "fixed or dynamic loss scaling for f16 in the mode measured, as in chorale train"),
+        Option("loaders", None, "image-loading threads per worker in the mode measured, as in chorale train", whole(0, 1024)),
+        Option("bn", "local", "batch-norm statistics in the mode measured, as in chorale train"),
+        Option("threads", None, "compute threads per worker (default: the cores divided by the largest worker count that really trains; on a cluster, by the workers per node)", whole(1, 4096)),
     ],
     "exchange": [
-        Option("bucket", None, "gradient bucket size: a size, `tensor` or `all` (default with overlap 25M for a GPU and 4M for a CPU, else `all`)", bucket),
-        Option("overlap", None, "overlap the exchange with the backward pass, as in chorale train"),
-        Option("wire", None, "wire format (see chorale list; default: the method's own, normally f32)"),
-        Option("transport", None, "transport, as in chorale train (default: tcp for training on this host's CPU, else auto)"),
-        Option("segment", None, "bytes per message segment (default: set by the transport, or 262144 in simulations)", whole(64, 2**30, "size")),
-        Option("window", None, "pre-posted receives per peer (default: set by the transport, or 4 in simulations)", whole(1, 64)),
-        Option("inject", None, "network faults and stragglers for all but simulated cells, as in chorale train"),
+        Option("bucket", None, "gradient bucket size: a size in bytes, `tensor` or `all` (default with overlap: 25M for a GPU and 4M for a CPU; otherwise `all`)", bucket),
+        Option("overlap", None, "whether communication overlaps with the backward pass, as in chorale train"),
+        Option("wire", None, "wire format, which compresses the messages (see chorale list; default: the method's own, normally f32)"),
+        Option("transport", None, "how workers exchange data, as in chorale train (default: tcp for training on this host's CPU, otherwise auto)"),
+        Option("segment", None, "size of the segments into which messages are split for pipelining (default: set by the transport, or 262144 in simulations)", whole(64, 2**30, "size")),
+        Option("window", None, "receive operations posted in advance per peer (default: set by the transport, or 4 in simulations)", whole(1, 64)),
+        Option("inject", None, "network faults and stragglers to inject in all modes except simulated, as in chorale train"),
     ],
     "hosts": [
-        Option("gpus-per-node", None, "workers per host (default 2 on emulated hosts; on a cluster from the allocation or hostfile, else 1)", whole(1, 1024)),
-        Option("measured-link", None, "train between emulated hosts with links of this rate, or none (default: 1Gbit/s on the CPU without --modes and --transport)", one_link),
-        Option("emulate", "auto", "how hosts are emulated; auto uses the first way that works", choice("auto", "namespaces", "loopback")),
-        Option("launcher", "local", "local, slurm, mpirun, or a command with {workers} and {nodes} that starts the workers", launchers.parse),
-        Option("launcher-options", None, "more arguments for srun or mpirun, e.g. '--mpi=pmix'", shlex.split),
+        Option("gpus-per-node", None, "workers per host (default 2 on emulated hosts; on a cluster, taken from the allocation or hostfile, otherwise 1)", whole(1, 1024)),
+        Option("measured-link", None, "in the mode measured, train between emulated hosts with this link bandwidth; none trains on one host (default: 1Gbit/s on the CPU, unless --modes or --transport is given)", one_link),
+        Option("emulate", "auto", "how hosts are emulated: in network namespaces, or on the loopback interface; auto uses the first that works", choice("auto", "namespaces", "loopback")),
+        Option("launcher", "local", "how workers are started: local, slurm, mpirun, or your own command with the placeholders {workers} and {nodes}", launchers.parse),
+        Option("launcher-options", None, "extra arguments for srun or mpirun, e.g. '--mpi=pmix'", shlex.split),
         Option("hostfile", None, "file with the hosts for mpirun, one per line", FILE),
-        Option("share-gpus", None, "let a cluster's node run more workers than it has GPUs", FLAG),
+        Option("share-gpus", None, "allow a cluster node to run more workers than it has GPUs", FLAG),
         Option("interface", None, "network interface of a cluster's nodes, as in chorale train"),
         Option("provider", None, "libfabric provider on a cluster, as in chorale train"),
     ],
@@ -220,14 +220,14 @@ GROUPS = {
         Option("partition", None, "Slurm partition of the batch jobs"),
         Option("account", None, "Slurm account of the batch jobs"),
         Option("time", None, "time limit of each batch job, e.g. 30 (minutes), 1:30:00 or 2h", time_limit),
-        Option("sbatch-options", None, "more arguments for sbatch, e.g. '--qos=debug --constraint=a100'", shlex.split),
-        Option("wait", None, "wait for the batch jobs and collect their rows", FLAG),
-        Option("job", None, "folder of a batch job; only the sweep's own job scripts pass this"),
+        Option("sbatch-options", None, "extra arguments for sbatch, e.g. '--qos=debug --constraint=a100'", shlex.split),
+        Option("wait", None, "wait for the batch jobs and collect their results", FLAG),
+        Option("job", None, "internal: the folder of a batch job, which the sweep's own job scripts pass"),
     ],
     "other": [
         Option("workers", None, "the same as --gpus", counts, same_as="gpus"),
         Option("warmup-steps", None, "the same as --timing-skip", whole(0, 1000000), same_as="timing-skip"),
-        Option("no-setup", None, "neither install nor build anything", FLAG),
+        Option("no-setup", None, "with experiments/sweep.sh: do not install or build anything first", FLAG),
         Option("check-options", None, "check the syntax of the options and exit", FLAG),
     ],
 }
@@ -271,6 +271,26 @@ def apply_model_size(options, given):
     options["profile"] = None
 
 
+def instead_of_link(options):
+    """Return the fix for --link without the mode emulated. It proposes only what these modes and this launcher accept."""
+    if options["launcher"] != "local":
+        return "leave it out, because a cluster's nodes use their real network"
+    if "measured" in options["modes"]:
+        return "use --measured-link instead, or add emulated to --modes"
+    if "simulated" in options["modes"]:
+        return "use --platform instead, or add emulated to --modes"
+    return "use --modes=emulated"
+
+
+def instead_of_measured_link(options):
+    """Return the fix for --measured-link without the mode measured, which a model of --parameters cannot have."""
+    if "emulated" in options["modes"] or (model_size.is_given(options) and "modes" not in options.given):
+        return "use --link instead"
+    if "simulated" in options["modes"]:
+        return "use --platform instead"
+    return "leave it out"
+
+
 def parse(argv):
     """Parse the command line into a dict with a value for every option, and the set `given` of the typed ones."""
     options = COMMAND.parse(argv, lenient="check-options" in dict(COMMAND.pairs(argv)))
@@ -288,9 +308,9 @@ def parse(argv):
     if re.fullmatch("[0-9]+", size) and 0 < int(size) < 1024 and "check-options" not in given:
         print(f"sweep: warning: --bucket={size} means {size} bytes, but PyTorch counts MB: did you mean {size}M?", file=sys.stderr)
     if "link" in given and "emulated" not in options["modes"]:
-        usage_error("--link applies only to the mode emulated: add it to --modes, or use --measured-link or --platform")
+        usage_error(f"--link applies only to the mode emulated: {instead_of_link(options)}")
     if options["measured-link"] and "measured" not in options["modes"]:
-        usage_error("--measured-link applies only to the mode measured: add it to --modes, or use --link")
+        usage_error(f"--measured-link applies only to the mode measured: {instead_of_measured_link(options)}")
     options["given"] = {COMMAND.options[key].same_as or key for key in given}
     return options
 

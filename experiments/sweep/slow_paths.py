@@ -39,7 +39,9 @@ def in_trial(settings: Any) -> str:
     if not fallbacks:
         return ""
     causes = "; ".join(fallbacks)
-    return f"a trial step on two nodes took a slow path ({causes}; --allow-fallbacks accepts it)"
+    return (
+        f"the network test on two nodes took a slow path ({causes}; --allow-fallbacks accepts it)"
+    )
 
 
 def in_rows(work: Work, cells: Sequence[Cell]) -> str:
@@ -56,7 +58,7 @@ def in_rows(work: Work, cells: Sequence[Cell]) -> str:
 
 def _stop_if(slow_path: str) -> None:
     if slow_path:
-        raise SlowPath(f"{slow_path}: further cells would time that path too: cure its cause")
+        raise SlowPath(f"{slow_path}: further cells would use the same path: fix its cause")
 
 
 def check_rows(work: Work, planned: Sequence[Cell], pending: Sequence[Cell], nodes: int) -> None:

@@ -39,7 +39,7 @@ def of_gpus(settings: Any, workers: int) -> Any:
     try:
         return _train(settings, spec, workers, "gpus")
     except Failure as failure:
-        raise Failure(f"a trial step on {plural(workers, 'GPU')} failed: {failure}") from None
+        raise Failure(f"a test step on {plural(workers, 'GPU')} failed: {failure}") from None
 
 
 def network_workers(settings: Any) -> int:
@@ -63,6 +63,6 @@ def of_network(settings: Any) -> list[str]:
         try:
             summary = _train(settings, spec, network_workers(settings), f"network-{spec}")
         except Failure as failure:
-            raise Failure(f"a trial step of {spec} on two nodes failed: {failure}") from None
+            raise Failure(f"a test step of {spec} on two nodes failed: {failure}") from None
         fallbacks += summary.get("fallbacks", ())
     return list(dict.fromkeys(fallbacks))

@@ -105,7 +105,7 @@ class Sweeps(unittest.TestCase):
             file.write("#!/bin/sh\necho 'unshare failed: Operation not permitted' >&2\nexit 1\n")
         os.chmod(os.path.join(self.folder, "unshare"), 0o755)
         done = self.check_links("loopback", 1, path=self.folder + ":")
-        self.assertIn("libfabric on loopback, with a rate limit per node", done.stderr)
+        self.assertIn("libfabric on loopback, with a bandwidth limit per node", done.stderr)
 
     def test_training_uses_libfabric_once_per_schedule(self):
         words = (

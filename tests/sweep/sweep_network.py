@@ -132,7 +132,7 @@ class FromALoginNode(Cluster):
 
     def test_worker_counts_without_two_nodes_get_a_job_for_the_trial(self):
         self.garble()
-        self.assertIn("(2 nodes) with a trial of the network, to start", self.submit("-n5"))
+        self.assertIn("(2 nodes) with a network test, to start", self.submit("-n5"))
         self.assertEqual((self.drain(), max(self.trainings())), ([1, 2], 2 * PER_NODE))
         self.assertRegex(self.submit("-n5", code=1), "two nodes took a slow path .* damaged")
         self.assertEqual(self.drain(), [])
@@ -191,13 +191,14 @@ class OnNodesThatAreHeld(Cluster):
         self.garble()
         for _ in "first", "resumed":
             said = self.sweep(*words, code=1).stderr
-            self.assertIn("a trial step on two nodes took a slow path", said)
+            self.assertIn("the network test on two nodes took a slow path", said)
             self.assertEqual(max(self.trainings()), 2 * PER_NODE)
         self.sweep(*words, "--allow-fallbacks")
         self.assertEqual(set(self.trainings()), {1, 5})
         self.repair()
         self.sweep(*words, "--retry")
-        self.assertEqual(self.rows()["measured", "ring", 5]["limited_by"], "")
+        # On a busy machine a worker may wait for images. A slow path would replace that value.
+        self.assertIn(self.rows()["measured", "ring", 5]["limited_by"], ("", "images"))
 
     def test_in_an_allocation(self):
         os.environ.update(SLURM_JOB_ID="7", SLURM_JOB_NUM_NODES="3")

@@ -196,7 +196,7 @@ FAULT
 slow_network() {
     local submit=(env "LD_LIBRARY_PATH=${program%/*}/tests/limited${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}" LIMITED_ADAPTERS=efa0
                   LIMITED_GARBLES=efa0 CHORALE_DEADLINE=20 "${sweep[@]}" --name=slow --launcher=slurm "--gpus=2,8" --wait)
-    ! on_login "${submit[@]}" && grep -q 'a trial step on two nodes took a slow path' out &&
+    ! on_login "${submit[@]}" && grep -q 'the network test on two nodes took a slow path' out &&
         grep -q '(4 nodes) did not start, because the job on two nodes' out && queue_has 0 &&
         ! compgen -G "$results/slow/jobs/4-nodes-*/log" >/dev/null
 }
@@ -269,7 +269,7 @@ gpus_unfit() {
     ! on_login env "CHORALE_MODULES=$fake" "${submit[@]}" --name=few --sbatch-options='--gres=gpu:1 -c 2' &&
         grep -q 'a node has fewer GPUs than its 2 workers: ' out && no_large_job few || return 1
     ! on_login env "CHORALE_MODULES=$fake" CHORALE_FAKE=capability=70 "${submit[@]:1}" --name=v100 &&
-        grep -q 'a trial step on 2 GPUs failed: .* has compute capability 7.0' out && no_large_job v100 || return 1
+        grep -q 'a test step on 2 GPUs failed: .* has compute capability 7.0' out && no_large_job v100 || return 1
     # Only the second node lacks a GPU.
     # shellcheck disable=SC2016 # the worker's shell expands these
     printf '#!/bin/sh\n[ "$SLURM_NODEID" = 0 ] || CHORALE_FAKE="$CHORALE_FAKE gpus=1"\nexec "$@"\n' >dead && chmod +x dead
