@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Compares training methods fairly: each gets the same simulated time, its fastest schedule and
-bucket, and as many tuning runs as any other. Two controls compete too: one worker alone, and
-synchronous training with its best wire format. The same command resumes.
-After -- come options of chorale train, or a PyTorch script and its options (docs/study.md):
+"""Compares the accuracy that training methods reach in the same simulated time. Each method gets
+its fastest allreduce and bucket size, and the same number of tuning runs. The study adds two
+baselines, called controls: a single worker, and synchronous training with its best compression.
+Repeat the command to resume. After --, give options of chorale train, or a PyTorch script and its
+options (see docs/study.md):
 
   chorale study --method=synchronous,gossip,diloco -n 16 --platform=ethernet-1g,ethernet-10g \\
       --profile=p100-fp32 --budget=60s --out=mine -- --model=lenet --image-size=16
@@ -24,6 +25,7 @@ from chorale.lab.options import FOREIGN, Option, Values, plain
 from chorale.lab.study import Study
 from chorale.lab.study.folder import COMMANDS_FILE, CURVES_FILE, JSON_FILE
 from chorale.lab.study.keys import run_of
+from chorale.lab.subjects import is_script
 from chorale.lab.subjects.store import RUNS
 from chorale.lab.subjects.trainer import SET_BY_STUDY
 from chorale.lab.tables import Row, Rows, markdown
@@ -78,7 +80,24 @@ class Command(Study):
         return [] if has_length else ["the length is missing: pass --budget=60s, or --steps=N"]
 
     def commands(self) -> Iterable[tuple[str, Values]]:
+        if "workers" not in self.args.given:
+            self.args["workers"] = self.workers_of_layout() or self.args.workers
         return [("", self.args)]
+
+    def workers_of_layout(self) -> list[int]:
+        """Return the worker count of the trainer's --nodes, or [] without a valid layout."""
+        words = self.args.words
+        if is_script(words):
+            return []
+        joined = [f"{word}={following}" for word, following in zip(words, words[1:])]
+        layouts = [word for word in words if word.startswith("--nodes=")]
+        layouts = layouts or [word for word in joined if word.startswith("--nodes=")]
+        if not layouts:
+            return []
+        query = ["sim", "allreduce", layouts[-1], "--platform=ideal", "--bytes=4", "--json"]
+        done = self.attempt(self.program, *query)
+        # The first probe reports a wrong layout.
+        return [json.loads(done.stdout)["workers"]] if done.returncode == 0 else []
 
     def place(self) -> pathlib.Path:
         """Return the output folder. A dry run reuses an existing study's, but leaves no new one."""
@@ -89,7 +108,7 @@ class Command(Study):
         outputs = (self.rows_file, self.table_file, CURVES_FILE, JSON_FILE, RUNS)
         if any((folder / name).exists() for name in outputs):
             raise Failure(
-                f"{folder} holds other results than a study's: use another --out", WRONG_USAGE
+                f"{folder} holds results that are not from a study: use another --out", WRONG_USAGE
             )
         if self.args.dry_run:
             folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-study-"))

@@ -76,7 +76,7 @@ def steps_for(budget_s: float, seconds: Callable[[int], float]) -> int:
     step_s = exceeding_s - fitting_s
     enough_s = math.ceil(step_s / TOLERANCE / 2)  # The tolerance extends to both sides.
     raise Refused(
-        f"no training ends within {TOLERANCE:.0%} of {budget_s:g} s, "
+        f"no training run ends within {TOLERANCE:.0%} of {budget_s:g} s, "
         f"because one more step takes {step_s:.3g} s: use --budget={enough_s}s or more",
         TOO_SHORT,
     )

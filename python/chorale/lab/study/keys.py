@@ -62,7 +62,7 @@ def untuned_value(cell: Cell, subject: Subject, key: str) -> float | None:
         return int(option["default"]) if option["type"] == "int" else float(option["default"])
     except ValueError:
         raise Failure(
-            f"--tune={key}: this option of {cell.name} is no number: use --vary={key}=A,B",
+            f"--tune={key}: this option of {cell.name} is not a number: use --vary={key}=A,B",
             WRONG_USAGE,
         ) from None
 
@@ -89,7 +89,7 @@ def axis_of(key: str, first_values: list[str], untuned: float | None) -> Axis:
     if key == "lr":
         return Axis(key, [GUESSED_RATE], guessed=True)
     raise Failure(
-        f"--tune={key}: it has no default above 0: name a first value, as in --tune={key}=0.1",
+        f"--tune={key}: it has no default above 0: give a starting value, as in --tune={key}=0.1",
         WRONG_USAGE,
     )
 

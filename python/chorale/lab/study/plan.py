@@ -137,7 +137,8 @@ class Plan:
         if cell.budget_s and warmup > max(1, MOST_WARMUP * run.steps):
             cause = (
                 f"the warm-up takes {warmup} of the {run.steps} steps of {cell.name} "
-                f"on {cell.platform}, which is unfair: use --warmup-steps={{steps/20}}"
+                f"on {cell.platform}, which is unfair: "
+                "pass --warmup-steps={steps/20} after --"
             )
             if not cell.control:
                 raise Failure(cause, WRONG_USAGE)
@@ -176,6 +177,6 @@ class Plan:
     def describe_cost(self) -> str:
         cost = self.cost()
         return (
-            f"about {cost.trainings} trainings and {duration(cost.processor_s)} of processor time, "
+            f"about {cost.trainings} trainings and {duration(cost.processor_s)} of CPU time, "
             f"which is {duration(cost.processor_s / self.cores)} on these {self.cores} cores"
         )

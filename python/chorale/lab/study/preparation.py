@@ -94,13 +94,13 @@ def _own_values_of_subject(store: Store, cell: Cell) -> dict[str, Any]:
     own = keys.own_of(cell)
     for key in own:
         if key == "workers":
-            cure = "all entries have the workers of -n"
+            cure = "all entries use the worker count of -n"
         elif key in ("eval-images", "holdout"):
             cure = "all entries are scored on the same images, so put it after --"
         elif _takes(store, cell, key) or key in placeholders(*cell.args.words):
             continue
         elif keys.method_option(cell, key):
-            cure = f"it belongs into the spec, as in {with_option(cell.spec, key, own[key])}"
+            cure = f"it is an option of the method, as in {with_option(cell.spec, key, own[key])}"
         elif is_script(cell.args.words):
             cure = f"a script takes --wire, --inject, --pass, or a placeholder such as {{{key}}}"
         else:
@@ -187,7 +187,8 @@ def _check_that_keys_are_used(subjects: dict[Cell, Subject]) -> None:
             if not any(keys.uses(cell, subject, key) for cell, subject in subjects.items()):
                 raise Failure(
                     f"--{option}={key}: it is neither a placeholder {{{key}}} "
-                    "nor an open option of a method or of chorale train: check the spelling",
+                    "nor an option of chorale train, nor a method's option that you left unset: "
+                    "check the spelling",
                     WRONG_USAGE,
                 )
 

@@ -70,14 +70,14 @@ def options_of(methods: Iterable[str], workers: int, steps: int | None) -> list[
 
     default_steps = str(steps) if steps else None
     return [
-        Option("workers", str(workers), "workers of each training", whole(1)),
-        Option("steps", default_steps, "equal steps for all methods", whole(1)),
-        Option("seeds", "3", "reported trainings of each case", whole(1, MOST_SEEDS)),
+        Option("workers", str(workers), "workers in each training run", whole(1)),
+        Option("steps", default_steps, "number of steps for every method", whole(1)),
+        Option("seeds", "3", "number of seeds for each case", whole(1, MOST_SEEDS)),
         Option("only", "", f"run only some of {listed}", chosen_methods),
         Option(
             "defaults",
             None,
-            "time, tune and judge as that release did",
+            "use the timing, tuning and ranking rules of that release",
             choice(RELEASED, EVEN_RELEASE),
         ),
     ]
