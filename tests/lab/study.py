@@ -538,7 +538,7 @@ class Studies(WithStudies):
             (["--steps=3", "--entry=ring --wire=top-k"], [], "use one of .*all-pairs"),
             (["--steps=3", "--tune=lr,LR"], [], "named twice"),
             (["--steps=3", "--allreduce=d2", "--wire=f16"], [], "f32"),
-            (["--steps=3", "--out=other"], [], "other results"),
+            (["--steps=3", "--out=other"], [], "not from a study"),
         ]
         for words, after, expected in cases:
             done = self.study("--out=bad", *words, after=after)
