@@ -15,8 +15,14 @@ import sys
 DOCS = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(DOCS.parent / "python"), str(DOCS)]
 
-from generate import c_header, catalogue_pages, commands, patches, python_pages  # noqa: E402
-from generate.answer import answer  # noqa: E402
+from generate import (  # noqa: E402
+    c_header,
+    catalogue_pages,
+    commands,
+    patches,
+    python_pages,
+    readme,
+)
 
 from chorale._common.errors import Failure  # noqa: E402
 from chorale.lab import recorded  # noqa: E402
@@ -35,7 +41,7 @@ def reference_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
 
 def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
     """Return the right text of each page that is stale or missing."""
-    stale = recorded.stale(answer=answer(build))
+    stale = recorded.stale(answer=readme.answer(build), counts=readme.counts(build))
     for page, text in reference_pages(build).items():
         if not page.exists() or page.read_text(encoding="utf-8") != text:
             stale[page] = text

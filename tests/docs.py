@@ -7,7 +7,8 @@ Every page that a source or a release (released/pages.txt) names must exist, and
 
 The blocks of a file run in order, in a scratch copy of the tree that uses the programs in BUILD. A line
 `<!-- needs: X -->` before a block names a requirement. If X is an installed command, the block runs. Otherwise only its
-syntax is checked, and its options are looked up in the help of chorale or of the script.
+syntax is checked, and its options are looked up in the help of chorale or of the script. A `text` block
+after the line `<!-- output -->` is an excerpt of what the block before it prints.
 """
 
 import fnmatch
@@ -149,6 +150,19 @@ def check_options(block):
             yield f"{command} {option}", None if re.search(option + r"(?![a-z-])", help_of(command)) else "not in --help"
 
 
+def without_numbers(line):
+    return " ".join(re.sub(r"[\d.]*\d", "0", line).split())
+
+
+def check_output(path, block, printed):
+    """Each line of the excerpt after a block must begin a line that the block prints, apart from its numbers."""
+    excerpt = re.search(re.escape(block) + r"```\s*<!-- output -->\s*```text\n(.*?)```", path.read_text(), re.S)
+    lines = [without_numbers(line) for line in printed.splitlines()]
+    for shown in excerpt[1].splitlines() if excerpt else []:
+        beginning = without_numbers(shown.partition("...")[0])
+        yield shown, None if any(line.startswith(beginning) for line in lines) else "the block does not print this"
+
+
 def check_commands(path, build):
     blocks = [(needs, block) for needs, language, block in BLOCK.findall(path.read_text()) if language == "sh"]
     runnable = [block for needs, block in blocks if not needs or shutil.which(needs)]
@@ -165,7 +179,9 @@ def check_commands(path, build):
         (folder / "build/release").symlink_to(build)
         (folder / "experiments/setup.sh").write_text("#!/bin/sh\n")  # tests/run.sh has run the real one.
         for block in runnable:
-            yield block, bash(block, folder, "-e")[1]
+            printed, error = bash(block, folder, "-e")
+            yield block, error
+            yield from check_output(path, block, printed)
 
 
 def main(build, *names):

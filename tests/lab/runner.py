@@ -142,7 +142,7 @@ class Published(unittest.TestCase):
         files = sorted(path.stem for path in recorded.FOLDER.glob("*.csv"))
         may_be_empty = {"train-cuda", "time-to-accuracy", "method-step", "small-gpt"} - set(files)
         self.assertEqual(sorted(recorded.section_names()), sorted([*files, *may_be_empty]))
-        self.assertEqual(pages.names(recorded.README), ["answer", "headlines"])
+        self.assertEqual(pages.names(recorded.README), ["counts", "answer", "headlines"])
 
     def test_no_recorded_file_cites_uncommitted_code(self):
         for path in recorded.FOLDER.glob("*.csv"):

@@ -1,4 +1,4 @@
-"""The README's section `answer`: its first command, with what the program prints."""
+"""The README's sections that come from the program: a command's output, and the counts."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import pathlib
 import textwrap
 
 from chorale._common import program
+
+from . import catalogue
 
 README_COMMAND = (  # Each string is one line in the README.
     "sim train --method=ring,gossip,diloco -n 16 --wire=f16",
@@ -21,7 +23,7 @@ def narrow_comment(line: str) -> str:
 
 
 def answer(build: pathlib.Path) -> str:
-    """Return the README's first command with its table and the program's caveat."""
+    """Return the README's simulation with its table and the program's caveat."""
     words = " ".join(README_COMMAND).split()
     printed = program.check(program.run([build / "chorale", *words]))
     # The command prints one line of title, the table, and one line of comment.
@@ -31,3 +33,15 @@ def answer(build: pathlib.Path) -> str:
     lines += textwrap.wrap(caveat, PAGE_COLUMNS, subsequent_indent="# ")
     lines.append("```")
     return "\n".join(lines) + "\n"
+
+
+def counts(build: pathlib.Path) -> str:
+    """Return the sentence that counts the algorithms and the methods."""
+    counted = catalogue.counts(build)
+    return (
+        f"There are {counted.algorithms} [allreduce algorithms](docs/reference/algorithms.md), "
+        "such as `ring`, `rhd` (recursive\n"
+        f"halving-doubling) and `hierarchical`, and {counted.methods} "
+        "[training methods](docs/reference/methods.md), such as\n"
+        "`double-buffered`, `gossip` and `diloco`. `chorale list` prints them all.\n"
+    )
