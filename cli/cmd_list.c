@@ -56,9 +56,9 @@ static json_t *options_json(const struct option *table)
 {
     json_t *list = json_array();
     for (; table != NULL && table->key != NULL; table++)
-        json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s}", "key", table->key, "type",
+        json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s, s:s?}", "key", table->key, "type",
                                               option_type_name(table), "default", table->default_text, "unit",
-                                              table->unit, "help", table->help));
+                                              table->unit, "help", table->help, "choices", table->choices));
     return list;
 }
 

@@ -110,7 +110,7 @@ def check_manual(path, build):
     """Checks the pages that repeat facts of the sources or the program."""
     if path == ROOT / "docs/values.md":
         yield from check_variables(path)
-    if "<!-- begin" in path.read_text():
+    if "<!-- begin" in path.read_text() or ROOT / "docs/reference" in path.parents:
         yield "table", "stale: run docs/tables.py build/release" if path in stale_pages(build) else None
     if path == ROOT / "README.md":
         for source, text in sources().items():

@@ -97,6 +97,8 @@ def _facts(entry: Row, implementation: Implementation | None) -> list[str]:
 
 def _option(option: Row) -> str:
     parts = [f"**{code(option['key'])}**: {markdown.inline(option['help'], DOCS)}."]
+    if option["choices"]:
+        parts.append(f"One of {codes(option['choices'].split('|'))}.")
     if option["default"]:
         unit = f" {option['unit']}" if option["unit"] else ""
         parts.append(f"Default: {code(option['default'])}{unit}.")

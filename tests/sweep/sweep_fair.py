@@ -283,7 +283,7 @@ class Sweeps(unittest.TestCase):
                 self.assertEqual((row["status"], row["gossip_over"]), ("ok", "meetings"))
                 self.assertEqual(row["steps"], "32")
                 self.assertGreater(float(row["efficiency"]), 0)
-            self.assertIn("its efficiency counts passes, and not what is learnt", said)
+            self.assertIn("its efficiency counts iterations, and not what is learnt", said)
 
     def test_rows_and_ranking_say_how_methods_ran(self):
         with open(os.path.join(self.folder, "slow.txt"), "w", encoding="ascii") as file:

@@ -52,9 +52,11 @@ _NO_EFFECT_ON_ROWS = ("record", "out", "program")  # These options do not preven
 
 
 def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]]:
-    """Yield (round, turn) for each turn of each group. The rounds count from 1.
+    """Yield (round, variant) for each variant of each group, with the rounds counted from 1.
 
-    Each round starts every group one turn later, which cancels a drift of the machine's speed.
+    Use this function to interleave the repetitions of variants that you compare. Each round rotates
+    the order within every group by one, so that a drift in the machine's speed affects all variants
+    alike.
     """
     for finished in range(rounds):
         for turns in groups:
@@ -63,7 +65,7 @@ def alternate(rounds: int, *groups: Sequence[Turn]) -> Iterator[tuple[int, Turn]
 
 
 def digest(*parts: Any) -> str:
-    """Return a short hash of the parts' repr(). It names stored runs, so it must not change."""
+    """Return a short hash of the arguments' repr(), which is stable between releases."""
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
 
 
@@ -103,27 +105,29 @@ def _build_program() -> None:
 
 
 class Experiment:
-    """A subclass defines measure() and table(), and usually `options` and cases().
+    """The base class of an experiment script.
 
-    The docstring of the subclass's file is the help.
+    A subclass defines measure() and table(), and usually also `options` and cases(). The script
+    then calls the subclass's main(). The docstring of the script's file becomes the text of --help,
+    and the values of its options are in `self.args`.
     """
 
     # ---- what a subclass sets ----
 
-    name = ""  # in messages; the default is the file's name
-    options: Sequence[Option] = ()
-    recordable = True  # Without it, there is no option --record.
+    name = ""  # the script's name in messages; the default is the file's name
+    options: Sequence[Option] = ()  # the script's command-line options
+    recordable = True  # whether the script has the option --record
     arguments = ""  # the usage of arguments other than options, which are in args.words
-    kind = "Measured"  # or Emulated, or Simulated
-    timed = True  # The results depend on the load of the machine.
-    folder = ""  # below results/; the default is the file's name
+    kind = "Measured"  # how results are obtained: "Measured", "Emulated" or "Simulated"
+    timed = True  # whether results depend on the load of the machine, which is then checked
+    folder = ""  # the output folder below results/; the default is the file's name
     page = recorded.RESULTS  # This page, or one of its children, has the experiment's section.
     heading = ""  # If set, the section begins with this heading and the file's docstring.
     rows_file = "runs.csv"
     table_file = "table.md"
     # --record copies each of these pictures from the output folder to a path in the checkout.
     pictures: dict[str, str] = {}
-    patience_s = 86400  # the time limit of one command
+    patience_s = 86400  # the time limit of one command, in seconds
 
     # This method takes a case as keyword arguments, and returns one row or several.
     measure: Callable[..., Row | Iterable[Row]]
@@ -131,10 +135,13 @@ class Experiment:
     table: Callable[[Rows], str]
 
     def prepare(self) -> None:
-        """Check what single options cannot, and set up."""
+        """Override this to check combinations of options, and to set up before measuring."""
 
     def cases(self) -> Iterable[Row]:
-        """Yield the keyword arguments of each measurement. They also become columns of its rows."""
+        """Override this to yield the keyword arguments of each call of measure().
+
+        The arguments also become columns of the rows that measure() returns.
+        """
         return [{}]
 
     @staticmethod
@@ -149,7 +156,11 @@ class Experiment:
 
     @staticmethod
     def details(rows: Rows) -> dict[str, str]:
-        """Return further tables. The key PART fills the section NAME-PART of the same page."""
+        """Override this to return further Markdown tables for the manual, by name.
+
+        If the experiment's section in the manual is called NAME, the table with the key PART fills
+        the section NAME-PART of the same page.
+        """
         return {}
 
     def place(self) -> pathlib.Path:
@@ -161,18 +172,21 @@ class Experiment:
         return ROOT / self._default_folder()
 
     def claim(self) -> None:
-        """Raise Failure if `out` must stay as it is. Nothing has been written into it so far."""
+        """Override this to raise Failure if the output folder must not be overwritten.
+
+        The runner calls this method before it writes anything into the folder `self.out`.
+        """
 
     def write_rows(self, rows: Rows) -> None:
         """Store the rows in the output folder."""
         tables.write(self.out / self.rows_file, tables.to_csv(rows))
 
     def show(self, rows: Rows, table: str) -> None:
-        """Print the result."""
+        """Print the finished table. Override this to print something else."""
         print(table, end="", flush=True)
 
     def finish(self, rows: Rows) -> None:
-        """Draw pictures. Raise Failure if the rows must not be recorded."""
+        """Override this to draw figures, or to raise Failure if the rows must not be recorded."""
 
     # ---- what a subclass calls ----
 
@@ -181,10 +195,10 @@ class Experiment:
         print(f"{self.command.name}: {text}", file=sys.stderr, flush=True)
 
     def attempt(self, *words: Any, **variables: Any) -> subprocess.CompletedProcess[str]:
-        """Run a command with these environment variables, and log it.
+        """Run and log a command that may fail, and return its CompletedProcess.
 
-        A command that cannot start gets the exit code 126 or 127, and one that takes longer than
-        `patience_s` gets 124.
+        Keyword arguments become environment variables. A command that cannot start gets the exit
+        code 126 or 127, and one that runs for longer than `patience_s` seconds gets 124.
         """
         command = [str(word) for word in words]
         environment = self._environment(variables)
@@ -201,7 +215,11 @@ class Experiment:
         return done
 
     def output(self, *words: Any, **variables: Any) -> str:
-        """Return the output of a command that must succeed. If it skips, so does the experiment."""
+        """Run a command like attempt(), and return its standard output.
+
+        If the command fails, the experiment fails. If the command exits with 77, which means that
+        it was skipped, the experiment exits with 77 too.
+        """
         done = self.attempt(*words, **variables)
         if done.returncode == 0:
             return done.stdout
@@ -213,11 +231,15 @@ class Experiment:
         raise Failure(f"{cause}: the command is at the end of {self.log}", code)
 
     def chorale(self, *words: Any) -> Any:
-        """Return the JSON of one of the program's commands."""
+        """Run chorale with these arguments and --json, and return the parsed output."""
         return json.loads(self.output(self.program, *words, "--json"))
 
     def python(self, *modules: str) -> str:
-        """Return the interpreter of --python or PYTHON, or else the first with these modules."""
+        """Return the path of a Python interpreter that has these modules.
+
+        The interpreter is the one that --python or the variable PYTHON names, or else the first
+        suitable python3 on PATH.
+        """
         named = self.args.get("python") or os.environ.get("PYTHON", "")
         done = self.attempt(EXPERIMENTS / "python.sh", *modules, PYTHON=named)
         found = done.stdout.strip()
@@ -228,13 +250,14 @@ class Experiment:
     def cached(
         self, key: Any, compute: Callable[[pathlib.Path], Any], shelf: str = "runs"
     ) -> tuple[Any, pathlib.Path]:
-        """Return compute(folder) and that folder. It is computed once for each key and program.
+        """Call `compute(folder)` or reuse its result, and return the result and the folder.
 
-        The value must be JSON. The folder lies in the subfolder `shelf` of the output folder, and
-        is empty when `compute` starts. Several threads may call this.
+        The result must be serializable as JSON. It is computed once for each `key` and each build
+        of chorale. The folder lies in the subfolder `shelf` of the output folder, and is empty when
+        `compute` starts. Several threads may call this method.
 
-        The key's repr() must have everything that the value depends on, apart from the program.
-        If it lacks something, an earlier value is returned although that has changed.
+        The repr() of `key` must include everything that the result depends on, apart from chorale
+        itself. Otherwise an outdated result is returned after such an input has changed.
         """
         folder = self.out / shelf / digest(self.build, key)
         result = folder / "result.json"
@@ -351,7 +374,11 @@ class Experiment:
         return self.args.get("record") is True
 
     def find_program(self) -> pathlib.Path:
-        """Return the program that the user names. Otherwise a checkout builds its own."""
+        """Return the path of the chorale program to run.
+
+        The path is that of --program or CHORALE_PROGRAM. Without either, a source checkout builds
+        its own program.
+        """
         named = self.args.program or os.environ.get("CHORALE_PROGRAM")
         if not named and not INSTALLED:
             _build_program()
@@ -367,7 +394,7 @@ class Experiment:
         )
 
     def measure_one(self, case: Row, _folder: pathlib.Path) -> Rows:
-        """Measure one case. Each row begins with the case's columns, unless it has them itself."""
+        """Call measure() for one case, and add the case's arguments to each row as columns."""
         measured = self.measure(**case)
         rows = [measured] if isinstance(measured, dict) else measured
         completed = []
@@ -377,10 +404,11 @@ class Experiment:
         return completed
 
     def measure_all(self) -> Rows:
-        """Measure all cases. They are cached until the last one ends, so that a command resumes.
+        """Measure all cases, and return their rows.
 
-        An edit of the experiment's own file prevents that. An edit of a module that it imports
-        does not.
+        Finished cases are cached until the last case ends, so that an interrupted experiment
+        resumes when you run the same command again. Editing the experiment's own file invalidates
+        the cache, but editing a module that it imports does not.
         """
         cases = list(self.cases())
         cache = f"unfinished-{self.path.stem}"
@@ -436,7 +464,7 @@ class Experiment:
             )
 
     def record(self, rows: Rows) -> None:
-        """Keep the rows and the pictures in the checkout, and write the manual's pages again."""
+        """Store the rows and figures in the source checkout, and update the manual's pages."""
         command = shlex.join([os.path.relpath(self.path, ROOT), *self.typed])
         origin = {
             "date": time.strftime("%Y-%m-%d"),

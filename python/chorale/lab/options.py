@@ -54,18 +54,16 @@ NotBuilt = Failure  # Release 0.4.0 has this name for the exception of plain().
 
 
 def use_program(path: str) -> None:
-    """Let this program read all further values of this process.
-
-    It is no argument of parse(), because a converter is any function that takes only a text.
-    """
+    """Use the chorale program at this path to parse all later values with units or ranges."""
     global PROGRAM
     PROGRAM = path
 
 
 def names_table(platform: str) -> bool:
-    """True if a platform file takes figures from another file.
+    """Return whether a platform file, which describes a cluster, refers to another file.
 
-    `plain("network", platform)` writes these figures out.
+    To get the platform with the other file's figures written out, call `plain("network",
+    platform)`.
     """
     words = [PROGRAM, "parse", "network", platform]
     _, paths = inputs.logged(
@@ -88,9 +86,11 @@ def _not_built() -> Failure:
 
 
 def plain(kind: str, *text: str) -> list[str]:
-    """Return the lines of `chorale parse KIND TEXT`.
+    """Run `chorale parse KIND TEXT`, and return the lines that it prints.
 
-    Raises ValueError for bad text, and Failure if the program is missing or too old.
+    The command converts a value with a unit or a range, such as 25MB, to plain numbers. This
+    function raises ValueError for invalid text, and Failure if the chorale program is missing or
+    too old.
     """
     try:
         done = program.run([PROGRAM, "parse", kind, *text])
@@ -105,9 +105,9 @@ def plain(kind: str, *text: str) -> list[str]:
 
 @dataclass(frozen=True)
 class Type:
-    """A converter with its name in --help=json.
+    """The type of an option: a function that converts its text, with a name for the help.
 
-    Any function that raises ValueError for bad text can serve as a type too.
+    A plain function can also serve as an option's type, if it raises ValueError for invalid text.
     """
 
     name: str
@@ -134,17 +134,17 @@ def _real(text: str) -> float:
     return float(plain("number", text)[0])
 
 
-FLAG = Type("flag", bool)
-FILE = Type("file", os.path.expanduser)
-REAL = Type("real", _real)
-COUNTS = Type("string", lambda text: numbers("counts", text))  # such as "4, 8" or 1..128:x2
-SIZES = Type("string", lambda text: numbers("sizes", text))  # in bytes, such as 1K..1M
+FLAG = Type("flag", bool)  # the type of an option without a value
+FILE = Type("file", os.path.expanduser)  # the type of a path
+REAL = Type("real", _real)  # the type of a real number
+COUNTS = Type("string", lambda text: numbers("counts", text))  # a list such as 4,8 or 1..128:x2
+SIZES = Type("string", lambda text: numbers("sizes", text))  # a list of bytes, such as 1K..1M
 
 
 def whole(least: int = 0, most: int = 2**53, kind: str = "whole") -> Type:
-    """Return the type of a whole number in [least, most].
+    """Return an option type for whole numbers from `least` to `most`.
 
-    With the `kind` "size" or "time", the number counts bytes or seconds and may have a unit.
+    If `kind` is "size" or "time", the number counts bytes or seconds, and the user may add a unit.
     """
 
     def convert(text: str) -> int:
@@ -159,7 +159,7 @@ def whole(least: int = 0, most: int = 2**53, kind: str = "whole") -> Type:
 
 
 def choice(*names: str) -> Type:
-    """Return the type of one of these lower-case names. The user may type it in any case."""
+    """Return an option type that accepts one of these lower-case names, typed in any case."""
 
     def convert(text: str) -> str:
         name = text.strip().lower()
@@ -179,20 +179,20 @@ def _shown(key: str) -> str:
 
 
 class Option(NamedTuple):
-    """One row of a script's table of options."""
+    """One command-line option of a script, with its name, default, help text and type."""
 
-    key: str
-    default: str | None  # as it would be typed
+    key: str  # the name without its dashes
+    default: str | None  # the default as the user would type it
     help: str
     type: Callable[[str], Any] = str
     group: str = "options"  # A bare --help shows only the first group of the table.
     letter: str | None = None
-    same_as: str | None = None  # the key for which this one is another name
+    same_as: str | None = None  # if this option is an alias, the name of the original
     repeats: bool = False  # The texts of several uses are joined. Otherwise the last use counts.
     joiner: str = " "
 
     def described(self) -> dict[str, Any]:
-        """Return the entry in --help=json. It has the same fields as in chorale's commands."""
+        """Return the option's description as --help=json prints it."""
         kind = self.type if isinstance(self.type, Type) else Type("string", self.type)
         return {
             "key": self.key,
@@ -206,7 +206,7 @@ class Option(NamedTuple):
         }
 
     def lines(self, synonym: str | None = None) -> list[str]:
-        """Return the lines in --help. The text begins beside the synopsis if there is room."""
+        """Return the lines that describe the option in --help."""
         name = self.key
         if synonym and synonym == _shown(name):
             name, synonym = synonym, name
@@ -252,11 +252,15 @@ class Values(Dict[str, Any]):
 
 
 class Command:
-    """The parser of one script. `name` starts each message, and `usage` each help.
+    """The command-line parser of one script.
 
-    With `words`, arguments other than options are allowed. With `prefixes`, the start of a key is
-    enough if it is unique, as in argparse. `advise` may return the cure for an unknown key.
-    `missing` gets the known keys of a line that has unknown ones, and returns what else it lacks.
+    `name` is the prefix of error messages, and `usage` is the text at the top of --help. If `words`
+    is true, the script accepts positional arguments. If `prefixes` is true, the user may abbreviate
+    an option to a unique prefix, as in argparse.
+
+    Two optional callbacks improve the message for an unknown option. `advise` gets the unknown
+    option's name, and may return a suggestion. `missing` gets the names of the valid options on the
+    command line, and returns a message for each required option that is absent.
     """
 
     def __init__(
@@ -283,12 +287,12 @@ class Command:
         return None if other in self.options else other
 
     def refuse(self, text: str) -> NoReturn:
-        """Print one line and exit with code 2."""
+        """Print an error message about the command line, and exit with code 2."""
         print(f"{self.name}: {text}", file=sys.stderr)
         sys.exit(WRONG_USAGE)
 
     def help(self, topic: str = "") -> str:
-        """Return the text of --help=TOPIC, which is a group, all or json."""
+        """Return the text of --help=TOPIC, where the topic is a group of options, all or json."""
         options = self.options.values()
         if topic == "json":
             described = [
@@ -391,9 +395,9 @@ class Command:
         return keys
 
     def pairs(self, arguments: Sequence[str]) -> Iterator[tuple[str | None, str]]:
-        """Yield (key, text) for each option, and (None, word) for the other arguments.
+        """Yield (name, text) for each option, and (None, word) for each positional argument.
 
-        Exits after printing a help.
+        If the arguments include --help, this method prints the help and exits.
         """
         rest = list(arguments)
         while rest:
@@ -430,9 +434,10 @@ class Command:
         return "pass" if is_time and "pass" in self.options else key, text
 
     def parse(self, arguments: Sequence[str], lenient: bool = False) -> Values:
-        """Return the values, or exit.
+        """Parse the arguments and return the options' values, or print an error and exit.
 
-        If `lenient`, a value is None when it needs the program and that is not built.
+        Values with units or ranges need the chorale program. If `lenient` is true and the program
+        is not built yet, such values become None.
         """
         values = Values()
         values.given = {}

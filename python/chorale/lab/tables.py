@@ -23,7 +23,7 @@ def write(path: str | os.PathLike[str], text: str) -> None:
 
 
 def where(rows: Rows, **wanted: Any) -> Rows:
-    """Return the rows that have these values."""
+    """Return the rows whose columns have the values of the keyword arguments."""
 
     def matches(row: Row) -> bool:
         return all(row.get(key) == value for key, value in wanted.items())
@@ -32,7 +32,7 @@ def where(rows: Rows, **wanted: Any) -> Rows:
 
 
 def column(rows: Rows, key: str, **wanted: Any) -> list[Any]:
-    """Return one column of the rows that have these values."""
+    """Return the column `key` of the rows that match the keyword arguments."""
     return [row[key] for row in where(rows, **wanted)]
 
 
@@ -50,7 +50,7 @@ def groups(rows: Rows, *keys: str) -> dict[Any, Rows]:
 
 
 def size_name(size: int) -> str:
-    """Spell bytes as options do, as in 8, 64K or 16M."""
+    """Format a number of bytes as chorale's options accept it, such as 8, 64K or 16M."""
     for unit, unit_bytes in (("M", 1 << 20), ("K", 1 << 10)):
         if size % unit_bytes == 0:
             return f"{size // unit_bytes}{unit}"

@@ -111,7 +111,7 @@ class Cell:
     def exchange_facts(self) -> list[str]:
         """Phrases that say how a method exchanged, where its spec does not."""
         if self.asynchronous:
-            return ["asynchronous, so its efficiency counts passes, and not what is learnt"]
+            return ["asynchronous, so its efficiency counts iterations, and not what is learnt"]
         facts = []
         if self.row["schedule"] and "inner=" not in self.spec:
             facts.append(f"allreduce by {self.row['schedule']}")

@@ -195,7 +195,7 @@ class Script(Subject):
         pass_ms = 1e3 * float(row["pass_s"])
         return (
             f"Learnt and timed: {command}, {parameters:,} parameters, "
-            f"{pass_ms:g} ms per pass ({row['pass_source']})"
+            f"{pass_ms:g} ms of compute per step ({row['pass_source']})"
         )
 
     @staticmethod
