@@ -21,7 +21,7 @@ from typing import Iterable
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.lab import grid
 from chorale.lab.experiment import digest
-from chorale.lab.options import FOREIGN, Option, Values, plain
+from chorale.lab.options import FOREIGN, Option, Values, plain, platform_notes
 from chorale.lab.study import Study
 from chorale.lab.study.folder import COMMANDS_FILE, CURVES_FILE, JSON_FILE
 from chorale.lab.study.keys import run_of
@@ -156,6 +156,9 @@ class Command(Study):
         print(f"The study needs {self.plan.describe_cost()}.")
 
     def run(self) -> None:
+        for platform in self.args.platform:
+            for text in platform_notes(platform):
+                self.note(text)
         if self.args.dry_run:
             self.dry_run()
         else:

@@ -39,6 +39,7 @@ from .cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
 from chorale.lab.machine import CORES
+from chorale.lab.options import platform_notes
 from chorale.results import networks, released
 from chorale.results.pending import entry_of
 from .choose_ahead import Chooser
@@ -364,6 +365,8 @@ def sweep(options, argv):
     implied = [f"--defaults={options['defaults']}"] if defaults.are_earlier(options) and "defaults" not in options["given"] else []
     if implied:
         log(f"this sweep continues with the defaults of release {options['defaults']}; --defaults=current changes that")
+    for text in platform_notes(options["platform"]):
+        log(text)
     specs = specs_of(options)
     cluster = Cluster(options) if options["launcher"] != "local" and options["modes"] != ["simulated"] else None
     counts = counts_of(options, cluster)

@@ -441,8 +441,10 @@ class TableAsPlatform(Case):
             "sim train --method=ring -n3 --profile=p100-fp32",
             "plan -n3 --profile=p100-fp32",
             "invent -n3 --bytes=1M --out=schedule",
+            "sweep --modes=simulated --method=ring -n3 --dry-run --out=sweep",
+            "study --method=synchronous -n3 --budget=5s --dry-run --out=study -- --model=lenet",
         ):
-            done = self.run_program(*command.split(), "--platform=t.csv")
+            done = self.run_program(*command.replace("-n3", "-n3 --platform=t.csv").split())
             self.assertEqual(done.returncode, 0, done.stderr)
             self.assertEqual(done.stderr.count("interfaces of 900 Mbit/s"), 1, command)
 

@@ -76,12 +76,13 @@ def plan(options: Options) -> List[Task]:
 
 
 def note_assumptions(platforms: List[str]) -> None:
-    """Print once which figures a platform assumes that is given only as a rate."""
+    """Print what a platform assumes that is only a bandwidth or a table, each text once."""
+    printed = set()
     for platform in platforms:
         assumptions = platform_facts(platform).platform_note
-        if assumptions:
+        if assumptions and assumptions not in printed:
+            printed.add(assumptions)
             note(
                 f"{assumptions}. For larger nodes, edit the output of "
                 f"`chorale parse network {shlex.quote(platform)}`, and pass that file"
             )
-            return

@@ -72,6 +72,20 @@ def names_table(platform: str) -> bool:
     return len(paths) > 1
 
 
+def platform_notes(platform: str) -> list[str]:
+    """Return the program's warnings about a platform file, such as what it assumes for a table.
+
+    A script prints these once, because it hides the messages of its simulations.
+    """
+    if not os.path.isfile(platform):
+        return []
+    words = ["sim", "allreduce", "--method=ring", "-n2", "--bytes=8", f"--platform={platform}"]
+    done = program.run([PROGRAM, *words])
+    if done.returncode != 0:  # The script's own simulations report the error.
+        return []
+    return [re.sub(r"^chorale: ", "", line) for line in done.stderr.splitlines()]
+
+
 def _program_can_parse() -> bool:
     """False if the program is missing, or too old to have the command `parse`."""
     try:
