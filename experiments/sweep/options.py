@@ -39,7 +39,7 @@ PREVIOUS = "0.4.0"  # Its rows leave the column `defaults` empty.
 FORMER_SPECS = "ring rhd rd hierarchical binomial naive double-buffered gossip gossip:order=overlapped none"
 FORMER_SHORT_SPECS = "ring rhd hierarchical naive double-buffered gossip none"
 
-USAGE = """usage: chorale sweep [options]
+USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
 Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
 runs.csv, scaling.png, efficiency.png and report.html to --out. Repeat the command to resume.
@@ -231,7 +231,7 @@ GROUPS = {
         Option("check-options", None, "check the syntax of the options and exit", FLAG),
     ],
 }
-COMMAND = Command("sweep", USAGE, [option._replace(group=group) for group in GROUPS for option in GROUPS[group]])
+COMMAND = Command("sweep", USAGE, [option._replace(group=group) for group in GROUPS for option in GROUPS[group]], bare_methods=True)
 usage_error = COMMAND.refuse
 # These options need one of the launchers that launchers.kind() names.
 LAUNCHER_OPTIONS = {

@@ -211,6 +211,13 @@ class Words(unittest.TestCase):
             for nodes in "1x3", "3x1", "2+1", "3 -n 3":
                 self.assertNotIn("is one node", self.chorale(f"{line} --nodes={nodes}").stderr)
 
+    def test_the_sweep_takes_a_bare_method(self):
+        sweep = "sweep --modes=simulated -n 2 --dry-run"
+        expected = self.chorale(f"{sweep} --method=chain,rd").stdout
+        self.assertEqual(self.chorale(f"{sweep} chain,rd").stdout, expected)
+        self.assertIn("did you mean ring?", self.chorale(f"{sweep} rong", 2).stderr)
+        self.assertIn("given too", self.chorale(f"{sweep} --method=rd ring", 2).stderr)
+
     def test_the_sweep_writes_into_out(self):
         self.chorale("sweep --modes=simulated --method=ring -n 2 --out='a b/c'")
         self.assertIn("ring", (self.folder / "a b/c/runs.csv").read_text())

@@ -270,7 +270,8 @@ class Command:
 
     `name` is the prefix of error messages, and `usage` is the text at the top of --help. If `words`
     is true, the script accepts positional arguments. If `prefixes` is true, the user may abbreviate
-    an option to a unique prefix, as in argparse.
+    an option to a unique prefix, as in argparse. If `bare_methods` is true, the positional
+    arguments are the value of --method.
 
     Two optional callbacks improve the message for an unknown option. `advise` gets the unknown
     option's name, and may return a suggestion. `missing` gets the names of the valid options on the
@@ -286,7 +287,9 @@ class Command:
         prefixes: bool = False,
         advise: Callable[[str], str | None] | None = None,
         missing: Callable[[set[str]], list[str]] | None = None,
+        bare_methods: bool = False,
     ) -> None:
+        self.bare_methods = bare_methods
         self.advise = advise
         self.missing = missing
         self.name = name
@@ -421,7 +424,7 @@ class Command:
                 for other in rest:
                     yield None, other
                 return
-            if self.takes_words and not is_option:
+            if (self.takes_words or self.bare_methods) and not is_option:
                 yield None, word
             elif self._find(word) is None:
                 self._refuse_unknown(word, arguments)
@@ -466,6 +469,15 @@ class Command:
                 text = texts[option.key] + option.joiner + text
             texts[option.key] = text
             values.given[typed_key] = text
+
+        if self.bare_methods and values.words:
+            if "allreduce" in texts:
+                self.refuse(
+                    f'unexpected word "{values.words[0]}": --method is given too: '
+                    "name all methods in one place, separated by commas"
+                )
+            texts["allreduce"] = values.given["allreduce"] = " ".join(values.words)
+            values.words = []
 
         for key, option in self.options.items():
             default = "" if option.type is FLAG else option.default
