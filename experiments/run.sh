@@ -13,5 +13,5 @@ time) name=time_to_accuracy ;;
 train_cpu) name=resnet50 && set -- --device=cpu "$@" ;;
 run) name=${1-} && shift $(($# > 0)) ;;
 esac
-[[ -f $folder/$name.py ]] || { echo "usage: run.sh NAME [OPTION...]: docs/testing.md lists the names" >&2 && exit 2; }
+[[ -f $folder/$name.py ]] || { echo "usage: run.sh NAME [OPTION...]: docs/experiments.md lists the names" >&2 && exit 2; }
 exec "$("$folder/python.sh" matplotlib)" -B "$folder/$name.py" "$@"

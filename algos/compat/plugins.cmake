@@ -1,4 +1,4 @@
-# Builds users' plug-in files that were written for the first release (docs/compatibility.md). No bundled file needs it.
+# Builds users' plug-in files that were written for the first release (docs/extending/stable-headers.md). No bundled file needs it.
 
 # chorale_adapt_plugins(TARGET) looks at each source of TARGET in the folders of plug-ins:
 # - A graph or wire format that includes its old header is compiled inside an adapter.

@@ -327,8 +327,8 @@ typedef struct {
     unsigned scratch_vectors; /* the vectors whose contents need not be kept from one step to the next */
     int shared_vector;        /* the vector with a model that is equal on all workers, as in DiLoCo; or -1 */
     int push_sum;             /* the parameters are derived from another vector, so a change to them would be lost */
-    /* If the platform is given as a bandwidth such as "1Gbit/s", one line with the other figures that the simulator
-     * assumes. Otherwise an empty string. */
+    /* If the platform is given as a bandwidth such as "1Gbit/s" or as a table of pairs, one line with the other figures
+     * that the simulator assumes. Otherwise an empty string. */
     const char *platform_note;
     size_t fragments;             /* the number of parts of the model that are exchanged separately; usually 1 */
     const size_t *fragment_start; /* the first element of each fragment, in ascending order */

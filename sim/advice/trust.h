@@ -1,6 +1,6 @@
 /* trust.h - how far to trust a predicted time of communication.
  *
- * The errors are the medians that were seen in such cases, rounded up (docs/planning.md). They are no bounds: one
+ * The errors are the medians that were seen in such cases, rounded up (docs/planning/accuracy.md). They are no bounds: one
  * prediction in twenty misses by five times as much.
  *
  * A trust points only to static text. The functions keep no state, so any thread may call them. They return no errors:

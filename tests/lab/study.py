@@ -449,7 +449,7 @@ class Studies(WithStudies):
             "--out=recipe",
             after=["--recipe=recipe.txt"],
         )
-        self.assertRegex(done.stdout, "effort is unequal.* for ring", done.stderr)
+        self.assertRegex(done.stdout, "tuning effort differs.* for ring", done.stderr)
         rows = self.rows("recipe")
         self.assertEqual(
             {(row["wire"], self.summary(row, "recipe")["bucket_bytes"]) for row in rows},

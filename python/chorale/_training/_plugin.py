@@ -1,4 +1,4 @@
-"""Reads the file of a training method in Python. docs/pytorch.md describes such a file.
+"""Reads the file of a training method in Python (see docs/pytorch/custom-method.md).
 
 The file defines step(worker), and may define start(worker) and finish(worker). Their further
 parameters are the method's options, and each option has the type of its default.

@@ -2,7 +2,7 @@
 
 The runner parses the options, builds the program, measures each case, resumes after an
 interruption, and writes the rows and their table. An experiment raises Failure for anything that
-the user must fix. docs/testing.md has an example.
+the user must fix. docs/experiments.md has an example.
 
 Users' own experiments import this module, so its public names and keywords must keep working.
 """

@@ -115,7 +115,7 @@ def _about_scores(runs: Rows) -> str:
         "other's over the first."
     )
     if seeds > 1:
-        text += "\nIts 95 % interval allows for all comparisons in its panel."
+        text += "\nIts 95 % interval allows for all comparisons in this table."
     if seeds < FEW_SEEDS:
         text += f" Use --seeds={FEW_SEEDS} or more to tell close methods apart."
     return text
@@ -141,7 +141,9 @@ def _about_tuning(runs: Rows) -> str:
     text = f"Tuned by {tuned_by[0]}."
     untuned = [str(method) for method in distinct(where(runs, trials=0), "method")]
     if untuned:
-        text += f" **The effort is unequal**, because --tune names nothing for {joined(untuned)}."
+        text += (
+            f" **The tuning effort differs**, because --tune names nothing for {joined(untuned)}."
+        )
     return text
 
 

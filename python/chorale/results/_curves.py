@@ -13,7 +13,7 @@ FEWEST_BATCHES = 5  # in one point of a smoothed curve
 MOST_POINTS = 2000
 
 LIMITS = ("Losses are real, but times are simulated. Synchronous DDP sends its buckets during backward; all else is sent "
-          "after the pass. Evaluation takes no time. Each curve is one seed with the script's learning rate. "
+          "after the backward pass. Evaluation takes no time. Each curve is one seed with the script's learning rate. "
           "Tuning or a longer run can change the order.")
 
 

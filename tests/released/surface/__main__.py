@@ -1,4 +1,4 @@
-"""Lists chorale's public surface, and compares it with the recorded lists (docs/compatibility.md).
+"""Lists chorale's public surface, and compares it with the records (docs/testing/releases.md).
 
     python3 tests/released/surface check BUILD     compare BUILD with every VERSION.txt here
     python3 tests/released/surface record BUILD    first rewrite the list of the version in progress
@@ -39,7 +39,7 @@ def broken_seals(own):
         if path.name not in (own, *SEALED):
             yield (
                 f"{path.name} is neither released nor in progress: "
-                f"seal it (docs/compatibility.md), or rename it to {own}"
+                f"seal it (docs/testing/releases.md), or rename it to {own}"
             )
 
 

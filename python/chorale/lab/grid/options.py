@@ -130,59 +130,69 @@ _OPTIONS = [
     _repeated(
         "entry",
         None,
-        "a method with its own options, as in 'all-pairs --wire=top-k'; "
-        "it replaces the default of --method",
+        "a method with its own training options, as in 'all-pairs --wire=top-k'; "
+        "replaces the default list of --method",
         entries,
     ),
     Option(
         "no-controls",
         None,
-        "leave out the two opponents: one worker, and synchronous training at its best",
+        "leave out the two baselines: a single worker, and tuned synchronous training",
         FLAG,
     ),
-    Option("workers", "8", "simulated workers, or a list of counts", COUNTS, letter="n"),
-    _repeated("platform", "ethernet-10g", "networks to simulate, as files or names", _platforms),
-    Option("budget", None, "simulated time of each training, such as 60s or 30s,5min", _times),
-    Option(
-        "steps", None, "give all methods these steps instead of equal time", whole(1, MOST_STEPS)
+    Option("workers", "8", "number of simulated workers, or a list", COUNTS, letter="n"),
+    _repeated(
+        "platform", "ethernet-10g", "networks to simulate: names, files or bandwidths", _platforms
     ),
-    Option("seeds", "3", "reported trainings of each method", whole(1, 999)),
+    Option("budget", None, "simulated time of each run, such as 60s or 30s,5min", _times),
+    Option(
+        "steps",
+        None,
+        "give all methods this many steps instead of equal time",
+        whole(1, MOST_STEPS),
+    ),
+    Option(
+        "seeds",
+        "3",
+        "number of seeds with which each method is trained after tuning",
+        whole(1, 999),
+    ),
     _repeated(
         "vary",
         None,
-        "compare again for each value, as in shard=global,dirichlet:0.1; "
+        "repeat the comparison for each value, as in shard=global,dirichlet:0.1; "
         "the key is an option of chorale train or of the methods, or a placeholder",
         varied,
     ),
     _repeated(
         "tune",
         None,
-        "what is tuned, as in lr,period,wire or lr=0.01,0.1; none turns tuning off (default lr)",
+        "hyperparameters to tune, as in lr,period,wire or lr=0.01,0.1, or none (default lr)",
         tuned,
     ),
-    Option("trials", "0", "least number of tuning runs per method", whole(0, 10000)),
+    Option("trials", "0", "minimum number of tuning runs per method", whole(0, 10000)),
     Option(
         "recheck",
         None,
-        "then tune twice as long, add as many new seeds, and rank by all of them",
+        "after the study, double the tuning runs and the seeds, and rank by all seeds",
         FLAG,
     ),
     Option(
         "score",
         None,
-        "value to compare (default top1, or a script's evaluation, or else training_loss); "
-        "the prefix max: or min: says what is better",
+        "metric to rank by (default top1, or a script's evaluation, or else training_loss); "
+        "write max:NAME or min:NAME to say whether higher or lower is better",
     ),
     Option(
         "tune-by",
         None,
-        "value that tuning optimises (default: --score on held-out training images; "
+        "metric that tuning optimises (default: --score on held-out training images; "
         "for a script training_loss)",
     ),
     Option(
         "profile",
         None,
-        "compute times and size of the timed model, such as p100-fp32 "
+        "model size and compute times for the simulated clock, such as p100-fp32 "
         "(default: measure --model once)",
     ),
     Option(
@@ -191,24 +201,24 @@ _OPTIONS = [
         "a script's time per step without communication, such as 15ms (default: measure it once)",
     ),
     Option(
-        "wire", None, "wire format of all methods, such as f16 (default f32, or the method's own)"
+        "wire", None, "compression of all methods, such as f16 (default f32, or the method's own)"
     ),
     Option("inject", None, "stragglers and failures for all methods, as in chorale train"),
     Option(
         "reduce-on",
         None,
-        "simulated cost of sums, as in chorale sim train "
+        "simulated cost of summing gradients, as in chorale sim train "
         "(default: gpu for --pass or a GPU's profile)",
         choice("platform", "gpu"),
     ),
     Option(
         "defaults",
         None,
-        "time, tune and judge as that release did; 0.4.0 has no controls",
+        "use that release's rules for timing, tuning and ranking; 0.4.0 adds no baselines",
         choice(RELEASED, EVEN_RELEASE),
     ),
-    Option("jobs", None, "most trainings at once (default: fill the cores)", whole(1, 4096)),
-    Option("dry-run", None, "print each method's steps and the study's cost, and stop", FLAG),
+    Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
+    Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),
     Option("json", None, "print the table as JSON", FLAG),
 ]
 _GROUPS = {

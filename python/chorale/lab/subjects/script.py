@@ -183,7 +183,7 @@ class Script(Subject):
                 f"the script makes {made_of_few} and {made_of_more} optimizer steps "
                 f"if {{steps}} is {PROBED_STEPS} and {more_steps}: "
                 "pass {steps} to an option that counts steps, "
-                "and start with a rate that does not diverge",
+                "and start with a learning rate that does not diverge",
                 WRONG_USAGE,
             )
         return surplus

@@ -165,7 +165,8 @@ class Trainer(Subject):
             longest = shorter
         if longest.diverged:
             raise Failure(
-                f"synchronous training diverges within {steps} steps: start with a lower --lr",
+                f"synchronous training diverges within {steps} steps: "
+                "start with a lower --lr after --",
                 WRONG_USAGE,
             )
         self.summary = _summary_in(longest.folder)
@@ -220,8 +221,8 @@ class Trainer(Subject):
             return
         if any(step > probed_steps for step in rate["decay_steps"]):
             raise Failure(
-                "--decay-epochs fixes the rate's schedule, but it must span each method's own "
-                "steps: remove it, or use --lr-schedule=cosine",
+                "--decay-epochs fixes the learning-rate schedule, which must span each method's "
+                "own steps: remove the option, or use --lr-schedule=cosine after --",
                 WRONG_USAGE,
             )
 
