@@ -60,6 +60,9 @@ class Command(Study):
         ),
     ]
 
+    def _whole_command(self, arguments: list[str]) -> list[str]:
+        return ["chorale", "study", *arguments]
+
     def _advice(self, key: str) -> str | None:
         if key in SET_BY_STUDY:
             return f"use {SET_BY_STUDY[key]}"

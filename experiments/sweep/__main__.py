@@ -249,9 +249,8 @@ class Sweep:
 def write_provenance(settings, argv, rows, pending):
     """Record the command, build and host for the report, and the cells that have no row yet."""
     remote = [row for row in rows if settings.cluster and row["mode"] != "simulated"]
-    by_script = argv[:1] == [f"--results={os.path.join(ROOT, 'results')}"]
     document = {
-        "command": shlex.join(["experiments/sweep.sh", *argv[1:]] if by_script else ["chorale", "sweep", *argv]),
+        "command": shlex.join(options_of.whole_command(argv)),
         "commit": settings.program.commit,
         "program": settings.program.hash,
         "host": settings.host,

@@ -231,7 +231,17 @@ GROUPS = {
         Option("check-options", None, "check the syntax of the options and exit", FLAG),
     ],
 }
-COMMAND = Command("sweep", USAGE, [option._replace(group=group) for group in GROUPS for option in GROUPS[group]], bare_methods=True)
+
+
+def whole_command(arguments):
+    """Return the command as the user types it. sweep.sh adds --results, and --check-options before it builds."""
+    if arguments[:1] == [f"--results={os.path.join(ROOT, 'results')}"]:
+        return ["experiments/sweep.sh", *(word for word in arguments[1:] if word != "--check-options")]
+    return ["chorale", "sweep", *arguments]
+
+
+COMMAND = Command("sweep", USAGE, [option._replace(group=group) for group in GROUPS for option in GROUPS[group]],
+                  bare_methods=True, whole_command=whole_command)
 usage_error = COMMAND.refuse
 # These options need one of the launchers that launchers.kind() names.
 LAUNCHER_OPTIONS = {

@@ -8,11 +8,15 @@ Users' own experiments import this module, so its public names and keywords must
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import difflib
+import io
 import itertools
 import json
 import os
 import re
+import shlex
 import sys
 import textwrap
 from dataclasses import dataclass
@@ -265,6 +269,11 @@ class Values(Dict[str, Any]):
         return self[key]
 
 
+def _key_in(word: str) -> str:
+    """Return the option's name in a word such as --Batch_Size=8."""
+    return word.partition("=")[0].lstrip("-").lower().replace("_", "-")
+
+
 class Command:
     """The command-line parser of one script.
 
@@ -275,7 +284,9 @@ class Command:
 
     Two optional callbacks improve the message for an unknown option. `advise` gets the unknown
     option's name, and may return a suggestion. `missing` gets the names of the valid options on the
-    command line, and returns a message for each required option that is absent.
+    command line, and returns a message for each required option that is absent. With
+    `whole_command`, which turns arguments into the words that the user types, the message also
+    proposes a corrected command.
     """
 
     def __init__(
@@ -288,7 +299,9 @@ class Command:
         advise: Callable[[str], str | None] | None = None,
         missing: Callable[[set[str]], list[str]] | None = None,
         bare_methods: bool = False,
+        whole_command: Callable[[list[str]], list[str]] | None = None,
     ) -> None:
+        self.whole_command = whole_command
         self.bare_methods = bare_methods
         self.advise = advise
         self.missing = missing
@@ -350,7 +363,7 @@ class Command:
     def _find(self, word: str) -> tuple[str, str | None] | None:
         head, equals, text = word.partition("=")
         value = text if equals else None
-        key = head.lstrip("-").lower().replace("_", "-")
+        key = _key_in(word)
         keys = [*self.options, "help"]
 
         letters = self._keys_by_letter()
@@ -372,24 +385,54 @@ class Command:
 
     def _unknown(self, word: str) -> str:
         head = word.partition("=")[0]
-        key = head.lstrip("-").lower().replace("_", "-")
-        return f"{head}: unknown option: {self._cure(key)}"
+        return f"{head}: unknown option: {self._cure(_key_in(word))}"
 
     def _cure(self, key: str) -> str:
         advice = self.advise(key) if self.advise else None
         if advice:
             return advice
-        if FOREIGN.get(key) in self.options:
-            return f"did you mean --{_shown(FOREIGN[key])}?"
         if key in ("nodes", "nnodes") and "gpus-per-node" in self.options:
             return "leave it out, because -n and --gpus-per-node give the nodes"
+        meant = self._meant(key)
+        return f"did you mean --{meant}?" if meant else "leave it out (--help lists the options)"
+
+    def _meant(self, key: str) -> str | None:
+        """Return the option that an unknown key most likely stands for."""
+        if FOREIGN.get(key) in self.options:
+            return _shown(FOREIGN[key])
         keys = [*self.options, "help", *filter(None, map(self._synonym, self.options))]
         # Another first letter makes another word, as in nodes and modes.
         alike = [other for other in keys if other[:1] == key[:1]]
         similar = difflib.get_close_matches(key, alike, n=1, cutoff=0.65)
-        if similar:
-            return f"did you mean --{similar[0]}?"
-        return "leave it out (--help lists the options)"
+        return similar[0] if similar else None
+
+    def _accepts(self, arguments: Sequence[str]) -> bool:
+        quiet = copy.copy(self)
+        quiet.whole_command = None
+        with contextlib.redirect_stdout(io.StringIO()), contextlib.redirect_stderr(io.StringIO()):
+            try:
+                quiet.parse(arguments, lenient=True)
+            except (SystemExit, Failure):
+                return False
+        return True
+
+    def _corrected(self, unknown: Sequence[str], arguments: Sequence[str]) -> str | None:
+        """Return the command with each unknown option replaced, if the parser accepts that."""
+        if self.whole_command is None:
+            return None
+        own = list(itertools.takewhile(lambda word: word != "--", arguments))
+        words = list(arguments)
+        for index, word in enumerate(own):
+            if word not in unknown:
+                continue
+            meant = self._meant(_key_in(word))
+            has_other_advice = self.advise is not None and self.advise(_key_in(word))
+            if meant is None or has_other_advice:
+                return None
+            _, equals, value = word.partition("=")
+            words[index] = f"--{meant}{equals}{value}"
+        command = shlex.join(self.whole_command(words))
+        return command if command.isprintable() and self._accepts(words) else None
 
     def _refuse_unknown(self, first: str, arguments: Sequence[str]) -> NoReturn:
         """Name all unknown and missing options at once, so that the next try can succeed."""
@@ -402,7 +445,11 @@ class Command:
             elif word.startswith("--") and word not in unknown:
                 unknown.append(word)
         lacking = self.missing(known) if self.missing else []
-        self.refuse("; ".join([*map(self._unknown, unknown), *lacking]))
+        faults = [*map(self._unknown, unknown), *lacking]
+        corrected = None if lacking else self._corrected(unknown, arguments)
+        if corrected:
+            faults.append(f"corrected command: {corrected}")
+        self.refuse("; ".join(faults))
 
     def _keys_by_letter(self) -> dict[str, str]:
         keys = {"-h": "help"}
