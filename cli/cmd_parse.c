@@ -29,7 +29,7 @@ static const char head[] =
     "  wire         a wire format, such as bfloat16\n"
     "  platform, profile, recipe\n"
     "               the path of a file, or of a bundled one such as 10GbE or V100\n"
-    "  network      a platform file with its tables expanded; comments explain each column\n"
+    "  network      a platform file, with each table of pairs replaced by the lines that it means\n"
     "  option       key=value for each given option of bench, train, sim, verify, explain or export\n";
 
 static enum status add_real(struct text *out, const char *text, double value, int digits)

@@ -59,10 +59,10 @@ def step_table(rows: Rows, activity: str, headings: dict[str, str]) -> str:
         lines.append([algorithm_name(row), *times])
     first = shown[0]
     legend = (
-        f"In the next table, {workers} workers {activity}. They run on a layout of "
-        f"{first['nodes']} (hosts x workers per host), which is emulated by {first['launcher']} "
-        f"with links of {first['link']}. Parentheses show the allreduce algorithm that a method "
-        "used, or whether gossip ran between nodes or between workers.\n\n"
+        f"In the next table, {workers} workers {activity}. The hosts are emulated with "
+        f"{first['launcher']} on one machine, and have links of {first['link']}. The layout is "
+        f"{first['nodes']} (hosts x workers per host). Parentheses show the allreduce algorithm "
+        "that a method used, or whether gossip ran between nodes or between workers.\n\n"
     )
     return legend + markdown(["algorithm", *headings.values()], lines)
 

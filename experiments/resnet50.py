@@ -392,13 +392,14 @@ class Resnet50(peers.Comparison):
         device = "a GPU" if rows[0].get("gpu") else "the CPU"
         precisions = " and ".join(groups(rows, "precision"))
         conditions = f"{hardware_text(rows[0])}, {precisions}, {threads_text(rows)}"
-        variants = [f"`{name}`" for name in VARIANTS if where(rows, system=VARIANTS[name].system)]
+        systems = [variant.system for variant in VARIANTS.values()]
+        variants = [f'"{system}"' for system in systems if where(rows, system=system)]
         return [
             (
                 f"ResNet-50 training on {device}, versus PyTorch (measured)",
                 f"chorale's trainer has {min(medians):.1f} to {max(medians):.1f} times the "
                 f"throughput of {version}.",
-                f"{conditions}. PyTorch ran only in the variant {' or '.join(variants)}.",
+                f"{conditions}. The only configuration compared was {' or '.join(variants)}.",
             )
         ]
 

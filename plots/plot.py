@@ -26,8 +26,8 @@ from chorale.results.inputs import CURE, Inputs, recognise
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
 Draws results as one figure. All files must be of one kind:
-  a sweep (its folder, or runs.csv)           efficiency, and the split of a step
-  studies, and CSV files of chorale.simulate  each method's curve, with a band for its seeds
+  a sweep's folder or its runs.csv            efficiency, and the split of a step
+  studies and CSV files of chorale.simulate   each method's curve, with a band for its seeds
   chorale bench --json or --format=csv        time and bus bandwidth by size;
                                               --repeats=N adds intervals
   folders of chorale train --out=FOLDER       loss, accuracy, and the split of a step"""

@@ -49,9 +49,7 @@
     }
 
 static const struct option auto_options[] = {
-    {.key = "costs",
-     .type = OPTION_FILE,
-     .help = "choose by measured times: a CSV file from chorale bench --format=csv"},
+    {.key = "costs", .type = OPTION_FILE, .help = "choose by measured times: a CSV or JSON file from chorale bench"},
     FIGURE("latency", "0.5", "us", 0, "latency per message"),
     FIGURE("bandwidth", "13", "GB/s", 1e-6, "bandwidth per worker and direction"),
     FIGURE("reduce", "0.012", "ns/B", 0, "reduction time per byte"),

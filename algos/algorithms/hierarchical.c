@@ -47,8 +47,8 @@ static const struct option hierarchical_options[] = {
      .type = OPTION_CHOICE,
      .choices = "auto|nodes|sites",
      .default_text = "auto",
-     .help = "whether the inter= algorithm runs between nodes or between sites; with sites, intra= also runs among the "
-             "nodes of a site; auto = sites if there are several"},
+     .help = "the upper level of the hierarchy: nodes = inter= runs between nodes; sites = inter= runs between sites, "
+             "and intra= within each site; auto = sites if there are several"},
     {.key = NULL},
 };
 

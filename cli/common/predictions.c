@@ -77,7 +77,7 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_FLAG,
      .help = "on a platform fitted to NCCL or MPI logs, add that library's overhead to chorale's own algorithms, even "
-             "if the platform file lacks the line `derived overhead`; plan always adds it"},
+             "if the platform file lacks the line `derived overhead`; chorale plan adds it even without this option"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

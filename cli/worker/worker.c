@@ -81,7 +81,7 @@ const struct option worker_options[] = {
      .type = OPTION_STRING,
      .help = "faults to inject, separated by commas: delay=50us, jitter=20us, bandwidth=1GB/s, node-bandwidth=1GB/s, "
              "straggler=RANK:FACTOR, vary=SHARE, die=RANK@STEP[:kill|stop|exit0]. Append @FROM-TO to limit delay, "
-             "jitter or bandwidth to one pair of ranks. Simulated training also has die=RANK@TIME, "
+             "jitter or bandwidth to one pair of ranks. chorale train --platform also accepts die=RANK@TIME, "
              "join=RANK@TIME, report=TIME and restart=TIME:STEPS"},
     {.key = "deadline",
      .group = "network",

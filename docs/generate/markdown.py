@@ -18,7 +18,8 @@ COLUMNS = 120
 _VALUE = r"""(?:"\w+"|[^\s()"'`]*[^\s()"'`.,;:])?"""
 _OPTION = rf"--[a-z][\w-]*(?:={_VALUE})?"
 _COMMANDS = (
-    "list|bench|train|eval|convert|sim(?: train| allreduce)?|plan|invent|sweep|study|plot|verify|"
+    "list(?: platforms| profiles| recipes| wires| graphs)?|"
+    "bench|train|eval|convert|sim(?: train| allreduce)?|plan|invent|sweep|study|plot|verify|"
     "explain|export|run|data(?: pack| inspect| index| fetch)?|calibrate|parse|doctor"
 )
 _CODE = "|".join(

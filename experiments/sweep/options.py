@@ -45,8 +45,7 @@ Runs each algorithm at each worker count, and ranks the algorithms by parallel e
 runs.csv, scaling.png, efficiency.png and report.html to --out. Repeat the command to resume.
 A cell is one algorithm at one worker count in one of these modes (default counts in parentheses):
   simulated  predicts the times from --platform and --profile (2,4,8,16,32,64,128)
-  emulated   exchanges real data between emulated hosts with limited bandwidth; the workers sleep
-             for the compute times of --profile instead of computing (1,4,8)
+  emulated   sends real data over limited links, and sleeps for --profile's compute times (1,4,8)
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
   measured   really trains --model; by default between emulated hosts (1,2)
 A training method such as diloco uses the allreduce that simulates fastest, unless you set inner=.
@@ -157,15 +156,15 @@ def file_of(kind):
 
 GROUPS = {
     "basics": [
-        Option("allreduce", SPECS, "allreduce algorithms and training methods to compare (see chorale list), or all; may be repeated", repeats=True),
+        Option("allreduce", SPECS, "algorithms and methods, or all; may be repeated", repeats=True),
         Option("gpus", None, "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated", counts, letter="n"),
         Option("modes", "simulated,emulated,measured", "modes to run; without --method and --modes, the slower modes run only some of the default algorithms", modes),
-        Option("link", "1Gbit/s", "bandwidths to compare for each emulated host's link, per direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s gives the first host a slower link", links),
-        Option("platform", "fdr-4gpu", "cluster to simulate: a bundled name, a platform file or a bandwidth; on a real cluster, it is used to choose each method's allreduce", file_of("platform")),
+        Option("link", "1Gbit/s", "link bandwidths of the emulated hosts, per direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s slows host 0", links),
+        Option("platform", "fdr-4gpu", "cluster to simulate, and to choose each method's allreduce for: a name, a platform file, a table of pairs or a bandwidth", file_of("platform")),
         Option("profile", "p100-fp32", "model size and compute times for all modes except measured: a bundled name or a profile file", file_of("profile")),
-        Option("parameters", None, "parameter count of your own model, such as 7B; replaces --profile, and excludes the mode measured", whole(1, MOST_PARAMETERS)),
-        Option("pass", None, "with --parameters: one worker's time for a forward and backward pass", Type("seconds", pass_time)),
-        Option("model", "resnet50", "model to train in the mode measured (see chorale train --help)"),
+        Option("parameters", None, "size of your own model, such as 7B; replaces --profile, and excludes the mode measured", whole(1, MOST_PARAMETERS)),
+        Option("pass", None, "with --parameters: the time of a forward and backward pass", Type("seconds", pass_time)),
+        Option("model", "resnet50", "model to train in the mode measured"),
         Option("device", "cpu", "device to train on in the mode measured: cpu, cuda or cuda:NUMBER; on one host, workers may share a GPU", device),
         Option("batch", None, "batch size per worker (default 16 in the mode measured, 128 in emulated, otherwise 32; 32 on a cluster's GPUs)", whole(1, 65536)),
         Option("out", None, "output folder (default results/default)", FILE),

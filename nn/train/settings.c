@@ -229,7 +229,8 @@ static const struct setting table[] = {
     ROW("warmup-lr", FIELD(warmup_lr), COMPARED, MODEL, REAL("0", 0, 1e6),
         "learning rate at the start of the warm-up; not scaled with the batch"),
     ROW("lr-cap", FIELD(lr_cap), RESULT, MODEL, CHOICE("yes", "no|yes"),
-        "limit --warmup-lr and --lr-end to the scaled learning rate, unless they exceed --lr"),
+        "if scaling by the batch size takes the learning rate below --warmup-lr or --lr-end, lower those two to it; "
+        "values above --lr stay"),
 
     ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, "none|bucket"),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
@@ -241,7 +242,8 @@ static const struct setting table[] = {
         "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01; see chorale list (default "
         "f32, or the method's own)"),
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
-        "error-feedback residuals on a time-varying graph: shared = one residual in all; per-turn = one for each step "
+        "how gossip stores compression errors if its neighbours change from step to step: shared = in one vector; "
+        "per-turn = in one for each step "
         "of the graph's period"),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, replacing older ones; view them at ui.perfetto.dev"),

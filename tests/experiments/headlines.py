@@ -61,7 +61,7 @@ class Claims(unittest.TestCase):
         run = {"round": 1, "threads": 1, "precision": "f32", "images_per_s": 1, "reason": ""}
         run.update(version="V", machine="M")
         trainings = [{**run, "system": system} for system in ("chorale", "PyTorch, compiled")]
-        self.assertIn("only in the variant `compiled`", headline("resnet50", trainings)[0][2])
+        self.assertIn('compared was "PyTorch, compiled"', headline("resnet50", trainings)[0][2])
 
     def test_method_step_names_the_other_checkout(self):
         run = {"round": 1, "method": "diloco", "optimizer": "sgd", "torch": "2"}

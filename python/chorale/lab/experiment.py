@@ -342,7 +342,9 @@ class Experiment:
         out_help = f"folder for the rows and the table (default {self._default_folder()})"
         shared = [
             Option("out", None, out_help),
-            Option("program", None, "chorale to run (default: builds build/release/chorale)"),
+            Option(
+                "program", None, "path of the chorale program (default: build it in the checkout)"
+            ),
         ]
         if self.recordable:
             record_help = "keep the rows in experiments/recorded, and write the manual's table"

@@ -89,7 +89,8 @@ def limits(runs: Rows) -> str:
     names = [str(name) for name in distinct(results, "method")]
     model = joined(models) if models else "this model"
     batch = f"batches of {joined(batches)} per worker" if batches else "its batch"
-    text = f"These conclusions hold only for {model} with {batch}, and among {joined(names)}."
+    text = f"These conclusions hold only for {model} with {batch}. "
+    text += f"No methods other than {joined(names)} were candidates."
     if not where(runs, purpose=verdicts.CONTROL):
         text += " No control ran, so one worker or compressed synchronous training may do better."
     return text
