@@ -104,7 +104,7 @@ class Parser(argparse.ArgumentParser):
             help="communication backend for the method: chorale is libchorale in host memory, and "
             "torch is the script's own backend, such as NCCL, which then also runs any allreduce "
             "algorithm that the method names (default: CHORALE_CARRIER, or auto, which uses the "
-            "script's backend unless the model is on the CPU)",
+            "script's backend unless the model is on the CPU or that backend is gloo or chorale)",
         )
         self.add_argument(
             "--offload",

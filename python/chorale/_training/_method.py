@@ -74,8 +74,8 @@ class Method(torch.optim.Optimizer):
               and to estimate the remaining time
     carrier   the communication backend: "torch" is the script's own backend on the model's device,
               and "chorale" is libchorale; the default, "auto", uses the script's backend unless
-              the model is on the CPU; CHORALE_CARRIER and the launchers' --carrier override this
-              argument
+              the model is on the CPU or that backend is gloo or chorale; CHORALE_CARRIER and the
+              launchers' --carrier override this argument
     offload   keep the method's own vectors, such as DiLoCo's outer state, in host memory
 
     A Method's attributes `rank` and `size` are the worker's rank and the number of workers. Its
