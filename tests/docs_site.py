@@ -191,6 +191,10 @@ class Manual(InBrowser):
                 self.browser.click(hits[0])
                 self.assertIn(word, self.browser.texts(":target")[0].lower())
 
+    def test_a_whole_word_ranks_before_a_part_of_a_longer_one(self):
+        self.browser.click(self.browser.search(self.site, "EFA")[0])
+        self.assertRegex(self.browser.texts(":target")[0].lower(), r"\befa\b")
+
     def test_a_search_for_nonsense_finds_nothing(self):
         self.assertEqual(self.browser.search(self.site, "xyzzyplugh"), [])
 

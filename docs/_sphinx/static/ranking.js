@@ -8,8 +8,15 @@ const EXACT_ENTRY = 100; // Sphinx's score if the query is the whole name of an 
 const TITLE_SCORE = 15;
 const SECTION_SCORE = 3; // for each doubling of a term's occurrences
 const WORDS_IN_HEADING = 5; // A word in a heading counts as this many in the text.
+const INSIDE_WORD_SHARE = 0.01; // of the score of a page that has "efa" only inside a word such as "default"
 
-const occurrences = (text, term) => text.toLowerCase().split(term).length - 1;
+// Returns the places where a word begins with the term.
+function placesOf(text, term) {
+  const literal = term.replace(/[.*+?^${}()|[\]\\]/g, "\\$&");
+  return [...text.matchAll(new RegExp(`(?<![a-z0-9])${literal}`, "gi"))].map((match) => match.index);
+}
+
+const occurrences = (text, term) => placesOf(text, term).length;
 
 function weightOf(section, terms) {
   const weigh = (term) =>
@@ -18,7 +25,7 @@ function weightOf(section, terms) {
 }
 
 function excerptOf(text, terms) {
-  const found = terms.map((term) => text.toLowerCase().indexOf(term)).find((place) => place >= 0) ?? 0;
+  const found = terms.flatMap((term) => placesOf(text, term))[0] ?? 0;
   const start = text.lastIndexOf(" ", found - EXCERPT_BEFORE) + 1;
   const space = text.indexOf(" ", start + EXCERPT_LENGTH);
   const end = space < 0 ? text.length : space;
@@ -39,7 +46,9 @@ function improve(hit, terms) {
   hit[2] = `#${section.anchor}`;
   hit[3] = excerptOf(section.text, terms);
   const isPartOfName = kind === "index" && score < EXACT_ENTRY;
-  return (isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weightOf(section, terms);
+  const weight = weightOf(section, terms);
+  if (weight === 0 && score < EXACT_ENTRY) return INSIDE_WORD_SHARE * score;
+  return (isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight;
 }
 
 document.addEventListener("DOMContentLoaded", () => {
