@@ -104,7 +104,7 @@ class Stability(unittest.TestCase):
         self.assertEqual(
             self.trainer("gradient-tracking", "-n16", *simulated).count("use graph=ring"), 1
         )
-        self.assertEqual(self.trainer("sparta", "-n3", *simulated).count("train alone"), 1)
+        self.assertEqual(self.trainer("sparta", "-n3", *simulated).count("many local"), 1)
         for method, option in (
             ("double-buffered", "--optimizer=adamw"),
             ("double-buffered", "--momentum=0.6"),

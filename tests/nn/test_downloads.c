@@ -203,7 +203,7 @@ Test(downloads, label_files_give_the_true_classes)
 Test(downloads, doubtful_labels_are_not_used)
 {
     static const struct layout layouts[] = {
-        {FLAT "truth .", 4, 0, "put the kit's meta.mat or map_clsloc.txt beside it"},
+        {FLAT "truth .", 4, 0, "put the kit's meta.mat or map_clsloc.txt next to it"},
         {FLAT "truth .; head -c 200 $G/meta.mat >meta.mat", 4, 0, "meta.mat is damaged"},
         {FLAT "numbers val.txt 3 1 2", 4, 0, "the class numbers 1 to 3, not 0 to 2"},
         {FLAT "numbers val.txt 1 2 2", 4, 0, "the class numbers 1 to 2, not 0 to 2"},
