@@ -122,8 +122,8 @@ typedef struct {
     /* The timeout: a call fails after this many seconds without progress. With 0, the timeout is the value of the
      * environment variable CHORALE_DEADLINE, or else 30. */
     double deadline;
-    /* The wire format, which compresses the f32 sums and means of chorale_allreduce(), such as "bf16" or
-     * "top-k:ratio=0.01". NULL means no compression. A format with error feedback adds its compression error to the
+    /* The wire format, such as "bf16" or "top-k:ratio=0.01", which compresses the f32 sums and means of
+     * chorale_allreduce(). NULL means no compression. A format with error feedback adds its compression error to the
      * next call that has the same arguments and the same input address. */
     const char *wire;
 } chorale_options;
@@ -142,9 +142,11 @@ int chorale_close(chorale_group *group);
  * calls in other threads of this process are interrupted too. The process may exit as soon as this function returns.
  * If the group has failed already, it keeps the cause of that first failure. */
 void chorale_abort(chorale_group *group, const char *cause);
-/* Change the timeout of this worker's later calls. 0 restores the timeout that the group was opened with. The function
- * sends no message and never waits. The initial timeout still limits how long a process may be stopped, for example in
- * a debugger, and chorale_describe() still shows the initial timeout. */
+/* Change the timeout of this worker's later calls. With 0 seconds, restore the initial timeout of chorale_open(). The
+ * function sends no message and never waits.
+ *
+ * Only the initial timeout limits how long a process may be stopped, so to pause in a debugger, open the group with a
+ * long timeout. chorale_describe() always shows the initial timeout. */
 int chorale_set_deadline(chorale_group *group, double seconds);
 /* Make the algorithms behave as if every `node_workers` consecutive ranks shared a node. The results are then bitwise
  * identical to those on a cluster with such nodes, although messages still use the real transport. If you use this
@@ -248,16 +250,21 @@ void chorale_free(chorale_group *group, void *memory);
  *
  * Most methods have fixed partners, which means that who communicates with whom does not depend on timing. Each of
  * their steps has one CHORALE_PASS per worker in rank order, then the CHORALE_UPDATE turns, and then one
- * CHORALE_STEP_END. Simulated and real workers compute bitwise identical results if their node layouts are equal. With
- * a wire format that compresses each segment of a message separately, such as top-k, the real workers must also use
- * segments of 256 KiB, as workers on one host do.
+ * CHORALE_STEP_END.
  *
- * In an asynchronous method, the partners of each exchange depend on timing. Such a method runs on simulated workers,
- * while real workers can only replay the exchanges of an earlier run, which you pass in `options.meetings`. A step of
- * an asynchronous method consists of as many forward and backward passes as there are workers, whichever workers make
- * them. The run has as many steps as fit without any worker exceeding `options.steps` passes, so stragglers make fewer
- * passes. Each update uses the learning rate of the worker's own last pass. All real workers get every CHORALE_JOIN and
- * CHORALE_STEP_END, and can call collectives on their group at these turns.
+ * Simulated and real workers compute bitwise identical results if they have the same ranks on each node. Compression
+ * such as top-k adds a condition, because it encodes each piece of a long message separately: the real transport must
+ * use the simulator's pieces of 256 KiB. Shared memory does, but TCP does not.
+ *
+ * In an asynchronous method, the partners of each exchange depend on timing. Such a method runs on simulated workers.
+ * Real workers can only replay the exchanges of an earlier run, which you pass in `options.meetings`.
+ *
+ * With N workers, an asynchronous run counts one step for every N forward and backward passes, whichever workers make
+ * them. The run ends before the first step in which a worker would exceed `options.steps` passes, so stragglers make
+ * fewer passes. Each update uses the learning rate of the worker's own last pass.
+ *
+ * In the replay of an asynchronous run, all real workers get every turn of the kinds CHORALE_JOIN and CHORALE_STEP_END,
+ * and can call collectives on their group at these turns.
  *
  * Only one thread at a time may use a chorale_method. On real workers, chorale_method_open(), chorale_method_next() and
  * chorale_method_average() are collective calls of the group. */
@@ -284,20 +291,20 @@ typedef struct {
     uint64_t steps; /* the length of each worker's training loop; 0 runs until chorale_method_finish() */
 
     int workers; /* the number of simulated workers */
-    /* The simulated cluster: a name from chorale_platform_name(), or a platform file. NULL puts all workers on one
-     * node. */
+    /* The simulated cluster: a name from chorale_platform_name(), or a file as in docs/platforms.md. NULL puts all
+     * workers on one node. */
     const char *platform;
     double pass_seconds;  /* the time of a forward and backward pass; gradients are sent only after the whole pass */
     const char *inject;   /* stragglers and failures, as in "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100" */
     const char *meetings; /* `facts.meetings` of an earlier asynchronous run, to replay it and its times; or NULL */
-    /* If not 0, sums, encoding and mixing take at most a GPU's time, as with `chorale sim --reduce-on=gpu`. Since
-     * 0.6.0. */
+    /* If not 0, the simulator assumes that a GPU adds, compresses and averages the vectors, unless the platform's own
+     * speed for that work is higher. This corresponds to `chorale sim --reduce-on=gpu`. Since 0.6.0. */
     int64_t reduces_on_gpu;
 } chorale_method_options;
 
-/* The properties of an open training method, as returned by chorale_method_describe(). The descriptions of other
- * functions call this struct `facts`. Its three sets of vectors are bit masks, in which bit v stands for the vector
- * with the number v in a chorale_act. */
+/* The properties of an open training method, as returned by chorale_method_describe(). Other descriptions call this
+ * struct `facts`. The fields `saved_vectors`, `model_vectors` and `scratch_vectors` are bit masks of vector numbers,
+ * such as `1 << CHORALE_MOMENTUM`. */
 typedef struct {
     const char *method, *wire; /* the method and the wire format in use, in their canonical spellings */
     const char *platform;      /* the name of the simulated cluster, or an empty string */
@@ -306,8 +313,8 @@ typedef struct {
     size_t count;       /* the number of elements in each vector */
     size_t state_bytes; /* the size of the buffer that chorale_method_save() needs */
     uint64_t steps;     /* `options.steps`, or the number of steps of an asynchronous run */
-    /* A hash of the method's communication schedules. With fixed partners, platforms with an equal hash give the same
-     * training results, so one training run serves all of them. */
+    /* A hash of the method's communication pattern. Unless the method is asynchronous, simulated clusters with equal
+     * hashes give the same training results, and differ only in time, so you need to train only once. */
     uint64_t schedules;
     int workers;      /* the number of workers */
     int asynchronous; /* the partners of an exchange depend on timing */
@@ -327,8 +334,8 @@ typedef struct {
     unsigned scratch_vectors; /* the vectors whose contents need not be kept from one step to the next */
     int shared_vector;        /* the vector with a model that is equal on all workers, as in DiLoCo; or -1 */
     int push_sum;             /* the parameters are derived from another vector, so a change to them would be lost */
-    /* If the platform is given as a bandwidth such as "1Gbit/s" or as a table of pairs, one line with the other figures
-     * that the simulator assumes. Otherwise an empty string. */
+    /* A line for the user that lists the simulator's assumptions, such as one worker per node. The line is empty unless
+     * `options.platform` is only a bandwidth such as "1Gbit/s", or a table of measurements between pairs of hosts. */
     const char *platform_note;
     size_t fragments;             /* the number of parts of the model that are exchanged separately; usually 1 */
     const size_t *fragment_start; /* the first element of each fragment, in ascending order */
@@ -364,8 +371,8 @@ typedef struct {
     uint64_t step;          /* counted from 0; in CHORALE_PASS and CHORALE_UPDATE, this worker's own step */
     uint64_t number;        /* in CHORALE_UPDATE: the number of this worker's update, counted from 1 */
     double rate;            /* in CHORALE_UPDATE: the learning rate to use */
-    /* The worker's vectors, each with `facts.count` elements. `momentum` and `squares` are NULL unless the method uses
-     * them. */
+    /* The worker's vectors, each with one element per model parameter. `momentum` and `squares` (Adam's second moment)
+     * are NULL unless the method uses them. */
     float *parameters, *gradient, *momentum, *squares;
 } chorale_turn;
 
@@ -388,21 +395,23 @@ const chorale_method_facts *chorale_method_describe(const chorale_method *method
 int chorale_method_stability(chorale_method *method, double rate, double momentum, int nesterov, const char **warning);
 
 /* Report that the current turn is complete, and get the next one. `rate` is the learning rate of the current step, and
- * is read only after a CHORALE_PASS. The result CHORALE_FORMAT means that a gradient or a sum is not finite. A failure
- * of the run ends both the method and its group. */
+ * is ignored unless the completed turn is a CHORALE_PASS. The function returns CHORALE_FORMAT if a gradient or a sum is
+ * infinite or NaN. After a failure of the run, you can only close the method and its group. */
 int chorale_method_next(chorale_method *method, double rate, chorale_turn *turn);
-/* End the run of all workers after the last complete step. Call this function at a CHORALE_STEP_END, or instead of
- * performing a CHORALE_PASS. Then continue the loop until CHORALE_OVER, because the method's final operations can
- * include optimizer updates. Real workers must all finish at the same turn. An asynchronous run cannot end early. */
+/* Stop training after the last complete step. Call this function when chorale_method_next() has returned a
+ * CHORALE_STEP_END, or a CHORALE_PASS that you then skip. Real workers must all call it at the same turn.
+ *
+ * After chorale_method_finish(), continue the loop until CHORALE_OVER, because the method may still need optimizer
+ * updates. An asynchronous run cannot end early. */
 int chorale_method_finish(chorale_method *method);
 
 /* ---- reading, saving and restoring a training run ----
  *
- * You can call the functions that read, save or restore a model before the first turn, and at any turn except a
- * CHORALE_UPDATE. */
+ * You can read, save or restore a model at any point of the training loop, and before it starts, except while the
+ * current turn of chorale_method_next() is a CHORALE_UPDATE. */
 
-/* Return a worker's model, which is valid until the next turn or load. The result is NULL if the worker has failed or
- * runs in another process. */
+/* Return a worker's model. The pointer is valid until the next chorale_method_next() or chorale_method_load(). The
+ * result is NULL if the worker has failed or runs in another process. */
 const float *chorale_method_parameters(const chorale_method *method, int rank);
 /* Write the mean of the living workers' models to `average`. The workers' own models do not change. */
 int chorale_method_average(chorale_method *method, float *average);
@@ -413,19 +422,22 @@ int chorale_method_save(chorale_method *method, int rank, void *state);
  * its own state before it completes its next CHORALE_PASS. If such a turn is in progress, get its parameters again from
  * chorale_method_parameters().
  *
- * A method with `facts.replicated` and without error feedback accepts the state of any rank. You cannot resume an
- * asynchronous run, nor from a state that was saved after the method's final operations. A run that an earlier release
- * began keeps that release's meaning of `options.method` and `options.wire`. chorale_method_describe() then shows what
- * is in use, and `facts.state_bytes` can shrink. */
+ * One rank's state serves all workers if they make equal updates (`facts.replicated`) and use no error feedback. Save
+ * before the run finishes, because a state that includes the method's final operations is rejected. Asynchronous runs
+ * cannot resume.
+ *
+ * If an earlier release of chorale began the run, the method and the wire format keep that release's defaults and
+ * behaviour. Read chorale_method_describe() again after loading, because it shows the settings in use, and
+ * `state_bytes` can shrink. */
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes);
 
 /* Resume like chorale_method_load() when only one worker's state was saved, so that all workers continue as copies of
- * that worker. Such copies would bias a method whose vectors must balance between neighbours, such as gradient
- * tracking. For these methods the function returns CHORALE_REFUSED. */
+ * that worker. The function returns CHORALE_REFUSED for gossip methods that keep additional vectors on each worker,
+ * such as gradient tracking, because copies of those vectors would bias the training. */
 int chorale_method_load_copy(chorale_method *method, int rank, const void *state, size_t bytes);
 /* Replace a real worker's model, for example after you have clamped its weights. The function waits for running
- * exchanges, but is not collective. It returns CHORALE_REFUSED for push-sum methods, which derive the model from
- * another vector. */
+ * exchanges, but is not collective. It returns CHORALE_REFUSED for push-sum methods, which recompute the model from an
+ * internal vector, and would lose your change. */
 int chorale_method_assign(chorale_method *method, const float *parameters);
 
 /* ---- simulating the time of a training run ---- */
@@ -439,8 +451,8 @@ int chorale_method_times(chorale_method *method, double *seconds, double *bytes)
  * logged loss. chorale_method_times_with() includes such calls in its prediction. */
 typedef struct {
     uint64_t step; /* the step of the call, counted from 0; `facts.steps` means after the method's final operations */
-    /* When the call can start. A value below 1 is the fraction of the forward and backward pass that must have elapsed,
-     * and 1 means after the method's own operations in that step. */
+    /* When the call can start. A value below 1 is a fraction of the forward and backward pass, so 0.5 means halfway
+     * through. The value 1 means after the method's own work in that step. */
     double at;
     chorale_collective collective; /* the function that is called */
     const char *spec;              /* the algorithm, as in the real call; NULL means the default */
@@ -448,34 +460,39 @@ typedef struct {
     size_t count;                  /* the argument `count` or `bytes` of the real call */
     uint64_t turn;                 /* the argument `step` of chorale_mix() */
     int compressed;                /* the call uses the method's wire format */
-    /* The call's process group has `workers` ranks: 0, `spacing`, twice `spacing`, and so on. All other groups of the
-     * same shape make the call too. */
+    /* The size of the call's process group, and the distance between its ranks. With 8 ranks in all, `workers=4` and
+     * `spacing=2` mean that the groups {0, 2, 4, 6} and {1, 3, 5, 7} each make the call. */
     int workers, spacing;
 } chorale_call;
 
-/* Predict like chorale_method_times(), but include `count` further collectives, which `calls` lists in the order of
- * their steps. The method must have fixed partners. The calls run one after another, and a step ends after its last
- * call. Every call except a chorale_mix() waits for the slowest worker. The simulation does not let these calls compete
- * with the method's exchanges for bandwidth.
+/* Predict like chorale_method_times(), but include your training loop's own collectives. `calls` lists `count` of them,
+ * sorted by step. The method must not be asynchronous.
  *
- * For a sharded model, `shards` is greater than 1. Each of the method's workers then stands for that many consecutive
- * ranks, and each of these ranks exchanges its own part of the model. Process groups with members on the same node
- * share that node's bandwidth equally. */
+ * In the simulation, the listed calls run one after another, and a step ends after its last call. Every call except a
+ * chorale_mix() waits for the slowest worker. The calls do not compete with the method's exchanges for bandwidth, so
+ * the prediction is optimistic where they overlap.
+ *
+ * `shards` is the number of consecutive ranks that hold one copy of the model, as in FSDP, or 1 without sharding. For
+ * example, 4 workers with 8 shards stand for 32 ranks, each of which exchanges its own part of the model. Process
+ * groups with members on the same node share that node's bandwidth equally. */
 int chorale_method_times_with(chorale_method *method, int shards, const chorale_call *calls, size_t count,
                               double *seconds, double *bytes);
 
 /* ---- training methods on your own vectors ----
  *
  * A real worker can keep all of a method's vectors in its own memory, for example on a GPU. The library then only lists
- * the operations to perform, which are called acts, and your code performs them in order. The loop of turns stays the
- * same, except that turns carry no addresses and CHORALE_ACTS replaces CHORALE_UPDATE. Your code must also check that
- * values are finite, and copy all vectors at a CHORALE_JOIN.
+ * the operations to perform, which are called acts, and your code performs them in order.
  *
- * Some functions behave differently when you keep the vectors. chorale_method_average() takes your copy of the
- * parameters, and replaces it with the mean. chorale_method_save() and chorale_method_load() skip the vectors, which
- * begin at the offset CHORALE_STATE_VECTORS of the state, as f32 in the order of their numbers. Write the vectors there
- * before you save, and read them after you load, while no exchange is running. chorale_method_parameters() and
- * chorale_method_assign() are not available. */
+ * With your own vectors, you still loop over chorale_method_next(), but the vector pointers in chorale_turn are NULL,
+ * and CHORALE_ACTS replaces CHORALE_UPDATE. Your code must check for infinities and NaNs itself, and copy all of the
+ * donor's vectors when a failed worker rejoins (CHORALE_JOIN).
+ *
+ * When you keep the vectors, chorale_method_parameters() and chorale_method_assign() are not available. To use
+ * chorale_method_average(), pass a copy of your parameters, which the function overwrites with the mean.
+ *
+ * You must also copy your vectors into the checkpoint buffer before chorale_method_save(), and out of it after
+ * chorale_method_load(), while no exchange is running. The buffer holds the vectors in `facts.saved_vectors` as f32
+ * arrays, in the order of their numbers, from byte CHORALE_STATE_VECTORS on. */
 
 /* The numbers by which a chorale_act refers to vectors. CHORALE_OWN and all higher numbers are the method's own
  * vectors, such as DiLoCo's outer momentum. */
@@ -490,8 +507,8 @@ typedef enum {
     /* Compute `vector = factor[0] * term[0] + factor[1] * term[1] + ...` in f32, from left to right and without fused
      * multiply-adds. */
     CHORALE_ACT_COMBINE,
-    /* Exchange `vector` with other workers. The exchange may run in the background until another act needs its part of
-     * `vector` or `sent`. */
+    /* Exchange `vector` with other workers. The exchange may run in the background, but wait for it before another act
+     * uses the same elements of the vectors `vector` or `sent`. */
     CHORALE_ACT_EXCHANGE
 } chorale_act_kind;
 
@@ -522,30 +539,42 @@ typedef struct {
 /* Start a training run like chorale_method_open() with a group, but on vectors that you keep yourself. The function
  * ignores `options->start`. */
 int chorale_method_open_acts(chorale_group *group, const chorale_method_options *options, chorale_method **method);
-/* Get the operations of the current CHORALE_ACTS turn. At a CHORALE_PASS of a method with fixed partners, get the
- * operations that will follow the pass, whose factors are not final yet. Other turns have no operations. The array is
- * valid until the next turn or load. */
+/* Get the operations of the current CHORALE_ACTS turn. The array is valid until the next chorale_method_next() or
+ * chorale_method_load().
+ *
+ * Unless the method is asynchronous, you can also call this function at a CHORALE_PASS to see the operations that will
+ * follow, but their coefficients (`factor`) can still change. At other turns, `*count` is 0. */
 int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t *count);
-/* Start the exchange `acts[index]` in place, on whole vectors in host memory. `sent` is NULL unless the act names such
- * a vector. Pass `*work` to chorale_wait() before you close the method. `*work` is NULL if the exchange is complete
- * already. */
+/* Start the exchange at position `index` in the list of chorale_method_acts(). `vector` and `sent` point to the start
+ * of the vectors that the act's fields of those names select, in host memory. If the act's `sent` is -1, pass NULL.
+ *
+ * The result overwrites `vector`. `*work` is NULL if the exchange is complete already. Otherwise pass it to
+ * chorale_wait() before you close the method. */
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work);
-/* Get the operations of each kind of step that the run can have, so that you can allocate their memory in advance. Call
- * this function at a CHORALE_PASS of a method with fixed partners, with `kind` counting from 0 until the result is
- * CHORALE_AGAIN. The last kinds are the operations that end the run, for which `*final` is set. Until the next call of
- * chorale_method_acts(), chorale_method_program() refers to the previewed operations. */
+/* List the operations of future steps, so that you can allocate their memory in advance. A method has a few kinds of
+ * step, such as DiLoCo's steps with and without an exchange. To see them all, call this function with `kind` 0, 1, 2
+ * and so on, until it returns CHORALE_AGAIN. `*final` is set for the last kinds, which end the run.
+ *
+ * You can preview only at a CHORALE_PASS, and not with an asynchronous method. Until you next call
+ * chorale_method_acts(), the `index` of chorale_method_program() refers to the previewed list. */
 int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final);
-/* Split the communication among several processes that hold equal vectors, such as the GPUs of one DDP replica. The
- * function cuts each fragment of the model into `slices` parts, and makes every exchange and average cover only the
- * part `index`. Each process runs the method in a group of its own, and then passes its slice to the other processes.
- * Slice i of n elements starts at `i * (n / slices) + min(i, n % slices)`. Call this function before the first
- * exchange. */
+/* Split the communication among several processes that hold equal vectors, such as the GPUs of one DDP replica. Every
+ * exchange and average of this process then covers only slice `index` of `slices`. Call this function before the first
+ * exchange.
+ *
+ * For each slice, open one group of the processes that handle it, one from each replica. After an exchange, your code
+ * must share the slices within the replica.
+ *
+ * If the method exchanges the model in fragments, each fragment is sliced separately. Slice i of n elements starts at
+ * `i * (n / slices) + min(i, n % slices)`. */
 int chorale_method_slice(chorale_method *method, int index, int slices);
 /* Return whether a worker is alive. The result is 0 if the worker has failed or runs in another process. */
 int chorale_method_is_alive(const chorale_method *method, int rank);
 
-/* One send or receive of an exchange, which works on a part x of a vector. All messages of a round start before any of
- * them changes x. A send transmits x, and then rounds the local x as the wire format does. A receive computes
+/* One send or receive that your code performs on x, the `count` elements of the vector from `offset` on. Start all
+ * messages with the same `round` before you change x.
+ *
+ * For a send, transmit x, and then round your own x to the precision of the wire format. For a receive, compute
  * `x = (own * x + weight * received) / divisor`. */
 typedef struct {
     unsigned round;             /* the round of the schedule that the message belongs to */
@@ -557,9 +586,9 @@ typedef struct {
 /* The callback that chorale_method_messages() and chorale_messages() call once for each message. */
 typedef void chorale_on_message(void *context, const chorale_message *message);
 
-/* List this worker's messages for the exchange `acts[index]`, in order, by calling `report` for each. The exchange's
- * `carrier` must be CHORALE_BY_MESSAGES. If you send these messages with another library, the result is bitwise
- * identical to libchorale's. */
+/* Call `report` for each of this worker's messages, in order, for the exchange at position `index` in the list of
+ * chorale_method_acts(). The exchange's `carrier` must be CHORALE_BY_MESSAGES. If you send these messages with another
+ * library, the result is bitwise identical to libchorale's. */
 int chorale_method_messages(chorale_method *method, size_t index, chorale_on_message *report, void *context);
 /* List this worker's messages for a chorale_mix() of `count` floats, in order, by calling `report` for each. If `graph`
  * is NULL, list the messages of a ring allreduce that computes the mean. */
@@ -585,7 +614,8 @@ typedef enum {
     CHORALE_STEP_ROUND    /* round `to` to the precision of the program's `mail_type` */
 } chorale_step_kind;
 
-/* The three buffers that the steps of a program use. Your code allocates the scratch buffer and the message buffer. */
+/* The buffer that a chorale_step reads or writes. Your code allocates the scratch buffer and the message buffer, with
+ * the sizes given in chorale_program. */
 typedef enum {
     CHORALE_IN_VECTOR,  /* the vector that is reduced in place */
     CHORALE_IN_SCRATCH, /* the scratch buffer, which has the vector's element type */
@@ -616,16 +646,22 @@ typedef struct {
     int mixes;                /* the program is a gossip step, not an allreduce */
 } chorale_program;
 
-/* Create this worker's program for an in-place chorale_allreduce() of floats with CHORALE_SUM or CHORALE_AVG, or for a
- * chorale_mix(), whose argument `step` you pass as `turn`. `room` limits the message buffer: messages are split until
- * the buffer needs at most that many elements, and all workers must pass the same value. The function returns
- * CHORALE_REFUSED if the group compresses with a wire format other than f16 or bf16. On failure, `*program` is
+/* List this worker's sends, receives and sums for one collective in `*program`. The collective is either an in-place
+ * chorale_allreduce() of floats with CHORALE_SUM or CHORALE_AVG, or a chorale_mix(), whose `step` you pass as `turn`.
+ *
+ * `room` is the largest message buffer that you are willing to allocate, in elements. Messages are split to fit, so all
+ * workers must pass the same value.
+ *
+ * The function returns CHORALE_REFUSED if the group uses compression other than f16 or bf16. On failure, `*program` is
  * empty. */
 int chorale_program_create(chorale_group *group, chorale_collective collective, const char *spec, uint64_t turn,
                            size_t count, chorale_dtype dtype, chorale_op op, size_t room, chorale_program *program);
-/* Create a program like chorale_program_create(), but for a training method's exchange `acts[index]`, on its whole
- * vector. The function also returns CHORALE_REFUSED for an exchange of an asynchronous method. If the act names a
- * vector `sent`, then before you run the program, round the act's vector to `mail_type` and copy it to `sent`. */
+/* Create a program like chorale_program_create(), but for the exchange at position `index` in the list of
+ * chorale_method_acts(). The program's offsets refer to the whole vector. An asynchronous method is rejected with
+ * CHORALE_REFUSED.
+ *
+ * If the act's field `sent` is not -1, the method needs a copy of what this worker sends. Before you run the program,
+ * round the act's vector to the program's `mail_type`, and copy it to the vector with the number `sent`. */
 int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program);
 /* Free the steps of a program. */
 void chorale_program_release(chorale_program *program);

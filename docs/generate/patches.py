@@ -22,6 +22,9 @@ Each heading below states when its patches are applied, and each item names the 
 and the purpose of the patch. The two launchers are
 [`chorale.launch`](commands/launch.md) and [`chorale.simulate`](commands/simulate.md), and `Method`
 is [`chorale.torch.Method`](python/torch.md#choraletorchmethod).
+
+Under a method such as gossip, the replicas of the model differ. The patches that "store one
+replica" keep `torch.distributed.checkpoint` from mixing their tensors.
 """
 
 

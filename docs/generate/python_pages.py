@@ -45,9 +45,11 @@ PAGES = [
         "Allreduce, other collectives and gossip on NumPy arrays and other buffers",
         """The module `chorale` runs collectives on buffers in host memory, without PyTorch. Call
         [`chorale.open()`](#choraleopen) in each worker process to get a
-        [`Group`](#choralegroup), which corresponds to an MPI communicator. A *schedule* is an
-        [algorithm](../algorithms.md) for a collective, and a `spec` argument names one with its
-        options, such as `"ring"` or `"k-nomial:radix=8"`. The *deadline* is the group's timeout.
+        [`Group`](#choralegroup), which corresponds to an MPI communicator.
+
+        The argument `spec` selects a collective's [algorithm](../algorithms.md), such as `"ring"`
+        or `"k-nomial:radix=8"`. The docstrings call an algorithm a *schedule*, and the group's
+        timeout its *deadline*.
 
         A group's attributes `rank` and `size` are the worker's rank and the number of workers, and
         `description` names the transport in use. The examples on this page assume that `group` is
@@ -73,8 +75,11 @@ PAGES = [
         method is a file that you select with `--method=FILE.py:KEY=VALUE,...`. The file defines
         `step(worker)`, which is called after each optimizer step. It may also define
         `start(worker)` and `finish(worker)`, which are called before the first step and after the
-        last one. Further parameters of these functions need defaults, and become the options of the
-        method. The [guide](../../pytorch/custom-method.md) has an example.""",
+        last one.
+
+        You can give these functions further parameters with defaults, which become the method's
+        options. For example, `step(worker, period=8)` accepts `--method=FILE.py:period=4`. The
+        [guide](../../pytorch/custom-method.md) has an example.""",
         [Part("chorale._training._plugin_engine", ["Worker"], prefix="")],
     ),
     Page(

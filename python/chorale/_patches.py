@@ -102,7 +102,8 @@ PATCHES = (
     Patch(
         f"{_DCP}.default_planner",
         ("dedup_save_plans", "create_default_local_load_plan"),
-        "store one replica with cached save plans, and load checkpoints without a method's state",
+        "store one replica of the model even if torch caches its save plans, and load checkpoints "
+        "that lack the training method's state",
         _DIFFERING,
     ),
     Patch(

@@ -93,8 +93,8 @@ class ProcessGroup(dist.ProcessGroup, metaclass=_GroupType):
     attribute `options` holds the group's chorale.torch.Options, and `group` is the underlying
     chorale.Group.
 
-    From torch 2.14 on, torch wraps the backend in a group of its own class. Such a group also has
-    `options` and `group`, and isinstance() accepts it as a chorale.torch.ProcessGroup.
+    From torch 2.14 on, a new group has one of torch's own classes. Your code needs no change:
+    `options`, `group` and `isinstance(group, chorale.torch.ProcessGroup)` still work.
 
     >>> memory = dist.group.WORLD.group.alloc(1024)
     >>> dist.all_reduce(torch.frombuffer(memory, dtype=torch.float32))

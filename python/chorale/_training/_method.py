@@ -72,10 +72,10 @@ class Method(torch.optim.Optimizer):
               evaluated
     steps     the length of the training loop, which the simulator needs for asynchronous methods
               and to estimate the remaining time
-    carrier   the communication backend: "torch" is the script's own backend on the model's device,
-              and "chorale" is libchorale; the default, "auto", uses the script's backend unless
-              the model is on the CPU or that backend is gloo or chorale; CHORALE_CARRIER and the
-              launchers' --carrier override this argument
+    carrier   the communication backend: "torch" for the script's own, such as NCCL, or "chorale"
+              for libchorale. The default, "auto", chooses libchorale if the model is on the CPU or
+              the script uses gloo or chorale, and "torch" otherwise. CHORALE_CARRIER and the option
+              --carrier override this argument.
     offload   keep the method's own vectors, such as DiLoCo's outer state, in host memory
 
     A Method's attributes `rank` and `size` are the worker's rank and the number of workers. Its
@@ -210,9 +210,10 @@ class Method(torch.optim.Optimizer):
     def step(self, closure: Optional[Callable[[], Any]] = None) -> Any:
         """Run one training step, including the optimizer's update and the method's communication.
 
-        If you need the gradients, read them before this call, because it may free them. The
-        optimizer skips a parameter that has no gradient. When the method averages gradients over
-        the workers, a missing gradient counts as zero.
+        If you need the gradients, read them before this call, because it may free them.
+
+        The optimizer skips a parameter whose gradient is None. If the method averages gradients and
+        only some workers lack one, their gradients count as zeros.
         """
         if _dcp.only_initialises(self.optimizer):
             return self.optimizer.step()
@@ -252,8 +253,9 @@ class Method(torch.optim.Optimizer):
     def load_state_dict(self, state_dict: dict) -> None:
         """Resume from a result of state_dict(). All workers must call this function.
 
-        A state that a plain optimizer or an asynchronous method saved restores only the wrapped
-        optimizer, and not the training method.
+        A state that a plain torch optimizer or an asynchronous method saved restores only the
+        wrapped optimizer. The method's own state, such as DiLoCo's outer momentum, then starts
+        anew.
         """
         optimizer_state, entry = _checkpoint.split(state_dict)
         self.optimizer.load_state_dict(optimizer_state)

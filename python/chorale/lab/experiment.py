@@ -1,11 +1,11 @@
 """The runner of experiments. An experiment is one file with one subclass of Experiment.
 
-The runner parses the options, builds the program, measures each case, resumes after an
-interruption, and writes the rows and their table. An experiment raises Failure for anything that
-the user must fix. docs/experiments.md has an example.
-
-Users' own experiments import this module, so its public names and keywords must keep working.
+The runner parses your script's options, builds chorale if necessary, and measures each case. It
+writes the results as CSV and as a Markdown table, and can resume after an interruption. To stop
+with a one-line error message, raise Failure. docs/experiments.md has an example.
 """
+
+# Users' own experiments import this module, so its public names and keywords must keep working.
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ class Experiment:
     heading = ""  # If set, the section begins with this heading and the file's docstring.
     rows_file = "runs.csv"
     table_file = "table.md"
-    # --record copies each of these pictures from the output folder to a path in the checkout.
+    # Maps an image in the output folder to the path in the repository to which --record copies it.
     pictures: dict[str, str] = {}
     patience_s = 86400  # the time limit of one command, in seconds
 
@@ -158,8 +158,8 @@ class Experiment:
     def details(rows: Rows) -> dict[str, str]:
         """Override this to return further Markdown tables for the manual, by name.
 
-        If the experiment's section in the manual is called NAME, the table with the key PART fills
-        the section NAME-PART of the same page.
+        For example, a script `latency.py` can return {"sizes": table} to fill the generated section
+        `latency-sizes`, on the page that has its main table.
         """
         return {}
 
@@ -252,9 +252,9 @@ class Experiment:
     ) -> tuple[Any, pathlib.Path]:
         """Call `compute(folder)` or reuse its result, and return the result and the folder.
 
-        The result must be serializable as JSON. It is computed once for each `key` and each build
-        of chorale. The folder lies in the subfolder `shelf` of the output folder, and is empty when
-        `compute` starts. Several threads may call this method.
+        `compute` runs once for each `key` and each build of chorale, and its result must be
+        serializable as JSON. It gets an empty folder for its files, below the subfolder of the
+        experiment's output that the argument `shelf` names. Several threads may call this method.
 
         The repr() of `key` must include everything that the result depends on, apart from chorale
         itself. Otherwise an outdated result is returned after such an input has changed.
@@ -491,8 +491,8 @@ class Experiment:
     def main(cls) -> None:
         """Run the experiment with the process's arguments.
 
-        Exits with 1 after a failure, 2 for wrong usage, 77 if this machine lacks a means, and 130
-        after an interruption.
+        The exit code is 1 after a failure, 2 for wrong usage, and 130 after Ctrl-C. Code 77 means
+        that the experiment was skipped, because this machine lacks something that it needs.
         """
         try:
             experiment = cls(sys.argv[1:])

@@ -1,10 +1,10 @@
 """The command line of a script. One table of options gives the parser, the defaults and the help.
 
-The syntax and the help are those of chorale's own commands. Values with units or ranges go to
-`chorale parse`, so that they are spelt here as in every command.
-
-Users' own experiments import this module, so its public names and keywords must keep working.
+Your script gets the same option syntax and --help layout as chorale's own commands. It also accepts
+the same units and ranges, such as 25MB or 1K..1M.
 """
+
+# Users' own experiments import this module, so its public names and keywords must keep working.
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from chorale._places import PROGRAM as _DEFAULT_PROGRAM
 
 from . import inputs
 
-# The program that reads the values. use_program() replaces it, so another module must look up
-# `options.PROGRAM` at each use, and must not import the name.
+# The path of the chorale executable that parses units and ranges. use_program() changes the path,
+# so write `options.PROGRAM` at each use, instead of importing the name.
 PROGRAM = _DEFAULT_PROGRAM
 
 HELP_COLUMN = 28  # An option's help begins here.
@@ -40,7 +40,7 @@ PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}  # for a value i
 _PAIRS = [("allreduce", "method"), ("step", "pass"), ("bytes", "sizes"), ("workers", "gpus")]
 _SYNONYMS = {**dict(_PAIRS), **{second: first for first, second in _PAIRS}}
 
-# Keys of other tools and commands, and the key that does their job. They only serve as hints.
+# Maps other tools' option names to chorale's, so that the error for --np can suggest --workers.
 FOREIGN = {
     **dict.fromkeys(["algo", "algorithm", "algorithms"], "allreduce"),
     **dict.fromkeys(["np", "ranks", "world-size", "nproc-per-node"], "workers"),
@@ -279,14 +279,15 @@ class Command:
 
     `name` is the prefix of error messages, and `usage` is the text at the top of --help. If `words`
     is true, the script accepts positional arguments. If `prefixes` is true, the user may abbreviate
-    an option to a unique prefix, as in argparse. If `bare_methods` is true, the positional
-    arguments are the value of --method.
+    an option to a unique prefix, as in argparse. If `bare_methods` is true, `script ring` is short
+    for `script --method=ring`.
 
-    Two optional callbacks improve the message for an unknown option. `advise` gets the unknown
-    option's name, and may return a suggestion. `missing` gets the names of the valid options on the
-    command line, and returns a message for each required option that is absent. With
-    `whole_command`, which turns arguments into the words that the user types, the message also
-    proposes a corrected command.
+    Three optional callbacks extend the error message for an unknown option:
+
+    advise         gets the unknown option's name, and returns a suggestion or None
+    missing        gets the names of the valid options that were typed, and returns a message for
+                   each required option that is absent
+    whole_command  prepends the script's name to a list of arguments, to show a corrected command
     """
 
     def __init__(
@@ -500,8 +501,8 @@ class Command:
     def parse(self, arguments: Sequence[str], lenient: bool = False) -> Values:
         """Parse the arguments and return the options' values, or print an error and exit.
 
-        Values with units or ranges need the chorale program. If `lenient` is true and the program
-        is not built yet, such values become None.
+        Parsing a unit or a range, such as 25MB, runs the chorale executable. If that is not built
+        yet, the script exits with an error, or with `lenient=True` the value becomes None.
         """
         values = Values()
         values.given = {}

@@ -1,8 +1,7 @@
-"""Selects rows of measurements, and formats Markdown tables. A row is a dictionary.
+"""Selects rows of measurements, and formats Markdown tables. A row is a dictionary."""
 
-Users' own experiments import this module, so its public names and keywords must keep working.
-That includes the functions for CSV, which it takes from chorale.results.
-"""
+# Users' own experiments import this module, so its public names and keywords must keep working.
+# That includes the functions for CSV, which it takes from chorale.results.
 
 from __future__ import annotations
 

@@ -87,8 +87,9 @@ def _listed(phrases: Iterable[str]) -> str:
 class Network:
     """The results of a sweep that can be ranked against each other.
 
-    A cell is the result of one algorithm at one worker count. All cells of a Network have the same
-    mode, link or simulated platform, device, batch size and settings.
+    A Network holds cells, each of which is the result of one algorithm at one worker count. Its
+    cells were all obtained in the same way (see `mode`), on the same real or simulated network, and
+    with the same device, batch size and settings.
     """
 
     mode: str  # "simulated", "emulated", "replayed" or "measured"
@@ -320,8 +321,8 @@ def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Networ
 def rows_of(table: str) -> list[Row]:
     """Return the rows that chorale's rankings use from the runs.csv at this path.
 
-    If a sweep has measured the same case several times, only the latest row is returned. Each row
-    is a dictionary from column names to texts.
+    If a case was measured several times, you get the row that the latest sweep used, or else the
+    newest row. Each row is a dictionary from column names to texts.
     """
     rows: list[Row] = runs.chosen(runs.load(table), runs.provenance(table))
     if not rows:
@@ -332,9 +333,9 @@ def rows_of(table: str) -> list[Row]:
 def of_sweeps(tables: list[str]) -> list[Network]:
     """Read the runs.csv files at these paths, and group their rows for ranking.
 
-    The result has one Network for each combination of mode, network and workload in each file. If
-    there are several files, each Network is named after its sweep's folder, or after the file's
-    path if the folders have the same name.
+    The result has one Network for each combination of mode (such as simulated or measured), link or
+    cluster, and workload in each file. If there are several files, each Network is named after its
+    sweep's folder, or after the file's path if the folders have the same name.
     """
     folders = [os.path.dirname(os.path.abspath(table)) for table in tables]
     names = [os.path.basename(folder) for folder in folders]
