@@ -248,7 +248,8 @@ def introduction(rows: Rows) -> str:
     sentences = [
         "Each row is a candidate that `chorale plan` recommended, named by its algorithm and its "
         "bucket size.",
-        'The column "plans" counts the calibrations that led to this recommendation.',
+        'The network was calibrated several times, and the column "plans" counts how many of the '
+        "resulting plans gave this recommendation.",
         f"The measured time is the median of {winner['steps']} steps, "
         f"on emulated hosts ({rows[0]['hosts']}).",
     ]
@@ -294,7 +295,7 @@ def conclusion(rows: Rows) -> str:
         f"and is at most {largest_loss_percent(rows):.1f} % slower than the fastest candidate. "
         f"The predicted step times of all {len(rows)} candidates have a median error of "
         f"{median_error}, and a 95th percentile of {tail_error}. "
-        "Each prediction uses one calibration, and the calibrations are used equally often."
+        "These errors cover all calibrations, because the predictions use them in turn."
     )
 
 

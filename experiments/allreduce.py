@@ -286,7 +286,7 @@ def under_pytorch(rows: Rows) -> str:
         'and every result is checked. The columns that begin with "torch" call '
         "`torch.distributed`, and do not rewrite the input between calls. The other columns call "
         "each library from C. Gloo uses TCP, and the other libraries use shared memory. chorale "
-        'chooses its algorithm with `auto`, and "own" means buffers from its own allocator. '
+        'chooses its algorithm with `auto`, and "own" marks buffers from `chorale_alloc()`. '
         "A ratio is **bold** where Gloo is faster than chorale.\n\n"
     )
     return peers.framed(rows, text + markdown(head, lines))

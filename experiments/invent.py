@@ -225,8 +225,8 @@ class Invent(Experiment):
         rounds = max(column(rows, "round"))
         legend = (
             f'{spread_legend(rounds)} The column "calibrated ÷ true bandwidth" shows how well '
-            '`chorale calibrate` measured the slow host, and "fit" shows whether the command '
-            'accepted its own result. "Wrong sums" counts the wrong elements in the result of the '
+            '`chorale calibrate` measured the slow host, and "fit" shows whether that '
+            'measurement passed its quality check. "Wrong sums" counts wrong elements after the '
             'synthesized allreduce, and "slow host" is the rank with half the bandwidth.\n\n'
         )
         lines = [table_line(task_rows) for task_rows in groups(rows, "task").values()]

@@ -140,7 +140,7 @@ class Layers(Experiment):
             + markdown(["stage", *head], stages)
             + "\nThe second table shows the simulated step time in milliseconds, on 32 nodes of 4 "
             "P100 GPUs with Ethernet at 10 Gbit/s. The percentages are the differences from the "
-            "step time with the measured layers.\n\n"
+            "step time with the layer times measured on the CPU.\n\n"
             + markdown(["method, bucket size", *head], steps)
         )
 

@@ -163,7 +163,8 @@ class Live(Experiment):
             "not been used to develop the simulator when these results were recorded.\n\n"
             f"{markdown([*head, 'simulated', 'error'], lines)}\n"
             f"Over the {len(cells)} asynchronous configurations, the simulated throughput has "
-            f"{errors_text(rows, cells)}. Over the {len(HELD_OUT)} configurations with a dagger, "
+            f"{errors_text(rows, cells)}. Over the {len(HELD_OUT)} configurations marked †, "
+            "which were not used to develop the simulator, "
             f"it has {errors_text(rows, HELD_OUT)}.\n"
         )
 

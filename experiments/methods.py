@@ -175,11 +175,11 @@ class Methods(Described):
         trials = " or ".join(map(str, trial_counts))
         legend = (
             f"{conditions(results)}. "
-            f"All methods take **equal steps**, and get {trials} tuning runs. "
+            f"All methods take **the same number of steps**, and each is tuned with {trials} runs. "
             "Accuracies are percentages on the test set, as the mean of "
             f"{max(column(results, 'seed'))} seeds with the smallest and largest in parentheses. "
             "The table shows the accuracy of the workers' averaged model, and then that of the "
-            'individual workers. "MB sent" is the mean over the workers.\n\n'
+            'individual workers. "MB sent" is the mean per worker.\n\n'
         )
         return legend + results_table(results)
 

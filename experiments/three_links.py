@@ -74,13 +74,16 @@ def findings(panels: dict[str, verdicts.Panel]) -> str:
     """Rank the entries only on the slow link. On the others, untuned options decide their order."""
     slow_name, slow = next(iter(panels.items()))
     items = [
-        f"At a ratio of {RATIOS[slow_name]}, {report.conclusion(slow)}. A lead is a difference in "
-        "percentage points between runs with equal seeds, followed by its 95 % confidence interval."
+        f"At a ratio of {RATIOS[slow_name]}, {report.conclusion(slow)}. The numbers are mean "
+        "differences in accuracy, in percentage points, with 95 % confidence intervals over pairs "
+        "of runs with equal seeds. The control is synchronous training with tuned gradient "
+        "compression and accumulation."
     ]
     for name, panel in panels.items():
         items.append(f"At a ratio of {RATIOS[name]}, {about_one_worker(panel)}.")
     for name, panel in panels.items():
-        items += [f"At a ratio of {RATIOS[name]}: {remark}" for remark in report.remarks(panel)]
+        for remark in report.remarks(panel):
+            items.append(f'At a ratio of {RATIOS[name]}, `chorale study` also reports: "{remark}"')
     listed = "\n".join(f"* {item}" for item in items)
     return f"The conclusions depend on the communication-to-computation ratio:\n\n{listed}"
 

@@ -30,7 +30,7 @@ for point in json.loads(subprocess.check_output(words.split()))["bandwidth"]:
     waits_s = sum(max(0, *((k + 1) * send_s - 0.1 * 2 / 3 / 24 * (p + 8 * k) for k in range(3))) for p in range(8))
     assert math.isclose(waits_s, 10 * (1 / point["efficiency"] - 1), rel_tol=0.01), f"strided: {point} waits {waits_s} s"
     checks += 1
-error = float(re.search(r"within ([0-9.]+)% of the closed form", sys.argv[1])[1])
+error = float(re.search(r"simulator\s+within\s+([0-9.]+)%", sys.argv[1])[1])
 assert error < 0.5, f"the simulator is {error} % from the study's closed form"
 with open("docs/published/bandwidth.md", encoding="utf-8") as file:
     stale = set(lines) - set(file.read().splitlines())
