@@ -57,8 +57,8 @@ struct codec {
 #define CODEC_WEIGHTS_OPTION                                                                                           \
     {                                                                                                                  \
         .key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded",                  \
-        .help = "exact = a training method keeps each worker's own weights in f32; rounded = an exchange rounds them " \
-                "too, as in releases up to 0.4.0"                                                                      \
+        .help = "for a training method that exchanges weights: exact = each worker's own weights keep f32 precision; " \
+                "rounded = an exchange also rounds them to this format, as in releases up to 0.4.0"                    \
     }
 #define CODEC_ROUNDED_WEIGHTS ":weights=rounded"
 /* The `ratio` option of top-k and random-k. codec_ratio_count() returns how many of `count` elements are sent. */

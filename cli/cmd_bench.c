@@ -53,7 +53,8 @@ static const struct option options_table[] = {
      .type = OPTION_SIZE,
      .default_text = "0",
      .unit = "B",
-     .help = "time small vectors more often than --iters, until this many bytes are reduced or 100 calls are made"},
+     .help = "for small vectors, time more calls than --iters, until they have reduced this many bytes in total or "
+             "there are 100 calls"},
     {.key = "repeats",
      .group = "measurement",
      .type = OPTION_INT,
@@ -118,7 +119,8 @@ static const struct option options_table[] = {
      .type = OPTION_CHOICE,
      .default_text = "yes",
      .choices = "yes|no",
-     .help = "print the CSV header; with `no`, rows appended to a file get the columns of its header"},
+     .help = "print the CSV header. Use `no` when you append to an existing file; the new rows then get that file's "
+             "columns"},
     {.key = "json", .group = "output", .type = OPTION_FLAG, .help = "short for --format=json"},
     {.key = "extended",
      .group = "output",

@@ -7,13 +7,15 @@
 static const char head[] =
     "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
     "Writes a checkpoint's model for PyTorch, averaged over its workers.\n"
-    "If a run's final-model file cannot be averaged, it writes worker 0's model and prints a note.\n";
+    "Some methods also save worker 0's last model in the file final-model. If that file is converted and\n"
+    "the average cannot be recovered, the output is worker 0's model, and a note says so.\n";
 
 static const struct option options_table[] = {
     {.key = "save", .type = OPTION_STRING, .help = "safetensors file to write"},
     {.key = "data",
      .type = OPTION_STRING,
-     .help = "the run's data set, for the class names and for the normalisation of checkpoints up to release 0.3.0"},
+     .help = "the data set that the run used. It supplies the class names and, for a checkpoint of release 0.3.0 or "
+             "earlier, the input normalisation"},
     {.key = NULL},
 };
 

@@ -36,13 +36,14 @@ static const struct option options_table[] = {
      .help = "pack: output file, whose name must end in .pack; fetch: output folder (default: in the user's cache)"},
     {.key = "url",
      .type = OPTION_STRING,
-     .help = "fetch: address of a mirror that has the four files; several, separated by blanks, are tried in turn"},
+     .help = "for chorale data fetch: URL of a mirror of the data set; several URLs, separated by spaces, are tried "
+             "in turn"},
     {.key = "data-rules",
      .type = OPTION_INT,
      .min = 1,
      .max = DATA_RULES_NEWEST,
-     .help = "inspect, pack: version of the rules that decide which files are used, as in chorale train (default: the "
-             "newest)"},
+     .help = "for chorale data inspect and pack: version of the rules that decide which files are used, as in "
+             "chorale train (default: the newest)"},
     {.key = "image-size",
      .type = OPTION_INT,
      .unit = "pixels",
@@ -53,8 +54,8 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 1e12,
-     .help = "inspect: check at most this many training images and this many test images (default all). "
-             "With --decode, the speed test also loads this many images (default 2000)"},
+     .help = "for chorale data inspect: check at most this many training images and this many test images (default "
+             "all). With --decode, the speed test also loads this many images (default 2000)"},
     {.key = "decode", .type = OPTION_FLAG, .help = "inspect: decode all pixels and measure loading speed"},
     {.key = "loaders",
      .type = OPTION_INT,

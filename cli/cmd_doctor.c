@@ -31,8 +31,8 @@ static const struct option options_table[] = {
      .default_text = "30",
      .min = 0.1,
      .max = 86400,
-     .help = "time limit for each wait for other workers, and for each check (at least 20 s); the test of one link may "
-             "take a quarter of it"},
+     .help = "time limit for each wait for other workers, and for each check. A check always gets at least 20 s, and "
+             "the test of one link gets a quarter of the limit"},
     {.key = NULL},
 };
 

@@ -19,7 +19,8 @@ static const char head[] =
 static const struct option options_table[] = {
     {.key = "platform",
      .type = OPTION_STRING,
-     .help = "the cluster: a platform file, a table of pairs, a bandwidth, or a name from chorale list platforms"},
+     .help = "the cluster to simulate: a name from chorale list platforms, a platform file, a bandwidth, or a table "
+             "of delays and bandwidths between nodes"},
     {.key = "workers",
      .letter = 'n',
      .type = OPTION_INT,

@@ -35,14 +35,16 @@ static const struct option options_table[] = {
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "4",
-     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; --nodes also sets the count"},
+     .help = "worker counts, such as 8, the list 2,3,5, the range 1..64, or 64..1024:x2, which doubles; --nodes also "
+             "sets the count"},
     {.key = "platform",
      .type = OPTION_STRING,
      .help = "clusters to simulate: platform files, tables of pairs, bandwidths, or names from chorale list platforms"},
     {.key = "bytes",
      .type = OPTION_STRING,
      .default_text = "1M",
-     .help = "sizes of the f32 vector for chorale sim allreduce: 1M or 1K,1M or 1K..1G:x4"},
+     .help = "sizes of the f32 vector for chorale sim allreduce, such as 1M, the list 1K,1M, or 1K..1G:x4, which "
+             "grows by factors of 4"},
     {.key = "steps",
      .group = "training",
      .type = OPTION_INT,
@@ -64,8 +66,9 @@ static const struct option options_table[] = {
     {.key = "inject",
      .group = "training",
      .type = OPTION_STRING,
-     .help = "faults for chorale sim train, separated by commas: straggler=RANK:FACTOR, vary=SHARE, die=RANK@TIME, "
-             "join=RANK@TIME, restart=TIME:STEPS, report=TIME"},
+     .help = "stragglers and worker failures in chorale sim train, separated by commas: straggler=2:1.5 makes rank 2 "
+             "compute 1.5 times as long, and die=3@20s makes rank 3 fail after 20 s. See docs/running.md for all "
+             "faults"},
     {.key = "bucket",
      .group = "exchange",
      .type = OPTION_STRING,
@@ -80,7 +83,8 @@ static const struct option options_table[] = {
      .type = OPTION_SECONDS,
      .min = 0,
      .max = 1,
-     .help = "minimum host time per send and per receive in chorale's own algorithms, such as 7us for a GPU"},
+     .help = "minimum CPU time to issue each send and each receive in chorale's own algorithms; the estimate for a "
+             "GPU worker is 7us"},
     {.key = "as-library",
      .group = "exchange",
      .type = OPTION_FLAG,
@@ -91,8 +95,8 @@ static const struct option options_table[] = {
      .type = OPTION_CHOICE,
      .default_text = "none",
      .choices = STAGING_NAMES,
-     .help = "how chorale's own algorithms stage GPU data through host memory in training: vector = whole buckets, as "
-             "in chorale.launch; segments = pipelined, as in chorale train"},
+     .help = "in training, simulate the copies between GPU and host memory that chorale's own algorithms need: "
+             "vector = of whole buckets, as in chorale.launch; segments = pipelined, as in chorale train"},
     {.key = "overlap",
      .group = "exchange",
      .type = OPTION_CHOICE,

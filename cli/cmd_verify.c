@@ -14,16 +14,16 @@
 static const char head[] =
     "usage: chorale verify [--method=]SPECS -n COUNTS [--json]\n"
     "Proves, without running it, that an algorithm adds every worker's input exactly once. It also rules\n"
-    "out deadlocks, races and dividing a mean twice. These properties are reported where they hold:\n"
+    "out deadlocks, races, and dividing a sum twice when averaging. It reports which of these hold:\n"
     "  bitwise identical  all workers get exactly the same result.\n"
     "  same order         all elements are summed in the same order.\n"
     "  whole inputs       no partial sum is sent.\n"
-    "For a training method, it proves every exchange that the method uses. It also checks the method's\n"
-    "operations statically, and tests them on a toy problem. Each check is printed by name.\n"
-    "It does not run the trainer, so it checks neither the handling of NaNs nor the bytes sent.\n"
-    "An asynchronous method is tested on random timelines with stragglers, failures and joining workers.\n"
-    "For --method=auto, it proves every schedule chosen for vectors from 4 B to 1 GiB.\n"
-    "For --collective=broadcast, it proves every root, unless one is given as in broadcast:root=2.\n";
+    "For a training method, verify proves every exchange, checks the method's operations statically, and\n"
+    "tests them on a toy problem. It does not run the trainer, so it checks neither the handling of NaNs\n"
+    "nor the bytes sent. Two arguments cover several cases:\n"
+    "  --method=auto           every schedule chosen for vectors from 4 B to 1 GiB is proved.\n"
+    "  --collective=broadcast  every root is proved, unless you name one, as in broadcast:root=2.\n"
+    "An asynchronous method is tested on random timelines with stragglers, failures and joining workers.\n";
 
 static const struct option options_table[] = {
     {.key = "allreduce",
@@ -39,7 +39,8 @@ static const struct option options_table[] = {
      .letter = 'n',
      .type = OPTION_STRING,
      .default_text = "1..64",
-     .help = "worker counts: 8 or 2,3,5 or 1..64 or 64..1024:x2; --nodes also sets the count"},
+     .help = "worker counts, such as 8, the list 2,3,5, the range 1..64, or 64..1024:x2, which doubles; --nodes also "
+             "sets the count"},
     {.key = "nodes",
      .type = OPTION_STRING,
      .help = "node layout, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites"},

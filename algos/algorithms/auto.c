@@ -55,18 +55,19 @@ static const struct option auto_options[] = {
     FIGURE("reduce", "0.012", "ns/B", 0, "reduction time per byte"),
     FIGURE("overhead", "0.12", "us", 0, "CPU time per message sent or received"),
     FIGURE("inter-latency", NULL, "us", 0,
-           "latency per message between nodes (default: the value of latency=, but at least 25 us if workers share a "
-           "node)"),
+           "latency per message between nodes that auto assumes (default: the option latency=, but at least 25 us if "
+           "workers share a node)"),
     FIGURE("inter-bandwidth", NULL, "GB/s", 1e-6,
-           "bandwidth per node and direction (default: the value of bandwidth=, but at most 3 GB/s if workers share a "
-           "node)"),
+           "network bandwidth per node and direction that auto assumes (default: the option bandwidth=, but at most "
+           "3 GB/s if workers share a node)"),
     FIGURE("far-latency", "20000", "us", 0, "latency per message between sites"),
     FIGURE("far-bandwidth", "0.118", "GB/s", 1e-6, "bandwidth per site and direction"),
     {.key = "release",
      .type = OPTION_CHOICE,
      .default_text = "current",
      .choices = "current|0.5.0|0.3.0|81d4c50|e98d41f",
-     .help = "reproduce the choices of an earlier release, using only that release's algorithms"},
+     .help = "choose algorithms as an earlier release did, to reproduce its results; two early releases are named by "
+             "their commit"},
     {.key = NULL},
 };
 

@@ -28,7 +28,8 @@
 
 static const struct option double_options[] = {
     TREE_CHUNKS_OPTION,
-    OVER_OPTION("what the trees connect: single workers, or whole nodes or sites whose workers form a chain"),
+    OVER_OPTION("what the trees connect: single workers, or whole nodes or sites, inside which the workers pass the "
+                "data along a chain"),
     {.key = NULL},
 };
 

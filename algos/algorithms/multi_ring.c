@@ -28,7 +28,8 @@ static const struct option multi_ring_options[] = {
      .min = 1,
      .max = 64,
      .help = "number of rings; with more than 2, workers also send to non-adjacent ranks"},
-    OVER_OPTION("where the rings take different routes: among all workers, or only within each node or site"),
+    OVER_OPTION("workers = the rings visit all workers in different orders; nodes or sites = every ring visits those "
+                "in the same order, and the rings differ only inside each"),
     {.key = NULL},
 };
 

@@ -16,7 +16,8 @@
 #define NUMBERING_OPTION(standard)                                                                                     \
     {                                                                                                                  \
         .key = "numbering", .type = OPTION_CHOICE, .default_text = (standard), .choices = "post-order|heap",           \
-        .help = "order of the ranks in a tree; post-order keeps subtrees within nodes"                                 \
+        .help = "how ranks are placed in a tree; post-order gives each subtree consecutive ranks, so that fewer "      \
+                "messages cross between nodes than with heap"                                                          \
     }
 
 /* Store the option in shape->state. */

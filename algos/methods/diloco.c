@@ -41,7 +41,8 @@ static const struct option diloco_options[] = {
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS,
-     .help = "number of parts of the model that are exchanged in turn, as in Streaming DiLoCo; at most the period"},
+     .help = "number of parts of the model that are exchanged in turn, as in Streaming DiLoCo; must not exceed the "
+             "option period="},
     STEPS_OPTION("late", "0", 0,
                  "delay in steps before an outer step is applied, which overlaps the exchange with compute; less than "
                  "the period"),
@@ -54,14 +55,15 @@ static const struct option diloco_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "immediate",
      .choices = "immediate|delayed",
-     .help = "with inner=newest: immediate = one outer step whenever a worker arrives; delayed = one outer step after "
-             "every n arrivals, for n workers"},
+     .help = "for asynchronous DiLoCo (inner=newest): immediate = one outer step whenever a worker finishes its "
+             "local steps; delayed = one outer step with the sum of every n such results, for n workers"},
     {.key = "stripes",
      .type = OPTION_INT,
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS / 2.0,
-     .help = "number of evenly spaced blocks of layers in each fragment; more than 1 gives strided fragments"},
+     .help = "number of evenly spaced blocks of layers that make up each of the model's fragments; with 2 fragments "
+             "and 2 stripes, the first fragment has blocks 1 and 3 of 4"},
     {.key = NULL},
 };
 

@@ -39,7 +39,8 @@ static const struct option gossip_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "metropolis",
      .choices = "metropolis",
-     .help = "mixing weights for the graphs ring and one-peer-exponential; other graphs define their own"},
+     .help = "rule for the mixing weights of the graphs ring and one-peer-exponential; there is only one rule, so "
+             "you need not set it. Other graphs define their own weights"},
     {.key = NULL},
 };
 

@@ -26,8 +26,9 @@ static const struct option sgp_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "adapt-then-combine",
      .choices = "adapt-then-combine|overlapped|combine-then-adapt",
-     .help = "when to add the neighbours' messages: after the optimizer step, one step later, or before the optimizer "
-             "step"},
+     .help = "when to add the neighbours' models: adapt-then-combine = after the optimizer step; overlapped = one "
+             "step later; combine-then-adapt = before the optimizer step. The last two overlap the exchange with "
+             "compute"},
     {.key = NULL},
 };
 

@@ -36,8 +36,8 @@ const struct option simulator_options[] = {
      .default_text = "1",
      .min = 1,
      .max = 65536,
-     .help = "number of consecutive workers that shard one model replica, as in FSDP; the compute time must include "
-             "their traffic"},
+     .help = "number of consecutive workers that shard one model replica, as in FSDP. Their traffic with each other "
+             "is not simulated, so include it in --pass or the profile"},
     {.key = "gpu-memory",
      .group = "model",
      .type = OPTION_SIZE,
@@ -47,9 +47,9 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_CHOICE,
      .choices = "platform|gpu",
-     .help = "cost of reductions, encoding and gossip averaging: platform = as in the platform file; gpu = at most the "
-             "cost on a GPU (default: gpu for --parameters or a GPU's profile, unless calibrate has measured the "
-             "reductions)"},
+     .help = "simulated time to sum, encode and average vectors: platform = as the platform file states; gpu = at "
+             "most the time that a GPU needs. The default is gpu with --parameters or a GPU's profile, unless "
+             "chorale calibrate has measured the time for sums"},
     {.key = "intra-rate",
      .type = OPTION_STRING,
      .help = "bandwidth within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: from "
@@ -71,13 +71,14 @@ const struct option simulator_options[] = {
     {.key = "whole-tensors",
      .group = "model",
      .type = OPTION_FLAG,
-     .help = "fill buckets with whole tensors, as chorale train does, even if the profile lists no layers; simulates "
-             "up to 10 times slower"},
+     .help = "never split a tensor between gradient buckets, even if the profile lists no layers. The buckets then "
+             "match those of chorale train, but simulating takes up to 10 times as long"},
     {.key = "library-overhead",
      .group = "costs",
      .type = OPTION_FLAG,
-     .help = "on a platform fitted to NCCL or MPI logs, add that library's overhead to chorale's own algorithms, even "
-             "if the platform file lacks the line `derived overhead`; chorale plan adds it even without this option"},
+     .help = "if the platform was fitted to NCCL or MPI logs, assume that chorale's own algorithms have that "
+             "library's overhead too. This is already the case in chorale plan, and for a platform file with the "
+             "line `derived overhead`"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

@@ -68,9 +68,9 @@ const struct option worker_options[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 64,
-     .help = "number of receive operations posted in advance, per peer and lane; a lane is like an NCCL channel "
-             "(default 4; with --transport=tcp or net and no GPU, the default is 8, or 32 if a round trip to rank 0 "
-             "takes over 0.1 ms)"},
+     .help = "number of receives posted in advance, which limits the segments in flight from one peer on one lane, "
+             "the equivalent of an NCCL channel (default 4). With --transport=tcp or net and no GPU, the default is "
+             "8, or 32 if a round trip to rank 0 takes over 0.1 ms"},
     {.key = "nodes",
      .group = "network",
      .type = OPTION_STRING,
@@ -79,10 +79,8 @@ const struct option worker_options[] = {
     {.key = "inject",
      .group = "network",
      .type = OPTION_STRING,
-     .help = "faults to inject, separated by commas: delay=50us, jitter=20us, bandwidth=1GB/s, node-bandwidth=1GB/s, "
-             "straggler=RANK:FACTOR, vary=SHARE, die=RANK@STEP[:kill|stop|exit0]. Append @FROM-TO to limit delay, "
-             "jitter or bandwidth to one pair of ranks. chorale train --platform also accepts die=RANK@TIME, "
-             "join=RANK@TIME, report=TIME and restart=TIME:STEPS"},
+     .help = "add network delays, stragglers or worker failures, separated by commas: delay=50us delays every "
+             "message, and straggler=2:1.5 makes rank 2 take 1.5 times as long. See docs/running.md for all faults"},
     {.key = "deadline",
      .group = "network",
      .type = OPTION_SECONDS,

@@ -190,8 +190,8 @@ after a fixed number of steps. In the descriptions, n is the number of workers.
 """
 GRAPH_OPTIONS = """
 A graph is *column stochastic* if the columns of its mixing matrices sum to 1, which preserves the
-mean of the workers' models. It is *doubly stochastic* if the rows also sum to 1, which all methods
-other than those based on push-sum require. All graphs have this option:
+mean of the workers' models. It is *doubly stochastic* if the rows also sum to 1. Methods need a
+doubly stochastic graph unless they use push-sum, as `sgp` does. All graphs have this option:
 """
 
 
@@ -242,8 +242,8 @@ option `graph` or `inner`, as in `--method=gossip:graph=pair` or
 has examples.
 """
 RULE_COLUMNS = """
-"Methods" lists the [training methods](methods.md) that accept each rule. In the output of
-`chorale list --json`, the rules are in the field `gatherings`.
+The table lists the partner selection rules and the [training methods](methods.md) that accept each
+one. Scripts find the rules in the field `gatherings` of `chorale list --json`.
 """
 
 
@@ -278,7 +278,8 @@ feedback*, a worker keeps the compression error, called the residual, and adds i
 that it sends.
 """
 WIRE_ALGORITHMS = """
-Some formats cannot encode partial sums, so they need an allreduce algorithm that never sends any.
+Some formats, such as `top-k`, cannot encode a partial sum of several workers' vectors, so they need
+an allreduce algorithm that never sends partial sums.
 These algorithms are {names}.
 """
 

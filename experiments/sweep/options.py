@@ -49,7 +49,7 @@ A cell is one algorithm at one worker count in one of these modes (default count
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
   measured   really trains --model; by default between emulated hosts (1,2)
 A training method such as diloco uses the allreduce that simulates fastest, unless you set inner=.
-Exit codes: 0 done or submitted; 1 a cell or the plot failed; 2 wrong usage; 130 interrupted.
+Exit codes: 0 done, or job submitted; 1 a run or the plot failed; 2 wrong usage; 130 interrupted.
 See docs/sweep.md and docs/cluster.md, which an installation has in share/chorale.
 """
 
@@ -158,15 +158,15 @@ GROUPS = {
     "basics": [
         Option("allreduce", SPECS, "algorithms and methods, or all; may be repeated", repeats=True),
         Option("gpus", None, "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated", counts, letter="n"),
-        Option("modes", "simulated,emulated,measured", "modes to run; without --method and --modes, the slower modes run only some of the default algorithms", modes),
+        Option("modes", "simulated,emulated,measured", "modes to run; without --modes and --method, the slower modes skip some default algorithms", modes),
         Option("link", "1Gbit/s", "link bandwidths of the emulated hosts, per direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s slows host 0", links),
-        Option("platform", "fdr-4gpu", "cluster to simulate, and to choose each method's allreduce for: a name, a platform file, a table of pairs or a bandwidth", file_of("platform")),
-        Option("profile", "p100-fp32", "model size and compute times for all modes except measured: a bundled name or a profile file", file_of("profile")),
-        Option("parameters", None, "size of your own model, such as 7B; replaces --profile, and excludes the mode measured", whole(1, MOST_PARAMETERS)),
+        Option("platform", "fdr-4gpu", "cluster to simulate, which also decides each method's allreduce: a name, platform file, table of links or bandwidth", file_of("platform")),
+        Option("profile", "p100-fp32", "model size and compute times for all modes except `measured`: a bundled name or a profile file", file_of("profile")),
+        Option("parameters", None, "size of your own model, such as 7B; replaces --profile, and excludes the `measured` mode", whole(1, MOST_PARAMETERS)),
         Option("pass", None, "with --parameters: the time of a forward and backward pass", Type("seconds", pass_time)),
-        Option("model", "resnet50", "model to train in the mode measured"),
-        Option("device", "cpu", "device to train on in the mode measured: cpu, cuda or cuda:NUMBER; on one host, workers may share a GPU", device),
-        Option("batch", None, "batch size per worker (default 16 in the mode measured, 128 in emulated, otherwise 32; 32 on a cluster's GPUs)", whole(1, 65536)),
+        Option("model", "resnet50", "model to train in the `measured` mode"),
+        Option("device", "cpu", "device to train on in the `measured` mode: cpu, cuda or cuda:NUMBER; on one host, workers may share a GPU", device),
+        Option("batch", None, "batch size per worker (default 16 when measured, 128 when emulated, and 32 in other modes or on a cluster's GPUs)", whole(1, 65536)),
         Option("out", None, "output folder (default results/default)", FILE),
         Option("dry-run", None, "print the commands and the estimated node-hours, and run nothing", FLAG),
     ],
@@ -174,13 +174,13 @@ GROUPS = {
         Option("name", "default", "instead of --out: name of the output folder inside --results", name),
         Option("results", "results", "parent folder of the output folder that --name names", FILE),
         Option("keep", None, "when resuming, also reuse the results of other builds or releases of chorale", FLAG),
-        Option("defaults", None, "use this release's default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current; with --keep, the release of the latest stored result)", choice("current", *reversed(defaults.EARLIER))),
+        Option("defaults", None, "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current; with --keep, the release of the latest stored result)", choice("current", *reversed(defaults.EARLIER))),
         Option("allow-fallbacks", None, "on a cluster, skip the network test, and continue even if a run falls back to a slow path, such as TCP instead of RDMA", FLAG),
         Option("retry", None, "repeat the measurements that are marked as uncertain", FLAG),
     ],
     "timing": [
-        Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco (default 10; 3 in the mode emulated, 8 with --measured-link, 200 on GPUs; at least 32 for an asynchronous method)", whole(2, 1000000)),
-        Option("timing-skip", None, "untimed steps at the start of each run (default 2; 1 in the mode emulated, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
+        Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco. The default is 10, but 3 in the `emulated` mode, 8 with --measured-link and 200 on GPUs, and at least 32 for an asynchronous method", whole(2, 1000000)),
+        Option("timing-skip", None, "untimed steps at the start of each run (default 2; 1 in the `emulated` mode, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
         Option("repeats", "1", "minimum number of runs per algorithm and worker count", whole(1, 1000)),
         Option("cell-seconds", "30", "time limit for repeating a noisy measurement of one algorithm at one worker count", whole(0, 10**6, "time")),
         Option("scaling", "weak", "weak keeps the batch size per worker fixed; strong makes --batch the global batch size", choice("weak", "strong")),
@@ -188,12 +188,12 @@ GROUPS = {
     ],
     "training": [
         Option("data", None, "data set, as in chorale train (default: Fashion-MNIST if it is installed, else generated images)", data_set),
-        Option("image-size", "64", "image size in pixels in the mode measured; on a cluster's GPUs the default is 224", whole(8, 1024)),
-        Option("precision", None, "precision of activations in the mode measured, as in chorale train"),
-        Option("loss-scaling", None, "fixed or dynamic loss scaling for f16 in the mode measured, as in chorale train"),
-        Option("loaders", None, "image-loading threads per worker in the mode measured, as in chorale train", whole(0, 1024)),
-        Option("bn", "local", "batch-norm statistics in the mode measured, as in chorale train"),
-        Option("threads", None, "compute threads per worker (default: the cores divided by the largest worker count that really trains; on a cluster, by the workers per node)", whole(1, 4096)),
+        Option("image-size", "64", "image size in pixels in the `measured` mode; on a cluster's GPUs the default is 224", whole(8, 1024)),
+        Option("precision", None, "precision of activations in the `measured` mode, as in chorale train"),
+        Option("loss-scaling", None, "fixed or dynamic loss scaling for f16 in the `measured` mode, as in chorale train"),
+        Option("loaders", None, "image-loading threads per worker in the `measured` mode, as in chorale train", whole(0, 1024)),
+        Option("bn", "local", "batch-norm statistics in the `measured` mode, as in chorale train"),
+        Option("threads", None, "compute threads per worker (default: the host's cores divided by the largest worker count of real training, or on a cluster by the workers per node)", whole(1, 4096)),
     ],
     "exchange": [
         Option("bucket", None, "gradient bucket size: a size in bytes, `tensor` or `all` (default with overlap: 25M for a GPU and 4M for a CPU; otherwise `all`)", bucket),
@@ -202,11 +202,11 @@ GROUPS = {
         Option("transport", None, "how workers exchange data, as in chorale train (default: tcp for training on this host's CPU, otherwise auto)"),
         Option("segment", None, "size of the segments into which messages are split for pipelining (default: set by the transport, or 262144 in simulations)", whole(64, 2**30, "size")),
         Option("window", None, "receive operations posted in advance per peer (default: set by the transport, or 4 in simulations)", whole(1, 64)),
-        Option("inject", None, "network faults and stragglers to inject in all modes except simulated, as in chorale train"),
+        Option("inject", None, "network faults and stragglers to inject in all modes except `simulated`, as in chorale train"),
     ],
     "hosts": [
         Option("gpus-per-node", None, "workers per host (default 2 on emulated hosts; on a cluster, taken from the allocation or hostfile, otherwise 1)", whole(1, 1024)),
-        Option("measured-link", None, "in the mode measured, train between emulated hosts with this link bandwidth; none trains on one host (default: 1Gbit/s on the CPU, unless --modes or --transport is given)", one_link),
+        Option("measured-link", None, "bandwidth between the emulated hosts on which the `measured` mode trains, or `none` to train on one host (default: 1Gbit/s on the CPU, unless --modes or --transport is given)", one_link),
         Option("emulate", "auto", "how hosts are emulated: in network namespaces, or on the loopback interface; auto uses the first that works", choice("auto", "namespaces", "loopback")),
         Option("launcher", "local", "how workers are started: local, slurm, mpirun, or your own command with the placeholders {workers} and {nodes}", launchers.parse),
         Option("launcher-options", None, "extra arguments for srun or mpirun, e.g. '--mpi=pmix'", shlex.split),

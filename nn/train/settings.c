@@ -165,8 +165,9 @@ static const struct setting table[] = {
     ROW("augment", FIELD(augment), WORKERS, "data", CHOICE(NULL, "none|crop-flip"),
         "augmentation of training images (default crop-flip for colour photographs, otherwise none)"),
     ROW("shard", CUSTOM(describe_shard), RESULT, "data", STRING("global"),
-        "how the data is split among workers: global = reshuffled every epoch; fixed = as in ChainerMN; label = sorted "
-        "by label; dirichlet:ALPHA = random class proportions, more strongly non-IID for a smaller ALPHA"),
+        "how the data is split among workers: global = reshuffled every epoch; fixed = each worker keeps one random "
+        "share; label = sorted by label; dirichlet:ALPHA = random class proportions, more strongly non-IID for a "
+        "smaller ALPHA"),
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
     ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("4", 1, DATA_RULES_NEWEST),
@@ -205,8 +206,9 @@ static const struct setting table[] = {
     ROW("zero-gamma", FIELD(zero_gamma), RESULT, MODEL, CHOICE("yes", "no|yes"),
         "initialise the last batch norm of each residual block to 0, like torchvision's zero_init_residual"),
     ROW("bn", FIELD(bn), COMPARED, MODEL, CHOICE("local", "local|sync|averaged"),
-        "batch-norm statistics: local = per worker; sync = over the global batch; averaged = like local, but the "
-        "running statistics are averaged after each epoch even if the models differ"),
+        "batch-norm statistics: local = per worker; sync = over the global batch; averaged = per worker, but the "
+        "running statistics are averaged after each epoch, even with a method such as gossip whose workers' models "
+        "differ"),
     ROW("lr-batch", FIELD(lr_batch), COMPARED, MODEL, INT("256", 0, 1e9),
         "global batch size that --lr refers to; 0 turns the scaling off"),
     ROW("lr-schedule", FIELD(schedule), COMPARED, MODEL, CHOICE("step", "constant|step|cosine|polynomial"),
@@ -229,8 +231,9 @@ static const struct setting table[] = {
     ROW("warmup-lr", FIELD(warmup_lr), COMPARED, MODEL, REAL("0", 0, 1e6),
         "learning rate at the start of the warm-up; not scaled with the batch"),
     ROW("lr-cap", FIELD(lr_cap), RESULT, MODEL, CHOICE("yes", "no|yes"),
-        "if scaling by the batch size takes the learning rate below --warmup-lr or --lr-end, lower those two to it; "
-        "values above --lr stay"),
+        "keep a small batch's learning rate from falling during the warm-up or rising during the decay. If "
+        "--warmup-lr or --lr-end lies between the batch-scaled learning rate and a larger --lr, it is lowered to the "
+        "scaled rate"),
 
     ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, "none|bucket"),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
@@ -242,9 +245,9 @@ static const struct setting table[] = {
         "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01; see chorale list (default "
         "f32, or the method's own)"),
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
-        "how gossip stores compression errors if its neighbours change from step to step: shared = in one vector; "
-        "per-turn = in one for each step "
-        "of the graph's period"),
+        "error feedback for compressed gossip whose neighbours change from step to step: shared = one vector of "
+        "compression errors for all steps; per-turn = one for each step of the graph's cycle, which takes more "
+        "memory"),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, replacing older ones; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
@@ -294,8 +297,8 @@ static const struct setting table[] = {
         "with -n and --tolerate: total number of times that killed workers are restarted"),
 
     ROW("platform", FIELD(platform), LOCAL, "simulated time", STRING(NULL),
-        "clusters to simulate, as platform files or bundled names such as ethernet-1g,ethernet-10g. All -n workers "
-        "then train in this process and share --threads threads"),
+        "train with simulated time on these clusters, given as platform files or bundled names such as "
+        "ethernet-1g,ethernet-10g. All workers then run in one process and share its --threads"),
     ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(NULL),
         "compute times and gradient size for the simulated clock, as a profile file or a bundled name such as "
         "p100-fp32 (default: measure --model on this host)"),
@@ -304,8 +307,8 @@ static const struct setting table[] = {
     ROW("eval-workers", FIELD(eval_workers), LOCAL, "simulated time", INT("8", 0, 1024),
         "number of workers, evenly spaced by rank, whose local models are tested in the last evaluation"),
     ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(NULL),
-        "replay an asynchronous run from its meetings.txt, which lists the workers of each exchange; without "
-        "--platform, real workers replay it with that run's --threads"),
+        "replay an asynchronous run from the file meetings.txt in its output folder, which lists the workers of each "
+        "exchange. Without --platform, the replay runs on real workers and uses the original run's --threads"),
     ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(NULL),
         "folder of a finished run, to which simulated times for --platform and --inject are added without training "
         "again"),

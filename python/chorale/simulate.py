@@ -69,21 +69,22 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         "--ready",
         type=_units.rising_shares,
         metavar="LIST",
-        help="fraction of a step's compute time after which each of DDP's gradient buckets is "
-        "ready, such as 0.5,0.8,1 (default: measured with the compute time, or else spread over "
-        "its last two thirds)",
+        help="when each of DDP's gradient buckets is ready, as fractions of a step's compute time, "
+        "such as 0.5,0.8,1 (default: measured if the compute time is measured, or else spread "
+        "over the last two thirds of the step)",
     )
     parser.add_argument(
         "--reduce-on",
         choices=["platform", "gpu"],
-        help="simulate additions at the speed that the platform states or at a GPU's speed, as in "
-        "chorale sim train (default: gpu, unless the compute time is measured on a CPU)",
+        help="simulate the summing of gradients at the platform file's speed or at a GPU's speed, "
+        "as in chorale sim train (default: gpu, unless the compute time is measured on a CPU)",
     )
     parser.add_argument(
         "--inject",
         metavar="LIST",
-        help="stragglers and failures: straggler=RANK:FACTOR, vary=SHARE, die=RANK@TIME, "
-        "join=RANK@TIME, restart=TIME:STEPS",
+        help="stragglers and worker failures, separated by commas: straggler=2:1.5 makes rank 2 "
+        "compute 1.5 times as long, and die=3@20s makes rank 3 fail after 20 s. See "
+        "docs/running.md for all faults",
     )
     parser.add_argument(
         "--wire",

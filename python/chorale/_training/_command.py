@@ -101,10 +101,11 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(
             "--carrier",
             choices=CARRIERS,
-            help="communication backend for the method: chorale is libchorale in host memory, and "
-            "torch is the script's own backend, such as NCCL, which then also runs any allreduce "
-            "algorithm that the method names (default: CHORALE_CARRIER, or auto, which uses the "
-            "script's backend unless the model is on the CPU or that backend is gloo or chorale)",
+            help="communication backend for the method: chorale = chorale's own library, through "
+            "host memory; torch = the script's backend, such as NCCL, even for chorale's "
+            "allreduce algorithms. auto picks chorale if the model is on the CPU or the "
+            "script's backend is gloo or chorale, and otherwise torch (default: "
+            "CHORALE_CARRIER, or auto)",
         )
         self.add_argument(
             "--offload",

@@ -130,8 +130,8 @@ _OPTIONS = [
     _repeated(
         "entry",
         None,
-        "a method with its own training options, as in 'all-pairs --wire=top-k'; "
-        "replaces the default list of --method",
+        "a method to compare, with training options that apply only to it, as in "
+        "`--entry='all-pairs --wire=top-k'`; the default methods are then left out",
         entries,
     ),
     Option(
@@ -160,8 +160,9 @@ _OPTIONS = [
     _repeated(
         "vary",
         None,
-        "repeat the comparison for each value, as in shard=global,dirichlet:0.1; "
-        "the key is an option of chorale train or of the methods, or a placeholder",
+        "repeat the comparison for each value of a setting, as in "
+        "--vary=shard=global,dirichlet:0.1. The setting is an option of chorale train or of a "
+        "method, or a placeholder that you wrote, such as {lr}",
         varied,
     ),
     _repeated(
@@ -180,8 +181,9 @@ _OPTIONS = [
     Option(
         "score",
         None,
-        "metric to rank by (default top1, or a script's evaluation, or else training_loss); "
-        "write max:NAME or min:NAME to say whether higher or lower is better",
+        "metric to rank by (default: top1; for a PyTorch script, its own evaluation if it has one, "
+        "or else training_loss); write max:NAME or min:NAME to say whether higher or lower is "
+        "better",
     ),
     Option(
         "tune-by",
