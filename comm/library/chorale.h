@@ -122,9 +122,12 @@ typedef struct {
     /* The timeout: a call fails after this many seconds without progress. With 0, the timeout is the value of the
      * environment variable CHORALE_DEADLINE, or else 30. */
     double deadline;
-    /* The wire format, such as "bf16" or "top-k:ratio=0.01", which compresses the f32 sums and means of
-     * chorale_allreduce(). NULL means no compression. A format with error feedback adds its compression error to the
-     * next call that has the same arguments and the same input address. */
+    /* The compression of the messages of chorale_allreduce(), such as "bf16" or "top-k:ratio=0.01", or NULL for
+     * none. It applies only to sums and means of f32.
+     *
+     * A format with error feedback remembers what it left out of one call, and adds that to the next call for the
+     * same buffer. The library recognises a buffer by its input address and the call's other arguments, so reuse
+     * your buffers. */
     const char *wire;
 } chorale_options;
 
@@ -145,12 +148,14 @@ void chorale_abort(chorale_group *group, const char *cause);
 /* Change the timeout of this worker's later calls. With 0 seconds, restore the initial timeout of chorale_open(). The
  * function sends no message and never waits.
  *
- * Only the initial timeout limits how long a process may be stopped, so to pause in a debugger, open the group with a
- * long timeout. chorale_describe() always shows the initial timeout. */
+ * This function does not help when you pause a process in a debugger, because the workers detect a stopped process
+ * with the timeout that chorale_open() received. Pass a long timeout there instead. chorale_describe() also shows
+ * that initial timeout. */
 int chorale_set_deadline(chorale_group *group, double seconds);
-/* Make the algorithms behave as if every `node_workers` consecutive ranks shared a node. The results are then bitwise
- * identical to those on a cluster with such nodes, although messages still use the real transport. If you use this
- * function, all workers must call it once, before the group's first collective or training method. */
+/* Make the algorithms behave as if every `node_workers` consecutive ranks shared a node, for example to reproduce a
+ * cluster's results on one host. The results are bitwise identical to those on a cluster with such nodes, although
+ * messages still use the real transport. If you use this function, all workers must call it once, before the group's
+ * first collective or training method. */
 int chorale_place(chorale_group *group, int node_workers);
 /* Return this worker's rank in the group, counted from 0. */
 int chorale_rank(const chorale_group *group);
@@ -248,23 +253,25 @@ void chorale_free(chorale_group *group, void *memory);
  *     while (chorale_method_next(method, rate, &turn) == CHORALE_OK && turn.kind != CHORALE_OVER)
  *         perform_turn(&turn); // for the worker turn.rank
  *
- * Most methods have fixed partners, which means that who communicates with whom does not depend on timing. Each of
- * their steps has one CHORALE_PASS per worker in rank order, then the CHORALE_UPDATE turns, and then one
- * CHORALE_STEP_END.
+ * In most methods, who communicates with whom does not depend on timing. In each step of such a method, your loop
+ * first gets one CHORALE_PASS for each of its workers, in rank order. The CHORALE_UPDATE turns follow, and one
+ * CHORALE_STEP_END closes the step.
  *
- * Simulated and real workers compute bitwise identical results if they have the same ranks on each node. Compression
- * such as top-k adds a condition, because it encodes each piece of a long message separately: the real transport must
- * use the simulator's pieces of 256 KiB. Shared memory does, but TCP does not.
+ * A simulation and a real run compute bitwise identical models if both place the same ranks on each node. With
+ * compression such as top-k, the real run must also use shared memory or another transport that cuts long messages
+ * into pieces of 256 KiB, because each piece is compressed separately. TCP uses another size.
  *
  * In an asynchronous method, the partners of each exchange depend on timing. Such a method runs on simulated workers.
  * Real workers can only replay the exchanges of an earlier run, which you pass in `options.meetings`.
  *
- * With N workers, an asynchronous run counts one step for every N forward and backward passes, whichever workers make
- * them. The run ends before the first step in which a worker would exceed `options.steps` passes, so stragglers make
- * fewer passes. Each update uses the learning rate of the worker's own last pass.
+ * In an asynchronous run, fast workers make more forward and backward passes than stragglers. With N workers, the
+ * run therefore counts one step whenever the workers together have made N passes. The run ends just before its
+ * fastest worker would exceed `options.steps` passes. Each optimizer update uses the learning rate that you gave for
+ * that worker's latest pass.
  *
- * In the replay of an asynchronous run, all real workers get every turn of the kinds CHORALE_JOIN and CHORALE_STEP_END,
- * and can call collectives on their group at these turns.
+ * When real workers replay an asynchronous run, each worker gets a different sequence of turns, but all of them get
+ * every CHORALE_JOIN and CHORALE_STEP_END. At those two turns you can safely call collectives on the group, for
+ * example to evaluate the model.
  *
  * Only one thread at a time may use a chorale_method. On real workers, chorale_method_open(), chorale_method_next() and
  * chorale_method_average() are collective calls of the group. */
@@ -302,9 +309,12 @@ typedef struct {
     int64_t reduces_on_gpu;
 } chorale_method_options;
 
-/* The properties of an open training method, as returned by chorale_method_describe(). Other descriptions call this
- * struct `facts`. The fields `saved_vectors`, `model_vectors` and `scratch_vectors` are bit masks of vector numbers,
- * such as `1 << CHORALE_MOMENTUM`. */
+/* The properties of an open training method, as returned by chorale_method_describe(). The comments of other
+ * functions write `facts.steps`, for example, for a field of this struct.
+ *
+ * A method keeps several model-sized vectors, which have numbers such as CHORALE_MOMENTUM. The fields
+ * `saved_vectors`, `model_vectors` and `scratch_vectors` are sets of these vectors, with the bit `1 << number` for
+ * each. */
 typedef struct {
     const char *method, *wire; /* the method and the wire format in use, in their canonical spellings */
     const char *platform;      /* the name of the simulated cluster, or an empty string */
@@ -313,16 +323,17 @@ typedef struct {
     size_t count;       /* the number of elements in each vector */
     size_t state_bytes; /* the size of the buffer that chorale_method_save() needs */
     uint64_t steps;     /* `options.steps`, or the number of steps of an asynchronous run */
-    /* A hash of the method's communication pattern. Unless the method is asynchronous, simulated clusters with equal
-     * hashes give the same training results, and differ only in time, so you need to train only once. */
+    /* A hash of the algorithms and messages that the method uses on this platform. If two platforms give the same
+     * hash, a method that is not asynchronous trains the same model on both. You can then train once, and only
+     * predict the time on the second platform. */
     uint64_t schedules;
     int workers;      /* the number of workers */
     int asynchronous; /* the partners of an exchange depend on timing */
     int exact;        /* all workers end every step with equal parameters */
     int replicated;   /* all workers also make equal updates, so simulated workers can share one optimizer state */
-    /* Whether the method reads or writes the momentum (SGD's momentum or Adam's first moment) and the squares (Adam's
-     * second moment). If so, the optimizer must keep that state in the vector of the chorale_turn. Otherwise that
-     * vector is NULL, and the optimizer keeps its own. */
+    /* Whether the method needs access to the optimizer's momentum (SGD's momentum or Adam's first moment), and to
+     * its squares (Adam's second moment). If a flag is set, your optimizer must store that state in the field
+     * `momentum` or `squares` of chorale_turn. Otherwise the field is NULL. */
     int uses_momentum, uses_squares;
     int needs_sgd;         /* the method is valid only with the momentum of SGD or Nesterov */
     int keeps_vectors;     /* a worker's state includes more than its model and its optimizer's state */
@@ -398,8 +409,8 @@ int chorale_method_stability(chorale_method *method, double rate, double momentu
  * is ignored unless the completed turn is a CHORALE_PASS. The function returns CHORALE_FORMAT if a gradient or a sum is
  * infinite or NaN. After a failure of the run, you can only close the method and its group. */
 int chorale_method_next(chorale_method *method, double rate, chorale_turn *turn);
-/* Stop training after the last complete step. Call this function when chorale_method_next() has returned a
- * CHORALE_STEP_END, or a CHORALE_PASS that you then skip. Real workers must all call it at the same turn.
+/* End the training loop at the last complete step. You can call this function at a CHORALE_STEP_END turn, or at a
+ * CHORALE_PASS turn instead of computing that pass. Real workers must all call it at the same turn.
  *
  * After chorale_method_finish(), continue the loop until CHORALE_OVER, because the method may still need optimizer
  * updates. An asynchronous run cannot end early. */
@@ -418,17 +429,19 @@ int chorale_method_average(chorale_method *method, float *average);
 /* Write a checkpoint of one worker to `state`, which must have room for `facts.state_bytes` bytes. The checkpoint holds
  * the worker's vectors, error-feedback residuals and counters after the last complete step. */
 int chorale_method_save(chorale_method *method, int rank, void *state);
-/* Resume a worker from a state that chorale_method_save() wrote on a real or a simulated worker. Each worker must load
- * its own state before it completes its next CHORALE_PASS. If such a turn is in progress, get its parameters again from
- * chorale_method_parameters().
+/* Resume a worker from a state that chorale_method_save() wrote on a real or a simulated worker. Load each worker's
+ * state before that worker's next forward and backward pass. If you have already received the CHORALE_PASS turn, its
+ * `parameters` pointer becomes stale, so get a new one from chorale_method_parameters().
  *
- * One rank's state serves all workers if they make equal updates (`facts.replicated`) and use no error feedback. Save
- * before the run finishes, because a state that includes the method's final operations is rejected. Asynchronous runs
- * cannot resume.
+ * You normally save one state per worker. One state is enough for all workers if they make equal updates, as in
+ * synchronous training (`facts.replicated`), and use no error feedback.
  *
- * If an earlier release of chorale began the run, the method and the wire format keep that release's defaults and
- * behaviour. Read chorale_method_describe() again after loading, because it shows the settings in use, and
- * `state_bytes` can shrink. */
+ * A state cannot be resumed if it was saved after the end of the run, when the method may have averaged the models
+ * one last time. Asynchronous runs cannot resume at all.
+ *
+ * If an earlier release of chorale began the run, loading its state switches the method and the wire format to that
+ * release's defaults and behaviour. Call chorale_method_describe() again after loading to see the settings in use,
+ * including a possibly smaller `state_bytes`. */
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes);
 
 /* Resume like chorale_method_load() when only one worker's state was saved, so that all workers continue as copies of
@@ -442,17 +455,21 @@ int chorale_method_assign(chorale_method *method, const float *parameters);
 
 /* ---- simulating the time of a training run ---- */
 
-/* Predict the time and the traffic of a run on the simulated cluster, without training. Both arrays receive
- * `facts.steps` + 1 values: one for the end of each step, and one for the end of the method's final operations.
- * `seconds` is the elapsed time of the slowest worker, and `bytes` is the mean that a worker has sent so far. */
+/* Predict the time and the traffic of a run on the simulated cluster, without training. Each of the two arrays needs
+ * one element more than the run has steps (the field `steps` of chorale_method_describe()).
+ *
+ * `seconds[i]` is the time at which the slowest worker completes step i, and `bytes[i]` is the number of bytes that
+ * an average worker has sent by then. The last element adds the communication that ends the run, such as a final
+ * average of the models. */
 int chorale_method_times(chorale_method *method, double *seconds, double *bytes);
 
 /* A collective that your training loop calls in addition to the method's own exchanges, such as the allreduce of a
  * logged loss. chorale_method_times_with() includes such calls in its prediction. */
 typedef struct {
     uint64_t step; /* the step of the call, counted from 0; `facts.steps` means after the method's final operations */
-    /* When the call can start. A value below 1 is a fraction of the forward and backward pass, so 0.5 means halfway
-     * through. The value 1 means after the method's own work in that step. */
+    /* The moment within the step at which the call starts. A value below 1 is a fraction of the forward and backward
+     * pass, so 0.5 means halfway through it. The value 1 means the end of the step, after the method has
+     * communicated and updated the model. */
     double at;
     chorale_collective collective; /* the function that is called */
     const char *spec;              /* the algorithm, as in the real call; NULL means the default */
@@ -468,13 +485,14 @@ typedef struct {
 /* Predict like chorale_method_times(), but include your training loop's own collectives. `calls` lists `count` of them,
  * sorted by step. The method must not be asynchronous.
  *
- * In the simulation, the listed calls run one after another, and a step ends after its last call. Every call except a
- * chorale_mix() waits for the slowest worker. The calls do not compete with the method's exchanges for bandwidth, so
- * the prediction is optimistic where they overlap.
+ * The simulator runs the listed calls one after another, and ends a step after its last call. Each call waits for
+ * the slowest worker, except for chorale_mix(). The simulator also gives the calls the full bandwidth even while the
+ * method communicates, so the prediction is too optimistic if both happen at once.
  *
- * `shards` is the number of consecutive ranks that hold one copy of the model, as in FSDP, or 1 without sharding. For
- * example, 4 workers with 8 shards stand for 32 ranks, each of which exchanges its own part of the model. Process
- * groups with members on the same node share that node's bandwidth equally. */
+ * Pass `shards=1` unless the model is sharded. With FSDP, `shards` is the number of consecutive ranks that hold one
+ * copy of the model, and each of the method's workers stands for that many ranks. For example, 4 workers with 8
+ * shards are 32 ranks, each of which exchanges its own eighth of the model. Ranks on the same node share that node's
+ * bandwidth equally. */
 int chorale_method_times_with(chorale_method *method, int shards, const chorale_call *calls, size_t count,
                               double *seconds, double *bytes);
 
@@ -483,16 +501,18 @@ int chorale_method_times_with(chorale_method *method, int shards, const chorale_
  * A real worker can keep all of a method's vectors in its own memory, for example on a GPU. The library then only lists
  * the operations to perform, which are called acts, and your code performs them in order.
  *
- * With your own vectors, you still loop over chorale_method_next(), but the vector pointers in chorale_turn are NULL,
- * and CHORALE_ACTS replaces CHORALE_UPDATE. Your code must check for infinities and NaNs itself, and copy all of the
- * donor's vectors when a failed worker rejoins (CHORALE_JOIN).
+ * With your own vectors, you still loop over chorale_method_next(), but the vector pointers in chorale_turn are
+ * NULL. Instead of a CHORALE_UPDATE turn you get a CHORALE_ACTS turn, at which chorale_method_acts() lists the
+ * operations. Because the library cannot see your vectors, your code must check them for infinities and NaNs. When a
+ * failed worker rejoins (CHORALE_JOIN), your code must also copy all vectors to it from the worker `turn.donor`.
  *
  * When you keep the vectors, chorale_method_parameters() and chorale_method_assign() are not available. To use
  * chorale_method_average(), pass a copy of your parameters, which the function overwrites with the mean.
  *
- * You must also copy your vectors into the checkpoint buffer before chorale_method_save(), and out of it after
- * chorale_method_load(), while no exchange is running. The buffer holds the vectors in `facts.saved_vectors` as f32
- * arrays, in the order of their numbers, from byte CHORALE_STATE_VECTORS on. */
+ * To checkpoint your own vectors, copy them into the `state` buffer before chorale_method_save(), and out of it
+ * after chorale_method_load(). No exchange may be running at that time. The vectors begin at byte
+ * CHORALE_STATE_VECTORS of the buffer, as f32 arrays in the order of their numbers. Only the vectors in
+ * `facts.saved_vectors` are stored. */
 
 /* The numbers by which a chorale_act refers to vectors. CHORALE_OWN and all higher numbers are the method's own
  * vectors, such as DiLoCo's outer momentum. */
@@ -507,8 +527,8 @@ typedef enum {
     /* Compute `vector = factor[0] * term[0] + factor[1] * term[1] + ...` in f32, from left to right and without fused
      * multiply-adds. */
     CHORALE_ACT_COMBINE,
-    /* Exchange `vector` with other workers. The exchange may run in the background, but wait for it before another act
-     * uses the same elements of the vectors `vector` or `sent`. */
+    /* Exchange `vector` with other workers. The exchange may run in the background, but it must complete before a
+     * later operation uses the same elements of `vector` or `sent`. */
     CHORALE_ACT_EXCHANGE
 } chorale_act_kind;
 
@@ -542,37 +562,42 @@ int chorale_method_open_acts(chorale_group *group, const chorale_method_options 
 /* Get the operations of the current CHORALE_ACTS turn. The array is valid until the next chorale_method_next() or
  * chorale_method_load().
  *
- * Unless the method is asynchronous, you can also call this function at a CHORALE_PASS to see the operations that will
- * follow, but their coefficients (`factor`) can still change. At other turns, `*count` is 0. */
+ * To start communication during the backward pass, you can also call this function at a CHORALE_PASS turn, unless
+ * the method is asynchronous. The list then shows the operations that will follow the pass, although their
+ * coefficients (`factor`) can still change. At all other turns, `*count` is 0. */
 int chorale_method_acts(chorale_method *method, const chorale_act **acts, size_t *count);
-/* Start the exchange at position `index` in the list of chorale_method_acts(). `vector` and `sent` point to the start
- * of the vectors that the act's fields of those names select, in host memory. If the act's `sent` is -1, pass NULL.
+/* Let libchorale perform one of the exchanges that chorale_method_acts() has listed. `index` is the position of the
+ * exchange in that list. Its chorale_act names up to two vectors by their numbers, in the fields `vector` and
+ * `sent`. Pass the host addresses of those whole vectors, and NULL for `sent` if that field is -1.
  *
  * The result overwrites `vector`. `*work` is NULL if the exchange is complete already. Otherwise pass it to
  * chorale_wait() before you close the method. */
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work);
-/* List the operations of future steps, so that you can allocate their memory in advance. A method has a few kinds of
- * step, such as DiLoCo's steps with and without an exchange. To see them all, call this function with `kind` 0, 1, 2
- * and so on, until it returns CHORALE_AGAIN. `*final` is set for the last kinds, which end the run.
+/* List the operations of future steps, so that you can allocate their memory in advance. A method has only a few
+ * kinds of step. DiLoCo, for example, has local steps and steps with an exchange. To see all kinds, call this
+ * function with `kind` 0, 1, 2 and so on, until it returns CHORALE_AGAIN. `*final` is set if the listed operations
+ * occur only at the end of the run.
  *
- * You can preview only at a CHORALE_PASS, and not with an asynchronous method. Until you next call
- * chorale_method_acts(), the `index` of chorale_method_program() refers to the previewed list. */
+ * You can call chorale_method_preview() only at a CHORALE_PASS turn, and not with an asynchronous method. To prepare
+ * the messages of a previewed exchange, pass its position to chorale_method_program() before your next call of
+ * chorale_method_acts(). */
 int chorale_method_preview(chorale_method *method, size_t kind, const chorale_act **acts, size_t *count, int *final);
 /* Split the communication among several processes that hold equal vectors, such as the GPUs of one DDP replica. Every
  * exchange and average of this process then covers only slice `index` of `slices`. Call this function before the first
  * exchange.
  *
- * For each slice, open one group of the processes that handle it, one from each replica. After an exchange, your code
- * must share the slices within the replica.
+ * For example, with 4 replicas of 8 GPUs, open 8 groups of 4 processes. Group i consists of GPU i of every replica,
+ * and exchanges slice i. After an exchange, your code must allgather the slices within each replica.
  *
- * If the method exchanges the model in fragments, each fragment is sliced separately. Slice i of n elements starts at
- * `i * (n / slices) + min(i, n % slices)`. */
+ * Slice i of a vector with n elements starts at element `i * (n / slices) + min(i, n % slices)`. If the method
+ * exchanges the model in fragments, as Streaming DiLoCo does, this formula applies to each fragment separately. */
 int chorale_method_slice(chorale_method *method, int index, int slices);
 /* Return whether a worker is alive. The result is 0 if the worker has failed or runs in another process. */
 int chorale_method_is_alive(const chorale_method *method, int rank);
 
-/* One send or receive that your code performs on x, the `count` elements of the vector from `offset` on. Start all
- * messages with the same `round` before you change x.
+/* One send or receive that your code performs with another communication library. Below, x is the part of your
+ * vector that the fields `offset` and `count` select. A send transmits the values from before its round, so start
+ * all messages with the same `round` before you change x.
  *
  * For a send, transmit x, and then round your own x to the precision of the wire format. For a receive, compute
  * `x = (own * x + weight * received) / divisor`. */
@@ -586,12 +611,16 @@ typedef struct {
 /* The callback that chorale_method_messages() and chorale_messages() call once for each message. */
 typedef void chorale_on_message(void *context, const chorale_message *message);
 
-/* Call `report` for each of this worker's messages, in order, for the exchange at position `index` in the list of
- * chorale_method_acts(). The exchange's `carrier` must be CHORALE_BY_MESSAGES. If you send these messages with another
- * library, the result is bitwise identical to libchorale's. */
+/* List this worker's sends and receives for one exchange, so that you can perform them with another library such as
+ * NCCL. The function passes each message, in order, to your callback `report`. Performing the messages gives a
+ * result that is bitwise identical to libchorale's.
+ *
+ * `index` is the position of the exchange in the list of operations from chorale_method_acts(). Only an exchange
+ * whose field `carrier` is CHORALE_BY_MESSAGES can be listed in this way. */
 int chorale_method_messages(chorale_method *method, size_t index, chorale_on_message *report, void *context);
-/* List this worker's messages for a chorale_mix() of `count` floats, in order, by calling `report` for each. If `graph`
- * is NULL, list the messages of a ring allreduce that computes the mean. */
+/* List this worker's sends and receives for one gossip step on `count` floats, as chorale_mix() would perform them.
+ * The function passes each message, in order, to your callback `report`. If `graph` is NULL, the function instead
+ * lists the messages of a ring allreduce that computes the mean. */
 int chorale_messages(chorale_group *group, const char *graph, uint64_t step, size_t count, chorale_on_message *report,
                      void *context);
 
@@ -646,8 +675,9 @@ typedef struct {
     int mixes;                /* the program is a gossip step, not an allreduce */
 } chorale_program;
 
-/* List this worker's sends, receives and sums for one collective in `*program`. The collective is either an in-place
- * chorale_allreduce() of floats with CHORALE_SUM or CHORALE_AVG, or a chorale_mix(), whose `step` you pass as `turn`.
+/* List this worker's sends, receives and sums for one collective in `*program`. Two collectives are supported.
+ * CHORALE_ALLREDUCE is an in-place allreduce of floats with CHORALE_SUM or CHORALE_AVG. CHORALE_MIX is a gossip
+ * step, for which `turn` is the step number that selects the neighbours.
  *
  * `room` is the largest message buffer that you are willing to allocate, in elements. Messages are split to fit, so all
  * workers must pass the same value.
@@ -656,12 +686,14 @@ typedef struct {
  * empty. */
 int chorale_program_create(chorale_group *group, chorale_collective collective, const char *spec, uint64_t turn,
                            size_t count, chorale_dtype dtype, chorale_op op, size_t room, chorale_program *program);
-/* Create a program like chorale_program_create(), but for the exchange at position `index` in the list of
- * chorale_method_acts(). The program's offsets refer to the whole vector. An asynchronous method is rejected with
+/* Create a program like chorale_program_create(), but for one exchange of a training method. `index` is the position
+ * of the exchange in the list of operations from chorale_method_acts(). The program's offsets count from the start
+ * of the whole vector, even if the exchange covers only a part. An asynchronous method is rejected with
  * CHORALE_REFUSED.
  *
- * If the act's field `sent` is not -1, the method needs a copy of what this worker sends. Before you run the program,
- * round the act's vector to the program's `mail_type`, and copy it to the vector with the number `sent`. */
+ * Some methods need to know the rounded values that this worker sends. The exchange's chorale_act then has a vector
+ * number in its field `sent`, instead of -1. In that case, round the vector that you exchange to the program's
+ * `mail_type` before you run the program, and copy the result to vector `sent`. */
 int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program);
 /* Free the steps of a program. */
 void chorale_program_release(chorale_program *program);
