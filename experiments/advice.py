@@ -295,7 +295,7 @@ def conclusion(rows: Rows) -> str:
         f"and is at most {largest_loss_percent(rows):.1f} % slower than the fastest candidate. "
         f"The predicted step times of all {len(rows)} candidates have a median error of "
         f"{median_error}, and a 95th percentile of {tail_error}. "
-        "These errors cover all calibrations, because the predictions use them in turn."
+        "These errors include the variation between repeated calibrations of the same network."
     )
 
 

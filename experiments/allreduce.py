@@ -281,13 +281,15 @@ def under_pytorch(rows: Rows) -> str:
         lines += [[operation, *line] for line in table_lines(cells, headings, ratios)]
     head = ["operation", "workers", "bytes", *headings.values()]
     head += [column.heading for column in ratios]
+    or_step = ", or per training step" if any(line[0] == "DDP step" for line in lines) else ""
     text = (
-        "Times are microseconds per in-place allreduce of float32 values, or per training step, "
-        'and every result is checked. The columns that begin with "torch" call '
-        "`torch.distributed`, and do not rewrite the input between calls. The other columns call "
-        "each library from C. Gloo uses TCP, and the other libraries use shared memory. chorale "
-        'chooses its algorithm with `auto`, and "own" marks buffers from `chorale_alloc()`. '
-        "A ratio is **bold** where Gloo is faster than chorale.\n\n"
+        f"Times are microseconds per in-place allreduce of float32 values{or_step}, and every "
+        "result is checked. Gloo uses TCP, and the other libraries use shared memory. chorale "
+        "chooses its algorithm with `auto`. A ratio is **bold** where Gloo is faster than "
+        "chorale.\n\n"
+        'The columns that begin with "torch" time calls through `torch.distributed`, without '
+        "refilling the input between calls. The other times are for calls from C. In the columns "
+        'marked "own", the buffers come from chorale\'s own allocator, `chorale_alloc()`.\n\n'
     )
     return peers.framed(rows, text + markdown(head, lines))
 

@@ -356,10 +356,10 @@ class Bandwidth(Experiment):
             f"{paper_table(rows)}\n"
             "### Effect of two assumptions about streaming\n\n"
             "The next table shows how far the bandwidths deviate from the paper's under different "
-            "assumptions about streaming. They are computed with "
+            "assumptions about streaming. The bandwidths are computed with "
             "[a formula](#differences-from-the-paper), which matches chorale's simulator within "
-            f"{largest_error(rows):.2%}. The paper gives its bandwidths on a grid, on which each "
-            f"value is {GRID_STEP:.2f} times the previous one.\n\n"
+            f"{largest_error(rows):.2%}. The paper only reports values from a fixed grid, and "
+            f'"one grid step" is a factor of {GRID_STEP:.2f}.\n\n'
             f"{forms_table()}\n"
             f"### Gossip and NoLoCo on {workers} workers\n\n"
             f"Each cell is the simulated bandwidth in Gbit/s that {workers} workers need for the "

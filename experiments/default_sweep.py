@@ -61,8 +61,9 @@ def step_table(rows: Rows, activity: str, headings: dict[str, str]) -> str:
     legend = (
         f"In the next table, {workers} workers {activity}. The hosts are emulated with "
         f"{first['launcher']} on one machine, and have links of {first['link']}. The layout is "
-        f"{first['nodes']} (hosts x workers per host). Parentheses show the allreduce algorithm "
-        "that a method used, or whether gossip ran between nodes or between workers.\n\n"
+        f"{first['nodes']} (hosts x workers per host). Parentheses after a training method "
+        "name the allreduce algorithm that it used, or say whether gossip ran between nodes or "
+        "between workers.\n\n"
     )
     return legend + markdown(["algorithm", *headings.values()], lines)
 

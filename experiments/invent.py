@@ -224,10 +224,11 @@ class Invent(Experiment):
     def table(rows: Rows) -> str:
         rounds = max(column(rows, "round"))
         legend = (
-            f'{spread_legend(rounds)} The column "calibrated ÷ true bandwidth" shows how well '
-            '`chorale calibrate` measured the slow host, and "fit" shows whether that '
-            'measurement passed its quality check. "Wrong sums" counts wrong elements after the '
-            'synthesized allreduce, and "slow host" is the rank with half the bandwidth.\n\n'
+            f'{spread_legend(rounds)} The column "slow host" gives the rank with half the '
+            'bandwidth. "Calibrated ÷ true bandwidth" is 1 if `chorale calibrate` measured that '
+            'host exactly, and "fit" says whether `chorale calibrate` accepted its model of the '
+            'network as accurate. "Wrong sums" counts incorrect elements after the synthesized '
+            "allreduce.\n\n"
         )
         lines = [table_line(task_rows) for task_rows in groups(rows, "task").values()]
         head = list(lines[0])

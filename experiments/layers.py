@@ -139,9 +139,9 @@ class Layers(Experiment):
             "gradients of each stage of ResNet-50 are ready.\n\n"
             + markdown(["stage", *head], stages)
             + "\nThe second table shows the simulated step time in milliseconds, on 32 nodes of 4 "
-            "P100 GPUs with Ethernet at 10 Gbit/s. The percentages are the differences from the "
-            "step time with the layer times measured on the CPU.\n\n"
-            + markdown(["method, bucket size", *head], steps)
+            "P100 GPUs with Ethernet at 10 Gbit/s. Each column divides the backward pass among "
+            "the layers in a different way, and the percentages are differences from the column "
+            '"measured on the CPU".\n\n' + markdown(["method, bucket size", *head], steps)
         )
 
 

@@ -159,13 +159,12 @@ class Live(Experiment):
         return (
             "Throughput is the number of iterations per second of all workers together. "
             f"{spread_legend(len(groups(rows, 'round')))} The last two columns show the "
-            "simulator's prediction and its error. A dagger (†) marks the configurations that had "
-            "not been used to develop the simulator when these results were recorded.\n\n"
+            "simulator's prediction and its error. A dagger (†) marks a held-out configuration: "
+            "the simulator version in this table was developed without it.\n\n"
             f"{markdown([*head, 'simulated', 'error'], lines)}\n"
             f"Over the {len(cells)} asynchronous configurations, the simulated throughput has "
-            f"{errors_text(rows, cells)}. Over the {len(HELD_OUT)} configurations marked †, "
-            "which were not used to develop the simulator, "
-            f"it has {errors_text(rows, HELD_OUT)}.\n"
+            f"{errors_text(rows, cells)}. Over the {len(HELD_OUT)} of them that were held out "
+            f"from the simulator's development (†), it has {errors_text(rows, HELD_OUT)}.\n"
         )
 
     @staticmethod

@@ -103,7 +103,7 @@ class Simulator(Experiment):
             f"The simulated allreduce times have a median absolute error of {median_error} over "
             f"these {len(rows)} cases, and a 95th percentile of {tail_error}. Each cell is "
             f"simulated ÷ measured − 1, for {rows[0]['workers']} workers with the transport "
-            f"`{rows[0]['transport']}`, at a size that the platform was not fitted to.\n\n"
+            f"`{rows[0]['transport']}`, at a size that calibration did not use.\n\n"
             f"{error_table(rows)}"
         )
 

@@ -74,18 +74,27 @@ def findings(panels: dict[str, verdicts.Panel]) -> str:
     """Rank the entries only on the slow link. On the others, untuned options decide their order."""
     slow_name, slow = next(iter(panels.items()))
     items = [
-        f"At a ratio of {RATIOS[slow_name]}, {report.conclusion(slow)}. The numbers are mean "
-        "differences in accuracy, in percentage points, with 95 % confidence intervals over pairs "
-        "of runs with equal seeds. The control is synchronous training with tuned gradient "
-        "compression and accumulation."
+        f"At a ratio of {RATIOS[slow_name]}, among the methods other than the controls, "
+        f"{report.conclusion(slow)}. The synchronous control also tunes its gradient "
+        "compression and accumulation. Each lead is in percentage points of accuracy, averaged "
+        "over pairs of runs with the same seed, with its 95 % confidence interval in parentheses."
     ]
     for name, panel in panels.items():
         items.append(f"At a ratio of {RATIOS[name]}, {about_one_worker(panel)}.")
     for name, panel in panels.items():
         for remark in report.remarks(panel):
-            items.append(f'At a ratio of {RATIOS[name]}, `chorale study` also reports: "{remark}"')
+            warning = remark.replace(" warn: ", " print this warning: ")
+            items.append(f"At a ratio of {RATIOS[name]}, {warning[0].lower()}{warning[1:]}")
     listed = "\n".join(f"* {item}" for item in items)
     return f"The conclusions depend on the communication-to-computation ratio:\n\n{listed}"
+
+
+def limits(rows: Rows) -> str:
+    result = where(rows, purpose=verdicts.RESULT)[0]
+    return (
+        f"These conclusions hold only for the small model `{result['model']}` with a batch of "
+        f"{result['batch']} per worker. Methods that are not in the table were not tried."
+    )
 
 
 def panel_title(name: str) -> str:
@@ -186,7 +195,7 @@ class ThreeLinks(Described):
             "row also names the gradient format that tuning chose."
         )
         table = markdown(["method", *(f"ratio {RATIOS[name]}" for name in panels)], lines.values())
-        paragraphs = [legend, table.rstrip(), findings(panels), report.limits(rows)]
+        paragraphs = [legend, table.rstrip(), findings(panels), limits(rows)]
         return as_code("\n\n".join(paragraphs)) + "\n"
 
 
