@@ -10,8 +10,9 @@ const struct option graph_common[] = {
      .type = OPTION_CHOICE,
      .choices = OVER_CHOICES,
      .default_text = "auto",
-     .help = "what the graph connects: single workers, or whole nodes or sites whose workers average exactly; auto = "
-             "nodes if the job has several nodes, and some node has several workers"},
+     .help = "what a vertex of the graph is: one worker, one node or one site (a group of nodes). With nodes, for "
+             "example, the workers of a node average their models with each other, and the nodes gossip. auto = nodes "
+             "if the job has several nodes, and some node has several workers"},
     {.key = NULL},
 };
 

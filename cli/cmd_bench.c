@@ -53,8 +53,8 @@ static const struct option options_table[] = {
      .type = OPTION_SIZE,
      .default_text = "0",
      .unit = "B",
-     .help = "for small vectors, time more calls than --iters, until they have reduced this many bytes in total or "
-             "there are 100 calls"},
+     .help = "get steadier times for small vectors by timing more calls than --iters: as many as it takes to reduce "
+             "this many bytes in total, up to 100 calls"},
     {.key = "repeats",
      .group = "measurement",
      .type = OPTION_INT,

@@ -7,8 +7,9 @@
 static const char head[] =
     "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
     "Writes a checkpoint's model for PyTorch, averaged over its workers.\n"
-    "Some methods also save worker 0's last model in the file final-model. If that file is converted and\n"
-    "the average cannot be recovered, the output is worker 0's model, and a note says so.\n";
+    "Some methods update the model after the last checkpoint, and save only worker 0's result, in the\n"
+    "file final-model. If you convert that file and the workers' models differed, as with noloco, you\n"
+    "get worker 0's model instead of the average, and a note says so (see docs/training/weights.md).\n";
 
 static const struct option options_table[] = {
     {.key = "save", .type = OPTION_STRING, .help = "safetensors file to write"},

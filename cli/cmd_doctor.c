@@ -31,8 +31,8 @@ static const struct option options_table[] = {
      .default_text = "30",
      .min = 0.1,
      .max = 86400,
-     .help = "time limit for each wait for other workers, and for each check. A check always gets at least 20 s, and "
-             "the test of one link gets a quarter of the limit"},
+     .help = "how long doctor waits for other workers, and how long each of its checks may take (but at least 20 s). A "
+             "link between hosts counts as failed if a round trip takes over a quarter of this time"},
     {.key = NULL},
 };
 

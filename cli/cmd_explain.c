@@ -52,7 +52,8 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 1e6,
-     .help = "count the bytes of a run with this many steps (default: one period of the method and its graph)"},
+     .help = "count the bytes that a training method sends in this many steps (default: the number of steps after "
+             "which its pattern of exchanges repeats)"},
     {.key = "seed",
      .type = OPTION_INT,
      .default_text = "1",

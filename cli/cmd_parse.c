@@ -15,8 +15,8 @@
 static const char head[] =
     "usage: chorale parse KIND TEXT\n"
     "       chorale parse option COMMAND [options]\n"
-    "Prints the plain form of a value, one entry per line, for scripts (see docs/values.md).\n"
-    "An invalid value exits with 2 and one line on stderr.\n\n"
+    "Expands units and ranges for scripts: for example, `chorale parse counts 2..8:x2` prints 2, 4 and 8,\n"
+    "one per line (see docs/values.md). For an invalid value, it prints an error and exits with 2.\n\n"
     "kinds:\n"
     "  counts       whole numbers and ranges, such as '4, 8' or 1..128:x2\n"
     "  whole        a whole number, such as 1e3 or 10k\n"

@@ -51,7 +51,7 @@ static const struct option options_table[] = {
      .default_text = "0",
      .min = 0,
      .max = 100000,
-     .help = "training steps to simulate; 0 = the steady state, over whole periods of the method and its graph"},
+     .help = "training steps to simulate; 0 = report the average step of a long run, after any warm-up"},
     {.key = "efficiency",
      .group = "training",
      .type = OPTION_STRING,
@@ -95,8 +95,9 @@ static const struct option options_table[] = {
      .type = OPTION_CHOICE,
      .default_text = "none",
      .choices = STAGING_NAMES,
-     .help = "in training, simulate the copies between GPU and host memory that chorale's own algorithms need: "
-             "vector = of whole buckets, as in chorale.launch; segments = pipelined, as in chorale train"},
+     .help = "in training, add the time that chorale's own algorithms need to copy gradients between GPU and host "
+             "memory: vector = each bucket is copied whole, as in chorale.launch; segments = it is copied in pieces "
+             "while other pieces are sent, as in chorale train"},
     {.key = "overlap",
      .group = "exchange",
      .type = OPTION_CHOICE,

@@ -18,9 +18,9 @@ static const char head[] =
     "  bitwise identical  all workers get exactly the same result.\n"
     "  same order         all elements are summed in the same order.\n"
     "  whole inputs       no partial sum is sent.\n"
-    "For a training method, verify proves every exchange, checks the method's operations statically, and\n"
-    "tests them on a toy problem. It does not run the trainer, so it checks neither the handling of NaNs\n"
-    "nor the bytes sent. Two arguments cover several cases:\n"
+    "For a training method, verify proves each allreduce or gossip exchange correct, and checks the\n"
+    "method's update rule by analysis and on a toy problem. It does not run chorale train, so it checks\n"
+    "neither the handling of NaNs nor the bytes sent. These arguments start several proofs at once:\n"
     "  --method=auto           every schedule chosen for vectors from 4 B to 1 GiB is proved.\n"
     "  --collective=broadcast  every root is proved, unless you name one, as in broadcast:root=2.\n"
     "An asynchronous method is tested on random timelines with stragglers, failures and joining workers.\n";

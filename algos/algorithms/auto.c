@@ -55,11 +55,11 @@ static const struct option auto_options[] = {
     FIGURE("reduce", "0.012", "ns/B", 0, "reduction time per byte"),
     FIGURE("overhead", "0.12", "us", 0, "CPU time per message sent or received"),
     FIGURE("inter-latency", NULL, "us", 0,
-           "latency per message between nodes that auto assumes (default: the option latency=, but at least 25 us if "
-           "workers share a node)"),
+           "latency of a message between nodes, which auto uses to predict each algorithm's time. The default is the "
+           "value of latency=, raised to at least 25 us if a node has several workers"),
     FIGURE("inter-bandwidth", NULL, "GB/s", 1e-6,
-           "network bandwidth per node and direction that auto assumes (default: the option bandwidth=, but at most "
-           "3 GB/s if workers share a node)"),
+           "network bandwidth of a node in each direction, which auto uses to predict each algorithm's time. The "
+           "default is the value of bandwidth=, limited to 3 GB/s if a node has several workers"),
     FIGURE("far-latency", "20000", "us", 0, "latency per message between sites"),
     FIGURE("far-bandwidth", "0.118", "GB/s", 1e-6, "bandwidth per site and direction"),
     {.key = "release",

@@ -47,8 +47,9 @@ static const struct option hierarchical_options[] = {
      .type = OPTION_CHOICE,
      .choices = "auto|nodes|sites",
      .default_text = "auto",
-     .help = "the groups that form the hierarchy: nodes or sites (groups of nodes). The algorithm intra= runs within "
-             "each group, and inter= between the groups; auto = sites if there are several"},
+     .help =
+         "the groups that form the hierarchy: nodes or sites (groups of nodes). The algorithm intra= runs within each "
+         "group, and inter= between the groups; auto = sites if the job has several sites, and otherwise nodes"},
     {.key = NULL},
 };
 

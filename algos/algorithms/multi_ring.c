@@ -28,8 +28,9 @@ static const struct option multi_ring_options[] = {
      .min = 1,
      .max = 64,
      .help = "number of rings; with more than 2, workers also send to non-adjacent ranks"},
-    OVER_OPTION("workers = the rings visit all workers in different orders; nodes or sites = every ring visits those "
-                "in the same order, and the rings differ only inside each"),
+    OVER_OPTION("how the rings are routed: workers = the rings visit the workers in different orders; nodes = all "
+                "rings go from node to node in the same order, and differ only within a node; sites = likewise for "
+                "sites (groups of nodes)"),
     {.key = NULL},
 };
 

@@ -30,8 +30,9 @@ static const struct option rhd_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "whole",
      .choices = "whole|split",
-     .help = "how pairs of workers merge if the worker count is not a power of two: "
-             "whole (one worker adds both vectors) or split (each adds half of the elements)"},
+     .help = "if the worker count is not a power of two, some workers first add their vectors in pairs, and only one "
+             "of each pair continues: whole = one worker of the pair does all these additions; split = each does half "
+             "of them"},
     HALVING_ORDER_OPTION,
     {.key = NULL},
 };

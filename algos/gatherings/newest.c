@@ -22,7 +22,7 @@ static double newest_gather(const struct gathering_input *now, enum attendance *
 
 const struct gathering gathering_newest = {
     .name = "newest",
-    .summary = "each worker fetches the outer state from its most recent updater",
+    .summary = "a worker gets the shared model from the worker that updated it last",
     .source = "Liu et al. 2024",
     .style = GATHERS_NEWEST,
     .gather = newest_gather,

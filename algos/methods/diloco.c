@@ -41,11 +41,11 @@ static const struct option diloco_options[] = {
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS,
-     .help = "number of parts of the model that are exchanged in turn, as in Streaming DiLoCo; must not exceed the "
-             "option period="},
+     .help = "number of parts of the model that are exchanged at different steps of the period, as in Streaming "
+             "DiLoCo; must not exceed the option period="},
     STEPS_OPTION("late", "0", 0,
-                 "delay in steps before an outer step is applied, which overlaps the exchange with compute; less than "
-                 "the period"),
+                 "delay: the workers keep training for this many steps while the allreduce runs, and apply the outer "
+                 "step only then; must be less than period="),
     {.key = "keep",
      .type = OPTION_REAL,
      .default_text = "0",
@@ -55,15 +55,17 @@ static const struct option diloco_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "immediate",
      .choices = "immediate|delayed",
-     .help = "for asynchronous DiLoCo (inner=newest): immediate = one outer step whenever a worker finishes its "
-             "local steps; delayed = one outer step with the sum of every n such results, for n workers"},
+     .help = "for asynchronous DiLoCo (inner=newest): immediate = an outer step follows whenever a worker finishes its "
+             "local steps; delayed = with n workers, n outer gradients are summed as they arrive, and then applied in "
+             "one outer step"},
     {.key = "stripes",
      .type = OPTION_INT,
      .default_text = "1",
      .min = 1,
      .max = MAX_FRAGMENTS / 2.0,
-     .help = "number of evenly spaced blocks of layers that make up each of the model's fragments; with 2 fragments "
-             "and 2 stripes, the first fragment has blocks 1 and 3 of 4"},
+     .help =
+         "number of separate blocks of layers in each fragment (see fragments=). For example, fragments=2,stripes=2 "
+         "cuts the model into 4 blocks: blocks 1 and 3 are exchanged together, and so are blocks 2 and 4"},
     {.key = NULL},
 };
 

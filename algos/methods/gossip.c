@@ -23,7 +23,8 @@ static const struct option gossip_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "adapt-then-combine",
      .choices = "adapt-then-combine|overlapped",
-     .help = "average with the neighbours after the optimizer step, or overlapped with the forward and backward pass"},
+     .help = "when a worker exchanges models with its neighbours: adapt-then-combine = after the optimizer step; "
+             "overlapped = during the forward and backward pass"},
     STEPS_OPTION("period", "0", 0, "number of steps between global model averages; 0 = never"),
     STEPS_OPTION("warmup", "0", 0, "synchronous steps at the start of training"),
     {.key = "final",
@@ -39,8 +40,8 @@ static const struct option gossip_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "metropolis",
      .choices = "metropolis",
-     .help = "rule for the mixing weights of the graphs ring and one-peer-exponential; there is only one rule, so "
-             "you need not set it. Other graphs define their own weights"},
+     .help = "you need not set this option, because it has only one value. It names the formula by which the graphs "
+             "ring and one-peer-exponential weight the neighbours' models"},
     {.key = NULL},
 };
 

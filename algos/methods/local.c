@@ -19,9 +19,9 @@ static const struct option local_options[] = {
      .help = "allreduce algorithm or partner selection rule for averaging the models"},
     STEPS_OPTION("period", "8", 1, "number of local steps between model averages"),
     STEPS_OPTION("warmup", "0", 0, "synchronous steps at the start of training"),
-    STEPS_OPTION(
-        "late", "0", 0,
-        "delay in steps before an average is applied, which overlaps the exchange with compute; at most the period"),
+    STEPS_OPTION("late", "0", 0,
+                 "delay: the workers keep training for this many steps while the allreduce runs, and apply the average "
+                 "of their models only then; must not exceed period="),
     {.key = "momentum",
      .type = OPTION_CHOICE,
      .default_text = "keep",

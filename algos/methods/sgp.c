@@ -26,9 +26,9 @@ static const struct option sgp_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "adapt-then-combine",
      .choices = "adapt-then-combine|overlapped|combine-then-adapt",
-     .help = "when to add the neighbours' models: adapt-then-combine = after the optimizer step; overlapped = one "
-             "step later; combine-then-adapt = before the optimizer step. The last two overlap the exchange with "
-             "compute"},
+     .help = "when a worker mixes its neighbours' models into its own: adapt-then-combine = right after the optimizer "
+             "step; overlapped = after the next optimizer step; combine-then-adapt = before the optimizer step. With "
+             "the last two values, the models are sent during the forward and backward pass"},
     {.key = NULL},
 };
 

@@ -47,9 +47,9 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_CHOICE,
      .choices = "platform|gpu",
-     .help = "simulated time to sum, encode and average vectors: platform = as the platform file states; gpu = at "
-             "most the time that a GPU needs. The default is gpu with --parameters or a GPU's profile, unless "
-             "chorale calibrate has measured the time for sums"},
+     .help = "speed at which the simulator assumes that gradients are summed, compressed and averaged: platform = the "
+             "speeds in the platform file; gpu = at least a GPU's speed of 100 GB/s. The default is gpu if you give "
+             "--parameters or a GPU's profile, unless chorale calibrate has measured the platform's own speed"},
     {.key = "intra-rate",
      .type = OPTION_STRING,
      .help = "bandwidth within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: from "
@@ -76,9 +76,9 @@ const struct option simulator_options[] = {
     {.key = "library-overhead",
      .group = "costs",
      .type = OPTION_FLAG,
-     .help = "if the platform was fitted to NCCL or MPI logs, assume that chorale's own algorithms have that "
-             "library's overhead too. This is already the case in chorale plan, and for a platform file with the "
-             "line `derived overhead`"},
+     .help = "if chorale calibrate made the platform from NCCL or MPI logs, add the overhead seen in those logs to the "
+             "predicted times of chorale's own algorithms too. You do not need this flag in chorale plan, or if the "
+             "platform file contains the line `derived overhead`"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };

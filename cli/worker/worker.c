@@ -36,8 +36,8 @@ const struct option worker_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "auto",
      .choices = "auto|none|core|socket",
-     .help = "CPU binding of each worker. `auto` binds workers to cores if they use more than half of the host's "
-             "cores, but keeps any binding set by the launcher"},
+     .help = "CPU binding of each worker. `auto` keeps a binding that the launcher has set. Otherwise it binds the "
+             "workers to cores if together they use more than half of the host's cores"},
     {.key = "transport",
      .group = "network",
      .type = OPTION_CHOICE,
@@ -52,8 +52,9 @@ const struct option worker_options[] = {
     {.key = "interface",
      .group = "network",
      .type = OPTION_STRING,
-     .help = "network interfaces or RDMA adapters, such as eth0 or mlx5_0,mlx5_1 (default: the fastest adapters; for "
-             "tcp, lo on one host and else the interface that reaches rank 0)"},
+     .help = "network interfaces or RDMA adapters, such as eth0 or mlx5_0,mlx5_1 (default: the fastest adapters; with "
+             "--transport=tcp, the interface that reaches rank 0, or the loopback interface if all workers are on one "
+             "host)"},
     {.key = "segment",
      .group = "network",
      .type = OPTION_SIZE,
@@ -68,9 +69,9 @@ const struct option worker_options[] = {
      .type = OPTION_INT,
      .min = 1,
      .max = 64,
-     .help = "number of receives posted in advance, which limits the segments in flight from one peer on one lane, "
-             "the equivalent of an NCCL channel (default 4). With --transport=tcp or net and no GPU, the default is "
-             "8, or 32 if a round trip to rank 0 takes over 0.1 ms"},
+     .help = "maximum number of message segments (see --segment) that can be in flight from one peer on one channel; "
+             "channels are parallel streams, as in NCCL (default 4). With --transport=tcp or net and no GPU, the "
+             "default is 8, or 32 if a round trip to rank 0 takes over 0.1 ms"},
     {.key = "nodes",
      .group = "network",
      .type = OPTION_STRING,
@@ -79,8 +80,9 @@ const struct option worker_options[] = {
     {.key = "inject",
      .group = "network",
      .type = OPTION_STRING,
-     .help = "add network delays, stragglers or worker failures, separated by commas: delay=50us delays every "
-             "message, and straggler=2:1.5 makes rank 2 take 1.5 times as long. See docs/running.md for all faults"},
+     .help =
+         "add network delays, stragglers or worker failures, separated by commas: delay=50us delays every message, and "
+         "straggler=2:1.5 makes rank 2 a straggler that takes 1.5 times as long. See docs/running.md for all faults"},
     {.key = "deadline",
      .group = "network",
      .type = OPTION_SECONDS,

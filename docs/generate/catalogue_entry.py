@@ -21,23 +21,23 @@ TRAITS = {
     "size-dependent": "selects its schedule by the size of the vector",
     "period": "changes its schedule from step to step",
     "inexact": "lets the workers' results differ",
-    "halves": "first reduces and then distributes the result",
+    "halves": "computes the sum in one phase and distributes it in a second",
     "equal-bits": "gives all workers bitwise identical results",
-    "same-order": "sums all elements in the same order",
+    "same-order": "adds the workers' values in the same order for every element",
     "whole-inputs": "never sends partial sums",
     "needs-file": "needs an input file",
-    "rotates": "gives every rank the same schedule, shifted by its rank",
+    "rotates": "makes all workers send in the same pattern relative to their own rank",
     "allreduce": "communicates by allreduce",
     "mixing": "communicates with neighbours in a gossip graph",
-    "push-sum": "divides each model by a scalar weight to correct uneven mixing (push-sum)",
-    "conserves-mean": "preserves the mean of the workers' models when it communicates",
+    "push-sum": "uses push-sum to correct for mixing weights that do not sum to 1",
+    "conserves-mean": "leaves the average of all workers' models unchanged by an exchange",
     "needs-sgd": "needs SGD or Nesterov as the optimizer",
     "doubly-stochastic": "is doubly stochastic",
     "column-stochastic": "must be column stochastic",
     "symmetric": "is symmetric",
     "static": "is the same in every step",
 }
-METHOD_TRAITS = {**TRAITS, "inexact": "lets the workers' models differ between steps"}
+METHOD_TRAITS = {**TRAITS, "inexact": "lets the workers hold different models"}
 
 
 def link(name: str, page: str = "") -> str:

@@ -40,16 +40,16 @@ time for large vectors. In the descriptions, p is the number of workers and lg i
 base 2.
 """
 ALGORITHM_PROPERTIES = """
-The descriptions below list each algorithm's properties with default options. Two properties decide
-which other features an algorithm supports. An algorithm that sums all elements in the same order
-accepts `deterministic=1`, and one that never sends partial sums works with every
+The descriptions below list each algorithm's properties with default options. If an algorithm adds
+the workers' values in the same order for every element, it accepts the option `deterministic=1`. If
+it never sends partial sums, which are sums over only some of the workers, it works with every
 [wire format](wire-formats.md), including top-k and sign compression. All algorithms have this
 option:
 """
 SPECIAL = """
 The following names are accepted wherever an allreduce algorithm is, but they are not algorithms
-themselves. They choose among the algorithms above, skip the communication, or load a schedule of
-sends and receives from a file.
+themselves. For example, `auto` chooses one of the algorithms above for each vector size, and `none`
+skips the communication.
 """
 LIBRARIES = """
 These names make `chorale bench` and `chorale train` call another library's allreduce, so that you
@@ -60,8 +60,9 @@ A preset is a name for an algorithm with particular options, and it accepts furt
 `two-dimensional:group=4`. The presets below correspond to the communicators of ChainerMN.
 """
 COLLECTIVES = """
-libchorale and the PyTorch backend use these schedules for the collectives other than allreduce. To
-inspect or verify one, pass `--collective=NAME` to `chorale explain` or `chorale verify`.
+chorale's C library and its PyTorch backend use the following algorithms for other collectives, such
+as broadcast and allgather. To inspect or verify one, pass `--collective=NAME` to `chorale explain`
+or `chorale verify`.
 """
 
 
@@ -122,11 +123,11 @@ default [gossip graph](graphs.md) and the default period, which is the number of
 exchanges.
 """
 METHOD_OPTIONS = """
-Several methods have the options `inner` and `graph`. `inner` selects the
-[allreduce algorithm](algorithms.md) that computes exact means, and `graph` selects the
-[gossip graph](graphs.md). Where the description says so, these options also accept a
-[partner selection rule](partner-selection.md), which makes the method asynchronous. A value that
-has options of its own needs brackets, as in `gossip:graph=[torus:rows=2]`.
+A method that averages over all workers has the option `inner`, which selects its
+[allreduce algorithm](algorithms.md), as in `diloco:inner=rhd`. A method that averages with
+neighbours has the option `graph`, which selects its [gossip graph](graphs.md). Some methods become
+asynchronous if you set one of these options to a [partner selection rule](partner-selection.md). A
+value that has options of its own needs brackets, as in `gossip:graph=[torus:rows=2]`.
 """
 METHOD_PRESETS = """
 A preset is a name for a method with particular options, and it accepts further options, as in
@@ -185,13 +186,17 @@ GRAPH_COLUMNS = f"""
 The table is for {WORKERS} workers and default options. "Peers" is the largest number of neighbours
 that a worker has in one step. "Period" is the number of steps after which the mixing matrices
 repeat. "Spectral gap" is the fraction by which one step shrinks the differences between the
-workers' models, so a larger gap means faster consensus. Some graphs instead reach the exact mean
-after a fixed number of steps. In the descriptions, n is the number of workers.
+workers' models, so a larger gap means faster consensus. "Exact after 4 steps" means that 4 steps of
+averaging give every worker the exact mean of all models. In the descriptions, n is the number of
+workers.
 """
 GRAPH_OPTIONS = """
-A graph is *column stochastic* if the columns of its mixing matrices sum to 1, which preserves the
-mean of the workers' models. It is *doubly stochastic* if the rows also sum to 1. Methods need a
-doubly stochastic graph unless they use push-sum, as `sgp` does. All graphs have this option:
+In a mixing matrix, entry (i, j) is the weight that worker i gives to worker j's model. A graph is
+*column stochastic* if each column sums to 1, so that mixing does not change the average of all
+workers' models. It is *doubly stochastic* if each row also sums to 1. Most methods need a doubly
+stochastic graph, but for a push-sum method such as `sgp`, a column stochastic one is enough.
+
+All graphs have this option:
 """
 
 
@@ -235,15 +240,22 @@ def _graphs(catalogue: Catalogue) -> str:
 
 RULES = """
 This page lists the partner selection rules with their options and papers. Such a rule makes a
-training method asynchronous, because it chooses the participants of each exchange by when the
-workers finish their steps. One such exchange is called a *meeting*. Name the rule in the method's
-option `graph` or `inner`, as in `--method=gossip:graph=pair` or
-`--method='diloco:inner=[quorum:count=12]'`. The guide to [asynchronous methods](../asynchronous.md)
-has examples.
+training method asynchronous: workers exchange with whoever is ready, instead of waiting for fixed
+partners. For example, with `quorum:count=12`, the first 12 of 16 workers to finish their steps can
+average their models without the other 4. One such exchange is called a *meeting*.
+
+A rule takes the place of the method's gossip graph or allreduce algorithm, as the guide to
+[asynchronous methods](../asynchronous.md) shows. The option that you set depends on the method:
 """
+RULE_PLACES = [
+    "`gossip` and `noloco` normally average with neighbours in a graph, so give them the rule as "
+    "`graph=`, as in `--method=gossip:graph=pair`.",
+    "`local` and `diloco` normally average with an allreduce, so give them the rule as `inner=`, "
+    "as in `--method='diloco:inner=[quorum:count=12]'`.",
+]
 RULE_COLUMNS = """
 The table lists the partner selection rules and the [training methods](methods.md) that accept each
-one. Scripts find the rules in the field `gatherings` of `chorale list --json`.
+one. In the output of `chorale list --json`, the same list is under the key `gatherings`.
 """
 
 
@@ -254,6 +266,7 @@ def _partner_selection(catalogue: Catalogue) -> str:
         rows.append([link(entry["name"]), markdown.codes(entry["methods"].split()), summary(entry)])
     body = [
         *paragraphs(RULES),
+        markdown.bullets(RULE_PLACES),
         "## Summary",
         *paragraphs(RULE_COLUMNS),
         markdown.table(["Rule", "Methods", "Who takes part in an exchange"], rows),
@@ -266,10 +279,10 @@ def _partner_selection(catalogue: Catalogue) -> str:
 # ---- wire formats ----
 
 WIRE_FORMATS = """
-This page lists the wire formats with their options and papers. A wire format is the encoding in
-which float32 gradients or parameters are sent, so it selects the compression. Choose one with
-`--wire=NAME`, and append its options after a colon, as in `--wire=top-k:ratio=0.03`. The guide to
-[compression](../compression.md) has examples.
+This page lists the wire formats with their options and papers. A wire format determines how float32
+gradients or parameters are compressed for sending, for example by rounding them to 16 bits. Choose
+one with `--wire=NAME`, and append its options after a colon, as in `--wire=top-k:ratio=0.03`. The
+guide to [compression](../compression.md) has examples.
 """
 WIRE_COLUMNS = """
 "Relative size" is the size of an encoded vector of 1 MiB divided by its size in float32, with
@@ -278,9 +291,9 @@ feedback*, a worker keeps the compression error, called the residual, and adds i
 that it sends.
 """
 WIRE_ALGORITHMS = """
-Some formats, such as `top-k`, cannot encode a partial sum of several workers' vectors, so they need
-an allreduce algorithm that never sends partial sums.
-These algorithms are {names}.
+Most allreduce algorithms, such as `ring`, pass on partial sums, which are sums over only some of
+the workers. Some formats, such as `top-k`, cannot encode these, so they need an algorithm that
+never sends partial sums. These algorithms are {names}.
 """
 
 

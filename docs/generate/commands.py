@@ -50,9 +50,9 @@ This page lists chorale's commands, and each command has a page with all its opt
 command for a question, see [Which command to use](../overview.md).
 """
 LAUNCHERS = """
-Two Python modules run your own PyTorch script with one of chorale's training methods. A third
-command, `python3 -m chorale`, has no options. It checks the installation by running an allreduce
-and, if PyTorch is installed, a DDP step on two workers.
+The two Python modules in this table run your own PyTorch script with one of chorale's training
+methods. To check the installation first, run `python3 -m chorale`, which has no options. It tests
+an allreduce and, if PyTorch is installed, a DDP step on two workers.
 """
 CONVENTIONS = [
     "`chorale COMMAND --help` prints the most common options of a command, and `--help=all` prints "

@@ -14,8 +14,8 @@ order to [run an unchanged training script](../pytorch.md). Consult it if you su
 with another library that patches PyTorch, or after you upgrade PyTorch.
 
 chorale uses PyTorch's public hooks where they exist, and patches PyTorch only where they do not. A
-patch lasts until the process ends. Some patches depend on private names, and if a new PyTorch
-release lacks such a name, chorale prints one line that names it.
+patch lasts until the process ends. Some patches replace private attributes of PyTorch. If your
+PyTorch release lacks such an attribute, chorale prints a line that says which one is missing.
 [_patches.py](../../python/chorale/_patches.py) applies all patches.
 
 Each heading below states when its patches are applied, and each item names the patched attributes
@@ -23,8 +23,9 @@ and the purpose of the patch. The two launchers are
 [`chorale.launch`](commands/launch.md) and [`chorale.simulate`](commands/simulate.md), and `Method`
 is [`chorale.torch.Method`](python/torch.md#choraletorchmethod).
 
-Under a method such as gossip, the replicas of the model differ. The patches that "store one
-replica" keep `torch.distributed.checkpoint` from mixing their tensors.
+`torch.distributed.checkpoint` assumes that all replicas of the model are equal, and may save each
+tensor from a different replica. Under a method such as gossip the replicas differ, so the patches
+marked "store one replica" make it save all tensors from the same replica.
 """
 
 

@@ -48,8 +48,8 @@ PAGES = [
         [`Group`](#choralegroup), which corresponds to an MPI communicator.
 
         The argument `spec` selects a collective's [algorithm](../algorithms.md), such as `"ring"`
-        or `"k-nomial:radix=8"`. The docstrings call an algorithm a *schedule*, and the group's
-        timeout its *deadline*.
+        or `"k-nomial:radix=8"`. On this page, *schedule* is another word for such an algorithm, and
+        *deadline* means the timeout of a group's calls.
 
         A group's attributes `rank` and `size` are the worker's rank and the number of workers, and
         `description` names the transport in use. The examples on this page assume that `group` is
@@ -64,7 +64,11 @@ PAGES = [
         """The module `chorale.torch` connects chorale to PyTorch. Use its backend or its DDP hook
         to change the allreduce algorithm, and [`Method`](#choraletorchmethod) to train with a
         method such as DiLoCo or gossip. [Use chorale from PyTorch](../../pytorch.md) has
-        complete examples.""",
+        complete examples.
+
+        The backend passes the calls that chorale does not implement to gloo. To see which library
+        ran your calls, print `chorale.torch.counts`, which counts them by the name of the call and
+        its *route*, that is, by whether chorale or gloo ran it.""",
         [Part("chorale.torch")],
     ),
     Page(
@@ -99,9 +103,9 @@ PAGES = [
         libchorale nor matplotlib. The functions that are described here raise an exception with a
         one-line message if the file is missing or damaged.
 
-        For a script that must work with later releases, import these functions from
-        `chorale.plots.runs` and `chorale.plots.networks`. Those modules export the same functions,
-        and their paths are covered by the [compatibility promise](../../compatibility.md).""",
+        The module paths below `chorale.results` may change in a later release. In a script that
+        must keep working, import the same functions from `chorale.plots.runs` and
+        `chorale.plots.networks`, whose paths [will not change](../../compatibility.md).""",
         [
             Part("chorale.results.runs", ["load"]),
             Part("chorale.results.networks", ["rows_of", "of_sweeps", "Network"]),

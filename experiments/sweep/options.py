@@ -43,14 +43,15 @@ USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
 Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
 runs.csv, scaling.png, efficiency.png and report.html to --out. Repeat the command to resume.
-A cell is one algorithm at one worker count in one of these modes (default counts in parentheses):
+In messages, a "cell" is the measurement of one algorithm at one worker count.
+--modes selects how the times are obtained (each mode's default worker counts are in parentheses):
   simulated  predicts the times from --platform and --profile (2,4,8,16,32,64,128)
   emulated   sends real data over limited links, and sleeps for --profile's compute times (1,4,8)
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
   measured   really trains --model; by default between emulated hosts (1,2)
-A training method such as diloco uses the allreduce that simulates fastest, unless you set inner=.
+A method such as diloco gets the allreduce that is fastest on --platform, unless you set its inner=.
 Exit codes: 0 done, or job submitted; 1 a run or the plot failed; 2 wrong usage; 130 interrupted.
-See docs/sweep.md and docs/cluster.md, which an installation has in share/chorale.
+See docs/sweep.md and docs/cluster.md (installed under share/chorale).
 """
 
 
@@ -174,12 +175,12 @@ GROUPS = {
         Option("name", "default", "instead of --out: name of the output folder inside --results", name),
         Option("results", "results", "parent folder of the output folder that --name names", FILE),
         Option("keep", None, "when resuming, also reuse the results of other builds or releases of chorale", FLAG),
-        Option("defaults", None, "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current; with --keep, the release of the latest stored result)", choice("current", *reversed(defaults.EARLIER))),
+        Option("defaults", None, "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current, but with --keep, the release that wrote the latest result in --out)", choice("current", *reversed(defaults.EARLIER))),
         Option("allow-fallbacks", None, "on a cluster, skip the network test, and continue even if a run falls back to a slow path, such as TCP instead of RDMA", FLAG),
         Option("retry", None, "repeat the measurements that are marked as uncertain", FLAG),
     ],
     "timing": [
-        Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco. The default is 10, but 3 in the `emulated` mode, 8 with --measured-link and 200 on GPUs, and at least 32 for an asynchronous method", whole(2, 1000000)),
+        Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco. The default is 10 steps, but 3 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs. For an asynchronous method, the default is at least 32", whole(2, 1000000)),
         Option("timing-skip", None, "untimed steps at the start of each run (default 2; 1 in the `emulated` mode, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
         Option("repeats", "1", "minimum number of runs per algorithm and worker count", whole(1, 1000)),
         Option("cell-seconds", "30", "time limit for repeating a noisy measurement of one algorithm at one worker count", whole(0, 10**6, "time")),

@@ -166,8 +166,8 @@ static const struct setting table[] = {
         "augmentation of training images (default crop-flip for colour photographs, otherwise none)"),
     ROW("shard", CUSTOM(describe_shard), RESULT, "data", STRING("global"),
         "how the data is split among workers: global = reshuffled every epoch; fixed = each worker keeps one random "
-        "share; label = sorted by label; dirichlet:ALPHA = random class proportions, more strongly non-IID for a "
-        "smaller ALPHA"),
+        "share; label = the data is sorted by class before it is split; dirichlet:ALPHA = random class proportions, "
+        "more strongly non-IID for a smaller ALPHA"),
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
     ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("4", 1, DATA_RULES_NEWEST),
@@ -231,9 +231,9 @@ static const struct setting table[] = {
     ROW("warmup-lr", FIELD(warmup_lr), COMPARED, MODEL, REAL("0", 0, 1e6),
         "learning rate at the start of the warm-up; not scaled with the batch"),
     ROW("lr-cap", FIELD(lr_cap), RESULT, MODEL, CHOICE("yes", "no|yes"),
-        "keep a small batch's learning rate from falling during the warm-up or rising during the decay. If "
-        "--warmup-lr or --lr-end lies between the batch-scaled learning rate and a larger --lr, it is lowered to the "
-        "scaled rate"),
+        "lower --warmup-lr and --lr-end to the batch-scaled learning rate if they lie between that rate and a larger "
+        "--lr. For example, a global batch of 64 scales --lr=0.1 down to 0.025. --warmup-lr=0.05 then becomes 0.025, "
+        "so that the learning rate does not fall during the warm-up"),
 
     ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, "none|bucket"),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
@@ -245,9 +245,9 @@ static const struct setting table[] = {
         "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01; see chorale list (default "
         "f32, or the method's own)"),
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
-        "error feedback for compressed gossip whose neighbours change from step to step: shared = one vector of "
-        "compression errors for all steps; per-turn = one for each step of the graph's cycle, which takes more "
-        "memory"),
+        "how a worker stores the compression error that it adds to a later message (error feedback), if its gossip "
+        "neighbours change from step to step: shared = in one vector for all neighbours; per-turn = in a separate "
+        "vector for each step of the graph's repeating cycle, which takes more memory"),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, replacing older ones; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
@@ -282,11 +282,11 @@ static const struct setting table[] = {
         "write the measured layer times to this file, for --device=replay and chorale sim"),
 
     ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(NULL),
-        "checkpoint interval: epoch, a number of steps, end or never (default epoch with --out). SIGTERM also saves "
-        "one, except with never"),
+        "checkpoint interval: epoch, a number of steps, end or never (default epoch with --out). SIGTERM also saves a "
+        "checkpoint, except with --checkpoint=never"),
     ROW("resume", FIELD(resume), WORKERS, "checkpoints", STRING(NULL),
-        "resume from the newest valid checkpoint in --out, or from this file or folder. Extending a run needs "
-        "--lr-schedule=constant or --decay-epochs",
+        "resume from the newest valid checkpoint in --out, or from this file or folder. You can resume with more "
+        "--steps or --epochs only if the run was started with --lr-schedule=constant or --decay-epochs",
         .option.bare = "", CUSTOM(describe_resume)),
     ROW("change-workers", FIELD(change_workers), WORKERS, "checkpoints", FLAG,
         "allow --resume with a different worker count or batch size"),
@@ -310,8 +310,8 @@ static const struct setting table[] = {
         "replay an asynchronous run from the file meetings.txt in its output folder, which lists the workers of each "
         "exchange. Without --platform, the replay runs on real workers and uses the original run's --threads"),
     ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(NULL),
-        "folder of a finished run, to which simulated times for --platform and --inject are added without training "
-        "again"),
+        "output folder of a finished run: compute how long that run would take with the given --platform and --inject, "
+        "and add these times to its results without training again"),
 
     /* These values are not parsed here. They are listed so that they are compared and saved like the options above. */
     {.option.key = "seed", FIELD(seed), .uses = RESULT, VALUE(INT, NULL)},

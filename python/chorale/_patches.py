@@ -102,8 +102,9 @@ PATCHES = (
     Patch(
         f"{_DCP}.default_planner",
         ("dedup_save_plans", "create_default_local_load_plan"),
-        "store one replica of the model even if torch caches its save plans, and load checkpoints "
-        "that lack the training method's state",
+        "make a distributed checkpoint store one replica of the model, even if torch reuses the "
+        "plan of an earlier save. The patch also lets you load a checkpoint that was saved "
+        "without the training method's state",
         _DIFFERING,
     ),
     Patch(

@@ -69,9 +69,10 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
         "--ready",
         type=_units.rising_shares,
         metavar="LIST",
-        help="when each of DDP's gradient buckets is ready, as fractions of a step's compute time, "
-        "such as 0.5,0.8,1 (default: measured if the compute time is measured, or else spread "
-        "over the last two thirds of the step)",
+        help="when each of DDP's gradient buckets is ready: 0.5,0.8,1 means after 50, 80 and 100 "
+        "percent of a step's compute time. By default, these times are measured along with "
+        "the compute time; if you give the compute time, they are spread over its last two "
+        "thirds",
     )
     parser.add_argument(
         "--reduce-on",

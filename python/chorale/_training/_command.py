@@ -101,11 +101,11 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(
             "--carrier",
             choices=CARRIERS,
-            help="communication backend for the method: chorale = chorale's own library, through "
-            "host memory; torch = the script's backend, such as NCCL, even for chorale's "
-            "allreduce algorithms. auto picks chorale if the model is on the CPU or the "
-            "script's backend is gloo or chorale, and otherwise torch (default: "
-            "CHORALE_CARRIER, or auto)",
+            help="communication backend for the method: chorale = chorale's own library, which "
+            "sends from host memory; torch = the script's backend, such as NCCL, which then "
+            "also sends the messages of chorale's allreduce algorithms. auto picks chorale "
+            "if the model is on the CPU or the script's backend is gloo or chorale, and "
+            "otherwise torch (default: CHORALE_CARRIER, or auto)",
         )
         self.add_argument(
             "--offload",

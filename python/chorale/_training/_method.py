@@ -70,8 +70,8 @@ class Method(torch.optim.Optimizer):
               module holds the average of all workers' models, in eval mode and without gradients
     every     the number of steps between evaluations; the initial and the final model are always
               evaluated
-    steps     the length of the training loop, which the simulator needs for asynchronous methods
-              and to estimate the remaining time
+    steps     the number of optimizer steps in your training loop; chorale.simulate needs this
+              number to run an asynchronous method, and to estimate the remaining time
     carrier   the communication backend: "torch" for the script's own, such as NCCL, or "chorale"
               for libchorale. The default, "auto", chooses libchorale if the model is on the CPU or
               the script uses gloo or chorale, and "torch" otherwise. CHORALE_CARRIER and the option
@@ -233,8 +233,9 @@ class Method(torch.optim.Optimizer):
     def finish(self) -> None:
         """Complete pending communication, and give every worker the average of all models.
 
-        Call finish() on all workers after the training loop. If you omit the call, it runs at the
-        end of the script, so code after the loop still sees each worker's own model.
+        Call finish() on all workers after the training loop. If you omit the call, chorale makes it
+        only when the script ends. Code after the loop, such as a final evaluation, then uses each
+        worker's own model instead of the average.
         """
         self._training.finish(extensible=True)
 
@@ -253,9 +254,9 @@ class Method(torch.optim.Optimizer):
     def load_state_dict(self, state_dict: dict) -> None:
         """Resume from a result of state_dict(). All workers must call this function.
 
-        A state that a plain torch optimizer or an asynchronous method saved restores only the
-        wrapped optimizer. The method's own state, such as DiLoCo's outer momentum, then starts
-        anew.
+        If `state_dict` was saved by a plain torch optimizer, or during training with an
+        asynchronous method, only the wrapped optimizer is restored. The training method's own
+        state, such as DiLoCo's outer momentum, then starts anew.
         """
         optimizer_state, entry = _checkpoint.split(state_dict)
         self.optimizer.load_state_dict(optimizer_state)

@@ -133,9 +133,9 @@ class Worker:
     def mix(self, tensor: Tensor, turn: int, graph: str | None = None) -> Tensor:
         """Return the weighted mean of a tensor over this worker and its gossip neighbours.
 
-        `graph` names the gossip graph, and defaults to "one-peer-exponential". `turn` is a step
-        number, such as `worker.steps`, which selects the neighbours in a graph that changes from
-        step to step. mix() does not support compression with --wire.
+        `graph` names the gossip graph, and defaults to "one-peer-exponential". Many graphs change
+        the neighbours from step to step, and `turn` says which step's neighbours to use, so you
+        normally pass `worker.steps`. mix() does not support compression with --wire.
         """
         _refuse_wire_format("mix")
         backend = _carrier.if_open(self._backend)

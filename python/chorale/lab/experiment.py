@@ -129,7 +129,8 @@ class Experiment:
     pictures: dict[str, str] = {}
     patience_s = 86400  # the time limit of one command, in seconds
 
-    # This method takes a case as keyword arguments, and returns one row or several.
+    # Define this method to measure one case of `cases()`, which it gets as keyword arguments. It
+    # returns the results as one row of the CSV file (a dictionary), or as several rows.
     measure: Callable[..., Row | Iterable[Row]]
     # This static method returns Markdown that depends on nothing but the rows.
     table: Callable[[Rows], str]
@@ -158,8 +159,9 @@ class Experiment:
     def details(rows: Rows) -> dict[str, str]:
         """Override this to return further Markdown tables for the manual, by name.
 
-        For example, a script `latency.py` can return {"sizes": table} to fill the generated section
-        `latency-sizes`, on the page that has its main table.
+        For example, if `details()` in the script `latency.py` returns `{"sizes": table}`, that
+        table goes into the section marked `latency-sizes` on the manual page that shows the
+        script's main table.
         """
         return {}
 
@@ -253,8 +255,9 @@ class Experiment:
         """Call `compute(folder)` or reuse its result, and return the result and the folder.
 
         `compute` runs once for each `key` and each build of chorale, and its result must be
-        serializable as JSON. It gets an empty folder for its files, below the subfolder of the
-        experiment's output that the argument `shelf` names. Several threads may call this method.
+        serializable as JSON. `compute` gets an empty folder for its files, inside OUT/SHELF, where
+        OUT is the experiment's output folder and SHELF is the argument `shelf`. Several threads may
+        call this method.
 
         The repr() of `key` must include everything that the result depends on, apart from chorale
         itself. Otherwise an outdated result is returned after such an input has changed.

@@ -106,7 +106,7 @@ def _not_built() -> Failure:
 def plain(kind: str, *text: str) -> list[str]:
     """Run `chorale parse KIND TEXT`, and return the lines that it prints.
 
-    The command converts a value with a unit or a range, such as 25MB, to plain numbers. This
+    `chorale parse` converts a value with a unit or a range, such as 25MB, to plain numbers. This
     function raises ValueError for invalid text, and Failure if the chorale program is missing or
     too old.
     """
@@ -285,8 +285,9 @@ class Command:
     Three optional callbacks extend the error message for an unknown option:
 
     advise         gets the unknown option's name, and returns a suggestion or None
-    missing        gets the names of the valid options that were typed, and returns a message for
-                   each required option that is absent
+    missing        a function that checks for required options; it gets the names of the valid
+                   options that the user gave, and returns an error message for each required option
+                   that is absent
     whole_command  prepends the script's name to a list of arguments, to show a corrected command
     """
 
@@ -501,8 +502,9 @@ class Command:
     def parse(self, arguments: Sequence[str], lenient: bool = False) -> Values:
         """Parse the arguments and return the options' values, or print an error and exit.
 
-        Parsing a unit or a range, such as 25MB, runs the chorale executable. If that is not built
-        yet, the script exits with an error, or with `lenient=True` the value becomes None.
+        To convert a value with a unit or a range, such as 25MB, this method runs the chorale
+        executable. If the executable is not built yet, the script exits with an error. With
+        `lenient=True`, the script continues instead, and that option's value is None.
         """
         values = Values()
         values.given = {}

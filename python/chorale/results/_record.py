@@ -396,8 +396,9 @@ current = Silence()  # _simulate/_worker.py replaces it, so always read it as `_
 def log(**values: Any) -> None:
     """Record metrics, such as an accuracy, in the CSV file and the figure of chorale.simulate.
 
-    Each keyword gets a curve, whose points are the means over the workers that log it in a step.
-    Outside chorale.simulate, for example on real workers, this function does nothing.
+    Each keyword argument, such as `accuracy=0.9`, adds a point to the curve of that name. If
+    several workers log a value in the same step, the point is the mean of their values. Outside
+    chorale.simulate, for example on real workers, this function does nothing.
 
     >>> chorale.log(accuracy=0.9)
     """

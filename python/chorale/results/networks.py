@@ -87,9 +87,9 @@ def _listed(phrases: Iterable[str]) -> str:
 class Network:
     """The results of a sweep that can be ranked against each other.
 
-    A Network holds cells, each of which is the result of one algorithm at one worker count. Its
-    cells were all obtained in the same way (see `mode`), on the same real or simulated network, and
-    with the same device, batch size and settings.
+    A Network holds one `Cell` object for each algorithm and worker count, such as ring on 8
+    workers. All these results have the same `mode` (for example, all are simulated), and the same
+    network, device, batch size and settings.
     """
 
     mode: str  # "simulated", "emulated", "replayed" or "measured"
@@ -321,8 +321,10 @@ def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Networ
 def rows_of(table: str) -> list[Row]:
     """Return the rows that chorale's rankings use from the runs.csv at this path.
 
-    If a case was measured several times, you get the row that the latest sweep used, or else the
-    newest row. Each row is a dictionary from column names to texts.
+    Each row is one line of runs.csv, as a dictionary from column names to strings. The file can
+    have several lines for the same algorithm, worker count and conditions, for example after
+    repeated sweeps. You then get the line that the latest sweep used for its results, or else the
+    newest line.
     """
     rows: list[Row] = runs.chosen(runs.load(table), runs.provenance(table))
     if not rows:

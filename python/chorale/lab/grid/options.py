@@ -162,7 +162,7 @@ _OPTIONS = [
         None,
         "repeat the comparison for each value of a setting, as in "
         "--vary=shard=global,dirichlet:0.1. The setting is an option of chorale train or of a "
-        "method, or a placeholder that you wrote, such as {lr}",
+        "method, or a placeholder such as {lr} that you wrote in a method's options or after --",
         varied,
     ),
     _repeated(
@@ -209,8 +209,8 @@ _OPTIONS = [
     Option(
         "reduce-on",
         None,
-        "simulated cost of summing gradients, as in chorale sim train "
-        "(default: gpu for --pass or a GPU's profile)",
+        "speed at which the simulator assumes that gradients are summed: the speed in the "
+        "platform file, or a GPU's (default: gpu if you give --pass or a GPU's profile)",
         choice("platform", "gpu"),
     ),
     Option(
