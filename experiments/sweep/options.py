@@ -194,7 +194,7 @@ GROUPS = {
         Option("loss-scaling", None, "fixed or dynamic loss scaling for f16 in the `measured` mode, as in chorale train"),
         Option("loaders", None, "image-loading threads per worker in the `measured` mode, as in chorale train", whole(0, 1024)),
         Option("bn", "local", "batch-norm statistics in the `measured` mode, as in chorale train"),
-        Option("threads", None, "compute threads per worker (default: the host's cores divided by the largest worker count of real training, or on a cluster by the workers per node)", whole(1, 4096)),
+        Option("threads", None, "compute threads per worker; the default on a cluster is a node's cores divided by its workers, and on one host the cores divided by the largest worker count of the mode measured", whole(1, 4096)),
     ],
     "exchange": [
         Option("bucket", None, "gradient bucket size: a size in bytes, `tensor` or `all` (default with overlap: 25M for a GPU and 4M for a CPU; otherwise `all`)", bucket),
