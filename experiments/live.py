@@ -183,10 +183,11 @@ class Live(Experiment):
 
     @staticmethod
     def highlight(rows: Rows) -> str:
-        over_ring, _ = speedups(rows)
+        over_ring, over_fewer = speedups(rows)
         return (
             f"When one worker is {MAIN_SLOWDOWN} times slower, asynchronous gossip (AD-PSGD) makes "
-            f"{over_ring} times as many iterations per second as a ring allreduce"
+            f"{over_ring} times as many iterations per second as a ring allreduce, and at most "
+            f"{over_fewer:.1f} times as many as a ring without that worker"
         )
 
 
