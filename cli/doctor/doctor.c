@@ -268,7 +268,7 @@ static void check_variables(const struct check *check, struct report *report)
         any = true;
         const bool interface = strstr(name, "_IFACE") != NULL;
         if (interface && host_interface_address(value, address) != STATUS_OK)
-            report_add(report, DOCTOR_NOTE, name, "unset it and use --interface", "%s", status_message());
+            report_add(report, DOCTOR_NOTE, name, "unset it, and pass --interface to your job", "%s", status_message());
         else
             report_add(report, interface ? DOCTOR_OK : DOCTOR_NOTE, name, "unset it unless it is intended", "%s",
                        value);

@@ -270,11 +270,15 @@ static enum status write_or_rescue(const struct trainer *trainer, const struct w
     }
     if (!path.failed && weights_write(text_string(&path), weights) >= 0)
         (void)fail(status, "--save: %s; the model is in %s instead", cause, text_string(&path));
-    else
+    else if (trainer_has_checkpoints(trainer))
         (void)fail(
             status,
             "--save: %s; the run's folder cannot take the model either: free some space, and use --out with --resume",
             cause);
+    else
+        (void)fail(status,
+                   "--save: %s; the run's folder cannot take the model either: free some space, and train again",
+                   cause);
     text_release(&path);
     return status;
 }

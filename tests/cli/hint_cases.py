@@ -42,6 +42,7 @@ PLAN = f"chorale plan --platform=ideal -n 2 {MODEL}"
 TOY = 'CHORALE_MODULES="$BUILD/toy"'  # a mock of the GPU
 MPI = "mpiexec.mpich -n 2"
 TINY_SET = f"chorale train {SMALL} --data=digits --eval=never --steps=1"
+ADD_TIMES = "chorale train --add-times=new --platform=ideal"
 INVENT = "chorale invent --bytes=1K"
 
 # A case gets those of these files that its command names.
@@ -440,46 +441,11 @@ MPI_CASES = [
         r"another (--method)",
         f"{TRAIN} -n 2 --checkpoint=1 --tolerate=1 {{}}=ring",
     ),
+    (
+        f"{MPI} {TRAIN} --out=new | --method=mpi && {ADD_TIMES} --profile=p100-fp32",
+        r"simulated: train with another (--method)",
+        f"{{kept}} {{}}=ring && {ADD_TIMES} --profile=p100-fp32",
+    ),
 ]
 
 CASES = OTHER_TOOLS + MISSING + LAYOUTS + EXCHANGES + PREDICTIONS + TRAININGS + OTHERS + DEVICES
-
-# Parts of the paths or texts of hints that no case follows, by the reason. The test still checks
-# that their options exist.
-NOT_FOLLOWED = {
-    "needs CUDA or NCCL": [
-        "nn/cuda/",
-        "nccl",
-        "needs GPU memory",
-        "a device can't",
-        "the GPUs cannot",
-        "--loss-scaling=dynamic",
-    ],
-    "needs several hosts or adapters": ["cli/doctor/", "comm/transport/", "comm/bootstrap/star.c"],
-    "depends on time, load or the machine's limits": [
-        "raise --deadline",
-        "cut short",
-        "on %ld cores",
-        "nn/data/loader.c",
-        "MiB are available",
-        "sim/calibrate.c",
-    ],
-    "needs a download, or a machine without the data set": ["data fetch"],
-    "needs a full or forbidden folder": ["nn/train/files/folder.c", "free some space"],
-    "needs a run that fails at one certain point": ["lower --lr", "for that earlier model"],
-    "needs foreign, changed or old files": [
-        "state_dict.c",
-        "cli/cmd_convert.c",
-        "have changed",
-        "has changed",
-        "--add-times: MPI",
-        "depends on the run length",
-    ],
-    "needs a simulation of minutes": [
-        "use a larger --segment",
-        "or a larger --segment",
-        "add a log of one node",
-    ],
-    "an earlier check gives the hint": ["comm/modules/mpi.c", "no profile of compute times"],
-    "is a part of another text": ["; needs --wire=f32", "unless --profile is given"],
-}

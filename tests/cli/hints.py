@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """hints.py PROGRAM - follows the hints of error messages, and checks the options that they name.
 
-hint_cases.py has the table. Messages are read from the C sources, so that a new hint is noticed.
-The hints about tables and logs belong to tables.py.
+hint_cases.py and hint_faults.py have the tables. Messages are read from the C sources, so that a
+new hint is noticed. The hints about tables and logs belong to tables.py.
 """
 
 import json
@@ -15,12 +15,14 @@ import sys
 import tempfile
 import unittest
 
-from hint_cases import CASES, FIXTURES, MPI_CASES, NOT_FOLLOWED, PLACEHOLDERS, REMOVE
+from hint_cases import CASES, FIXTURES, PLACEHOLDERS, REMOVE
+from hint_faults import FAULT_CASES, GROUPS, NOT_FOLLOWED
 
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TABLE_READERS = ("sim/logs/", "sim/unequal/", "sim/fit/", "sim/platform.", "base/formats/")
 LAYERS = "algos", "base", "cli", "comm", "nn", "sim"
+SHORT_DEADLINES = 1, 4, 16, 64  # in seconds
 
 TOKEN = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\])+'|((?:"(?:\\.|[^"\\\n])*"\s*)+)""", re.S)
 CONVERSION = re.compile(r"%[-#.*\d]*(?:ll|l|z)?[a-z]")
@@ -73,6 +75,7 @@ def shell(command, folder):
     """Run a command line as if it were pasted. Both output streams are in stdout."""
     environment = {**os.environ, "PATH": f"{PROGRAM.parent}:{os.environ['PATH']}"}
     environment["BUILD"] = str(PROGRAM.parent)
+    environment["SOURCE"] = str(ROOT)
     return subprocess.run(
         ["sh", "-c", command],
         cwd=folder,
@@ -111,12 +114,23 @@ class Hints(unittest.TestCase):
         for fixture in self.fixtures.iterdir():
             if fixture.name in command:
                 subprocess.run(["cp", "-a", fixture, folder], check=True)
-        return shell(command, folder)
+        # An expired deadline leaves a report in TMPDIR.
+        return shell(f'export TMPDIR="$PWD"; {command}', folder)
+
+    def provoke(self, command, pattern):
+        """Return a command's output. See hint_faults.py for $SHORT."""
+        if "$SHORT" not in command:
+            return self.run_in_copy(command).stdout
+        for seconds in SHORT_DEADLINES:
+            output = self.run_in_copy(command.replace("$SHORT", str(seconds))).stdout
+            if re.search(pattern, output):
+                break
+        return output
 
     def follow(self, typed, pattern, template="{kept} {}"):
         """Provoke a hint, follow each of its proposals, and return the provoked output."""
         kept, _, dropped = typed.partition(" | ")
-        output = self.run_in_copy(f"{kept} {dropped}").stdout
+        output = self.provoke(f"{kept} {dropped}", pattern)
         hint = re.search(pattern, output)
         self.assertIsNotNone(hint, output)
         self.assertTrue(hint.groups())
@@ -147,18 +161,24 @@ class Hints(unittest.TestCase):
         for command in FIXTURES:
             done = shell(command, self.fixtures)
             self.assertEqual(done.returncode, 0, f"{command}: {done.stdout}")
-        module = PROGRAM.with_name("chorale-external-mpich.so")
-        has_mpi = shutil.which("mpiexec.mpich") and module.exists()
+        cases = CASES + FAULT_CASES
+        excuses = list(NOT_FOLLOWED)
+        for group in GROUPS:
+            if shell(group.probe, self.fixtures).returncode == 0:
+                cases += group.cases
+            else:
+                excuses += group.hints
         outputs = []
-        for case in CASES + MPI_CASES if has_mpi else CASES:
+        for case in cases:
             with self.subTest(case[0]):
                 outputs.append(self.follow(*case))
         hints = self.hints()
         left = [hint for hint in hints if not any(matches(hint[1], out) for out in outputs)]
         print(f"{len(hints) - len(left)} of {len(hints)} hints were followed", file=sys.stderr)
-        excuses = [part for parts in NOT_FOLLOWED.values() for part in parts]
-        if not has_mpi:
-            excuses += ["external", "MPI", "cannot regroup"]
+        for part in NOT_FOLLOWED:
+            excused = [text for path, text in left if part in f"{path}: {text}"]
+            with self.subTest(excuse=part):
+                self.assertEqual(len(excused), 1, excused)
         missing = [
             f"{path}: {text}"
             for path, text in left

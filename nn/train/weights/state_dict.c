@@ -186,7 +186,9 @@ static enum status guess_model(struct reading *reading, char name[NAME_BYTES])
         best = share > best ? share : best;
     }
     return name[0] != '\0' ? STATUS_OK
-                           : fail(STATUS_FORMAT, "its tensors fit none of %s: add --model to see the first difference",
+                           : fail(STATUS_FORMAT,
+                                  "its tensors fit none of %s: to see the first difference, pass the file and --model "
+                                  "to chorale eval",
                                   MODEL_NAMES);
 }
 
