@@ -90,7 +90,7 @@ def limits(runs: Rows) -> str:
     model = joined(models) if models else "this model"
     batch = f"batches of {joined(batches)} per worker" if batches else "its batch"
     text = f"These conclusions hold only for {model} with {batch}. "
-    text += f"No methods other than {joined(names)} were candidates."
+    text += f"The only candidates were {joined(names)}."
     if not where(runs, purpose=verdicts.CONTROL):
         text += " No control ran, so one worker or compressed synchronous training may do better."
     return text
