@@ -5,6 +5,8 @@ import contextlib
 import io
 import json
 import os
+import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -15,7 +17,7 @@ from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM, ROOT
-from chorale.lab import options
+from chorale.lab import grid, options
 from chorale.lab.options import COUNTS, FLAG, REAL, SIZES, Command, Option, choice, whole
 
 TABLE = [
@@ -111,6 +113,23 @@ class Parser(unittest.TestCase):
         self.assertEqual(
             (values.words, values.workers, values.record), (["a", "b", "--record"], [8], False)
         )
+
+    def test_an_abbreviation_of_a_release_keeps_its_meaning(self):
+        commands = {
+            "study": Command("study", "", grid.OPTIONS, prefixes=True),
+            "plot": runpy.run_path(str(ROOT / "plots/plot.py"))["COMMAND"],
+        }
+        surface = ROOT / "tests/released/surface"
+        sealed = [line.split()[1] for line in (surface / "sealed").read_text().splitlines()]
+        released = "\n".join((surface / name).read_text() for name in sealed)
+        for name, command in commands.items():
+            flags = re.findall(rf"^flag {name} --([\w-]+)$", released, re.M)
+            keys = {*flags, "help"} & {*command.options, "help"}
+            self.assertGreater(len(keys), 5)
+            for key in keys:
+                for prefix in (key[:length] for length in range(1, len(key))):
+                    if sum(other.startswith(prefix) for other in keys) == 1:
+                        self.assertEqual(command.key_of(f"--{prefix}"), (key, None))
 
     def test_bad_input_gets_one_line(self):
         for words, cause in (

@@ -188,6 +188,16 @@ class Baseline(unittest.TestCase):
 
 
 class Verdicts(unittest.TestCase):
+    def test_a_warning_with_each_seeds_own_count_is_printed_once(self):
+        runs = runs_of({"a": [1, 2, 3]})
+        for count, run in enumerate(runs, 7):
+            run["warnings"] = f"{count} were flushed to zero\nit is slow"
+        expected = [
+            "The runs of a warn: 7 were flushed to zero (other runs have other numbers).",
+            "The runs of a warn: it is slow.",
+        ]
+        self.assertEqual(report.remarks(verdicts.Panel(runs)), expected)
+
     def test_a_loss_ranks_the_other_way(self):
         panel = judge({"a": [3, 4, 5.1], "b": [1, 2, 3]}, better="lower")
         self.assertEqual(places(panel), [("b", "1", "best"), ("a", "2", "behind")])

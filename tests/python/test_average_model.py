@@ -86,6 +86,7 @@ class FixedPartners(unittest.TestCase):
 
                 self.assertEqual(set(models_of(average, "score").values()), {"average"})
                 self.assertNotIn("one worker", average.output)
+                self.assertNotIn("no effect", average.output)
                 self.assertEqual(models_of(own, "score")[3], "worker 0")
                 self.assertEqual(models_of(own, "score")[STEPS], "average")
                 self.assertIn("for a common model, use --average-model\n", own.output)
@@ -103,6 +104,18 @@ class FixedPartners(unittest.TestCase):
         run = simulated(WORKERS, work, "diloco:period=2", "--shared-model")
         self.assertEqual(models_of(run, "score"), {1: "shared", 2: "average", 3: "shared"})
         self.assertEqual(models_of(run, "before"), {1: "own", 2: "average", 3: "own"})
+
+    def test_a_script_without_eval_is_told_that_the_option_had_no_effect(self):
+        def work(rank, size):
+            dist.init_process_group("gloo")
+            model = DDP(network())
+            optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
+            for number in range(3):
+                step(model, optimizer, rank, number)
+                chorale.log(score=model.module(HELD_OUT).square().mean().item())
+
+        run = simulated(WORKERS, work, "diloco:period=2", "--average-model")
+        self.assertEqual(run.output.count("--average-model had no effect"), 1)
 
     def test_a_method_that_keeps_the_models_equal_gets_no_warning(self):
         def work(rank, size):

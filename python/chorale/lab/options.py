@@ -208,6 +208,9 @@ class Option(NamedTuple):
     same_as: str | None = None  # if this option is an alias, the name of the original
     repeats: bool = False  # The texts of several uses are joined. Otherwise the last use counts.
     joiner: str = " "
+    # The release that added the option to an existing script, such as (0, 6). An abbreviation keeps
+    # standing for an older option.
+    since: tuple[int, ...] = ()
 
     def described(self) -> dict[str, Any]:
         """Return the option's description as --help=json prints it."""
@@ -378,12 +381,16 @@ class Command:
         if head.startswith("--"):
             if key in keys:
                 return key, value
-            completions = [other for other in keys if other.startswith(key)]
+            completions = self._oldest([other for other in keys if other.startswith(key)])
             if self.prefixes and len(completions) == 1:
                 return completions[0], value
             if _SYNONYMS.get(key) in keys:
                 return _SYNONYMS[key], value
         return None
+
+    def _oldest(self, keys: list[str]) -> list[str]:
+        added = {key: self.options[key].since if key in self.options else () for key in keys}
+        return [key for key in keys if added[key] == min(added.values())]
 
     def _unknown(self, word: str) -> str:
         head = word.partition("=")[0]

@@ -290,6 +290,17 @@ def panel_table(panel: Panel) -> str:
     return markdown(head, [list(line.values()) for line in lines], texts=TEXT_COLUMNS, padded=True)
 
 
+def _one_of_each_kind(warnings: Sequence[str]) -> list[str]:
+    """Each seed can give the same warning with other counts."""
+    by_kind: dict[str, list[str]] = {}
+    for warning in warnings:
+        by_kind.setdefault(re.sub(r"\d+", "", warning), []).append(warning)
+    return [
+        first if not others else f"{first.rstrip('.')} (other runs have other numbers)"
+        for first, *others in by_kind.values()
+    ]
+
+
 def remarks(panel: Panel) -> list[str]:
     """Return a sentence for each refusal, and for each distinct warning of the reported runs."""
     sentences = []
@@ -297,7 +308,7 @@ def remarks(panel: Panel) -> list[str]:
     for summary in [*panel.methods, *panel.controls]:
         if summary["refused"]:
             sentences.append(f"{summary['allreduce']} cannot run: {summary['refused']}.")
-        for warning in summary["warnings"]:
+        for warning in _one_of_each_kind(summary["warnings"]):
             names_by_warning.setdefault(warning, []).append(summary["allreduce"])
     for warning, names in names_by_warning.items():
         sentences.append(f"The runs of {joined(names)} warn: {warning.rstrip('.')}.")

@@ -76,8 +76,10 @@ def about_models(curves: Sequence[Curve]) -> List[str]:
             words = words_for_curve(list(curve.scored_models.get(name, {}).values()))
             if words:
                 methods_by_words.setdefault(words, {})[curve.method] = None
-        clauses = [f"the {words}" + (f" ({' and '.join(methods)})" if len(methods_by_words) > 1 else "")
-                   for words, methods in methods_by_words.items()]
+        names_methods = len(methods_by_words) > 1
+        clauses = []
+        for words, methods in methods_by_words.items():
+            clauses.append(f"the {words} ({' and '.join(methods)})" if names_methods else f"the {words}")
         if clauses:
             sentences.append(f'"{name}" describes {"; ".join(clauses)}.')
     return sentences

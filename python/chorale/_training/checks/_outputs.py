@@ -92,6 +92,7 @@ class Outputs:
         self._steps = 0  # in this process
         self._shared_reads = 0  # the calls of state_dict() that returned the shared model
         self._models_have_differed = False
+        self._has_ever_evaluated = False
         self._has_warned = False
         watch.outputs.add(self)
 
@@ -117,6 +118,14 @@ class Outputs:
             self._models_have_differed = True
         if self._replaces:
             self._last_sample = self._sample()
+
+    def end_training(self) -> None:
+        self.end_evaluation()
+        if self._uses_average and self._models_have_differed and not self._has_ever_evaluated:
+            self._context.warn(
+                "--average-model had no effect, because rank 0 never called eval() during the "
+                "training: call model.eval() before each evaluation, and model.train() after it"
+            )
 
     # ---- the models ----
 
@@ -275,12 +284,17 @@ class Outputs:
         """Return whether the model holds a replacement's weights for an evaluation."""
         return self._evaluated is not None
 
-    def on_eval(self, module: Module, keep: Keep = host_copies) -> None:
-        """The script is about to put a module into eval mode. It may be any module.
-
-        keep() copies the worker's own weights for the time of an evaluation.
-        """
+    def on_eval(self, module: Module) -> None:
+        """The script is about to put a module into eval mode. It may be any module."""
         self.has_evaluated = True
+        self._has_ever_evaluated = True
+        self.replace_in(module)
+
+    def replace_in(self, module: Module, keep: Keep = host_copies) -> None:
+        """Give a module the replacement's weights until end_evaluation(), if it needs them.
+
+        keep() copies the worker's own weights for that time.
+        """
         if self._replaces:
             _reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
         # After an evaluation, Lightning restores only the modes inside DDP's wrapper.

@@ -81,7 +81,7 @@ def _update_average(original: Callable, averaged: AveragedModel, model: Module) 
     """Let torch's moving average read the shared model, as an evaluation would."""
     replacing = [each for each in _watch().watching() if not each.is_evaluating() and each.shared()]
     for outputs in replacing:
-        outputs.on_eval(model, keep=clones)  # This happens in every step, so it must be fast.
+        outputs.replace_in(model, keep=clones)  # This happens in every step, so it must be fast.
     try:
         original(averaged, model)
     finally:

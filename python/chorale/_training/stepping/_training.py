@@ -388,7 +388,7 @@ class Training:
         """
         if self.finished:
             return False
-        self.outputs.end_evaluation()
+        self.outputs.end_training()
         self.leave()
         if self.engine is None and not self.began:
             return False

@@ -145,6 +145,7 @@ _OPTIONS = [
         None,
         "compare every method only with this one, named as in --method or --entry; "
         "fewer comparisons need fewer seeds (default: compare all pairs)",
+        since=(0, 6),
     ),
     Option("workers", "8", "number of simulated workers, or a list", COUNTS, letter="n"),
     _repeated(
@@ -197,12 +198,14 @@ _OPTIONS = [
         "let a PyTorch script evaluate the average of all workers' models instead of the worker's "
         "own, as the built-in trainer always does",
         FLAG,
+        since=(0, 6),
     ),
     Option(
         "shared-model",
         None,
         "let a PyTorch script save and evaluate the shared model of a method such as DiLoCo",
         FLAG,
+        since=(0, 6),
     ),
     Option(
         "tune-by",
@@ -231,6 +234,7 @@ _OPTIONS = [
         "speed at which the simulator assumes that gradients are summed: the speed in the "
         "platform file, or a GPU's (default: gpu if you give --pass or a GPU's profile)",
         choice("platform", "gpu"),
+        since=(0, 6),
     ),
     Option(
         "defaults",

@@ -58,7 +58,8 @@ def _steps_to_probe(spec: str) -> int:
     if not period.isdecimal() or not 0 < int(period) <= LONGEST_PROBED_PERIOD:
         return PROBED_STEPS
     steady = PROBED_STEPS - FIRST_STEADY_STEP - 1  # The last step includes the final exchanges.
-    return PROBED_STEPS + -steady % int(period)
+    whole_periods = math.ceil(steady / int(period))
+    return PROBED_STEPS - steady + whole_periods * int(period)
 
 
 def is_script(words: Sequence[str]) -> bool:
