@@ -44,6 +44,19 @@ ENTRIES = {
 # Tuning starts at these values. `rate` and `momentum` are those of the outer optimizer.
 STARTS = ("lr=0.008", "rank=4", "k=32", "period=8", "rate=0.7", "momentum=0.8", "top=256")
 
+# These could overturn the order of the entries. Their options come from a search outside of this
+# study, so only the learning rate is tuned. SparseLoCo's compression was timed on one CPU core.
+RIVALS = {
+    "SparseLoCo, charged for compression": "sparseloco:period=4,rate=1.4,k=64,seconds=0.0034",
+    "DiLoCo, overlapped, top-k": (
+        "diloco:inner=one-shot,period=2,late=1,keep=0.5,rate=1.2,momentum=0.2 "
+        "--wire=top-k:ratio=0.0156,bits=2,decay=0.95"
+    ),
+    "gossip, overlapped, int8": "gossip:order=overlapped --wire=int8",
+}
+RIVAL_STARTS = ("lr=0.008",)
+ALL_ENTRIES = {**ENTRIES, **RIVALS}
+
 OPTION_OF_KEY = {"top": "k"}  # DeMo's k needs another first value, so SparseLoCo's has its own key.
 
 
@@ -103,7 +116,12 @@ class GptStudy(Described):
         Option("seeds", "6", "reported trainings of each method", whole(1, MOST_SEEDS)),
         Option("text", None, "an ASCII text of at least 100 kB (default: the King James Bible)"),
         Option("untuned", None, "keep the values at which tuning would start", FLAG),
+        Option("rivals", None, "run three variants of the methods, without the controls", FLAG),
     ]
+
+    @property
+    def section(self) -> str:
+        return "gpt-rivals" if self.args.rivals else "gpt-study"
 
     def text(self) -> pathlib.Path:
         """Return the text's file. The Bible's has one verse in each line, without its number."""
@@ -118,16 +136,19 @@ class GptStudy(Described):
         return path
 
     def commands(self) -> Iterable[tuple[str, Values]]:
-        words = [f"--entry={entry}" for entry in ENTRIES.values()]
+        entries, starts = (RIVALS, RIVAL_STARTS) if self.args.rivals else (ENTRIES, STARTS)
+        words = [f"--entry={entry}" for entry in entries.values()]
+        if self.args.rivals:
+            words.append("--no-controls")
         words += [f"-n{WORKERS}", f"--platform={LINK}", f"--pass={PASS}"]
         words += [f"--budget={self.args.budget}", f"--seeds={self.args.seeds}"]
         words += ["--average-model", f"--score={SCORE}", "--tune-by=tuning_loss"]
         # The workers of one training wait for each other, so a second one uses the idle time.
         words.append(f"--jobs={max(2, len(os.sched_getaffinity(0)) // WORKERS)}")
         if self.args.untuned:
-            words += ["--tune=none", *(f"--vary={start}" for start in STARTS)]
+            words += ["--tune=none", *(f"--vary={start}" for start in starts)]
         else:
-            words.append(f"--tune={','.join(STARTS)}")
+            words.append(f"--tune={','.join(starts)}")
         words += ["--", str(SCRIPT), str(self.text())]
         words += ["--lr={lr}", "--seed={seed}", "--max_iters={steps}"]
         yield "", Command("chorale study", "", grid.OPTIONS, words=True).parse(words)
@@ -135,7 +156,7 @@ class GptStudy(Described):
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
         """Keep each run's curve, and drop the text's folder, which belongs to this machine."""
         samples = outcome.series.get(SCORE, [])
-        names = {entry: name for name, entry in ENTRIES.items()}
+        names = {entry: name for name, entry in ALL_ENTRIES.items()}
         return {
             "method": names.get(cell.name, cell.name),
             "subject": cell.subject.title.replace(str(self.text()), self.text().name),
@@ -145,10 +166,15 @@ class GptStudy(Described):
     def finish(self, rows: Rows) -> None:
         canvas.save(figure_of(rows), str(self.out / "gpt-study.png"))
 
+    def record(self, rows: Rows) -> None:
+        if self.args.rivals:
+            self.pictures = {}  # The manual's figure shows the main entries.
+        super().record(rows)
+
     @staticmethod
     def table(rows: Rows) -> str:
         (panel,) = verdicts.panels(rows).values()
-        in_order = sorted(panel.methods, key=lambda row: list(ENTRIES).index(row["allreduce"]))
+        in_order = sorted(panel.methods, key=lambda row: list(ALL_ENTRIES).index(row["allreduce"]))
         summaries = [row for row in [*in_order, *panel.controls] if row["mean"] is not None]
         legend = (
             f"{WORKERS} workers train for {rows[0]['budget_s']:g} simulated seconds, on links of "
