@@ -44,6 +44,7 @@ struct gathering_input {
     const struct gathering_worker *worker;
     int arrivals, living, workers; /* each is at least 1 */
     double now_s;
+    int quorum; /* the result of the gathering's quorum(); in a run that tolerates deaths, for the living workers */
 };
 
 enum attendance { ATTENDS_NOT, ATTENDS_ARRIVED, ATTENDS_VISITED };

@@ -214,6 +214,7 @@ static enum status test_sequence(const struct method_plan *plan, const struct me
 static enum status test_replay(const struct method_plan *plan, const struct meetings *list, const char **exception)
 {
     struct toy ordered = toy_of(plan, list, true, 0), shuffled = ordered;
+    struct method_plan readers_plan = *plan;
     struct meetings *stored = NULL;
     struct text text = {0};
     size_t next[VERIFY_TOY_WORKERS] = {0}, performed = 0;
@@ -222,7 +223,7 @@ static enum status test_replay(const struct method_plan *plan, const struct meet
     TRY(follow(&ordered));
     meetings_text(list, &text);
     TRY_TO(done, text_check(&text));
-    TRY_TO(done, meetings_parse(text_string(&text), "the stored list", plan, list->steps, &stored));
+    TRY_TO(done, meetings_parse(text_string(&text), "the stored list", &readers_plan, list->steps, &stored));
     shuffled.list = stored;
     for (uint64_t draw = 0; performed < stored->entries; draw++)
         TRY_TO(done,

@@ -14,7 +14,8 @@ static const struct option quorum_options[] = {
      .max = 1e6,
      .unit = "workers",
      .help = "number of workers that must have finished their steps and be ready to exchange before an exchange "
-             "starts; 0 = three quarters of all workers, rounded up"},
+             "starts; 0 = three quarters of all workers, rounded up. In a fault-tolerant run, only the living workers "
+             "count"},
     {.key = "grace",
      .type = OPTION_SECONDS,
      .default_text = "0.3",
@@ -31,7 +32,7 @@ static int quorum_count(const struct option_values *options, int workers)
 
 static double quorum_gather(const struct gathering_input *now, enum attendance *attends)
 {
-    const int count = quorum_count(now->options, now->workers);
+    const int count = now->quorum;
     if (now->arrivals < count)
         return 0;
     const double deadline_s = now->arrived[count - 1].at_s + option_real(now->options, "grace");

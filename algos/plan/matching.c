@@ -1,7 +1,8 @@
 /* matching.c - see matching.h.
  *
  * A worker performs each act as soon as no pass or meeting holds its vectors. Passes and meetings enter the list when
- * they begin, so a death does not undo them. Waking a worker too often is harmless, so no event is ever cancelled. */
+ * they begin, so a death does not undo them. Only a tolerant run of real workers proposes its meetings first.
+ * Waking a worker too often is harmless, so no event is ever cancelled. */
 #include "algos/plan/matching.h"
 
 #include <math.h>
@@ -23,7 +24,15 @@ struct runner {
     double free_s;     /* the end of its latest transfer */
     uint32_t held;     /* a transfer holds these vectors until held_s */
     double held_s;
-    bool waits; /* it has come to a meeting that has not begun */
+    bool waits;   /* it has come to a meeting that has not begun, or that is only proposed */
+    bool applies; /* it is dead, and waits for a source to join from */
+    struct part {
+        int first;    /* the lowest member, which identifies the proposal */
+        int source;   /* of a join; -1 in a meeting */
+        bool is_open; /* the worker is in a proposal */
+        bool visited;
+        bool has_reported;
+    } part;
 };
 
 struct matching {
@@ -35,7 +44,8 @@ struct matching {
     struct matching_state progress;
     double now_s;
     uint64_t most_passes;
-    int workers, waiters;
+    int workers, waiters, applicants;
+    bool has_passed; /* a pass has begun since matching_allow() */
 
     /* Each array has room for all workers. */
     struct runner *runner;
@@ -78,6 +88,104 @@ static struct meetings_entry *last_entry(const struct matching *loop)
     return &loop->list->entry[loop->list->entries - 1];
 }
 
+/* ---- proposals ---- */
+
+static enum status propose(struct matching *loop, const struct meetings_entry *entry, uint32_t vectors)
+{
+    for (int i = 0; i < entry->members; i++) {
+        struct runner *runner = &loop->runner[entry->member[i].rank];
+        runner->part = (struct part){.first = entry->member[0].rank,
+                                     .source = entry->kind == ENTRY_JOIN ? entry->source : -1,
+                                     .is_open = true,
+                                     .visited = entry->member[i].visited};
+        runner->held = vectors;
+        runner->held_s = runner->free_s = INFINITY;
+        loop->progress.unreported++;
+    }
+    return loop->request.propose(loop->request.context, entry);
+}
+
+/* Put the proposal of a worker into loop->member. Returns 0 if a member has not reported yet. */
+static int complete_members(const struct matching *loop, const struct part *own)
+{
+    int members = 0;
+    for (int rank = own->first; rank < loop->workers; rank++) {
+        const struct part *part = &loop->runner[rank].part;
+        if (!part->is_open || part->first != own->first)
+            continue;
+        if (!part->has_reported)
+            return 0;
+        loop->member[members++] = (struct meeting_member){.rank = rank, .visited = part->visited};
+    }
+    return members;
+}
+
+static enum status commit_if_complete(struct matching *loop, struct part own, double now_s)
+{
+    const struct meetings_entry entry = {.kind = own.source >= 0 ? ENTRY_JOIN : ENTRY_MEETING,
+                                         .members = complete_members(loop, &own),
+                                         .member = loop->member,
+                                         .source = own.source >= 0 ? own.source : 0,
+                                         .time_s = now_s};
+    if (entry.members == 0)
+        return STATUS_OK;
+    TRY(meetings_add(loop->list, loop->plan, entry));
+    for (int i = 0; i < entry.members; i++) {
+        struct runner *runner = &loop->runner[entry.member[i].rank];
+        runner->part.is_open = false;
+        runner->waits = runner->waits && entry.member[i].visited;
+        runner->held_s = runner->free_s = now_s;
+        TRY(schedule(loop, WAKE, now_s, entry.member[i].rank));
+    }
+    return STATUS_OK;
+}
+
+/* A stale copy could fork the vectors of emit_latest(), so their round comes first. */
+static bool is_most_advanced(const struct matching *loop, int rank)
+{
+    const struct meetings_worker *own = &loop->list->worker[rank];
+    for (const struct meetings_worker *other = loop->list->worker; other < loop->list->worker + loop->workers;
+         other++) {
+        const bool round_decides = loop->plan->facts.uses_latest && other->round != own->round;
+        if (other->alive && (round_decides ? other->round > own->round : other->steps > own->steps))
+            return false;
+    }
+    return true;
+}
+
+/* A repeat pauses right before a pass, so a pass must be the first entry after a pause. A bounded list has no repeat. */
+static bool can_be_source(const struct matching *loop, int rank)
+{
+    const bool may_join = (loop->has_passed || loop->list->bounded) && !loop->list->finishing;
+    return loop->applicants > 0 && may_join && loop->runner[rank].free_s <= loop->now_s && is_most_advanced(loop, rank);
+}
+
+static enum status propose_join(struct matching *loop, int source)
+{
+    int rank = 0;
+    while (!loop->runner[rank].applies)
+        rank++;
+    loop->runner[rank].applies = false;
+    loop->applicants--;
+    const struct meeting_member member[] = {{.rank = rank < source ? rank : source},
+                                            {.rank = rank < source ? source : rank}};
+    const struct meetings_entry entry = {
+        .kind = ENTRY_JOIN, .members = 2, .member = member, .source = source, .time_s = loop->now_s};
+    return propose(loop, &entry, UINT32_MAX);
+}
+
+void matching_admit(struct matching *loop, int rank)
+{
+    loop->runner[rank].applies = true;
+    loop->applicants++;
+}
+
+void matching_expect_pass(struct matching *loop, int rank)
+{
+    loop->runner[rank].pass_end_s = INFINITY;
+    loop->progress.unreported++;
+}
+
 /* ---- a worker's own acts ---- */
 
 static uint32_t vectors_of(const struct act *act)
@@ -106,6 +214,7 @@ static enum status begin_pass(struct matching *loop, int rank)
     const struct matching_times *times = loop->request.times;
     double end_s = times != NULL ? loop->now_s : (double)INFINITY;
     TRY(record(loop, ENTRY_PASS, rank, 1));
+    loop->has_passed = true;
     if (times != NULL)
         TRY(times->pass(loop->request.context, last_entry(loop), &end_s));
     loop->runner[rank].pass_end_s = heard_s(loop, rank, end_s);
@@ -117,6 +226,8 @@ static enum status try_pass(struct matching *loop, int rank)
 {
     if (!may_use(loop, rank, BIT(PARAMETERS) | BIT(GRADIENT)))
         return STATUS_OK;
+    if (can_be_source(loop, rank))
+        return propose_join(loop, rank);
     if (!meetings_has_pass(loop->list, loop->plan, rank))
         loop->request.runs_out(loop->request.context, loop->now_s);
     else if (loop->list->passes >= loop->most_passes)
@@ -158,13 +269,18 @@ static enum status wake(struct matching *loop, int rank)
 
 /* ---- meetings ---- */
 
-static void stop_waiting(struct matching *loop, int rank)
+static void remove_waiter(struct matching *loop, int rank)
 {
     int kept = 0;
     for (int k = 0; k < loop->waiters; k++)
         if (loop->waiter[k].rank != rank)
             loop->waiter[kept++] = loop->waiter[k];
     loop->waiters = kept;
+}
+
+static void stop_waiting(struct matching *loop, int rank)
+{
+    remove_waiter(loop, rank);
     loop->runner[rank].waits = false;
 }
 
@@ -176,6 +292,28 @@ static enum status hold(struct matching *loop, int rank, uint32_t vectors, doubl
     return wake_at(loop, rank, end_s);
 }
 
+static uint32_t vectors_in(const struct script *script)
+{
+    uint32_t vectors = 0;
+    for (int i = 0; i < script->acts; i++)
+        vectors |= vectors_of(&script->act[i]);
+    return vectors;
+}
+
+/* The members that have come keep their positions in the list, so they must not be woken until the meeting is in it. */
+static enum status propose_meeting(struct matching *loop, int members)
+{
+    struct meetings_entry entry = {.kind = ENTRY_MEETING, .members = members, .time_s = loop->now_s};
+    struct script script;
+    TRY(meetings_preview(loop->list, loop->plan, &entry, loop->member));
+    TRY(meetings_script(loop->plan, &entry, 1, &script));
+    for (int i = 0; i < members; i++)
+        if (!entry.member[i].visited)
+            remove_waiter(loop, entry.member[i].rank);
+    loop->progress.gather_s = loop->now_s;
+    return propose(loop, &entry, vectors_in(&script));
+}
+
 static enum status meet(struct matching *loop, int members)
 {
     const struct meetings_entry entry = {
@@ -183,14 +321,12 @@ static enum status meet(struct matching *loop, int members)
     const struct matching_times *times = loop->request.times;
     struct script script;
     double end_s = times != NULL ? loop->now_s : (double)INFINITY;
-    uint32_t vectors = 0;
     int copies = 0;
     TRY(meetings_add(loop->list, loop->plan, entry));
     TRY(meetings_script(loop->plan, last_entry(loop), 1, &script));
-    for (int i = 0; i < script.acts; i++) {
-        vectors |= vectors_of(&script.act[i]);
+    const uint32_t vectors = vectors_in(&script);
+    for (int i = 0; i < script.acts; i++)
         copies += script.act[i].latest;
-    }
     if (times != NULL)
         TRY(times->transfer(loop->request.context, last_entry(loop), script.acts - copies, copies, &end_s));
     for (int i = 0; i < members; i++) {
@@ -220,6 +356,7 @@ static struct gathering_input observe(struct matching *loop)
     for (int k = 0; k < loop->waiters; k++)
         if (loop->state[loop->waiter[k].rank].free)
             loop->arrived[now.arrivals++] = loop->waiter[k];
+    now.quorum = plan_quorum(loop->plan, now.living);
     return now;
 }
 
@@ -251,7 +388,9 @@ static enum status gather(struct matching *loop)
                         rank, visited ? "is not free" : "has not arrived");
         loop->member[members++] = (struct meeting_member){.rank = rank, .visited = visited};
     }
-    return members > 0 ? meet(loop, members) : STATUS_OK;
+    if (members == 0)
+        return STATUS_OK;
+    return loop->request.propose != NULL ? propose_meeting(loop, members) : meet(loop, members);
 }
 
 /* ---- deaths and joins ---- */
@@ -377,14 +516,19 @@ enum status matching_run(struct matching *loop, double until_s)
 enum status matching_report(struct matching *loop, int rank, enum entry_kind kind, double now_s)
 {
     struct runner *runner = &loop->runner[rank];
-    if (!isinf(kind == ENTRY_PASS ? runner->pass_end_s : runner->free_s))
+    const bool is_proposed = kind != ENTRY_PASS && runner->part.is_open;
+    if (!isinf(kind == ENTRY_PASS ? runner->pass_end_s : runner->free_s) || (is_proposed && runner->part.has_reported))
         return fail(STATUS_FORMAT, "worker %d reports the end of a %s that has not begun", rank,
                     kind == ENTRY_PASS ? "pass" : "meeting");
+    loop->progress.unreported--;
+    if (is_proposed) {
+        runner->part.has_reported = true;
+        return commit_if_complete(loop, runner->part, now_s);
+    }
     if (kind == ENTRY_PASS)
         runner->pass_end_s = now_s;
     else
         runner->held_s = runner->free_s = now_s;
-    loop->progress.unreported--;
     return schedule(loop, WAKE, now_s, rank);
 }
 
@@ -404,6 +548,7 @@ enum status matching_allow(struct matching *loop, uint64_t passes)
 {
     loop->most_passes = passes;
     loop->progress.withholds = false;
+    loop->has_passed = false;
     return wake_all(loop);
 }
 
@@ -411,7 +556,8 @@ enum status matching_finish(struct matching *loop)
 {
     loop->now_s = matching_idle_s(loop); /* The last events may have been deaths that came too late to count. */
     loop->progress.gather_s = INFINITY;
-    TRY(meetings_finish(loop->list, loop->plan));
+    if (!loop->list->finishing)
+        TRY(meetings_finish(loop->list, loop->plan));
     for (int rank = 0; rank < loop->workers; rank++)
         loop->runner[rank].waits = false;
     loop->waiters = 0;

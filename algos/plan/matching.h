@@ -27,6 +27,9 @@ struct matching_request {
     const struct matching_times *times;
     double report_s; /* with `times`: each end of a pass or meeting is heard of after a random time of up to this */
     void (*runs_out)(void *context, double now_s); /* a worker is ready for a pass, but the run has none left for it */
+    /* Real workers under a tolerant plan need this. It announces a meeting or join, which enters the list only with the
+     * report of its last member. The entry has its members, and a join also has its source. */
+    enum status (*propose)(void *context, const struct meetings_entry *entry);
     void *context;
 };
 
@@ -35,18 +38,23 @@ struct matching;
 enum status matching_create(const struct matching_request *request, struct matching **loop) MUST_CHECK;
 void matching_destroy(struct matching *loop); /* accepts NULL */
 
+/* A loop that takes over the list of real workers learns this first: the worker has not reported its latest pass. */
+void matching_expect_pass(struct matching *loop, int rank);
+/* Let a dead real worker join as a copy of the most advanced living one, when that is ready for a pass. */
+void matching_admit(struct matching *loop, int rank);
+
 /* Let all workers go on, but withhold further passes once the list has `passes`. Call this first, and after a pause. */
 enum status matching_allow(struct matching *loop, uint64_t passes) MUST_CHECK;
 /* Lower that limit. */
 void matching_withhold(struct matching *loop, uint64_t passes);
-/* Begin the final acts. Nothing may be in flight. */
+/* Begin the final acts, or go on with them. Nothing may be in flight. */
 enum status matching_finish(struct matching *loop) MUST_CHECK;
 
 /* Add the entries that begin up to `until_s`, which may be INFINITY. Returns STATUS_INTERNAL if the gathering chooses a
  * worker that cannot come. */
 enum status matching_run(struct matching *loop, double until_s) MUST_CHECK;
-/* A real worker has ended its pass, or its part in a meeting. `now_s` must not fall. Returns STATUS_FORMAT if the worker
- * has no such entry in flight. */
+/* A real worker has ended its pass, or its part in a meeting or join (ENTRY_MEETING). `now_s` must not fall. Returns
+ * STATUS_FORMAT if the worker has no such entry in flight. */
 enum status matching_report(struct matching *loop, int rank, enum entry_kind kind, double now_s) MUST_CHECK;
 
 struct matching_state {

@@ -81,10 +81,11 @@ enum status meetings_pending(const struct meetings *list, const struct method_pl
 
 bool meetings_has_pass(const struct meetings *list, const struct method_plan *plan, int rank)
 {
-    if (list->finishing)
+    if (list->finishing || list->closed)
         return false;
-    return plan->lockstep ? list->worker[rank].steps < list->steps
-                          : list->passes / (uint64_t)list->workers < list->steps;
+    if (plan->lockstep || list->bounded)
+        return list->worker[rank].steps < list->steps;
+    return list->passes / (uint64_t)list->workers < list->steps;
 }
 
 /* Count the exchanges, or the other acts, with which a script begins. */
@@ -96,7 +97,7 @@ static int leading(const struct script *script, bool exchanges)
     return acts;
 }
 
-static int living(const struct meetings *list)
+int meetings_living(const struct meetings *list)
 {
     int count = 0;
     for (int rank = 0; rank < list->workers; rank++)
@@ -143,7 +144,7 @@ static enum status add_acts(struct meetings *list, const struct method_plan *pla
 
 static enum status add_death(struct meetings *list, const struct meetings_entry *entry)
 {
-    if (living(list) == 1)
+    if (meetings_living(list) == 1)
         return fail(STATUS_USAGE, "worker %d dies, and no worker is left", entry->rank);
     list->worker[entry->rank].alive = false;
     return STATUS_OK;
@@ -169,7 +170,8 @@ static enum status check_attendance(const struct meetings *list, const struct me
                                     const struct meetings_entry *entry)
 {
     const struct gathering *gathering = plan->gathering->gathering;
-    const int needed = list->finishing ? living(list) : plan->quorum;
+    const int quorum = list->tolerant ? 1 : plan->quorum; /* A join can raise the quorum while a meeting runs. */
+    const int needed = list->finishing ? meetings_living(list) : quorum;
     int arrived = 0;
     for (int i = 0; i < entry->members; i++)
         arrived += !entry->member[i].visited;
@@ -242,7 +244,7 @@ static enum status check_members(const struct meetings *list, const struct meeti
         return fail(STATUS_USAGE, "the entry cannot have %d members", entry->members);
     if (joins && meetings_member(entry, entry->source) < 0)
         return fail(STATUS_USAGE, "the source of a join must be one of its members");
-    if (list->finishing && (joins || entry->kind == ENTRY_DEATH))
+    if (list->finishing && (joins || (entry->kind == ENTRY_DEATH && !list->tolerant)))
         return fail(STATUS_USAGE, "a worker dies or joins during the final acts");
     for (int i = 0; i < entry->members; i++) {
         const int rank = entry->member[i].rank;
@@ -273,6 +275,14 @@ static enum status apply(struct meetings *list, const struct method_plan *plan, 
     }
 }
 
+static void close_if_complete(struct meetings *list, const struct meetings_entry *entry)
+{
+    for (int i = 0; list->bounded && i < entry->members; i++) {
+        const struct meetings_worker *worker = &list->worker[entry->member[i].rank];
+        list->closed = list->closed || (worker->steps == list->steps && worker->act == worker->acts);
+    }
+}
+
 enum status meetings_add(struct meetings *list, const struct method_plan *plan, struct meetings_entry entry)
 {
     struct meeting_member *member;
@@ -292,7 +302,24 @@ enum status meetings_add(struct meetings *list, const struct method_plan *plan, 
     }
     list->entry[list->entries++] = entry;
     list->latest_s = entry.time_s;
+    close_if_complete(list, &entry);
     return STATUS_OK;
+}
+
+enum status meetings_preview(struct meetings *list, const struct method_plan *plan, struct meetings_entry *entry,
+                             struct meeting_member *member)
+{
+    struct meetings_worker *before;
+    entry->member = member;
+    TRY(check_members(list, entry));
+    TRY(NEW(before, (size_t)entry->members));
+    for (int i = 0; i < entry->members; i++)
+        before[i] = list->worker[member[i].rank];
+    const enum status status = apply(list, plan, entry, member);
+    for (int i = 0; i < entry->members; i++)
+        list->worker[member[i].rank] = before[i];
+    free(before);
+    return status;
 }
 
 void meetings_forget(struct meetings *list, size_t entries)
@@ -332,6 +359,17 @@ enum status meetings_continue(struct meetings *list, const struct method_plan *p
         TRY(check_position(list, plan, rank));
     }
     return STATUS_OK;
+}
+
+void meetings_adopt(struct meetings *list, const struct meetings *other)
+{
+    memcpy(list->worker, other->worker, (size_t)list->workers * sizeof *list->worker);
+    list->steps = other->steps;
+    list->passes = other->passes;
+    list->latest_s = other->latest_s;
+    list->finishing = other->finishing;
+    list->bounded = other->bounded;
+    list->closed = other->closed;
 }
 
 enum status meetings_finish(struct meetings *list, const struct method_plan *plan)
@@ -385,7 +423,8 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
         return fail(STATUS_USAGE,
                     "a list of meetings needs at least one step of a method with a partner selection rule");
     TRY(NEW(*list, 1));
-    **list = (struct meetings){.workers = plan->layout.workers, .steps = steps, .threads = 1};
+    **list =
+        (struct meetings){.workers = plan->layout.workers, .steps = steps, .threads = 1, .tolerant = plan->tolerant};
     spec_canonical(&plan->spec, &method);
     const enum status status = set_up(*list, &method);
     text_release(&method);

@@ -24,6 +24,9 @@
  *
  * After the last pass, a worker that still waits for a quorum skips the rest of its step. All living workers then
  * perform the method's final acts, whose meetings include them all. These acts are ordinary entries too.
+ *
+ * Under a tolerant plan (plan_tolerate()), a worker can also die during the final acts. A meeting or join enters such a
+ * list only when all its members have completed it, and has the time of that moment.
  */
 #ifndef CHORALE_ALGOS_MEETINGS_H
 #define CHORALE_ALGOS_MEETINGS_H
@@ -80,8 +83,12 @@ struct meetings {
     double end_s;     /* the time at which the run ends */
     double latest_s;  /* the time of the latest entry */
     const char *method;
-    bool live;   /* the times were measured on real workers, and exclude their pauses; otherwise they are simulated */
-    int threads; /* of each worker, because the bits depend on them; 0 if the workers' numbers differ */
+    bool live;     /* the times were measured on real workers, and exclude their pauses; otherwise they are simulated */
+    int threads;   /* of each worker, because the bits depend on them; 0 if the workers' numbers differ */
+    bool tolerant; /* its plan is; only a live list can be */
+    /* No worker may begin more than `steps` steps, and no pass begins once a worker has completed them. The list is then
+     * `closed`. Such a list has no file. */
+    bool bounded, closed;
 
     struct region memory; /* private */
     size_t capacity;
@@ -113,8 +120,9 @@ void meetings_text_end(const struct meetings *list, struct text *text);
 /* Return the `threads` of a file that begins with `line`. Returns 1 unless that is the first line of a live list. */
 int meetings_threads(const char *line);
 /* Parse the contents of file `name`. Returns STATUS_USAGE if the list is truncated or impossible, or if it was made for
- * another method, worker count or number of steps. steps = 0 accepts any number. */
-enum status meetings_parse(const char *text, const char *name, const struct method_plan *plan, uint64_t steps,
+ * another method, worker count or number of steps. steps = 0 accepts any number. The list of a tolerant run makes the
+ * plan tolerant. */
+enum status meetings_parse(const char *text, const char *name, struct method_plan *plan, uint64_t steps,
                            struct meetings **list) MUST_CHECK;
 
 /* ---- writing a list; an impossible entry or ending returns STATUS_USAGE ---- */
@@ -123,6 +131,11 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
 /* Append an entry. Set its kind, time_s, and the members' `rank` and `visited`. ACTS also needs `acts`, and JOIN needs
  * `source`. `bytes` is kept, and the other fields are derived. */
 enum status meetings_add(struct meetings *list, const struct method_plan *plan, struct meetings_entry entry) MUST_CHECK;
+/* Derive the fields of a meeting or join as meetings_add() would now, but leave the list unchanged. `member` holds the
+ * entry's members, and receives their derived fields. */
+enum status meetings_preview(struct meetings *list, const struct method_plan *plan, struct meetings_entry *entry,
+                             struct meeting_member *member) MUST_CHECK;
+int meetings_living(const struct meetings *list);
 /* List the acts that remain in the worker's current step. */
 enum status meetings_pending(const struct meetings *list, const struct method_plan *plan, int rank,
                              struct script *script) MUST_CHECK;
@@ -139,5 +152,7 @@ void meetings_forget(struct meetings *list, size_t entries);
 /* Let a new list continue another one that ended at `time_s`, before its final acts. `worker` has its positions. */
 enum status meetings_continue(struct meetings *list, const struct method_plan *plan,
                               const struct meetings_worker *worker, double time_s) MUST_CHECK;
+/* Let a list without entries go on where `other` has ended. They must have the same plan. */
+void meetings_adopt(struct meetings *list, const struct meetings *other);
 
 #endif

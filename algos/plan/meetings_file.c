@@ -8,10 +8,11 @@
 
 #define STEM "chorale-meetings-"
 #define SIMULATED_MAGIC STEM "1"
-#define LIVE_MAGIC STEM "2"    /* its first line also has the threads */
-#define MOST_BYTES (1LL << 62) /* of a whole list */
+#define LIVE_MAGIC STEM "2"     /* its first line also has the threads */
+#define TOLERANT_MAGIC STEM "3" /* the same for a tolerant plan */
+#define MOST_BYTES (1LL << 62)  /* of a whole list */
 #define BLANKS " \t\r"
-enum { NEWEST_VERSION = 2, MOST_THREADS = 4096 };
+enum { NEWEST_VERSION = 3, MOST_THREADS = 4096 };
 
 static const char *const kind_names[] = {[ENTRY_PASS] = "pass",
                                          [ENTRY_ACTS] = "acts",
@@ -51,7 +52,8 @@ void meetings_text_entry(const struct meetings *list, const struct meetings_entr
 
 void meetings_text_head(const struct meetings *list, struct text *text)
 {
-    text_addf(text, "%s %s %d %llu", list->live ? LIVE_MAGIC : SIMULATED_MAGIC, list->method, list->workers,
+    const char *live_magic = list->tolerant ? TOLERANT_MAGIC : LIVE_MAGIC;
+    text_addf(text, "%s %s %d %llu", list->live ? live_magic : SIMULATED_MAGIC, list->method, list->workers,
               (unsigned long long)list->steps);
     if (list->live)
         text_addf(text, " %d", list->threads);
@@ -84,7 +86,7 @@ void meetings_text(const struct meetings *list, struct text *text)
 /* ---- reading ---- */
 
 struct list_reader {
-    const struct method_plan *plan;
+    struct method_plan *plan;
     struct meetings *list;
     struct meeting_member *member; /* room for all workers */
     char *lines, *words;           /* the rest of the file, and of the current line */
@@ -171,6 +173,8 @@ static enum status read_line(struct list_reader *reader)
 int meetings_threads(const char *line)
 {
     const char *word = strstr(line, LIVE_MAGIC); /* a byte order mark can precede it */
+    if (word == NULL)
+        word = strstr(line, TOLERANT_MAGIC);
     for (int skipped = 0; word != NULL && skipped < 4; skipped++) {
         word += strcspn(word, BLANKS);
         word += strspn(word, BLANKS);
@@ -183,10 +187,11 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
 {
     long long workers = 0, steps = 0, threads = 1;
     const char *magic = next_line(reader) ? next_word(reader) : "";
-    const bool live = strcmp(magic, LIVE_MAGIC) == 0;
+    const bool tolerant = strcmp(magic, TOLERANT_MAGIC) == 0;
+    const bool live = tolerant || strcmp(magic, LIVE_MAGIC) == 0;
     if (strncmp(magic, STEM, strlen(STEM)) == 0 && strtol(magic + strlen(STEM), NULL, 10) > NEWEST_VERSION)
         return fail(STATUS_USAGE,
-                    "the list was written by a newer chorale (%.40s, this one reads up to " LIVE_MAGIC
+                    "the list was written by a newer chorale (%.40s, this one reads up to " TOLERANT_MAGIC
                     "): update chorale",
                     magic);
     if (!live && strcmp(magic, SIMULATED_MAGIC) != 0)
@@ -196,6 +201,8 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
     TRY(read_count(next_word(reader), LLONG_MAX, &steps));
     if (live)
         TRY(read_count(next_word(reader), MOST_THREADS, &threads));
+    if (reader->plan->gathering != NULL && tolerant)
+        plan_tolerate(reader->plan);
     if (reader->plan->gathering != NULL)
         TRY(meetings_create(reader->plan, (uint64_t)steps, &reader->list));
     if (reader->list == NULL || strcmp(method, reader->list->method) != 0)
@@ -228,7 +235,7 @@ static enum status read_list(struct list_reader *reader, uint64_t steps)
     return STATUS_OK;
 }
 
-enum status meetings_parse(const char *text, const char *name, const struct method_plan *plan, uint64_t steps,
+enum status meetings_parse(const char *text, const char *name, struct method_plan *plan, uint64_t steps,
                            struct meetings **list)
 {
     char *copy;

@@ -170,6 +170,21 @@ int plan_own_vectors(const struct method_plan *plan)
     return plan->vectors - OWN - (plan->reference != NO_VECTOR);
 }
 
+void plan_tolerate(struct method_plan *plan)
+{
+    plan->tolerant = true;
+    plan->lockstep = false;
+}
+
+int plan_quorum(const struct method_plan *plan, int living)
+{
+    const struct gathering *gathering = plan->gathering->gathering;
+    if (!plan->tolerant || gathering->quorum == NULL)
+        return plan->quorum;
+    const int quorum = gathering->quorum(&plan->gathering->options, living);
+    return quorum < living ? quorum : living;
+}
+
 /* With a gathering, workers make different numbers of outer steps on their own vectors. */
 bool plan_conserves_mean(const struct method_plan *plan)
 {

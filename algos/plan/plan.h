@@ -55,7 +55,8 @@ struct method_plan {
      * (meetings.h). Such a plan has no fragments, push-sum weights or compressed exchanges. */
     const struct spec *gathering;
     int quorum;    /* the least number of workers that must come to a meeting */
-    bool lockstep; /* the quorum is all workers */
+    bool lockstep; /* the quorum is all workers, and none may die */
+    bool tolerant; /* see plan_tolerate() */
     /* plan_use_wire() sets these. */
     bool spares_weights; /* some exchange has another form, which keeps the wire format's rounding out of the weights */
     bool shares_scales;  /* the format encodes whole segments, so an element's error depends on the others */
@@ -76,6 +77,11 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
  * If the format encodes whole segments, graphs also send the models' differences from `reference`.
  * Fails like plan_create(). */
 enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire) MUST_CHECK;
+/* Let a plan with a gathering go on after deaths. Its quorum then follows the number of living workers. The survivors
+ * also make the passes of the dead ones, so the plan is never in lockstep. */
+void plan_tolerate(struct method_plan *plan);
+/* Return the least number of workers that must come to a meeting while so many are alive. */
+int plan_quorum(const struct method_plan *plan, int living);
 /* Return the number of the method's own vectors, without `reference`. */
 int plan_own_vectors(const struct method_plan *plan);
 void plan_destroy(struct method_plan *plan); /* accepts NULL */

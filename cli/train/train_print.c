@@ -350,7 +350,7 @@ static void print_results(const json_t *summary, bool replayed)
                number(summary, "consensus_worst"));
 }
 
-static void print_changes(const json_t *tolerance)
+static void print_changes(const json_t *tolerance, bool live)
 {
     const json_t *changes = json_object_get(tolerance, "changes");
     const double kept = number(tolerance, "throughput_kept");
@@ -361,7 +361,8 @@ static void print_changes(const json_t *tolerance)
         printf("worker %.0f %s at step %.0f\n", number(change, "worker"),
                json_string_value(json_object_get(change, "event")), number(change, "step"));
     }
-    printf("the step times above begin at the last change\n");
+    if (!live)
+        printf("the step times above begin at the last change\n");
     if (isfinite(kept))
         printf("throughput kept: %.1f %% of an undisturbed run, estimated from the steps before the first change\n",
                100 * kept);
@@ -391,7 +392,7 @@ enum status train_print_summary(const struct train_settings *settings, const jso
     if (settings->platform == NULL)
         print_times(summary, settings->profile != NULL);
     print_results(summary, settings->profile != NULL);
-    print_changes(json_object_get(summary, "tolerance"));
+    print_changes(json_object_get(summary, "tolerance"), settings->live);
     print_warnings(summary);
     if (settings->save != NULL)
         printf("%s\n", settings->save);

@@ -39,6 +39,7 @@ struct job {
     struct job_manager manager; /* set by job_adopt() */
     struct roster *roster;      /* NULL unless the job tolerates lost workers */
     int full_size;              /* set with `roster` */
+    bool has_sites;             /* each worker is a site */
     struct host_cpus cpus;      /* the affinity mask before this worker was bound */
     char host[CONTROL_HOST_BYTES + 1];
 };
@@ -187,7 +188,7 @@ static bool is_reporter(const struct job *job, const struct neighbour *all)
 
 static enum status discover_peers(struct job *job, const struct job_options *options, bool hosted)
 {
-    const char *site = environment_variable("CHORALE_SITE");
+    const char *site = job->has_sites ? NULL : environment_variable("CHORALE_SITE");
     struct neighbour mine = {.local_rank = job->local_rank,
                              .site = site != NULL ? hash_bytes(HASH_START, site, strlen(site)) : 0};
     struct neighbour *all = NULL;
@@ -259,6 +260,23 @@ static enum status join_tolerant(struct job *job, struct environment *env, const
     return job_regroup(job);
 }
 
+static enum status join_sites(struct job *job, const struct job_options *options)
+{
+    const struct job_sites *sites = options->sites;
+    struct environment env = {.kind = LAUNCHER_ADDRESS,
+                              .name = "sites",
+                              .rank = sites->site,
+                              .size = sites->sites,
+                              .local_rank = -1,
+                              .port = sites->port};
+    (void)snprintf(env.host, sizeof env.host, "%s", sites->host);
+    auth_token(sites->secret, env.token);
+    job->full_size = env.size;
+    job->has_sites = true;
+    TRY(roster_open(&env, options, job->deadline, &job->roster));
+    return job_regroup(job);
+}
+
 enum status job_regroup(struct job *job)
 {
     enum status status;
@@ -287,7 +305,7 @@ bool job_can_regroup(struct job *job, enum status status)
 
 bool job_has_applicant(struct job *job)
 {
-    return job->roster != NULL && job->rank == 0 && roster_has_applicant(job->roster);
+    return job->roster != NULL && (job->rank == 0 || job->has_sites) && roster_has_applicant(job->roster);
 }
 
 int job_generation(const struct job *job)
@@ -305,6 +323,21 @@ int job_worker(const struct job *job, int rank)
     return job->roster != NULL ? roster_worker(job->roster, rank) : rank;
 }
 
+int job_leaders_port(const struct job *job)
+{
+    return roster_leaders_port(job->roster);
+}
+
+int job_port(const struct job *job, enum job_port which)
+{
+    return job->roster != NULL ? roster_port(job->roster, which) : 0;
+}
+
+bool job_site_host(const struct job *job, char *host, size_t room)
+{
+    return job->roster != NULL && roster_site_host(job->roster, host, room);
+}
+
 /* ---- joining ---- */
 
 static enum status join(struct job *job, const struct job_options *options)
@@ -315,6 +348,8 @@ static enum status join(struct job *job, const struct job_options *options)
     job->deadline = control_deadline(options->deadline > 0 ? options->deadline : job->deadline);
     job->in_store = options->store != NULL;
     job->names = options->names;
+    if (options->sites != NULL)
+        return join_sites(job, options);
     if (options->store == NULL)
         TRY(environment_read(&env));
     if (options->tolerate > 0)

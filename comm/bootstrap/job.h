@@ -12,6 +12,7 @@
 #ifndef CHORALE_COMM_JOB_H
 #define CHORALE_COMM_JOB_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -43,6 +44,30 @@ struct job_store {
     const void *context;
 };
 
+enum { JOB_IDENTITY_PARTS = 3, JOB_SITES_MOST = 64 };
+/* A site listens on consecutive ports, so that a firewall can let them through. */
+enum job_port { JOB_ROSTER_PORT, JOB_CONTROL_PORT, JOB_STAR_PORT, JOB_DATA_PORT, JOB_PORT_COUNT };
+
+/* The workers of a job of sites have no common launcher. Each knows the addresses of some others. Such a job tolerates
+ * the loss of any minority, and waits for a majority. All fields are borrowed for the life of the job. */
+struct job_sites {
+    int site, sites;
+    int primary;             /* of two equal parts of the job, the one with this site continues */
+    const char *host;        /* this site listens here, */
+    int port;                /* on JOB_PORT_COUNT ports from this one on */
+    const char *const *peer; /* "HOST:PORT" */
+    int peers;
+    const char *secret;
+    /* A site with other values is refused. Its error then has the text of the first part that differs. */
+    uint64_t identity[JOB_IDENTITY_PARTS];
+    const char *difference[JOB_IDENTITY_PARTS];
+    double patience; /* the seconds for which the site waits for a generation; the caller can change it between them */
+    /* The caller sets this before each generation. The highest number leads. If it is 0 on all sites, the job would begin
+     * anew, and that needs every site. */
+    uint64_t seniority;
+    atomic_bool stops; /* any thread may set it, to end such a wait with STATUS_INTERRUPTED */
+};
+
 struct job_options {
     double deadline; /* control-channel timeout in seconds; if <= 0, use CHORALE_DEADLINE (default 30) */
     /* If `failed` is NULL, the caller must poll job_check(), and the kernel kills the worker if its launcher dies. */
@@ -57,6 +82,8 @@ struct job_options {
     const struct job_store *store;
     /* With a store: the workers' ranks in a larger job, for messages. The array must outlive the job. */
     struct rank_names names;
+    /* If this is set, launchers and `tolerate` are ignored. `note` then gets what the site is waiting for. */
+    struct job_sites *sites;
 };
 
 /* Returns true if any launcher's environment variables are set, even incompletely. */
@@ -184,11 +211,17 @@ bool job_can_regroup(struct job *job, enum status status);
  * STATUS_PEER_LOST if too many are missing, and sets *options->reported if another worker prints that. After a
  * failure, only job_destroy() is allowed. */
 enum status job_regroup(struct job *job) MUST_CHECK;
-/* Returns true now and then while a restarted worker waits for job_regroup(). Call it often; only rank 0 gets true. */
+/* Returns true now and then while a restarted worker waits for job_regroup(). Call it often; only rank 0 gets true.
+ * All sites must call it, and any gets true if another member has left the generation. */
 bool job_has_applicant(struct job *job);
 int job_generation(const struct job *job);
-int job_full_size(const struct job *job);        /* the size of generation 0 */
-int job_worker(const struct job *job, int rank); /* the worker's number, which rises with the rank */
+int job_full_size(const struct job *job); /* the size of generation 0 */
+/* Returns the worker's number, which rises with the rank, except among sites. */
+int job_worker(const struct job *job, int rank);
+int job_leaders_port(const struct job *job);              /* among sites: the first port of rank 0 */
+int job_port(const struct job *job, enum job_port which); /* returns 0 if any free port will do */
+/* Among sites, write the numeric address at which the others reach this one. Returns false in any other job. */
+bool job_site_host(const struct job *job, char *host, size_t room);
 
 /* Every worker must call this before it exits; otherwise even exit code 0 counts as a failure. The call waits for the
  * server's acknowledgement, but not for other workers. Failures are still detected until job_destroy(). */

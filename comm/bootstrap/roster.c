@@ -1,6 +1,6 @@
 /* roster.c - see roster.h. */
 #define _GNU_SOURCE /* accept4, TCP_DEFER_ACCEPT */
-#include "comm/bootstrap/roster.h"
+#include "comm/bootstrap/roster_internal.h"
 
 #include <errno.h>
 #include <math.h>
@@ -16,60 +16,11 @@
 #include "comm/machine/host.h"
 
 #define CONNECT_SECONDS 0.5
-#define SHORTEST_PAUSE 0.004 /* seconds between two rounds of notices */
+#define SITES_CONNECT_SECONDS 2.0 /* Sites can be far apart. */
+#define SHORTEST_PAUSE 0.004      /* seconds between two rounds of notices */
 #define LONGEST_PAUSE 0.25
 #define LOOK_SECONDS 0.05 /* shortest time between two searches for applicants */
 enum { ATTEMPTS = 8, NOTICES_AT_ONCE = 8192 };
-
-/* Identifies one process. Like the records of all-gathers, it assumes that all hosts have the same byte order. */
-struct contact {
-    uint64_t life;   /* random; a restarted worker has another one */
-    uint64_t ticket; /* random for each attempt, so that an old invitation cannot be replayed */
-    uint64_t memory; /* host_identity.memory */
-    int32_t worker, pid;
-    char address[ADDRESS_BYTES], host[CONTROL_HOST_BYTES + 8];
-};
-
-enum notice_kind {
-    NOTICE_APPLY,   /* the sender is no member yet */
-    NOTICE_PRESENT, /* the sender is a member */
-    NOTICE_INVITE,
-    NOTICE_DROP, /* the job continues without the receiver */
-    NOTICE_END   /* the job cannot continue, and the sender prints the reason */
-};
-
-struct notice {
-    struct contact from;
-    uint64_t life, ticket; /* the receiver's, as far as the sender knows them */
-    int32_t kind, workers;
-    int32_t generation, rank, size, port; /* NOTICE_INVITE */
-    unsigned char mac[AUTH_MAC_BYTES];
-};
-
-enum presence { ABSENT, AWAITED, PRESENT, DEAD, SILENT };
-
-struct seat {
-    struct contact member, applicant;
-    enum presence presence; /* ABSENT: the worker is not in the current generation */
-    bool applies;
-    double quiet; /* seconds of waiting since the member's last notice */
-};
-
-struct roster {
-    struct environment env;
-    struct job_options options;
-    double deadline;
-    int listener;
-    char address[ADDRESS_BYTES]; /* worker 0's */
-    struct contact self;
-    struct seat *seat;       /* by worker */
-    struct contact *members; /* by rank */
-    int generation;          /* -1 until this process is a member */
-    double unanswered;       /* seconds that this process has applied without an answer */
-    bool dropped, ended, invited;
-    struct notice invitation;
-    uint64_t look_due;
-};
 
 /* ---- notices ---- */
 
@@ -81,28 +32,44 @@ static void sign(const struct roster *roster, const struct notice *notice, unsig
 
 static enum status locate(const struct roster *roster, const struct contact *contact, char *host, int *port)
 {
-    return address_split("a worker's address", contact->worker == 0 ? roster->address : contact->address, host, port);
+    const bool has_jobs_address = contact->worker == 0 && roster->seeker == NULL;
+    return address_split("a worker's address", has_jobs_address ? roster->address : contact->address, host, port);
+}
+
+void notice_sign(const struct roster *roster, const struct contact *to, struct notice *notice)
+{
+    notice->from = roster->self;
+    notice->workers = roster->env.size;
+    notice->life = to->life;
+    notice->ticket = to->ticket;
+    sign(roster, notice, notice->mac);
+}
+
+/* Connect within `seconds`, and send a notice. Returns 0 or an errno value. The caller closes `fd` unless it is -1. */
+static int connect_and_send(const struct roster *roster, const struct contact *to, struct notice notice, double seconds,
+                            int *fd)
+{
+    char host[ADDRESS_HOST_BYTES];
+    struct addrinfo *list = NULL;
+    int port = 0;
+    *fd = -1;
+    notice_sign(roster, to, &notice);
+    if (locate(roster, to, host, &port) < 0 || address_resolve(host, port, &list) < 0)
+        return EHOSTUNREACH;
+    const int error = address_connect(list, deadline_after(seconds), fd);
+    freeaddrinfo(list);
+    if (error != 0)
+        return error;
+    return send(*fd, &notice, sizeof notice, MSG_NOSIGNAL) == (ssize_t)sizeof notice ? 0 : EIO;
 }
 
 /* Returns 0 or an errno value. */
 static int post(const struct roster *roster, const struct contact *to, struct notice notice)
 {
-    char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
-    int port = 0, fd = -1;
-    notice.from = roster->self;
-    notice.workers = roster->env.size;
-    notice.life = to->life;
-    notice.ticket = to->ticket;
-    sign(roster, &notice, notice.mac);
-    if (locate(roster, to, host, &port) < 0 || address_resolve(host, port, &list) < 0)
-        return EHOSTUNREACH;
-    int error = address_connect(list, deadline_after(CONNECT_SECONDS), &fd);
-    freeaddrinfo(list);
-    if (error != 0)
-        return error;
-    error = send(fd, &notice, sizeof notice, MSG_NOSIGNAL) == (ssize_t)sizeof notice ? 0 : EIO;
-    close(fd);
+    int fd;
+    const int error = connect_and_send(roster, to, notice, CONNECT_SECONDS, &fd);
+    if (fd >= 0)
+        close(fd);
     return error;
 }
 
@@ -161,7 +128,7 @@ static void handle(struct roster *roster, const struct notice *notice)
             (void)answer_applicants(roster); /* they must wait until this worker has joined */
         }
     }
-    if (notice->kind == NOTICE_INVITE && notice->ticket == roster->self.ticket) {
+    if (notice->kind == NOTICE_INVITE && notice->ticket == roster->self.ticket && !roster->invited) {
         roster->invitation = *notice;
         roster->invited = true;
     }
@@ -169,28 +136,49 @@ static void handle(struct roster *roster, const struct notice *notice)
     roster->ended = roster->ended || (mine && notice->kind == NOTICE_END);
 }
 
-static bool receive(const struct roster *roster, int fd, struct notice *notice)
+bool notice_receive(const struct roster *roster, int fd, struct notice *notice, bool *is_signed)
 {
     unsigned char mac[AUTH_MAC_BYTES];
     if (recv(fd, notice, sizeof *notice, MSG_DONTWAIT) != (ssize_t)sizeof *notice)
         return false;
     sign(roster, notice, mac);
     notice->from.address[ADDRESS_BYTES - 1] = notice->from.host[CONTROL_HOST_BYTES] = '\0';
-    return auth_equal(mac, notice->mac) && notice->workers == roster->env.size && notice->from.worker >= 0 &&
-           notice->from.worker < roster->env.size;
+    notice->leader[ADDRESS_BYTES - 1] = '\0';
+    *is_signed = auth_equal(mac, notice->mac);
+    return true;
+}
+
+static bool is_of_a_worker(const struct roster *roster, const struct notice *notice)
+{
+    return notice->workers == roster->env.size && notice->from.worker >= 0 && notice->from.worker < roster->env.size;
+}
+
+static void set_lifeline(struct roster *roster, int fd)
+{
+    if (roster->lifeline >= 0)
+        close(roster->lifeline);
+    roster->lifeline = fd;
 }
 
 /* A notice fits into one packet, and TCP_DEFER_ACCEPT hides a connection until it arrives. So this never waits. */
-static void read_notices(struct roster *roster)
+void roster_read(struct roster *roster)
 {
     for (int i = 0; i < NOTICES_AT_ONCE; i++) {
         struct notice notice;
         const int fd = accept4(roster->listener, NULL, NULL, SOCK_CLOEXEC);
         if (fd < 0)
             return;
-        if (receive(roster, fd, &notice))
+        bool is_signed = false;
+        const bool is_whole = notice_receive(roster, fd, &notice, &is_signed);
+        const bool was_invited = roster->invited;
+        if (is_whole && roster->seeker != NULL)
+            seeker_answer(roster, fd, &notice, is_signed);
+        else if (is_whole && is_signed && is_of_a_worker(roster, &notice))
             handle(roster, &notice);
-        close(fd);
+        if (roster->invited && !was_invited)
+            set_lifeline(roster, fd);
+        else
+            close(fd);
     }
 }
 
@@ -261,7 +249,7 @@ static bool apply(struct roster *roster, double waited)
 static enum status begin_attempt(struct roster *roster)
 {
     TRY(auth_random((unsigned char *)&roster->self.ticket, sizeof roster->self.ticket));
-    read_notices(roster);
+    roster_read(roster);
     roster->invited = false;
     for (struct seat *seat = roster->seat; seat < roster->seat + roster->env.size; seat++) {
         seat->presence = is_expected(seat) ? AWAITED : seat->presence;
@@ -301,7 +289,7 @@ static enum status roll_call(struct roster *roster)
         const bool leads = roster->generation < 0 ? apply(roster, waited) : call_members(roster, waited);
         if (!leads)
             clock_sleep_ns((uint64_t)(1e9 * fmin(SHORTEST_PAUSE + total / 16, LONGEST_PAUSE)));
-        read_notices(roster);
+        roster_read(roster);
         TRY(check_wanted(roster));
         if (leads || roster->invited)
             return STATUS_OK;
@@ -351,37 +339,30 @@ static enum status check_quorum(const struct roster *roster)
     return status;
 }
 
-/* Start a control server on a free port of this worker's interface. */
-static enum status start_server(const struct roster *roster, struct joined *joined, char *address)
+/* Listen for the control channel on this worker's interface. */
+static enum status listen_for_guests(const struct roster *roster, int *listener, char *address, int *port)
 {
-    struct server_request request = {.size = count_successors(roster),
-                                     .deadline = roster->deadline,
-                                     .note = roster->options.note,
-                                     .context = roster->options.context};
     char host[ADDRESS_HOST_BYTES];
     struct addrinfo *list = NULL;
-    int port = 0;
-    memcpy(request.token, roster->env.token, sizeof request.token);
-    TRY(address_split("this worker's address", roster->self.address, host, &port));
-    TRY(address_resolve(host, 0, &list));
-    const int error = address_listen(list, &request.listener);
+    TRY(address_split("this worker's address", roster->self.address, host, port));
+    TRY(address_resolve(host, roster_port(roster, JOB_CONTROL_PORT), &list));
+    const int error = address_listen(list, listener);
     freeaddrinfo(list);
     if (error != 0)
         return fail(STATUS_UNAVAILABLE, "listen on %s: %s", host, strerror(error));
-    address_of(request.listener, false, address);
-    return server_open(&request, &joined->server);
+    address_of(*listener, false, address);
+    const enum status status = address_split("the server's address", address, host, port);
+    if (status < 0)
+        close(*listener);
+    return status;
 }
 
 /* The server must run in rank 0, so the ranks begin at the leader and wrap around. */
-static enum status invite(struct roster *roster, struct joined *joined, char *address)
+static void send_invitations(struct roster *roster, int *lifeline)
 {
-    struct notice notice = {
-        .kind = NOTICE_INVITE, .generation = roster->generation + 1, .size = count_successors(roster)};
-    char host[ADDRESS_HOST_BYTES];
-    TRY(check_quorum(roster));
-    TRY(start_server(roster, joined, address));
-    TRY(address_split("the server's address", address, host, &notice.port));
-    roster->invitation = notice;
+    const double seconds = roster->seeker != NULL ? SITES_CONNECT_SECONDS : CONNECT_SECONDS;
+    struct notice notice = roster->invitation;
+    lifeline[0] = -1;
     for (int i = 1; i < roster->env.size; i++) {
         struct seat *seat = &roster->seat[(roster->self.worker + i) % roster->env.size];
         if (seat->presence == SILENT)
@@ -389,10 +370,31 @@ static enum status invite(struct roster *roster, struct joined *joined, char *ad
         if (successor(seat) == NULL)
             continue;
         notice.rank++;
-        (void)post(roster, successor(seat), notice); /* the server notices a worker that does not come */
+        (void)connect_and_send(roster, successor(seat), notice, seconds, &lifeline[notice.rank]);
         seat->applies = false;
     }
-    return STATUS_OK;
+    if (roster->seeker != NULL)
+        seeker_await_acceptance(roster, lifeline + 1, notice.rank);
+}
+
+/* The server notices a worker that does not come. */
+static enum status invite(struct roster *roster, struct joined *joined, char *address)
+{
+    const int size = count_successors(roster);
+    int lifeline[CONTROL_WORKERS];
+    struct server_request request = {.size = size,
+                                     .deadline = roster->deadline,
+                                     .note = roster->options.note,
+                                     .context = roster->options.context,
+                                     .lifeline = lifeline};
+    memcpy(request.token, roster->env.token, sizeof request.token);
+    if (roster->seeker == NULL)
+        TRY(check_quorum(roster));
+    roster->invitation = (struct notice){.kind = NOTICE_INVITE, .generation = roster->generation + 1, .size = size};
+    TRY(listen_for_guests(roster, &request.listener, address, &roster->invitation.port));
+    server_reserve_files(2 * size);
+    send_invitations(roster, lifeline);
+    return server_open(&request, &joined->server);
 }
 
 /* ---- joining ---- */
@@ -408,10 +410,11 @@ static enum status inviter_address(const struct roster *roster, char *address)
 /* Record the new members, and remove the files that the lost ones have left in /dev/shm. */
 static enum status seat_members(struct roster *roster, int size)
 {
-    read_notices(roster);
+    roster_read(roster);
     for (int w = 0; w < roster->env.size; w++) {
         struct seat *seat = &roster->seat[w];
-        if (seat->presence != ABSENT && seat->member.memory == roster->self.memory)
+        /* A site sends only over TCP, but its process may have other groups. */
+        if (roster->seeker == NULL && seat->presence != ABSENT && seat->member.memory == roster->self.memory)
             job_remove_leftovers(seat->member.pid); /* the survivors have no transport now */
         seat->presence = ABSENT;
         seat->applies = false;
@@ -445,8 +448,31 @@ static enum status enter(struct roster *roster, const char *address, struct join
     return seat_members(roster, joined->size);
 }
 
+/* Only the roll call gives up. The ranks need not be in the order of the sites' numbers. */
+static enum status join_sites(struct roster *roster, struct joined *joined)
+{
+    seeker_begin(roster);
+    for (;;) {
+        char address[ADDRESS_BYTES];
+        *joined = (struct joined){.local_rank = -1};
+        TRY(seeker_roll_call(roster));
+        enum status status = roster->invited ? inviter_address(roster, address) : invite(roster, joined, address);
+        if (status == STATUS_OK)
+            status = enter(roster, address, joined);
+        set_lifeline(roster, -1);
+        if (status == STATUS_OK) {
+            seeker_entered(roster);
+            return STATUS_OK;
+        }
+        channel_close(joined->channel);
+        server_close(joined->server);
+    }
+}
+
 enum status roster_join(struct roster *roster, struct joined *joined)
 {
+    if (roster->seeker != NULL)
+        return join_sites(roster, joined);
     for (int attempt = 1;; attempt++) {
         char address[ADDRESS_BYTES];
         *joined = (struct joined){.local_rank = roster->env.local_rank};
@@ -455,6 +481,7 @@ enum status roster_join(struct roster *roster, struct joined *joined)
         const bool invited = status == STATUS_OK;
         if (invited)
             status = enter(roster, address, joined);
+        set_lifeline(roster, -1);
         /* After a lower worker has returned, it leads a second attempt, which puts the ranks in order. */
         if (status == STATUS_OK && roster_worker(roster, 0) <= roster_worker(roster, joined->size - 1))
             return STATUS_OK;
@@ -467,6 +494,8 @@ enum status roster_join(struct roster *roster, struct joined *joined)
 
 bool roster_has_applicant(struct roster *roster)
 {
+    if (roster->seeker != NULL)
+        return seeker_wants_regroup(roster);
     if (!deadline_passed(roster->look_due))
         return false;
     const double before = clock_seconds();
@@ -475,7 +504,7 @@ bool roster_has_applicant(struct roster *roster)
     const double spent = clock_seconds() - before;
     /* Calling an unreachable host stalls the job, but a restarted worker 0 waits only for one deadline. */
     roster->look_due = deadline_after(spent < CONNECT_SECONDS / 2 ? LOOK_SECONDS : roster->deadline / 2);
-    read_notices(roster);
+    roster_read(roster);
     return answer_applicants(roster);
 }
 
@@ -487,6 +516,28 @@ int roster_generation(const struct roster *roster)
 int roster_worker(const struct roster *roster, int rank)
 {
     return roster->members[rank].worker;
+}
+
+int roster_leaders_port(const struct roster *roster)
+{
+    char host[ADDRESS_HOST_BYTES];
+    int port = 0;
+    return locate(roster, &roster->members[0], host, &port) == STATUS_OK ? port : 0;
+}
+
+bool roster_site_host(const struct roster *roster, char *host, size_t room)
+{
+    char own[ADDRESS_HOST_BYTES];
+    int port = 0;
+    if (roster->seeker == NULL || locate(roster, &roster->self, own, &port) < 0)
+        return false;
+    (void)snprintf(host, room, "%s", own);
+    return true;
+}
+
+int roster_port(const struct roster *roster, enum job_port which)
+{
+    return roster->seeker != NULL ? roster->env.port + (int)which : 0;
 }
 
 enum status roster_open(const struct environment *env, const struct job_options *options, double deadline,
@@ -501,13 +552,17 @@ enum status roster_open(const struct environment *env, const struct job_options 
                               .options = *options,
                               .deadline = deadline,
                               .listener = -1,
+                              .lifeline = -1,
                               .generation = -1,
                               .self = {.memory = identity.memory, .worker = env->rank, .pid = getpid()}};
     control_host_name(roster->self.host);
     TRY(auth_random((unsigned char *)&roster->self.life, sizeof roster->self.life));
     TRY(NEW(roster->seat, (size_t)env->size));
     TRY(NEW(roster->members, (size_t)env->size));
-    TRY(join_listen(env, options, deadline, roster->address, &roster->listener));
+    if (options->sites != NULL)
+        TRY(seeker_open(roster));
+    else
+        TRY(join_listen(env, options, deadline, roster->address, &roster->listener));
     address_of(roster->listener, false, roster->self.address);
     if (setsockopt(roster->listener, IPPROTO_TCP, TCP_DEFER_ACCEPT, &defer_seconds, sizeof defer_seconds) != 0)
         return fail(STATUS_IO, "control channel: TCP_DEFER_ACCEPT: %s", strerror(errno));
@@ -520,6 +575,8 @@ void roster_close(struct roster *roster)
         return;
     if (roster->listener >= 0)
         close(roster->listener);
+    set_lifeline(roster, -1);
+    seeker_close(roster->seeker);
     free(roster->seat);
     free(roster->members);
     free(roster);

@@ -14,6 +14,8 @@
  * ones, and each worker accepts one invitation at a time. So two parts of a job cannot both continue.
  *
  * A new process applies to worker 0. While worker 0 is missing, the leader looks for it at the job's address.
+ *
+ * Sites (struct job_sites) hold another roll call, in which no site is special. roster_sites.c describes it.
  */
 #ifndef CHORALE_COMM_BOOTSTRAP_ROSTER_H
 #define CHORALE_COMM_BOOTSTRAP_ROSTER_H
@@ -22,7 +24,7 @@
 
 struct roster;
 
-/* `env` must be of kind LAUNCHER_ADDRESS. `options` is copied. Call roster_close() even after a failure. */
+/* `env` must be of kind LAUNCHER_ADDRESS, and has a site's own address. `options` is copied. Call roster_close() even after a failure. */
 enum status roster_open(const struct environment *env, const struct job_options *options, double deadline,
                         struct roster **roster) MUST_CHECK;
 void roster_close(struct roster *roster); /* accepts NULL */
@@ -34,5 +36,8 @@ enum status roster_join(struct roster *roster, struct joined *joined) MUST_CHECK
 bool roster_has_applicant(struct roster *roster);
 int roster_generation(const struct roster *roster);
 int roster_worker(const struct roster *roster, int rank);
+int roster_leaders_port(const struct roster *roster);
+bool roster_site_host(const struct roster *roster, char *host, size_t room);
+int roster_port(const struct roster *roster, enum job_port which);
 
 #endif

@@ -18,6 +18,10 @@
 
 struct server {
     struct launcher state;
+    struct lifeline {
+        int fd;
+        bool has_ended;
+    } * lifeline; /* by rank; NULL if there are none, or once all workers have joined */
     pthread_t thread;
     atomic_bool settled; /* STOP was sent to the other workers; the server thread then sends it to rank 0 */
 };
@@ -60,6 +64,63 @@ static bool is_over(const struct server *server)
     return is_flushed(state, 0);
 }
 
+/* ---- lifelines ---- */
+
+static enum status take_lifelines(struct server *server, const struct server_request *request)
+{
+    if (request->lifeline == NULL)
+        return STATUS_OK;
+    TRY(NEW(server->lifeline, (size_t)request->size));
+    for (int rank = 0; rank < request->size; rank++)
+        server->lifeline[rank].fd = request->lifeline[rank];
+    return STATUS_OK;
+}
+
+static void close_sockets(const struct server_request *request)
+{
+    close(request->listener);
+    for (int rank = 0; request->lifeline != NULL && rank < request->size; rank++)
+        if (request->lifeline[rank] >= 0)
+            close(request->lifeline[rank]);
+}
+
+static void drop_lifelines(struct server *server, int size)
+{
+    for (int rank = 0; server->lifeline != NULL && rank < size; rank++)
+        if (server->lifeline[rank].fd >= 0)
+            close(server->lifeline[rank].fd);
+    free(server->lifeline);
+    server->lifeline = NULL;
+}
+
+/* Rank 0 must be able to hear the verdict, so the lifelines count only once it has joined. */
+static bool has_lifelines(const struct server *server)
+{
+    return server->lifeline != NULL && server->state.members[0].state != MEMBER_STARTED;
+}
+
+static void watch_lifelines(struct server *server)
+{
+    for (int rank = 1; has_lifelines(server) && rank < server->state.size; rank++)
+        members_watch(&server->state, server->lifeline[rank].fd, POLLIN, &server->lifeline[rank].has_ended);
+}
+
+static void check_lifelines(struct server *server)
+{
+    struct launcher *state = &server->state;
+    if (state->joined == state->size)
+        drop_lifelines(server, state->size);
+    for (int rank = 1; has_lifelines(server) && rank < state->size; rank++) {
+        if (server->lifeline[rank].fd >= 0 && !server->lifeline[rank].has_ended)
+            continue;
+        verdict_set(state, VERDICT_FINAL, STATUS_PEER_LOST, -1, 1, "rank %s was lost before all workers had joined",
+                    rank_name(state->names, rank).text);
+        drop_lifelines(server, state->size);
+    }
+}
+
+/* ---- the thread ---- */
+
 static void *server_thread(void *argument)
 {
     struct server *server = argument;
@@ -67,21 +128,22 @@ static void *server_thread(void *argument)
     uint64_t close_due = NEVER; /* deadline for this thread to exit; set after server_close() is called */
     while (close_due == NEVER || !(is_over(server) || deadline_passed(close_due))) {
         members_watch(state, close_due == NEVER ? state->control_fd : -1, POLLIN, &state->control_ready);
+        watch_lifelines(server);
         members_poll(state, state->shutdown_since != NEVER && !atomic_load(&server->settled) ? 0 : NEVER);
         if (state->control_ready)
             close_due = deadline_after(state->deadline);
         members_serve(state);
+        check_lifelines(server);
         members_check_deadlines(state);
         end_step(server);
     }
     return NULL;
 }
 
-/* Raise RLIMIT_NOFILE to fit one socket per worker. If that fails, accept() reports the error later. */
-static void files_reserve(int size)
+void server_reserve_files(int sockets)
 {
     struct rlimit files;
-    const rlim_t wanted = (rlim_t)size + EXTRA_CLIENTS + OTHER_FILES;
+    const rlim_t wanted = (rlim_t)sockets + EXTRA_CLIENTS + OTHER_FILES;
     if (getrlimit(RLIMIT_NOFILE, &files) != 0 || files.rlim_cur >= wanted)
         return;
     files.rlim_cur = wanted < files.rlim_max ? wanted : files.rlim_max;
@@ -92,11 +154,14 @@ enum status server_open(const struct server_request *request, struct server **ou
 {
     struct server *server = NULL;
     enum status status = NEW(server, 1);
+    if (status == STATUS_OK)
+        status = take_lifelines(server, request);
     if (status != STATUS_OK) {
-        close(request->listener);
+        close_sockets(request);
+        free(server);
         return status;
     }
-    files_reserve(request->size);
+    server_reserve_files(request->size);
     status = members_init(&server->state, request->size, request->deadline);
     server->state.hosted = true;
     server->state.names = request->names;
@@ -108,6 +173,7 @@ enum status server_open(const struct server_request *request, struct server **ou
     if (status == STATUS_OK)
         status = control_thread_start(&server->thread, &server->state.control_fd, server_thread, server);
     if (status != STATUS_OK) {
+        drop_lifelines(server, request->size);
         members_release(&server->state);
         free(server);
         return status;
@@ -138,6 +204,7 @@ void server_close(struct server *server)
         return;
     (void)eventfd_write(server->state.control_fd, 1);
     pthread_join(server->thread, NULL);
+    drop_lifelines(server, server->state.size);
     members_release(&server->state);
     free(server);
 }

@@ -21,7 +21,13 @@ struct server_request {
     job_note_fn *note; /* prints warnings; called from the server's thread; may be NULL */
     void *context;
     bool frees_port; /* close the listener before the workers learn that all have joined */
+    /* NULL, or a socket or -1 for each rank. A worker other than rank 0 is lost if it has none, or if its socket ends
+     * before it has joined. server_open() takes ownership of the sockets, even on failure. */
+    const int *lifeline;
 };
+
+/* Raise RLIMIT_NOFILE to fit so many sockets. If that fails, socket() or accept() reports the error later. */
+void server_reserve_files(int sockets);
 
 enum status server_open(const struct server_request *request, struct server **server) MUST_CHECK;
 /* Wait up to a second until the other workers know of the failure. Returns the job's error, or NULL on timeout. */

@@ -72,10 +72,10 @@ enum status star_receive(int socket, void *data, size_t bytes, double deadline)
 
 /* ---- rank 0 ---- */
 
-static int listen_on(const char *host, int *listener)
+static int listen_on(const char *host, int port, int *listener)
 {
     struct addrinfo *list;
-    if (address_resolve(host, 0, &list) < 0)
+    if (address_resolve(host, port, &list) < 0)
         return EADDRNOTAVAIL;
     const int error = address_listen(list, listener);
     freeaddrinfo(list);
@@ -85,9 +85,9 @@ static int listen_on(const char *host, int *listener)
 enum status star_listen(const char *host, int *listener, int *port)
 {
     char address[ADDRESS_BYTES], bound[ADDRESS_HOST_BYTES];
-    int error = listen_on(host != NULL ? host : "::", listener);
+    int error = listen_on(host != NULL ? host : "::", *port, listener);
     if (error != 0 && host == NULL)
-        error = listen_on("0.0.0.0", listener);
+        error = listen_on("0.0.0.0", *port, listener);
     if (error != 0)
         return fail(STATUS_IO, "listen on %s: %s", host != NULL ? host : "all addresses", strerror(error));
     address_of(*listener, false, address);
@@ -271,7 +271,7 @@ static enum status connect_others(struct job *job, struct star *star)
 {
     struct star_key key = {.deadline = job_deadline(job)};
     struct server_address own, server = {""}, *known;
-    int listener = -1, port = 0;
+    int listener = -1, port = job_port(job, JOB_STAR_PORT);
     enum status status;
     if (!job_token(job, key.token))
         return fail(STATUS_REFUSED, "a job that MPI has started has no token: use another --transport");

@@ -1,7 +1,7 @@
 /* star.h - one TCP connection from each worker to rank 0, beside the control channel, for a thread of rank 0.
  *
  * Both ends prove that they know the job's token, as on the control channel (control/auth.h). Later traffic is neither
- * encrypted nor authenticated. Rank 0 listens on a free port of the control server's address, and only until all workers
+ * encrypted nor authenticated. Rank 0 listens on job_port() of the control server's address, and only until all workers
  * have connected. It drops other connections. All sockets are non-blocking, and deadlines are in seconds.
  * One thread at a time may send on a socket, and one may receive. */
 #ifndef CHORALE_COMM_BOOTSTRAP_STAR_H
@@ -31,7 +31,7 @@ struct star_key {
     double deadline;
 };
 
-/* Listen on a free port of a numeric address. If `host` is NULL, listen on all addresses. */
+/* Listen on a numeric address, at *port, or at a free port if that is 0. If `host` is NULL, listen on all addresses. */
 enum status star_listen(const char *host, int *listener, int *port) MUST_CHECK;
 /* Fill each hub[rank] that is -1. Returns STATUS_TIMEOUT with the first missing rank. The caller closes all sockets. */
 enum status star_accept(int listener, const struct star_key *key, int workers, int *hub) MUST_CHECK;

@@ -182,6 +182,32 @@ static int connect_socket(int fd, const struct addrinfo *address, uint64_t deadl
     return getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &bytes) == 0 ? error : errno;
 }
 
+int address_begin_connect(const struct addrinfo *address, int *out)
+{
+    const int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0)
+        return errno;
+    if (connect(fd, address->ai_addr, address->ai_addrlen) != 0 && errno != EINPROGRESS) {
+        const int error = errno;
+        close(fd);
+        return error;
+    }
+    *out = fd;
+    return 0;
+}
+
+bool address_towards(const struct addrinfo *address, char *host)
+{
+    char own[ADDRESS_BYTES] = "";
+    const int fd = socket(address->ai_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0)
+        return false;
+    if (connect(fd, address->ai_addr, address->ai_addrlen) == 0)
+        address_of(fd, false, own);
+    close(fd);
+    return address_split("this host", own, host, &(int){0}) == STATUS_OK;
+}
+
 int address_connect(const struct addrinfo *list, uint64_t deadline, int *out)
 {
     int error = EADDRNOTAVAIL;

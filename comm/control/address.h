@@ -28,6 +28,11 @@ int address_listen(const struct addrinfo *address, int *fd);
 
 /* Try each address once, until `deadline`. Returns 0 and stores a non-blocking socket, or returns an errno value. */
 int address_connect(const struct addrinfo *list, uint64_t deadline, int *fd);
+/* Begin to connect, without a wait. Returns 0 and stores a non-blocking socket, or returns an errno value. */
+int address_begin_connect(const struct addrinfo *address, int *fd);
+/* Write the numeric address of this host from which it would reach `address`. Nothing is sent. `host` must hold
+ * ADDRESS_HOST_BYTES. Returns false if there is no route. */
+bool address_towards(const struct addrinfo *address, char *host);
 /* Enable TCP_NODELAY and keepalive, so that reads fail within seconds when the peer becomes unreachable. */
 void address_tune(int fd);
 /* Return the shortest round trip that the kernel has seen on a TCP connection, in seconds, or INFINITY if it cannot tell. */

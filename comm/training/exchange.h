@@ -112,5 +112,8 @@ enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_en
 /* Copy `state` from the source to the members that are behind. The exchange_tally does not count this call. */
 enum status exchanges_copy_state(struct exchanges *exchanges, const struct meetings_entry *entry, float *state,
                                  size_t count) MUST_CHECK;
+/* The same for a number in host memory. */
+enum status exchanges_copy_count(struct exchanges *exchanges, const struct meetings_entry *entry,
+                                 uint64_t *count) MUST_CHECK;
 
 #endif

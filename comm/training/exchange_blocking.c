@@ -1,4 +1,6 @@
 /* exchange_blocking.c - the blocking calls of exchange.h: meetings and exact means. */
+#include <string.h>
+
 #include "base/clock.h"
 #include "comm/training/exchange_internal.h"
 #include "comm/training/meeting.h"
@@ -55,6 +57,23 @@ enum status exchanges_copy_state(struct exchanges *exchanges, const struct meeti
                                  size_t count)
 {
     return copy_from_source(exchanges, entry, state, count, false);
+}
+
+enum status exchanges_copy_count(struct exchanges *exchanges, const struct meetings_entry *entry, uint64_t *count)
+{
+    float *bits;
+    void *memory = NULL;
+    struct meeting meeting = {.comm = exchanges->request.comm,
+                              .bucket = &(struct bucket){.count = sizeof *count / sizeof *bits},
+                              .buckets = 1,
+                              .lost = &exchanges->lost};
+    TRY(comm_alloc(meeting.comm, sizeof *count, &memory)); /* after a failure, comm_close() frees it */
+    bits = memcpy(memory, count, sizeof *count);
+    meeting_of_entry(entry, true, exchanges->member, &meeting);
+    TRY(meeting_run(&meeting, bits));
+    memcpy(count, bits, sizeof *count);
+    comm_free(meeting.comm, memory);
+    return STATUS_OK;
 }
 
 static enum status reduce_living(struct exchanges *exchanges, struct collective_request request, float *vector,

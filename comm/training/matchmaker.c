@@ -1,4 +1,4 @@
-/* matchmaker.c - see matchmaker.h. Entries have numbers, which count the forgotten ones too. */
+/* matchmaker.c - see matchmaker.h. */
 #include "comm/training/matchmaker.h"
 
 #include <errno.h>
@@ -11,32 +11,21 @@
 
 #include "algos/plan/matching.h"
 #include "base/clock.h"
-#include "comm/bootstrap/star.h"
+#include "comm/training/outlet.h"
 
-#define TICK_S 0.1 /* the longest sleep, and the interval at which the log is written */
-#define NO_MEETING UINT64_MAX
-enum { LOGGED_AT_ONCE = 1024, REPORTS_AT_ONCE = 64 };
-
-struct client {
-    struct text outbox;
-    uint64_t pass_step, meeting_step; /* the rows that its next reports belong to */
-    uint64_t meeting;                 /* the number of the meeting that it has not reported yet, or NO_MEETING */
-};
+#define TICK_S 0.1      /* the longest sleep */
+#define BLOCKED_S 0.002 /* the same while a worker's socket is full */
+enum { REPORTS_AT_ONCE = 64 };
 
 struct matchmaker {
     struct matchmaker_request request;
     struct meetings *list;
     struct matching *loop;
-    struct matchmaker_rows *rows;
-    struct client *client;
+    struct outlet *outlet;
     int epoll;
-    struct text lines;
-    uint64_t logged, posted; /* the numbers of the list's first entry, and of the first one that has not been sent */
-    uint64_t log_due_ns;
     double now_s, origin_s;        /* `origin_s` is the clock_seconds() at which `now_s` would have been 0 */
     double ran_out_s;              /* when a worker first found that all passes had begun, or NAN */
     struct matchmaker_pause pause; /* the next one */
-    bool paced;                    /* ORDER_PACE has been sent */
     atomic_bool stopped;
 };
 
@@ -44,76 +33,6 @@ static uint64_t passes_of(const struct matchmaker *maker, uint64_t steps)
 {
     const uint64_t workers = (uint64_t)maker->list->workers;
     return steps <= UINT64_MAX / workers ? steps * workers : UINT64_MAX;
-}
-
-/* ---- orders ---- */
-
-static void post_to_all(struct matchmaker *maker, const struct matchmaker_order *order)
-{
-    for (int rank = 0; rank < maker->list->workers; rank++)
-        matchmaker_order_put(order, &maker->client[rank].outbox);
-}
-
-static enum status post_entry(struct matchmaker *maker, const struct meetings_entry *entry, uint64_t number)
-{
-    const struct matchmaker_order order = {.kind = ORDER_ENTRY, .entry = *entry};
-    uint64_t step = 0;
-    if (entry->kind != ENTRY_ACTS && !entry->finishes)
-        TRY(matchmaker_rows_begin(maker->rows, entry, &step));
-    for (int i = 0; i < entry->members; i++) {
-        struct client *client = &maker->client[entry->member[i].rank];
-        matchmaker_order_put(&order, &client->outbox);
-        if (entry->kind == ENTRY_PASS)
-            client->pass_step = step;
-        if (entry->kind == ENTRY_MEETING) {
-            client->meeting_step = step;
-            client->meeting = number;
-        }
-    }
-    return STATUS_OK;
-}
-
-/* A worker has only a few orders outstanding, so its socket always has room. */
-static enum status send_orders(struct matchmaker *maker)
-{
-    for (; maker->posted < maker->logged + maker->list->entries; maker->posted++)
-        TRY(post_entry(maker, &maker->list->entry[maker->posted - maker->logged], maker->posted));
-    for (int rank = 0; rank < maker->list->workers; rank++) {
-        struct text *outbox = &maker->client[rank].outbox;
-        if (outbox->length == 0 && !outbox->failed)
-            continue;
-        TRY(text_check(outbox));
-        const enum status status =
-            star_send(maker->request.socket[rank], outbox->data, outbox->length, maker->request.deadline);
-        if (status < 0)
-            return fail_context(status, "the matchmaker has lost rank %d", rank);
-        text_clear(outbox);
-    }
-    return STATUS_OK;
-}
-
-/* ---- the log ---- */
-
-static enum status write_lines(struct matchmaker *maker)
-{
-    const enum status status = meetings_log_add(maker->request.log, &maker->lines);
-    text_clear(&maker->lines);
-    return status;
-}
-
-/* The line of a meeting holds its bytes, so it waits for the reports, and the later lines wait with it. */
-static enum status log_entries(struct matchmaker *maker)
-{
-    uint64_t end = maker->posted;
-    for (int rank = 0; rank < maker->list->workers; rank++)
-        end = maker->client[rank].meeting < end ? maker->client[rank].meeting : end;
-    const size_t count = (size_t)(end - maker->logged);
-    for (size_t i = 0; i < count; i++)
-        meetings_text_entry(maker->list, &maker->list->entry[i], &maker->lines);
-    meetings_forget(maker->list, count);
-    maker->logged = end;
-    maker->log_due_ns = deadline_after(TICK_S);
-    return write_lines(maker);
 }
 
 /* ---- reports ---- */
@@ -129,24 +48,13 @@ static void halt(struct matchmaker *maker)
 
 static enum status take_report(struct matchmaker *maker, int rank)
 {
-    struct client *client = &maker->client[rank];
     struct matchmaker_report report;
     const enum status status = matchmaker_report_receive(maker->request.socket[rank], maker->request.deadline, &report);
     if (status < 0)
         return fail_context(status, "the matchmaker has lost rank %d", rank);
     TRY(matching_report(maker->loop, rank, report.kind, maker->now_s));
-    if (report.kind == ENTRY_MEETING) {
-        maker->list->entry[client->meeting - maker->logged].bytes += report.bytes;
-        client->meeting = NO_MEETING;
-    }
-    if (report.kind == ENTRY_PASS && !maker->paced) {
-        post_to_all(maker, &(struct matchmaker_order){.kind = ORDER_PACE, .pace_s = report.busy_s});
-        maker->paced = true;
-    }
-    if (maker->list->finishing)
-        return STATUS_OK;
-    matchmaker_rows_report(maker->rows, report.kind == ENTRY_PASS ? client->pass_step : client->meeting_step, &report);
-    if (report.sigterm)
+    maker->outlet->ops->report(maker->outlet, rank, &report, maker->now_s);
+    if (report.sigterm && !maker->list->finishing)
         halt(maker);
     return STATUS_OK;
 }
@@ -156,7 +64,8 @@ static enum status await_reports(struct matchmaker *maker)
 {
     struct epoll_event ready[REPORTS_AT_ONCE];
     const double left_s = matching_state(maker->loop)->gather_s - (clock_seconds() - maker->origin_s);
-    const int count = epoll_wait(maker->epoll, ready, REPORTS_AT_ONCE, (int)ceil(fmax(0, fmin(left_s, TICK_S)) * 1e3));
+    const double sleep_s = fmax(0, fmin(left_s, maker->outlet->is_blocked ? BLOCKED_S : TICK_S));
+    const int count = epoll_wait(maker->epoll, ready, REPORTS_AT_ONCE, (int)ceil(sleep_s * 1e3));
     if (count < 0 && errno != EINTR)
         return fail(STATUS_IO, "the matchmaker: epoll_wait: %s", strerror(errno));
     if (atomic_load(&maker->stopped))
@@ -191,9 +100,7 @@ static enum status serve(struct matchmaker *maker)
     set_clock(maker, maker->now_s);
     for (;;) {
         TRY(matching_run(maker->loop, maker->now_s));
-        TRY(send_orders(maker));
-        if (maker->list->entries >= LOGGED_AT_ONCE || deadline_passed(maker->log_due_ns))
-            TRY(log_entries(maker));
+        TRY(maker->outlet->ops->publish(maker->outlet));
         const bool rests = state->unreported == 0;
         if (rests && state->withholds)
             return STATUS_OK;
@@ -206,33 +113,25 @@ static enum status serve(struct matchmaker *maker)
     }
 }
 
-static enum status announce_pause(struct matchmaker *maker)
-{
-    post_to_all(maker, &(struct matchmaker_order){.kind = ORDER_PAUSE, .pause = maker->pause});
-    return send_orders(maker);
-}
-
 enum status matchmaker_run(struct matchmaker *maker, uint64_t steps)
 {
     maker->pause = (struct matchmaker_pause){.steps = steps};
     TRY(matching_allow(maker->loop, passes_of(maker, steps)));
     TRY(serve(maker));
-    matchmaker_rows_pause(maker->rows, isnan(maker->ran_out_s) ? maker->now_s : maker->ran_out_s);
-    TRY(log_entries(maker));
-    return announce_pause(maker);
+    const double step_end_s = isnan(maker->ran_out_s) ? maker->now_s : maker->ran_out_s;
+    return maker->outlet->ops->pause(maker->outlet, maker->pause, step_end_s, maker->now_s);
 }
 
 enum status matchmaker_finish(struct matchmaker *maker)
 {
+    const bool has_begun = maker->list->finishing;
     maker->pause = (struct matchmaker_pause){.steps = maker->list->steps};
     TRY(matching_finish(maker->loop));
-    meetings_text_finish(&maker->lines);
+    if (!has_begun)
+        maker->outlet->ops->finish(maker->outlet);
     TRY(serve(maker));
-    TRY(log_entries(maker));
     TRY(meetings_end(maker->list, maker->now_s));
-    meetings_text_end(maker->list, &maker->lines);
-    TRY(write_lines(maker));
-    return announce_pause(maker);
+    return maker->outlet->ops->pause(maker->outlet, maker->pause, maker->now_s, maker->now_s);
 }
 
 void matchmaker_stop(struct matchmaker *maker)
@@ -242,7 +141,7 @@ void matchmaker_stop(struct matchmaker *maker)
 
 bool matchmaker_take_row(struct matchmaker *maker, struct matchmaker_row *row)
 {
-    return matchmaker_rows_take(maker->rows, row);
+    return matchmaker_rows_take(maker->outlet->rows, row);
 }
 
 double matchmaker_time_s(const struct matchmaker *maker)
@@ -252,27 +151,44 @@ double matchmaker_time_s(const struct matchmaker *maker)
 
 /* ---- create, destroy ---- */
 
+static enum status propose(void *context, const struct meetings_entry *entry)
+{
+    const struct matchmaker *maker = context;
+    return maker->outlet->ops->propose(maker->outlet, entry);
+}
+
+static enum status connect_worker(struct matchmaker *maker, int rank)
+{
+    const struct matchmaker_request *request = &maker->request;
+    struct epoll_event readable = {.events = EPOLLIN, .data.u32 = (uint32_t)rank};
+    if (epoll_ctl(maker->epoll, EPOLL_CTL_ADD, request->socket[rank], &readable) != 0)
+        return fail(STATUS_IO, "the matchmaker: epoll_ctl: %s", strerror(errno));
+    if (!maker->list->worker[rank].alive)
+        matching_admit(maker->loop, rank);
+    if (request->passing != NULL && request->passing[rank])
+        matching_expect_pass(maker->loop, rank);
+    return STATUS_OK;
+}
+
 static enum status set_up(struct matchmaker *maker)
 {
     const struct matchmaker_request *request = &maker->request;
-    const int workers = request->list->workers;
+    const bool tolerant = request->plan->tolerant;
     const struct matching_request matching = {.plan = request->plan,
                                               .list = request->list,
                                               .seed = request->seed,
                                               .runs_out = note_running_out,
+                                              .propose = tolerant ? propose : NULL,
                                               .context = maker};
     maker->epoll = epoll_create1(EPOLL_CLOEXEC);
     if (maker->epoll < 0)
         return fail(STATUS_IO, "the matchmaker: epoll_create1: %s", strerror(errno));
-    TRY(NEW(maker->client, (size_t)workers));
-    for (int rank = 0; rank < workers; rank++) {
-        struct epoll_event readable = {.events = EPOLLIN, .data.u32 = (uint32_t)rank};
-        maker->client[rank].meeting = NO_MEETING;
-        if (epoll_ctl(maker->epoll, EPOLL_CTL_ADD, request->socket[rank], &readable) != 0)
-            return fail(STATUS_IO, "the matchmaker: epoll_ctl: %s", strerror(errno));
-    }
-    TRY(matchmaker_rows_create(workers, request->list->passes / (uint64_t)workers, &maker->rows));
-    return matching_create(&matching, &maker->loop);
+    TRY((tolerant ? outlet_open_journal : outlet_open_orders)(request, &maker->outlet));
+    TRY(matching_create(&matching, &maker->loop));
+    for (int rank = 0; rank < request->list->workers; rank++)
+        if (request->socket[rank] >= 0)
+            TRY(connect_worker(maker, rank));
+    return STATUS_OK;
 }
 
 enum status matchmaker_create(const struct matchmaker_request *request, struct matchmaker **out)
@@ -294,13 +210,10 @@ void matchmaker_destroy(struct matchmaker *maker)
 {
     if (maker == NULL)
         return;
-    for (int rank = 0; maker->client != NULL && rank < maker->list->workers; rank++)
-        text_release(&maker->client[rank].outbox);
     if (maker->epoll >= 0)
         (void)close(maker->epoll);
+    if (maker->outlet != NULL)
+        maker->outlet->ops->close(maker->outlet);
     matching_destroy(maker->loop);
-    matchmaker_rows_destroy(maker->rows);
-    text_release(&maker->lines);
-    free(maker->client);
     free(maker);
 }

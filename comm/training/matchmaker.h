@@ -2,6 +2,7 @@
  *
  * It drives the simulator's loop (algos/plan/matching.h), sends each new entry to its members, and writes the entries to
  * a log. Its memory does not grow with the length of the run. Its clock counts seconds, and stands still in a pause.
+ * Under a tolerant plan it sends a journal instead, and ledger.h creates it and has the log and the rows.
  *
  * The matchmaker does not time a worker out. The control channel finds dead workers, and each worker watches its own
  * passes. While matchmaker_run() or matchmaker_finish() runs, other threads may call only matchmaker_take_row() and
@@ -18,8 +19,12 @@ struct matchmaker_request {
     struct meetings *list; /* new, or from meetings_continue(); its entries are forgotten once they are in the log */
     struct meetings_log *log;
     uint64_t seed;
-    const int *socket; /* of each worker (bootstrap/star.h) */
+    const int *socket; /* of each worker (bootstrap/star.h); under a tolerant plan, -1 for a missing one */
     double deadline;   /* for one message */
+    /* Only for a tolerant plan. A dead worker that has a socket joins. */
+    const bool *passing; /* one flag per worker: its latest pass has not been reported; is read only at creation */
+    bool odd_marks;      /* the journal has had an odd number of marks */
+    size_t mark_bytes;   /* the least distance between two marks */
 };
 
 struct matchmaker;

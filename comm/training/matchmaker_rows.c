@@ -8,7 +8,7 @@
 struct open_row {
     struct matchmaker_row means;
     double begin_s;
-    int unreported;
+    int unreported, lost;
     bool ended;
 };
 
@@ -18,6 +18,8 @@ struct matchmaker_rows {
     uint64_t first_step;  /* the step of row[0] */
     struct open_row *row;
     size_t count, capacity;
+    bool keeps;
+    size_t taken; /* of the kept rows */
 };
 
 enum status matchmaker_rows_create(int workers, uint64_t first_step, struct matchmaker_rows **rows)
@@ -90,6 +92,24 @@ void matchmaker_rows_report(struct matchmaker_rows *rows, uint64_t step, const s
     pthread_mutex_unlock(&rows->lock);
 }
 
+void matchmaker_rows_lose(struct matchmaker_rows *rows, uint64_t step)
+{
+    pthread_mutex_lock(&rows->lock);
+    rows->row[step - rows->first_step].unreported--;
+    rows->row[step - rows->first_step].lost++;
+    pthread_mutex_unlock(&rows->lock);
+}
+
+void matchmaker_rows_add_meeting(struct matchmaker_rows *rows, double busy_s, uint64_t bytes)
+{
+    pthread_mutex_lock(&rows->lock);
+    if (rows->count > 0) {
+        rows->row[rows->count - 1].means.meeting_s += busy_s / rows->workers;
+        rows->row[rows->count - 1].means.bytes += (double)bytes / rows->workers;
+    }
+    pthread_mutex_unlock(&rows->lock);
+}
+
 void matchmaker_rows_pause(struct matchmaker_rows *rows, double end_s)
 {
     pthread_mutex_lock(&rows->lock);
@@ -97,16 +117,62 @@ void matchmaker_rows_pause(struct matchmaker_rows *rows, double end_s)
     pthread_mutex_unlock(&rows->lock);
 }
 
+static struct matchmaker_row means_of(const struct open_row *row, int workers)
+{
+    struct matchmaker_row means = row->means;
+    const double factor = (double)workers / (workers - row->lost);
+    means.loss *= factor;
+    means.compute_s *= factor;
+    means.waited_s *= factor;
+    return means;
+}
+
 bool matchmaker_rows_take(struct matchmaker_rows *rows, struct matchmaker_row *row)
 {
     pthread_mutex_lock(&rows->lock);
-    const bool is_complete = rows->count > 0 && rows->row[0].ended && rows->row[0].unreported == 0;
-    if (is_complete) {
-        *row = rows->row[0].means;
+    const struct open_row *next = rows->taken < rows->count ? &rows->row[rows->taken] : NULL;
+    const bool is_complete = next != NULL && next->ended && next->unreported == 0;
+    if (is_complete)
+        *row = means_of(next, rows->workers);
+    if (is_complete && rows->keeps) {
+        rows->taken++;
+    } else if (is_complete) {
         rows->first_step++;
         rows->count--;
         memmove(rows->row, rows->row + 1, rows->count * sizeof *rows->row);
     }
     pthread_mutex_unlock(&rows->lock);
     return is_complete;
+}
+
+void matchmaker_rows_keep_from(struct matchmaker_rows *rows, uint64_t first_step)
+{
+    pthread_mutex_lock(&rows->lock);
+    rows->keeps = true;
+    rows->first_step = first_step;
+    rows->count = rows->taken = 0;
+    pthread_mutex_unlock(&rows->lock);
+}
+
+void matchmaker_rows_rewind(struct matchmaker_rows *rows)
+{
+    pthread_mutex_lock(&rows->lock);
+    rows->taken = 0;
+    pthread_mutex_unlock(&rows->lock);
+}
+
+void matchmaker_rows_save(const struct matchmaker_rows *rows, struct text *bytes)
+{
+    if (rows->count > 0)
+        text_add_bytes(bytes, (const char *)rows->row, rows->count * sizeof *rows->row);
+}
+
+enum status matchmaker_rows_load(struct matchmaker_rows *rows, uint64_t first_step, const char *bytes, size_t length)
+{
+    const size_t count = length / sizeof *rows->row;
+    matchmaker_rows_keep_from(rows, first_step);
+    TRY(GROW(rows->row, rows->capacity, count + 1));
+    memcpy(rows->row, bytes, count * sizeof *rows->row);
+    rows->count = count;
+    return STATUS_OK;
 }

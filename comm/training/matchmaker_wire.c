@@ -1,55 +1,11 @@
 /* matchmaker_wire.c - see matchmaker_wire.h. */
 #include "comm/training/matchmaker_wire.h"
 
-#include <string.h>
-
 #include "comm/bootstrap/star.h"
-#include "comm/control/control.h"
+#include "comm/training/wire_fields.h"
 
-enum { ORDER_BYTES = 72, MEMBER_BYTES = 2, REPORT_BYTES = 40 };
-enum { MEMBER_RANK = 0x3fff, MEMBER_VISITED = 0x4000, MEMBER_BEHIND = 0x8000 };
-_Static_assert(CONTROL_WORKERS - 1 <= MEMBER_RANK, "a member has room for every rank");
-
-/* ---- fields; each function advances *at ---- */
-
-static void put_u32(unsigned char **at, uint32_t value)
-{
-    control_put_u32(*at, value);
-    *at += sizeof value;
-}
-
-static void put_u64(unsigned char **at, uint64_t value)
-{
-    control_put_u64(*at, value);
-    *at += sizeof value;
-}
-
-static void put_f64(unsigned char **at, double value)
-{
-    uint64_t bits;
-    memcpy(&bits, &value, sizeof bits);
-    put_u64(at, bits);
-}
-
-static uint32_t get_u32(const unsigned char **at)
-{
-    *at += sizeof(uint32_t);
-    return control_get_u32(*at - sizeof(uint32_t));
-}
-
-static uint64_t get_u64(const unsigned char **at)
-{
-    *at += sizeof(uint64_t);
-    return control_get_u64(*at - sizeof(uint64_t));
-}
-
-static double get_f64(const unsigned char **at)
-{
-    const uint64_t bits = get_u64(at);
-    double value;
-    memcpy(&value, &bits, sizeof value);
-    return value;
-}
+enum { ORDER_BYTES = 72, REPORT_BYTES = 40 };
+enum { SIGTERM_FLAG = 1, ODD_MARKS_FLAG = 2, NOTE_FLAG = 4 }; /* of a report */
 
 /* ---- orders ---- */
 
@@ -67,15 +23,6 @@ static void put_entry(unsigned char **at, const struct meetings_entry *entry)
     put_u64(at, entry->round);
     put_u64(at, entry->batch);
     put_f64(at, entry->time_s);
-}
-
-static void put_members(const struct meetings_entry *entry, struct text *outbox)
-{
-    for (const struct meeting_member *member = entry->member; member < entry->member + entry->members; member++) {
-        const int word = member->rank | (member->visited ? MEMBER_VISITED : 0) | (member->behind ? MEMBER_BEHIND : 0);
-        const unsigned char bytes[MEMBER_BYTES] = {(unsigned char)word, (unsigned char)(word >> 8)};
-        text_add_bytes(outbox, (const char *)bytes, sizeof bytes);
-    }
 }
 
 void matchmaker_order_put(const struct matchmaker_order *order, struct text *outbox)
@@ -133,9 +80,8 @@ static enum status receive_members(int socket, double deadline, int workers, int
         return impossible("meeting");
     TRY(star_receive(socket, bytes, (size_t)members * MEMBER_BYTES, deadline));
     for (int i = 0; i < members; i++) {
-        const int word = bytes[i][0] | bytes[i][1] << 8;
-        member[i] = (struct meeting_member){
-            .rank = word & MEMBER_RANK, .visited = (word & MEMBER_VISITED) != 0, .behind = (word & MEMBER_BEHIND) != 0};
+        const unsigned char *at = bytes[i];
+        member[i] = get_member(&at);
         if (member[i].rank >= workers)
             return impossible("meeting");
     }
@@ -173,14 +119,16 @@ enum status matchmaker_order_receive(int socket, double deadline, int workers, s
 
 enum status matchmaker_report_send(int socket, double deadline, const struct matchmaker_report *report)
 {
-    unsigned char bytes[REPORT_BYTES], *at = bytes;
+    unsigned char bytes[REPORT_BYTES + MATCHMAKER_NOTE_BYTES], *at = bytes;
     put_u32(&at, report->kind);
-    put_u32(&at, report->sigterm);
+    put_u32(&at, (report->sigterm ? SIGTERM_FLAG : 0U) | (report->odd_marks ? ODD_MARKS_FLAG : 0U) |
+                     (report->has_note ? NOTE_FLAG : 0U));
     put_f64(&at, report->busy_s);
     put_f64(&at, report->loss);
     put_f64(&at, report->waited_s);
     put_u64(&at, report->bytes);
-    return star_send(socket, bytes, sizeof bytes, deadline);
+    memcpy(at, report->note, MATCHMAKER_NOTE_BYTES);
+    return star_send(socket, bytes, report->has_note ? sizeof bytes : REPORT_BYTES, deadline);
 }
 
 enum status matchmaker_report_receive(int socket, double deadline, struct matchmaker_report *report)
@@ -192,10 +140,13 @@ enum status matchmaker_report_receive(int socket, double deadline, struct matchm
     if (kind != ENTRY_PASS && kind != ENTRY_MEETING)
         return impossible("report");
     report->kind = (enum entry_kind)kind;
-    report->sigterm = get_u32(&at) != 0;
+    const uint32_t flags = get_u32(&at);
+    report->sigterm = (flags & SIGTERM_FLAG) != 0;
+    report->odd_marks = (flags & ODD_MARKS_FLAG) != 0;
+    report->has_note = (flags & NOTE_FLAG) != 0;
     report->busy_s = get_f64(&at);
     report->loss = get_f64(&at);
     report->waited_s = get_f64(&at);
     report->bytes = get_u64(&at);
-    return STATUS_OK;
+    return report->has_note ? star_receive(socket, report->note, MATCHMAKER_NOTE_BYTES, deadline) : STATUS_OK;
 }

@@ -33,7 +33,7 @@ static enum status broadcast_shape(int members, struct shape **shape)
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting)
 {
     meeting->request.name = copies ? "copy of the latest vector" : "mean of a meeting";
-    meeting->request.op = copies || meeting->spares ? REDUCE_SUM : REDUCE_AVG;
+    meeting->request.op = copies || meeting->spares || meeting->graph_plan != NULL ? REDUCE_SUM : REDUCE_AVG;
     meeting->copies = copies;
     meeting->member = member;
     meeting->members = 0;
@@ -48,6 +48,8 @@ static enum status create_shape(const struct meeting *meeting, struct shape **sh
 {
     if (meeting->copies)
         return broadcast_shape(meeting->members, shape);
+    if (meeting->graph_plan != NULL)
+        return plan_shape(meeting->graph_plan, meeting->exchange, meeting->bucket[0].count, shape);
     return (meeting->spares ? mixing_spared_mean : meetings_shape)(meeting->members, shape);
 }
 

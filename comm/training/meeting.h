@@ -14,6 +14,9 @@ struct meeting {
     int members;
     bool copies; /* broadcast the first member's vector instead of reducing */
     bool spares; /* average by mixing_spared_mean(); for a plan with `spares_weights` */
+    /* If this is set, its graph mixes the members' vectors in place of the mean. It has one worker for each member. */
+    const struct method_plan *graph_plan;
+    const struct act *exchange; /* the act for that plan */
     const struct bucket *bucket;
     size_t buckets;
     size_t *bytes;                    /* grows by the bytes sent; may be NULL */
@@ -22,7 +25,7 @@ struct meeting {
 };
 
 /* Set the name, operator and members for an entry's mean, or for its copy from entry->source to those behind.
- * `member` must have room for all workers. Set meeting->spares first. */
+ * `member` must have room for all workers. Set `spares` and `graph_plan` first. */
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting);
 /* Exchange `vector` in place. Workers that are no members return at once. */
 enum status meeting_run(const struct meeting *meeting, float *vector) MUST_CHECK;

@@ -1,6 +1,7 @@
 /* fabric_endpoint.c - opening one provider's endpoint on all workers, and exchanging the addresses over the job's
  * channel. A worker that fails sends its error instead, so the others don't wait for a timeout. */
 #define _GNU_SOURCE /* process_vm_readv */
+#include <netinet/in.h>
 #include <rdma/fi_cm.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -80,6 +81,17 @@ static enum status provider_find(struct fabric *fabric, const char *source)
     if (fabric->info == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot copy libfabric's fi_info");
     return STATUS_OK;
+}
+
+static void use_port(struct fi_info *info, int port)
+{
+    const struct sockaddr *address = info->src_addr;
+    if (port == 0 || address == NULL)
+        return;
+    if (address->sa_family == AF_INET)
+        ((struct sockaddr_in *)info->src_addr)->sin_port = htons((uint16_t)port);
+    if (address->sa_family == AF_INET6)
+        ((struct sockaddr_in6 *)info->src_addr)->sin6_port = htons((uint16_t)port);
 }
 
 /* ---- this worker's endpoint ---- */
@@ -166,12 +178,14 @@ static void queue_limits(struct fabric *fabric)
 static enum status open_local(struct fabric *fabric, const struct fabric_request *request, bool one_network,
                               char source[HOST_ADDRESS_BYTES], struct address_record *record)
 {
-    if (fabric->family == FAMILY_IP)
+    if (fabric->family == FAMILY_IP && !job_site_host(request->job, source, HOST_ADDRESS_BYTES))
         TRY(source_address(request, one_network, fabric->provider, source));
     if (fabric->family == FAMILY_DEVICE)
         fabric_raise_memlock();
     else
         TRY(provider_find(fabric, source));
+    if (fabric->family == FAMILY_IP)
+        use_port(fabric->info, job_port(request->job, JOB_DATA_PORT));
     TRY(check_tag_width(fabric));
     queue_limits(fabric);
     TRY(endpoint_open(fabric));

@@ -9,12 +9,15 @@
 
 #include "base/clock.h"
 #include "comm/control/address.h"
+#include "nn/train/repeat.h"
 
 #define TICK_NS 100000000 /* the longest wait between two calls of check_on() */
 
 struct follower {
     const struct trainer *trainer;
     int socket;
+    struct ledger *ledger;
+    struct undo *undo;
     pthread_t thread;
     pthread_mutex_t send_lock; /* both threads send reports */
 
@@ -22,6 +25,7 @@ struct follower {
     struct meeting_member *member; /* room for all workers */
     struct matchmaker_pause pause;
     size_t final_bytes;
+    bool has_joined, admits;
     enum status status;
     char message[1024];
 
@@ -29,6 +33,7 @@ struct follower {
     pthread_cond_t changed;
     struct meetings_entry entry; /* for the main thread */
     bool offers;                 /* the main thread has not released `entry` yet */
+    bool is_taken;               /* the main thread has begun `entry` */
     bool passes;                 /* the main thread is writing GRADIENT */
     bool ended, stopped;
     double computes_since_s; /* by clock_seconds(); NAN between computations */
@@ -54,6 +59,10 @@ static void note_pace(struct follower *follower, double pass_s)
 static enum status send_report(struct follower *follower, struct matchmaker_report report)
 {
     report.sigterm = trainer_got_sigterm(follower->trainer);
+    if (follower->ledger != NULL) {
+        ledger_report(follower->ledger, report);
+        return STATUS_OK;
+    }
     pthread_mutex_lock(&follower->send_lock);
     const enum status status = matchmaker_report_send(follower->socket, job_deadline(follower->trainer->job), &report);
     pthread_mutex_unlock(&follower->send_lock);
@@ -126,28 +135,86 @@ static enum status hand_over(struct follower *follower, const struct meetings_en
     follower->entry = *entry;
     follower->entry.member = NULL; /* the next order overwrites the members */
     follower->passes = follower->passes || entry->kind == ENTRY_PASS;
+    follower->is_taken = false;
     pthread_mutex_unlock(&follower->lock);
     set_flag(follower, &follower->offers, true);
-    return await_main_thread(follower, &follower->offers);
+    const enum status status = await_main_thread(follower, &follower->offers);
+    if (status >= 0 || follower->ledger == NULL)
+        return status;
+    /* The main thread completes whatever it has begun. Anything else is left to the next generation. */
+    pthread_mutex_lock(&follower->lock);
+    const bool is_taken = follower->is_taken;
+    follower->offers = false;
+    pthread_mutex_unlock(&follower->lock);
+    if (!is_taken)
+        ledger_put_back(follower->ledger);
+    return status;
 }
 
-static enum status meet(struct follower *follower, const struct meetings_entry *entry)
+static enum status report_transfer(struct follower *follower, const struct meetings_entry *entry)
 {
-    const struct trainer *trainer = follower->trainer;
     struct exchange_tally tally;
-    struct script script;
-    TRY(meetings_script(trainer->plan, entry, learning_rate_at(&trainer->rate, entry->rate_step), &script));
-    for (const struct act *act = script.act; act < script.act + script.acts; act++) {
-        if (act->vector == GRADIENT)
-            TRY(await_main_thread(follower, &follower->passes));
-        TRY(exchanges_meet(trainer->exchanges, entry, act->latest, acts_vector(trainer->acts, act->vector)));
-    }
-    TRY(exchanges_take(trainer->exchanges, clock_ns(), &tally));
+    TRY(exchanges_take(follower->trainer->exchanges, clock_ns(), &tally));
     if (entry->finishes)
         follower->final_bytes += tally.bytes;
     return send_report(follower, (struct matchmaker_report){.kind = ENTRY_MEETING,
                                                             .busy_s = (double)tally.flight_ns * 1e-9,
                                                             .bytes = tally.bytes});
+}
+
+static bool is_behind(const struct follower *follower, const struct meetings_entry *entry)
+{
+    return entry->member[meetings_member(entry, job_rank(follower->trainer->job))].behind;
+}
+
+static enum status meet(struct follower *follower, const struct meetings_entry *entry)
+{
+    const struct trainer *trainer = follower->trainer;
+    struct script script;
+    if (follower->undo != NULL)
+        undo_begin(follower->undo);
+    TRY(meetings_script(trainer->plan, entry, learning_rate_at(&trainer->rate, entry->rate_step), &script));
+    for (const struct act *act = script.act; act < script.act + script.acts; act++) {
+        if (act->vector == GRADIENT)
+            TRY(await_main_thread(follower, &follower->passes));
+        const bool changes = act->latest ? is_behind(follower, entry) : entry->members > 1;
+        if (follower->undo != NULL && changes)
+            TRY(undo_keep(follower->undo, act->vector));
+        TRY(exchanges_meet(trainer->exchanges, entry, act->latest, acts_vector(trainer->acts, act->vector)));
+    }
+    if (follower->undo != NULL)
+        undo_end(follower->undo);
+    return report_transfer(follower, entry);
+}
+
+/* The source is ready for a pass, so both main threads are idle. */
+static enum status join(struct follower *follower, const struct meetings_entry *entry)
+{
+    TRY(await_main_thread(follower, &follower->passes));
+    TRY(repeat_join(follower->trainer, entry));
+    follower->has_joined = is_behind(follower, entry);
+    return report_transfer(follower, entry);
+}
+
+static enum status check_applicants(struct follower *follower)
+{
+    const struct trainer *trainer = follower->trainer;
+    const bool has_room = job_size(trainer->job) < job_full_size(trainer->job);
+    const bool has_work = meetings_has_pass(ledger_list(follower->ledger), trainer->plan, 0);
+    follower->admits = has_room && has_work && job_has_applicant(trainer->job);
+    return follower->admits ? fail(STATUS_PEER_LOST, "a restarted worker waits to join") : STATUS_OK;
+}
+
+static enum status next_in_ledger(struct follower *follower, struct matchmaker_order *order)
+{
+    for (;;) {
+        TRY(check_on(follower));
+        TRY(check_applicants(follower));
+        if (ledger_next(follower->ledger, order))
+            return STATUS_OK;
+        if (address_wait(follower->socket, POLLIN, clock_ns() + TICK_NS))
+            TRY(ledger_receive(follower->ledger));
+    }
 }
 
 /* The wait has no deadline of its own: whoever holds the run up is found by its own watch, or by the heartbeats. */
@@ -166,13 +233,17 @@ static enum status follow(struct follower *follower)
 {
     struct matchmaker_order order;
     for (;;) {
-        TRY(receive_order(follower, &order));
+        TRY((follower->ledger != NULL ? next_in_ledger : receive_order)(follower, &order));
         if (order.kind == ORDER_PAUSE)
             break;
         if (order.kind == ORDER_PACE)
             note_pace(follower, order.pace_s);
+        else if (order.entry.kind == ENTRY_MEETING)
+            TRY(meet(follower, &order.entry));
+        else if (order.entry.kind == ENTRY_JOIN)
+            TRY(join(follower, &order.entry));
         else
-            TRY(order.entry.kind == ENTRY_MEETING ? meet(follower, &order.entry) : hand_over(follower, &order.entry));
+            TRY(hand_over(follower, &order.entry));
     }
     follower->pause = order.pause;
     return STATUS_OK;
@@ -203,6 +274,7 @@ bool follower_next(struct follower *follower, struct meetings_entry *entry)
         pthread_cond_wait(&follower->changed, &follower->lock);
     const bool has_entry = !follower->ended;
     *entry = follower->entry;
+    follower->is_taken = has_entry;
     pthread_mutex_unlock(&follower->lock);
     return has_entry;
 }
@@ -239,13 +311,26 @@ size_t follower_final_bytes(const struct follower *follower)
     return follower->final_bytes;
 }
 
-enum status follower_create(const struct trainer *trainer, int socket, struct follower **out)
+bool follower_has_joined(const struct follower *follower)
 {
+    return follower->has_joined;
+}
+
+bool follower_admits(const struct follower *follower)
+{
+    return follower->admits;
+}
+
+enum status follower_create(const struct follower_request *request, struct follower **out)
+{
+    const struct trainer *trainer = request->trainer;
     pthread_condattr_t monotonic;
     TRY(NEW(*out, 1));
     struct follower *follower = *out;
     follower->trainer = trainer;
-    follower->socket = socket;
+    follower->socket = request->socket;
+    follower->ledger = request->ledger;
+    follower->undo = request->undo;
     follower->computes_since_s = NAN;
     pthread_mutex_init(&follower->send_lock, NULL);
     pthread_mutex_init(&follower->lock, NULL);

@@ -5,17 +5,26 @@
  * follower may use the communicator.
  *
  * The follower also watches the main thread. It ends the job if a computation takes longer than the job's deadline plus
- * a usual pass. That is the first pass of the fastest worker, or this worker's longest one. */
+ * a usual pass. That is the first pass of the fastest worker, or this worker's longest one.
+ *
+ * With --tolerate, the orders come from a ledger. The follower then also performs joins, and on rank 0 it ends the
+ * generation when a restarted worker waits. */
 #ifndef CHORALE_NN_TRAIN_FOLLOWER_H
 #define CHORALE_NN_TRAIN_FOLLOWER_H
 
-#include "comm/training/matchmaker_wire.h"
-#include "nn/train/trainer.h"
+#include "comm/training/ledger.h"
+#include "nn/train/undo.h"
 
 struct follower;
 
-/* The trainer and the socket are borrowed. */
-enum status follower_create(const struct trainer *trainer, int socket, struct follower **follower) MUST_CHECK;
+/* Everything is borrowed. */
+struct follower_request {
+    const struct trainer *trainer;
+    int socket;
+    struct ledger *ledger; /* NULL without --tolerate */
+    struct undo *undo;     /* NULL without a ledger, or without values to restore */
+};
+enum status follower_create(const struct follower_request *request, struct follower **follower) MUST_CHECK;
 void follower_destroy(struct follower *follower); /* accepts NULL; the thread must not run */
 
 /* Follow the orders up to the next pause. The thread inherits the caller's floating-point mode. */
@@ -31,6 +40,9 @@ void follower_watch(struct follower *follower, bool computes);
 /* End the thread, and return its error. Before the pause, this waits only for a meeting that has begun. */
 enum status follower_join(struct follower *follower, struct matchmaker_pause *pause) MUST_CHECK;
 
+/* The thread must have ended. */
 size_t follower_final_bytes(const struct follower *follower); /* sent in the method's final acts */
+bool follower_has_joined(const struct follower *follower);    /* this worker has received all of a join */
+bool follower_admits(const struct follower *follower);        /* it has failed only because a restarted worker waits */
 
 #endif

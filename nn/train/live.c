@@ -12,6 +12,8 @@
 #include "nn/train/follower.h"
 #include "nn/train/live_point.h"
 #include "nn/train/resume.h"
+#include "nn/train/survivor.h"
+#include "nn/train/tolerance.h"
 
 #define LIST_NAME "meetings.txt"
 
@@ -25,8 +27,13 @@ struct live {
     uint64_t batch;                /* the number of the present pass among this worker's own */
     struct matchmaker_report pass; /* is added up during the pass */
 
+    /* These are NULL without --tolerate. */
+    struct survivor *survivor;
+    struct ledger *ledger;
+    struct undo *undo;
+
+    struct meetings *list; /* NULL once the ledger has it */
     /* Only rank 0 has these. */
-    struct meetings *list;
     struct meetings_log *log;
     struct matchmaker *matchmaker;
 };
@@ -42,82 +49,143 @@ static enum status common_threads(const struct trainer *trainer, int *threads)
     return STATUS_OK;
 }
 
-static enum status open_log(struct live *live, const struct meetings_log_mark *saved, const char *saved_folder)
+static enum status open_log(struct live *live, const struct meetings *list, const struct meetings_log_mark *saved,
+                            const char *saved_folder)
 {
     const struct trainer *trainer = live->trainer;
     struct text path = {0}, saved_path = {0};
     uint64_t hash;
-    const struct meetings_log_request request = {.path =
-                                                     run_folder_file(text_string(&trainer->folder), LIST_NAME, &path),
-                                                 .list = live->list,
+    const struct meetings_log_request request = {.path = run_folder_file(tolerance_folder(trainer), LIST_NAME, &path),
+                                                 .list = list,
                                                  .saved = saved,
                                                  .saved_path = run_folder_file(saved_folder, LIST_NAME, &saved_path)};
+    const char *cause = tolerance_continues(trainer) ? "--tolerate: the run's" : "--resume: the checkpoint's";
+    char line[160];
     enum status status;
     TRY_TO(done, text_check(&path));
     TRY_TO(done, meetings_log_open(&request, &live->log));
+    (void)snprintf(
+        line, sizeof line,
+        "%s " LIST_NAME " is missing or was changed: the run goes on without a list, so it cannot be replayed", cause);
     if (!meetings_log_hash(live->log, &hash))
-        trainer->request->note(trainer->request->context,
-                               "--resume: the checkpoint's " LIST_NAME
-                               " is missing or was changed: the run goes on without a list, so it cannot be replayed");
+        trainer->request->note(trainer->request->context, line);
 done:
     text_release(&path);
     text_release(&saved_path);
     return status;
 }
 
-/* `point` is NULL in a new run. */
-static enum status open_matchmaker(struct live *live, int threads, const struct live_point *point, const char *folder)
+/* A list keeps one meaning from its first line to its last. Only a quorum of all workers has two. */
+static enum status check_tolerance(const struct method_plan *plan, const struct live_point *point)
 {
-    const struct trainer *trainer = live->trainer;
+    if (point->tolerant && !plan->tolerant)
+        return fail(STATUS_USAGE, "--resume: the run began with --tolerate: add that option");
+    if (!point->tolerant && plan->tolerant && plan->quorum == point->workers)
+        return fail(STATUS_USAGE, "--tolerate: the run began without it, and all its workers meet in lockstep: "
+                                  "remove the option, or start a new run with --init=CHECKPOINT");
+    return STATUS_OK;
+}
+
+static enum status read_point(struct trainer *trainer, const struct resumed *resumed, struct live_point *point)
+{
+    point->workers = trainer->order.workers;
+    TRY(NEW_IN(&trainer->memory, point->worker, (size_t)point->workers));
+    if (!live_point_parse(json_object_get(resume_header(resumed), LIVE_POINT_KEY), trainer->first, point))
+        return resume_bad_header(resumed, LIVE_POINT_KEY);
+    trainer->live->first_pass = point->worker[trainer_worker(trainer, job_rank(trainer->job))].passes;
+    return check_tolerance(trainer->plan, point);
+}
+
+/* Collective. Create the list of a new or resumed run, and on rank 0 its log. */
+static enum status open_list(struct live *live, const struct resumed *resumed)
+{
+    struct trainer *trainer = live->trainer;
+    struct live_point point;
+    if (resumed != NULL)
+        TRY(read_point(trainer, resumed, &point));
     TRY(meetings_create(trainer->plan, trainer->steps, &live->list));
     live->list->live = true;
-    live->list->threads = threads;
+    TRY(common_threads(trainer, &live->list->threads));
     const enum status status =
-        point != NULL ? meetings_continue(live->list, trainer->plan, point->worker, point->time_s) : STATUS_OK;
+        resumed != NULL ? meetings_continue(live->list, trainer->plan, point.worker, point.time_s) : STATUS_OK;
     if (status < 0)
         return fail_context(status, "--resume");
-    TRY(open_log(live, point != NULL ? &point->log : NULL, folder));
+    if (job_rank(trainer->job) != 0)
+        return STATUS_OK;
+    return open_log(live, live->list, resumed != NULL ? &point.log : NULL,
+                    resumed != NULL ? resume_folder(resumed) : "");
+}
+
+/* Collective. */
+static enum status open_star(struct live *live)
+{
+    TRY(job_barrier(live->trainer->job)); /* All workers are here now, so they connect within the deadline. */
+    const enum status status = star_open(live->trainer->job, &live->star);
+    return status < 0 ? fail_context(status, "the matchmaker of rank 0") : STATUS_OK;
+}
+
+static enum status open_matchmaker(struct live *live, const struct resumed *resumed)
+{
+    const struct trainer *trainer = live->trainer;
+    TRY(open_list(live, resumed));
+    TRY(open_star(live));
     const struct matchmaker_request request = {.plan = trainer->plan,
                                                .list = live->list,
                                                .log = live->log,
                                                .seed = trainer->settings->seed,
                                                .socket = live->star.hub,
                                                .deadline = job_deadline(trainer->job)};
-    return matchmaker_create(&request, &live->matchmaker);
+    return job_rank(trainer->job) == 0 ? matchmaker_create(&request, &live->matchmaker) : STATUS_OK;
 }
 
-static enum status read_point(struct trainer *trainer, const struct resumed *resumed, struct live_point *point)
+static enum status begin_ledger(struct live *live, const struct resumed *resumed)
 {
-    point->workers = job_size(trainer->job);
-    TRY(NEW_IN(&trainer->memory, point->worker, (size_t)point->workers));
-    if (!live_point_parse(json_object_get(resume_header(resumed), LIVE_POINT_KEY), trainer->first, point))
-        return resume_bad_header(resumed, LIVE_POINT_KEY);
-    trainer->live->first_pass = point->worker[job_rank(trainer->job)].passes;
-    return STATUS_OK;
+    struct meetings_log_mark mark = {.bytes = 0};
+    TRY(open_list(live, resumed));
+    if (live->log != NULL)
+        TRY(meetings_log_save(live->log, &mark));
+    struct meetings *list = live->list;
+    live->list = NULL;
+    return survivor_begin(live->survivor, live->trainer, list, mark);
+}
+
+/* The earlier rank 0 may have written more or less than the survivors know, so the log goes back to the ledger's mark. */
+static enum status reopen_log(struct live *live)
+{
+    const struct meetings_log_mark mark = ledger_log_mark(live->ledger);
+    if (job_rank(live->trainer->job) != 0)
+        return STATUS_OK;
+    return open_log(live, ledger_list(live->ledger), &mark, text_string(&live->trainer->folder));
+}
+
+static enum status open_ledger(struct live *live, const struct resumed *resumed)
+{
+    const struct trainer *trainer = live->trainer;
+    live->ledger = survivor_ledger(live->survivor);
+    if (trainer->optimizer != NULL)
+        TRY(undo_create(trainer, &live->undo));
+    TRY(tolerance_continues(trainer) ? reopen_log(live) : begin_ledger(live, resumed));
+    if (live->log != NULL)
+        TRY(ledger_write_to(live->ledger, live->log));
+    live->first_pass = ledger_next_batch(live->ledger);
+    TRY(open_star(live));
+    return ledger_connect(live->ledger, &live->star, trainer->settings->seed, job_deadline(trainer->job),
+                          &live->matchmaker);
 }
 
 enum status live_open(struct trainer *trainer, const struct resumed *resumed)
 {
-    struct live_point point;
-    int threads;
     if (!trainer->settings->live)
         return STATUS_OK;
     TRY(NEW_IN(&trainer->memory, trainer->live, 1));
     struct live *live = trainer->live;
-    *live = (struct live){.trainer = trainer, .star.own = -1, .injected_steps = trainer->first};
-    if (resumed != NULL)
-        TRY(read_point(trainer, resumed, &point));
+    *live = (struct live){
+        .trainer = trainer, .star.own = -1, .injected_steps = trainer->first, .survivor = tolerance_survivor(trainer)};
     if (trainer->optimizer != NULL)
         TRY(arena_create(&trainer->space, trainer->model->parameters, &live->frozen));
-    TRY(common_threads(trainer, &threads)); /* All workers are here now, so they connect within the deadline. */
-    const enum status status = star_open(trainer->job, &live->star);
-    if (status < 0)
-        return fail_context(status, "the matchmaker of rank 0");
-    TRY(follower_create(trainer, live->star.own, &live->follower));
-    if (job_rank(trainer->job) != 0)
-        return STATUS_OK;
-    return open_matchmaker(live, threads, resumed != NULL ? &point : NULL,
-                           resumed != NULL ? resume_folder(resumed) : "");
+    TRY(live->survivor != NULL ? open_ledger(live, resumed) : open_matchmaker(live, resumed));
+    const struct follower_request request = {trainer, live->star.own, live->ledger, live->undo};
+    return follower_create(&request, &live->follower);
 }
 
 void live_close(struct trainer *trainer)
@@ -126,11 +194,21 @@ void live_close(struct trainer *trainer)
     if (live == NULL)
         return;
     matchmaker_destroy(live->matchmaker);
+    if (live->ledger != NULL)
+        ledger_disconnect(live->ledger);
+    undo_destroy(live->undo);
     meetings_log_close(live->log);
     meetings_destroy(live->list);
     follower_destroy(live->follower);
     star_close(&live->star);
     arena_destroy(&trainer->space, live->frozen);
+}
+
+enum status live_keep(const struct trainer *trainer)
+{
+    const struct live *live = trainer->live;
+    const bool has_joined = live != NULL && live->follower != NULL && follower_has_joined(live->follower);
+    return survivor_keep(tolerance_survivor(trainer), trainer, live != NULL ? live->undo : NULL, has_joined);
 }
 
 uint64_t live_first_pass(const struct live *live)
@@ -208,10 +286,19 @@ static enum status perform(struct live *live, const struct meetings_entry *entry
     return STATUS_OK;
 }
 
+static bool take_row(const struct live *live, struct matchmaker_row *row)
+{
+    if (live->matchmaker == NULL)
+        return false;
+    return live->ledger != NULL ? ledger_take_row(live->ledger, row) : matchmaker_take_row(live->matchmaker, row);
+}
+
 static enum status record_rows(struct live *live)
 {
     struct matchmaker_row row;
-    while (live->matchmaker != NULL && matchmaker_take_row(live->matchmaker, &row))
+    if (live->survivor != NULL)
+        survivor_tell(live->survivor, live->trainer);
+    while (take_row(live, &row))
         TRY(steps_record(live->trainer, (struct step_row){.loss = row.loss,
                                                           .step_s = row.step_s,
                                                           .compute_s = row.compute_s,
@@ -284,9 +371,15 @@ static enum status run_worker(struct live *live, struct matchmaker_pause *pause)
     return own.status < 0 ? restore(&own) : followed;
 }
 
-/* A lost connection is only a symptom. The worker at its other end, or the control server, will name the cause. */
-static enum status await_cause(struct job *job, const struct outcome *symptom)
+/* A lost connection is only a symptom. The worker at its other end, or the control server, will name the cause.
+ * With --tolerate, only a cause that ends the whole job matters, and the next generation finds the lost workers. */
+static enum status await_cause(const struct live *live, const struct outcome *symptom)
 {
+    struct job *job = live->trainer->job;
+    if (live->ledger != NULL && !follower_admits(live->follower))
+        TRY(job_await_cause(job));
+    if (live->ledger != NULL)
+        return restore(symptom);
     for (const uint64_t due = deadline_after(job_deadline(job)); !deadline_passed(due);)
         TRY(job_await_cause(job));
     return restore(symptom);
@@ -310,29 +403,49 @@ static enum status run_stretch(struct live *live, uint64_t steps, struct matchma
     const bool matchmaker_failed = stretch.matchmaker.status < 0 && stretch.matchmaker.status != STATUS_INTERRUPTED;
     const bool worker_knows = stretch.worker.status < 0 && stretch.worker.status != STATUS_PEER_LOST;
     const struct outcome *outcome = matchmaker_failed && !worker_knows ? &stretch.matchmaker : &stretch.worker;
-    return outcome->status == STATUS_PEER_LOST ? await_cause(job, outcome) : restore(outcome);
+    return outcome->status == STATUS_PEER_LOST ? await_cause(live, outcome) : restore(outcome);
 }
 
 enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause)
 {
     TRY(run_stretch(trainer->live, steps, pause));
+    if (trainer->live->survivor != NULL)
+        TRY(survivor_enter_pause(trainer->live->survivor, trainer, pause->steps));
     inject_up_to(trainer->live, pause->steps);
     return record_rows(trainer->live);
 }
 
+enum status live_leave_pause(struct trainer *trainer)
+{
+    struct survivor *survivor = trainer->live->survivor;
+    return survivor != NULL ? survivor_leave_pause(survivor, trainer) : STATUS_OK;
+}
+
 enum status live_finish(struct trainer *trainer)
 {
+    const struct live *live = trainer->live;
     struct matchmaker_pause pause;
     TRY(run_stretch(trainer->live, 0, &pause));
-    return metrics_add_final(trainer->metrics, (double)follower_final_bytes(trainer->live->follower));
+    if (live->survivor == NULL)
+        return metrics_add_final(trainer->metrics, (double)follower_final_bytes(live->follower));
+    TRY(survivor_enter_pause(live->survivor, trainer, trainer->steps + 1));
+    return metrics_add_final(trainer->metrics, (double)ledger_final_bytes(live->ledger) / trainer->order.workers);
 }
 
 /* ---- results ---- */
 
+static const struct meetings *list_of(const struct live *live)
+{
+    return live->ledger != NULL ? ledger_list(live->ledger) : live->list;
+}
+
 enum status live_save(const struct live *live, json_t **saved)
 {
-    struct live_point point = {
-        .time_s = matchmaker_time_s(live->matchmaker), .worker = live->list->worker, .workers = live->list->workers};
+    const struct meetings *list = list_of(live);
+    struct live_point point = {.time_s = matchmaker_time_s(live->matchmaker),
+                               .worker = list->worker,
+                               .workers = list->workers,
+                               .tolerant = list->tolerant};
     TRY(meetings_log_save(live->log, &point.log));
     *saved = live_point_json(&point);
     return *saved != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the checkpoint's header");
@@ -340,7 +453,7 @@ enum status live_save(const struct live *live, json_t **saved)
 
 json_t *live_add_summary(json_t *object, const struct trainer *trainer)
 {
-    const struct meetings *list = trainer->live->list;
+    const struct meetings *list = list_of(trainer->live);
     const struct metrics_totals *totals = metrics_totals(trainer->metrics);
     json_t *passes = json_array();
     uint64_t hash;

@@ -5,7 +5,9 @@
  * a meeting can change them meanwhile. The result has the bits of repeat.h on the run's meetings.txt.
  *
  * Both threads exist only between two pauses. In a pause nothing is in flight, so the trainer can use its collectives
- * and read all vectors. Workers may be in the middle of a step then. Only rank 0 has the rows of the metrics. */
+ * and read all vectors. Workers may be in the middle of a step then. Only rank 0 has the rows of the metrics.
+ *
+ * With --tolerate, each generation of the job opens its own live run, and survivor.h connects them. */
 #ifndef CHORALE_NN_TRAIN_LIVE_H
 #define CHORALE_NN_TRAIN_LIVE_H
 
@@ -18,11 +20,16 @@ struct resumed;
 enum status live_open(struct trainer *trainer, const struct resumed *resumed) MUST_CHECK;
 void live_close(struct trainer *trainer); /* close the backend first */
 
-/* The passes that this worker made before the checkpoint, or 0. */
+/* With --tolerate, keep this worker's model after a failure. Call this before the trainer is closed. */
+enum status live_keep(const struct trainer *trainer) MUST_CHECK;
+
+/* The passes that this worker made before the checkpoint or in earlier generations. */
 uint64_t live_first_pass(const struct live *live);
 
 /* Collective. Train until `steps` steps are complete. After SIGTERM, the pause can come earlier. */
 enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause) MUST_CHECK;
+/* Collective. Call this once all work of that pause is done. */
+enum status live_leave_pause(struct trainer *trainer) MUST_CHECK;
 /* Collective. Run the method's final acts, and count their bytes in the metrics. */
 enum status live_finish(struct trainer *trainer) MUST_CHECK;
 

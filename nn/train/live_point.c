@@ -9,7 +9,8 @@ static json_t *worker_json(const struct meetings_worker *worker)
 {
     return JSON_EXTEND(json_object(), {"passes", json_count(worker->passes)}, {"round", json_count(worker->round)},
                        {"rate_step", json_count(worker->rate_step)}, {"act", json_integer(worker->act)},
-                       {"acts", json_integer(worker->acts)});
+                       {"acts", json_integer(worker->acts)}, {"steps", json_count(worker->steps)},
+                       {"alive", json_boolean(worker->alive)});
 }
 
 json_t *live_point_json(const struct live_point *point)
@@ -21,9 +22,10 @@ json_t *live_point_json(const struct live_point *point)
             return NULL;
         }
     }
-    return JSON_EXTEND(
-        json_object(), {"time_s", json_number(point->time_s)}, {"list_bytes", json_count(point->log.bytes)},
-        {"list_hash", json_sprintf("%016llx", (unsigned long long)point->log.hash)}, {"workers", workers});
+    return JSON_EXTEND(json_object(), {"time_s", json_number(point->time_s)},
+                       {"list_bytes", json_count(point->log.bytes)},
+                       {"list_hash", json_sprintf("%016llx", (unsigned long long)point->log.hash)},
+                       {"workers", workers}, {"tolerant", json_boolean(point->tolerant)});
 }
 
 static bool parse_count(const json_t *object, const char *key, uint64_t most, uint64_t *count)
@@ -33,7 +35,7 @@ static bool parse_count(const json_t *object, const char *key, uint64_t most, ui
     return json_is_integer(number) && *count <= most;
 }
 
-/* No worker of a live run has died or joined, so each has begun one step for each of its passes. */
+/* Version 5 lacks "alive" and "steps". None of its workers has died or joined, so each has one step for each pass. */
 static bool parse_worker(const json_t *object, struct meetings_worker *worker)
 {
     uint64_t act = 0, acts = 0;
@@ -41,11 +43,12 @@ static bool parse_worker(const json_t *object, struct meetings_worker *worker)
                           parse_count(object, "round", MOST_COUNT, &worker->round) &&
                           parse_count(object, "rate_step", MOST_COUNT, &worker->rate_step) &&
                           parse_count(object, "acts", MAX_ACTS, &acts) && parse_count(object, "act", acts, &act);
-    worker->alive = true;
+    worker->alive = !json_is_false(json_object_get(object, "alive"));
     worker->steps = worker->passes;
     worker->act = (int)act;
     worker->acts = (int)acts;
-    return is_valid;
+    const bool has_steps = json_object_get(object, "steps") != NULL;
+    return is_valid && (!has_steps || parse_count(object, "steps", MOST_COUNT, &worker->steps));
 }
 
 bool live_point_parse(const json_t *object, uint64_t steps, struct live_point *point)
@@ -56,8 +59,11 @@ bool live_point_parse(const json_t *object, uint64_t steps, struct live_point *p
     uint64_t passes = 0;
     if (json_array_size(workers) != (size_t)point->workers || !json_is_number(time) || hash == NULL)
         return false;
+    point->tolerant = json_is_true(json_object_get(object, "tolerant"));
     for (int rank = 0; rank < point->workers; rank++) {
         if (!parse_worker(json_array_get(workers, (size_t)rank), &point->worker[rank]))
+            return false;
+        if (!point->worker[rank].alive && !point->tolerant)
             return false;
         passes += point->worker[rank].passes;
     }

@@ -12,6 +12,7 @@ struct live_point {
     struct meetings_log_mark log;
     struct meetings_worker *worker; /* borrowed */
     int workers;
+    bool tolerant; /* the run has --tolerate */
 };
 
 /* Returns a new object, or NULL if out of memory. */

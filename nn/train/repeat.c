@@ -9,12 +9,10 @@
 
 #define MOST_LIST_BYTES ((size_t)2000 << 20) /* the simulator's longest list takes about half of this */
 enum { MAX_LAG = 3 };                        /* passes for which a worker may wait inside a meeting */
-enum { COUNTER_FLOATS = sizeof(uint64_t) / sizeof(float) };
 
 struct repeat {
     size_t next;     /* index of the first entry that has not been performed */
     uint64_t *clock; /* each worker's time since the last barrier, if a pass takes 1 and all else takes 0 */
-    float *counter;  /* arena that carries the bits of the update count in a join */
 };
 
 /* ---- opening ---- */
@@ -65,7 +63,7 @@ enum status repeat_read(struct trainer *trainer)
         return fail(STATUS_MISMATCH,
                     "--meetings: the files of rank 0 and rank %d differ: use the same list on all workers", rank);
     warn_of_threads(trainer);
-    return STATUS_OK;
+    return plan_ending(trainer->plan, trainer->steps, &trainer->ending); /* The list can have made the plan tolerant. */
 }
 
 enum status repeat_open(struct trainer *trainer)
@@ -78,7 +76,7 @@ enum status repeat_open(struct trainer *trainer)
     TRY(NEW_IN(&trainer->memory, trainer->alive, workers));
     for (size_t rank = 0; rank < workers; rank++)
         trainer->alive[rank] = true;
-    return arena_create(&trainer->space, COUNTER_FLOATS, &trainer->repeat->counter); /* comm_close() frees it */
+    return STATUS_OK;
 }
 
 /* ---- entries ---- */
@@ -105,25 +103,13 @@ static enum status limit_lag(const struct trainer *trainer, const struct meeting
     return last - first > MAX_LAG ? repeat_barrier(trainer) : STATUS_OK;
 }
 
-static enum status copy_update_count(const struct trainer *trainer, const struct meetings_entry *entry)
-{
-    uint64_t *updates = &acts_state(trainer->acts)->updates;
-    float bits[COUNTER_FLOATS], *counter = trainer->repeat->counter;
-    memcpy(bits, updates, sizeof bits);
-    TRY(arena_copy(&trainer->space, counter, bits, COUNTER_FLOATS));
-    TRY(exchanges_copy_state(trainer->exchanges, entry, counter, COUNTER_FLOATS));
-    TRY(arena_copy(&trainer->space, bits, counter, COUNTER_FLOATS));
-    memcpy(updates, bits, sizeof bits);
-    return STATUS_OK;
-}
-
-static enum status join(const struct trainer *trainer, const struct meetings_entry *entry)
+enum status repeat_join(const struct trainer *trainer, const struct meetings_entry *entry)
 {
     for (int v = 0; v < trainer->plan->vectors; v++)
         if (acts_vector(trainer->acts, v) != NULL)
             TRY(exchanges_meet(trainer->exchanges, entry, true, acts_vector(trainer->acts, v)));
     TRY(exchanges_copy_state(trainer->exchanges, entry, trainer->state, trainer->state_count));
-    return copy_update_count(trainer, entry);
+    return exchanges_copy_count(trainer->exchanges, entry, &acts_state(trainer->acts)->updates);
 }
 
 static enum status perform(struct trainer *trainer, const struct meetings_entry *entry, uint64_t step, acts_pass *pass)
@@ -131,7 +117,7 @@ static enum status perform(struct trainer *trainer, const struct meetings_entry 
     const struct plan_step when = {.step = step, .rate = learning_rate_at(&trainer->rate, entry->rate_step)};
     struct script script;
     if (entry->kind == ENTRY_JOIN)
-        return join(trainer, entry);
+        return repeat_join(trainer, entry);
     TRY(meetings_script(trainer->plan, entry, when.rate, &script));
     for (const struct act *act = script.act; act < script.act + script.acts; act++) {
         if (act->kind == ACT_EXCHANGE)

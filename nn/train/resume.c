@@ -23,8 +23,9 @@ struct resumed {
     int workers;              /* worker count of the saved run */
     struct checkpoint **file; /* by rank; only those of this process are open, unless the worker count changes */
     int files;
-    bool same;   /* the worker count stays */
-    bool shared; /* the main file holds the vectors, which are equal on all workers */
+    bool is_dead; /* this worker of a live run has no file */
+    bool same;    /* the worker count stays */
+    bool shared;  /* the main file holds the vectors, which are equal on all workers */
     struct metrics_mark metrics;
     double *times;
     size_t time_count;
@@ -73,6 +74,8 @@ static bool may_differ(const struct train_settings *settings, const char *key)
     if (strcmp(key, "epochs") == 0)
         return !settings->change_workers || settings->steps > 0 || settings->schedule == RATE_CONSTANT ||
                (settings->schedule == RATE_STEP && settings->decay_epochs != NULL);
+    if (strcmp(key, "nodes") == 0 && settings->live && settings->tolerate > 0)
+        return true; /* They lack the dead workers, and change no result. */
     return settings->change_workers &&
            (strcmp(key, "batch") == 0 || strcmp(key, "accumulate") == 0 || strcmp(key, "nodes") == 0);
 }
@@ -203,8 +206,13 @@ static enum status open_worker_files(const struct trainer *trainer, struct resum
     TRY(NEW_IN(&resumed->memory, resumed->file, (size_t)resumed->workers));
     resumed->files = resumed->workers;
     for (int rank = same ? job_rank(trainer->job) : 0; rank < (same ? worker_state_end(trainer) : resumed->files);
-         rank++)
-        TRY(open_worker_file(resumed, json_array_get(entries, (size_t)rank), rank, &resumed->file[rank]));
+         rank++) {
+        const int worker = same ? trainer_worker(trainer, rank) : rank;
+        const json_t *entry = json_array_get(entries, (size_t)worker);
+        resumed->is_dead = same && trainer->settings->live && json_is_null(entry);
+        if (!resumed->is_dead)
+            TRY(open_worker_file(resumed, entry, worker, &resumed->file[rank]));
+    }
     return STATUS_OK;
 }
 
@@ -555,14 +563,21 @@ static enum status restore_counters(struct trainer *trainer, const struct resume
     return header_integer(resumed, sums, "wire_flushed", MAX_COUNT, &wire->flushed);
 }
 
-enum status resume_restore(struct trainer *trainer, struct resumed *resumed, struct metrics_request *metrics)
+static enum status restore_workers(struct trainer *trainer, struct resumed *resumed)
 {
-    TRY(compare_milestones(trainer, resumed));
     TRY(restore_model(trainer, resumed));
     TRY(restore_statistics(trainer, resumed));
     TRY(restore_agenda(trainer, resumed));
     for (int rank = job_rank(trainer->job); rank < worker_state_end(trainer); rank++)
         TRY(restore_feedback(trainer, resumed, rank));
+    return STATUS_OK;
+}
+
+enum status resume_restore(struct trainer *trainer, struct resumed *resumed, struct metrics_request *metrics)
+{
+    TRY(compare_milestones(trainer, resumed));
+    if (!resumed->is_dead)
+        TRY(restore_workers(trainer, resumed));
     TRY(restore_counters(trainer, resumed));
     if (trainer->settings->dynamic_scale &&
         !loss_scale_parse(json_object_get(resumed->header, "loss_scale"), &trainer->loss_scale))

@@ -11,7 +11,7 @@
  * lossy wire format. The learning rate and the data order are functions of the step and need no saving.
  *
  * The workers of a live run can be in the middle of a step. Their files also hold the gradient, and the main file's header
- * holds their positions (live_point.h).
+ * holds their positions (live_point.h). A worker that is dead has no file, and joins when the run resumes.
  */
 #ifndef CHORALE_NN_TRAIN_RESUME_H
 #define CHORALE_NN_TRAIN_RESUME_H

@@ -85,8 +85,10 @@ static enum status open_vectors(struct trainer *trainer)
     const bool ema = trainer->settings->ema > 0;
     const int snapshot = trainer->settings->tolerate > 0 && trainer->plan->facts.mixes ? 2 + acts.squares + ema : 0;
     const int initial = trainer->settings->profile == NULL; /* for initialise(), and then for a live run's passes */
+    const int undo = trainer->settings->live && trainer->plan->tolerant ? trainer->plan->facts.exchanges : 0;
+    const int vectors = acts_arenas(&acts) + ema + snapshot + initial + undo;
     const int workers = job_local_size(trainer->job);
-    TRY(trainer_check_memory(trainer, workers, workers, workers * (acts_arenas(&acts) + ema + snapshot + initial)));
+    TRY(trainer_check_memory(trainer, workers, workers, workers * vectors));
     acts.screen = steps_screen(trainer);
     TRY(acts_create(&acts, &trainer->acts));
     trainer->state_count = (ema ? 2 : 1) * trainer->model->state;
@@ -141,6 +143,8 @@ static enum status restore_and_open_metrics(struct trainer *trainer, struct run 
                                       .lockstep = trainer->exact,
                                       .timed_from = first_timed_step(trainer)};
     TRY(tolerance_restore(trainer, &metrics));
+    if (tolerance_continues(trainer) && trainer->first > 0)
+        run->averaged = trainer_statistics_due(trainer, trainer->first - 1);
     job_enter(trainer->job, JOB_FILES);
     if (run->resumed != NULL) {
         TRY(resume_restore(trainer, run->resumed, &metrics));
@@ -257,7 +261,8 @@ static enum status average_and_evaluate(struct trainer *trainer, struct run *run
     if (run->averaged)
         TRY(average_statistics(trainer));
     /* The last evaluation is left to finish() if the model can still change, or if only finish() would test it. */
-    const bool final = epoch_ends && !trainer->ending.has_acts && (tests || trainer->settings->eval == EVAL_NEVER);
+    const bool can_change = trainer->ending.has_acts || trainer->plan->tolerant; /* A worker can still die. */
+    const bool final = epoch_ends && !can_change && (tests || trainer->settings->eval == EVAL_NEVER);
     run->evaluated = step + 1 == trainer->steps ? final : pauses && (epoch_ends || tests);
     return run->evaluated ? evaluate_model(trainer, step, tests) : STATUS_OK;
 }
@@ -362,6 +367,8 @@ static enum status run_live(struct trainer *trainer, struct run *run)
         const bool saves = checkpoint_due(trainer, pause.steps, trainer_epoch_ends(trainer, pause.steps - 1));
         TRY(average_and_evaluate(trainer, run, pause.steps - 1, true));
         TRY(save_and_halt(trainer, run, pause.steps, saves, pause.halts));
+        if (!run->halted)
+            TRY(live_leave_pause(trainer));
     }
     run->used = trainer_time_since(start);
     return STATUS_OK;
@@ -409,6 +416,14 @@ static enum status write_profile(const struct trainer *trainer)
     return status;
 }
 
+static bool is_first_living(const struct trainer *trainer)
+{
+    int rank = 0;
+    while (trainer->alive != NULL && !trainer->alive[rank])
+        rank++;
+    return rank == job_rank(trainer->job);
+}
+
 enum status train_run(const struct train_request *request, json_t **summary, struct text *folder)
 {
     struct trainer trainer;
@@ -425,7 +440,7 @@ enum status train_run(const struct train_request *request, json_t **summary, str
     TRY_TO(done, finish(&trainer, &run));
     job_enter(request->job, JOB_FILES);
     TRY_TO(done, summary_write(&trainer, &run.used, summary)); /* written first, as the trace could fill the disk */
-    if (trainer.ending.has_acts && checkpoint_due(&trainer, trainer.steps, false) && job_rank(trainer.job) == 0)
+    if (trainer.ending.has_acts && checkpoint_due(&trainer, trainer.steps, false) && is_first_living(&trainer))
         TRY_TO(done, resume_save_model(&trainer)); /* the last checkpoint precedes the final acts */
     if (request->settings->save != NULL)
         TRY_TO(done, evaluate_save_model(&trainer));

@@ -90,7 +90,8 @@ static enum status write_file(const struct trainer *trainer, struct saving *savi
     if (rank == MODEL_FILE)
         text_addf(&path, "%s/" FINAL_MODEL, tolerance_folder(trainer));
     else
-        checkpoint_path(tolerance_folder(trainer), saving->step, rank, &path);
+        checkpoint_path(tolerance_folder(trainer), saving->step, rank >= 0 ? trainer_worker(trainer, rank) : rank,
+                        &path);
     enum status status = text_check(&path);
     if (status >= 0)
         status = checkpoint_create(path.data, json_incref(header), contents->section, contents->count, &writer);
@@ -116,16 +117,17 @@ static enum status write_worker_file(const struct trainer *trainer, struct savin
         add_section(&contents, "residuals", feedback.residuals, feedback.count * sizeof(float));
         add_section(&contents, "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t));
     }
-    json_t *header =
-        json_pack("{sI si si ss sI}", "step", (json_int_t)saving->step, "rank", rank, "workers", trainer->order.workers,
-                  "host", job_host(trainer->job), "updates", (json_int_t)*worker_state_updates(trainer, rank));
+    json_t *header = json_pack("{sI si si ss sI}", "step", (json_int_t)saving->step, "rank",
+                               trainer_worker(trainer, rank), "workers", trainer->order.workers, "host",
+                               job_host(trainer->job), "updates", (json_int_t)*worker_state_updates(trainer, rank));
     return write_file(trainer, saving, rank, header, &contents);
 }
 
 static enum status write_worker_files(const struct trainer *trainer, struct saving *saving)
 {
     for (int rank = job_rank(trainer->job); saving->finite && rank < worker_state_end(trainer); rank++)
-        TRY(write_worker_file(trainer, saving, rank));
+        if (trainer->alive == NULL || trainer->alive[rank])
+            TRY(write_worker_file(trainer, saving, rank));
     return STATUS_OK;
 }
 
@@ -150,6 +152,15 @@ static json_t *normalisation_json(const struct trainer *trainer)
     return weights_add_normalisation(json_object(), &normalisation);
 }
 
+/* A dead worker has no file. */
+static json_t *file_json(const struct saving *saving, int rank)
+{
+    if (rank < 0)
+        return json_null();
+    const struct checkpoint_identity *file = &saving->file[rank];
+    return json_pack("{sI sI}", "bytes", (json_int_t)file->bytes, "crc32", (json_int_t)file->crc32);
+}
+
 static json_t *main_header(const struct trainer *trainer, const struct saving *saving)
 {
     const struct data_cursor at = data_order_cursor(&trainer->order, saving->step);
@@ -158,8 +169,7 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
     struct text milestones = {0};
     json_t *files = json_array();
     for (int w = 0; saving->file != NULL && w < trainer->order.workers; w++)
-        (void)json_array_append_new(files, json_pack("{sI sI}", "bytes", (json_int_t)saving->file[w].bytes, "crc32",
-                                                     (json_int_t)saving->file[w].crc32));
+        (void)json_array_append_new(files, file_json(saving, trainer_rank_of(trainer, w)));
     save_milestones(&trainer->rate, &milestones);
     json_t *header = JSON_EXTEND(
         position_json(saving->step, at.epoch, at.position),

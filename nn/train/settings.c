@@ -291,8 +291,8 @@ static const struct setting table[] = {
     ROW("change-workers", FIELD(change_workers), WORKERS, "checkpoints", FLAG,
         "allow --resume with a different worker count or batch size"),
     ROW("tolerate", FIELD(tolerate), WORKERS | SUMMARY, "checkpoints", INT("0", 0, 1023),
-        "fault tolerance: the number of failed or hung workers that the run survives; methods with an allreduce need "
-        "--checkpoint"),
+        "fault tolerance: the number of failed or hung workers that the run survives; synchronous methods with an "
+        "allreduce need --checkpoint"),
     ROW("max-restarts", FIELD(max_restarts), LOCAL, "checkpoints", INT("0", 0, 1e6),
         "with -n and --tolerate: total number of times that killed workers are restarted"),
 
@@ -566,9 +566,6 @@ static enum status resolve_live(struct train_settings *settings)
     if (!settings->live)
         return STATUS_OK;
     settings->overlap = false; /* as in a repeat, and with its buckets */
-    if (settings->tolerate > 0)
-        return fail(STATUS_REFUSED, "--tolerate: a worker that fails during an asynchronous exchange corrupts its "
-                                    "partners' models: remove the option, and restart with --resume after a failure");
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: asynchronous workers keep no moving average: remove the option");
     if (settings->change_workers)

@@ -38,7 +38,7 @@ static uint64_t passes_left(const struct trainer *trainer)
 {
     if (trainer->repeat != NULL)
         return trainer->meetings->worker[job_rank(trainer->job)].passes;
-    return (trainer->steps - trainer->first) * (uint64_t)(trainer->live != NULL ? job_size(trainer->job) : 1);
+    return (trainer->steps - trainer->first) * (uint64_t)(trainer->live != NULL ? trainer->order.workers : 1);
 }
 
 struct loader_request steps_loader_request(const struct trainer *trainer)
@@ -48,7 +48,7 @@ struct loader_request steps_loader_request(const struct trainer *trainer)
                                    .batches = passes_left(trainer) * (uint64_t)trainer->settings->accumulate,
                                    .first = trainer->live != NULL ? live_first_pass(trainer->live) : trainer->first,
                                    .order = &trainer->order,
-                                   .rank = job_rank(trainer->job),
+                                   .rank = trainer_worker(trainer, job_rank(trainer->job)),
                                    .stored = trainer->settings->backend->stored,
                                    .threads = trainer->settings->loaders,
                                    .ahead = 2,

@@ -221,15 +221,17 @@ static json_t *add_losses(json_t *object, const struct trainer *trainer)
                        {"loss_last", json_number(last / (double)count)});
 }
 
-static json_t *add_evaluation(json_t *object, const struct evaluation_results *results, int workers)
+static json_t *add_evaluation(json_t *object, const struct trainer *trainer)
 {
+    const struct evaluation_results *results = &trainer->results;
     json_t *parameters = json_array(), *state = json_array();
     json_t *top1 = !isnan(results->top1_worst) ? json_array() : json_null();
-    for (int r = 0; r < workers; r++) {
-        (void)json_array_append_new(parameters, summary_hash(results->parameter_hash[r]));
-        (void)json_array_append_new(state, summary_hash(results->state_hash[r]));
+    for (int worker = 0; worker < trainer->order.workers; worker++) {
+        const int r = trainer_rank_of(trainer, worker);
+        (void)json_array_append_new(parameters, summary_hash(r >= 0 ? results->parameter_hash[r] : 0));
+        (void)json_array_append_new(state, summary_hash(r >= 0 ? results->state_hash[r] : 0));
         if (!isnan(results->top1_worst))
-            (void)json_array_append_new(top1, json_number(results->top1[r]));
+            (void)json_array_append_new(top1, r >= 0 ? json_number(results->top1[r]) : json_null());
     }
     return JSON_EXTEND(
         object, {"top1", json_number(results->accuracy.top1)}, {"top5", json_number(results->accuracy.top5)},
@@ -258,7 +260,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     if (trainer->live != NULL && job_rank(trainer->job) == 0)
         object = live_add_summary(object, trainer);
     object = add_losses(object, trainer);
-    object = add_evaluation(object, &trainer->results, trainer->order.workers);
+    object = add_evaluation(object, trainer);
     object = add_moved(add_machine(object, trainer, all), trainer);
     *summary = JSON_EXTEND(object, {"data", data_json(trainer, &counters)}, {"tolerance", tolerance_json(trainer)},
                            {"fallbacks", fallbacks}, {"summary_version", json_integer(SUMMARY_VERSION)});

@@ -9,6 +9,10 @@
 
 #include "base/clock.h"
 #include "base/file.h"
+#include "nn/train/live.h"
+#include "nn/train/survivor.h"
+
+#define ALL_LOST "--tolerate: all workers that had the model are lost: start again with --resume"
 
 enum {
     SNAPSHOT_STEPS = 16,
@@ -44,6 +48,7 @@ struct history {
     struct change change[MAX_CHANGES];
     int changes;
     struct throughput throughput;
+    uint64_t live_progress; /* the passes and changes of a live run, when the latest generation began */
 
     struct data_origin snapshot; /* step 0 means no snapshot */
     uint64_t updates;
@@ -57,12 +62,15 @@ struct history {
 struct standing {
     uint64_t version, snapshot; /* the history's version, and the step of this worker's snapshot */
     uint64_t restarted;         /* 1 until the history lists this process */
+    uint64_t has_live_model;
 };
 
 struct tolerance {
     struct history history;
     struct standing mine, all[MAX_WORKERS];
-    float *vectors; /* the snapshot, in host memory */
+    float *vectors;            /* the snapshot, in host memory */
+    struct survivor *survivor; /* NULL unless the run is live */
+    bool continues;            /* see tolerance_continues() */
     struct train_settings settings;
     double began; /* this host's clock when the throughput measurement began */
     bool has_applicant;
@@ -86,6 +94,7 @@ void tolerance_destroy(struct tolerance *tolerance)
         return;
     if (tolerance->removes_own_folder)
         (void)rmdir(tolerance->own_folder);
+    survivor_destroy(tolerance->survivor);
     free(tolerance->vectors);
     free(tolerance);
 }
@@ -161,7 +170,8 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
     const struct train_settings *settings = trainer->settings;
     const struct method_plan *plan = trainer->plan;
     history->in_memory = plan->facts.mixes && !(plan->facts.averages && plan_own_vectors(plan) > 0);
-    if (!history->in_memory && settings->checkpoint_steps == 0 && strcmp(settings->checkpoint, "epoch") != 0)
+    const bool has_checkpoints = settings->checkpoint_steps > 0 || strcmp(settings->checkpoint, "epoch") == 0;
+    if (!history->in_memory && !settings->live && !has_checkpoints)
         return fail(STATUS_USAGE,
                     "--tolerate: the method %s continues from its last checkpoint: add --checkpoint=STEPS",
                     plan->method->name);
@@ -183,21 +193,47 @@ static enum status share_history(struct tolerance *tolerance, struct job *job)
     return STATUS_OK;
 }
 
+/* Collective. Share the history of a live run, and find out whether any worker has a model of it. */
+static enum status share_live_history(struct tolerance *tolerance, struct job *job)
+{
+    if (tolerance->survivor == NULL)
+        TRY(survivor_create(job, &tolerance->survivor));
+    tolerance->mine.has_live_model = ledger_is_alive(survivor_ledger(tolerance->survivor));
+    TRY(share_history(tolerance, job));
+    tolerance->continues = false;
+    for (int rank = 0; rank < job_size(job); rank++)
+        tolerance->continues = tolerance->continues || tolerance->all[rank].has_live_model != 0;
+    if (tolerance->history.has_begun && !tolerance->continues)
+        return fail(STATUS_MISMATCH, ALL_LOST);
+    return STATUS_OK;
+}
+
+struct survivor *tolerance_survivor(const struct trainer *trainer)
+{
+    return trainer->request->tolerance != NULL ? trainer->request->tolerance->survivor : NULL;
+}
+
+bool tolerance_continues(const struct trainer *trainer)
+{
+    return trainer->request->tolerance != NULL && trainer->request->tolerance->continues;
+}
+
 enum status tolerance_begin(struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
     if (tolerance == NULL)
         return STATUS_OK;
     struct history *history = &tolerance->history;
-    TRY(share_history(tolerance, trainer->job));
+    const bool live = trainer->settings->live;
+    TRY((live ? share_live_history : share_history)(tolerance, trainer->job));
     if (history->version++ == 0)
         TRY(choose_recovery(trainer, history));
     if (history->attempts++ > trainer->settings->tolerate + SPARE_ATTEMPTS)
         return fail(STATUS_MISMATCH, "--tolerate: regrouping does not help: %s", tolerance->cause);
     tolerance->has_applicant = tolerance->claimed = false;
     tolerance->settings = *trainer->settings;
-    tolerance->settings.change_workers |= job_generation(trainer->job) > 0;
-    if (history->snapshot.step > 0)
+    tolerance->settings.change_workers |= job_generation(trainer->job) > 0 && !live;
+    if (history->snapshot.step > 0 || tolerance->continues)
         tolerance->settings.resume = NULL;
     else if (history->has_checkpoint)
         tolerance->settings.resume = "";
@@ -326,10 +362,12 @@ enum status tolerance_restore(struct trainer *trainer, struct metrics_request *m
     struct tolerance *tolerance = trainer->request->tolerance;
     const int size = job_size(trainer->job);
     struct parts parts;
+    if (tolerance_continues(trainer))
+        return survivor_continue(tolerance->survivor, trainer, metrics);
     if (tolerance == NULL || tolerance->history.snapshot.step == 0)
         return STATUS_OK;
     if (donor_of(tolerance, 0, size) < 0)
-        return fail(STATUS_MISMATCH, "--tolerate: all workers that had the model are lost: start again with --resume");
+        return fail(STATUS_MISMATCH, ALL_LOST);
     TRY(find_parts(trainer, &parts));
     for (int rank = 0; rank < size; rank++)
         if (donor_of(tolerance, rank, size) != rank)
@@ -378,6 +416,19 @@ static double work_until(const struct throughput *throughput, uint64_t step)
     return throughput->work + ((double)step - (double)throughput->first) * throughput->workers;
 }
 
+static void announce_live(const struct trainer *trainer, struct tolerance *tolerance)
+{
+    struct history *history = &tolerance->history;
+    struct ledger *ledger = survivor_ledger(tolerance->survivor);
+    const uint64_t progress = ledger_list(ledger)->passes + ledger_changes(ledger);
+    if (progress > history->live_progress)
+        history->attempts = 0;
+    history->live_progress = progress;
+    history->has_begun = true;
+    history->version++;
+    survivor_tell(tolerance->survivor, trainer);
+}
+
 bool tolerance_announce(struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
@@ -387,6 +438,10 @@ bool tolerance_announce(struct trainer *trainer)
     struct history *history = &tolerance->history;
     const char *source = trainer->first > 0 ? "the checkpoint" : "the initial model";
     const bool has_begun = history->has_begun;
+    if (tolerance->survivor != NULL) {
+        announce_live(trainer, tolerance);
+        return has_begun;
+    }
     history->throughput.work = work_until(&history->throughput, trainer->first);
     history->throughput.first = trainer->first;
     history->throughput.workers = job_size(trainer->job);
@@ -456,10 +511,19 @@ enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved)
 
 /* ---- the end ---- */
 
+static json_t *live_json(const struct trainer *trainer, struct survivor *survivor)
+{
+    return JSON_EXTEND(json_object(), {"workers_at_start", json_integer(job_full_size(trainer->job))},
+                       {"recovery", json_string("live")}, {"changes", survivor_changes_json(survivor)},
+                       {"throughput_kept", json_number(ledger_throughput_kept(survivor_ledger(survivor)))});
+}
+
 json_t *tolerance_json(const struct trainer *trainer)
 {
     if (trainer->request->tolerance == NULL)
         return json_null();
+    if (tolerance_survivor(trainer) != NULL)
+        return live_json(trainer, tolerance_survivor(trainer));
     const struct history *history = &trainer->request->tolerance->history;
     const struct throughput *throughput = &history->throughput;
     const double possible = throughput->undisturbed * throughput->seconds;
@@ -484,5 +548,7 @@ enum status tolerance_end(struct trainer *trainer, enum status status)
         status = job_barrier(trainer->job);
     if (status < 0)
         (void)snprintf(tolerance->cause, sizeof tolerance->cause, "%.500s", status_message());
+    if (status < 0 && tolerance->survivor != NULL)
+        TRY(live_keep(trainer));
     return status;
 }

@@ -2,7 +2,7 @@
  *
  * Each generation builds a new trainer, and this state outlives them. Methods that mix over a graph continue from a
  * snapshot in each worker's memory. All workers take it after the same step, while no exchange is in flight.
- * The other methods continue from the last checkpoint.
+ * A live run continues from the present models (survivor.h), and the other methods from the last checkpoint.
  *
  * A dropped worker can wake up in the middle of writing or deleting a file. Each generation therefore reaches the run's
  * folder as FOLDER/.generation-N/.., and the next generation removes that subfolder. All later file operations of the
@@ -21,9 +21,13 @@ enum status tolerance_begin(struct trainer *trainer) MUST_CHECK;
 enum status tolerance_claim_folder(const struct trainer *trainer) MUST_CHECK;
 /* Return the path through which to change files in trainer->folder. */
 const char *tolerance_folder(const struct trainer *trainer);
+/* Return NULL unless this is a live run with --tolerate. */
+struct survivor *tolerance_survivor(const struct trainer *trainer);
+/* Returns true if that run has begun in an earlier generation. */
+bool tolerance_continues(const struct trainer *trainer);
 /* Set the first step and the data position if there is a snapshot. */
 void tolerance_position(struct trainer *trainer);
-/* Collective. Load the snapshot, if there is one. A worker without it gets a neighbour's. */
+/* Collective. Load the snapshot or the live run's model, if there is one. A worker without the snapshot gets a neighbour's. */
 enum status tolerance_restore(struct trainer *trainer, struct metrics_request *metrics) MUST_CHECK;
 /* Record and print the membership changes. Returns true if an earlier generation has already begun to train. */
 bool tolerance_announce(struct trainer *trainer);

@@ -171,11 +171,11 @@ static enum status make_order(struct trainer *trainer)
     const struct train_settings *settings = trainer->settings;
     struct data_order *order = &trainer->order;
     const int batch = settings->batch * settings->accumulate;
-    const size_t global_batch = (size_t)settings->layout->workers * (size_t)batch;
+    const size_t global_batch = (size_t)trainer->plan->layout.workers * (size_t)batch;
     const size_t emulated = global_batch > EMULATED_SAMPLES ? global_batch : EMULATED_SAMPLES;
     *order = (struct data_order){.seed = settings->seed,
                                  .samples = trainer->data != NULL ? data_train_count(trainer->data) : emulated,
-                                 .workers = settings->layout->workers,
+                                 .workers = trainer->plan->layout.workers,
                                  .batch = batch,
                                  .shard = settings->shard,
                                  .keep_last = settings->keep_last};
@@ -349,10 +349,25 @@ enum status trainer_check_memory(const struct trainer *trainer, int workers, int
     return together_first_failure(trainer->job, status, &rank);
 }
 
+/* Meetings ignore the nodes, and the list keeps the workers that are missing now. */
+static enum status create_tolerant_plan(struct trainer *trainer)
+{
+    struct layout layout;
+    TRY(layout_flat(job_full_size(trainer->job), &layout));
+    const enum status status = plan_create(&trainer->settings->spec, &layout, trainer->settings->seed, &trainer->plan);
+    layout_release(&layout);
+    TRY(status);
+    plan_tolerate(trainer->plan);
+    return NEW_IN(&trainer->memory, trainer->alive, (size_t)job_full_size(trainer->job));
+}
+
 static enum status open_plan(struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
-    TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
+    if (settings->live && settings->tolerate > 0)
+        TRY(create_tolerant_plan(trainer));
+    else
+        TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
     TRY(plan_use_wire(trainer->plan, &settings->wire));
     trainer->exact = trainer->plan->facts.exact;
     if (trainer->plan->gathering != NULL && settings->keep_last)
@@ -528,6 +543,21 @@ void trainer_close(struct trainer *trainer)
     text_release(&trainer->device_name);
     text_release(&trainer->decided);
     region_release(&trainer->memory);
+}
+
+int trainer_worker(const struct trainer *trainer, int rank)
+{
+    return trainer->settings->live ? job_worker(trainer->job, rank) : rank;
+}
+
+int trainer_rank_of(const struct trainer *trainer, int worker)
+{
+    if (!trainer->settings->live || trainer->alive == NULL)
+        return worker;
+    for (int rank = 0; rank < job_size(trainer->job); rank++)
+        if (job_worker(trainer->job, rank) == worker)
+            return trainer->alive[rank] ? rank : -1;
+    return -1;
 }
 
 bool trainer_has_checkpoints(const struct trainer *trainer)

@@ -74,7 +74,7 @@ struct trainer {
     struct meetings *meetings; /* the list of --meetings, or NULL */
     uint64_t meetings_hash;
     struct repeat *repeat; /* private to repeat.c; NULL unless real workers follow that list */
-    bool *alive;           /* one flag per worker; NULL if `repeat` is NULL */
+    bool *alive;           /* one flag per rank, and false beyond the job's; NULL unless workers can die in the list */
     struct live *live;     /* private to live.c; NULL unless settings->live is set */
 
     struct stepper *stepper; /* private to steps.c */
@@ -105,6 +105,10 @@ enum status trainer_to_native(const struct trainer *trainer, const float *values
 enum status trainer_to_canonical(const struct trainer *trainer, const float *arena, float *values) MUST_CHECK;
 void trainer_report_start(const struct trainer *trainer);
 void trainer_close(struct trainer *trainer); /* leaves `folder` to the caller */
+
+/* A live run numbers its workers as in generation 0, and any other run by their present ranks. */
+int trainer_worker(const struct trainer *trainer, int rank);
+int trainer_rank_of(const struct trainer *trainer, int worker); /* -1 if the worker is missing, or dead in a live run */
 
 /* False if only SIGTERM makes the run save. That save removes nothing, so its folder can hold later checkpoints. */
 bool trainer_has_checkpoints(const struct trainer *trainer);

@@ -301,7 +301,6 @@ class Failures(LiveRuns):
         self.assertTrue(json.loads(Path("gpu/failure.json").read_text())["diverged"])
 
     def test_refusals(self):
-        self.refused(f"{PAIRS}--tolerate=1", "--tolerate", "--resume")
         self.refused(f"{PAIRS}--ema=0.9", "--ema")
         self.refused(f"{PAIRS}--resume=run --change-workers", "--change-workers")
         self.refused(f"{PAIRS}--last=keep", "--last=drop")

@@ -70,8 +70,11 @@ class LiveRuns(InFolder):
             self.assertLess(time.monotonic(), due)
             time.sleep(0.01)
 
-    def expect_repeats(self, words, folder="live", more=""):
-        """Repeat the finished run in `folder`. `words` are its options without any faults."""
+    def expect_repeats(self, words, folder="live", more="", lost_losses=0):
+        """Repeat the finished run in `folder`. `words` are its options without any faults.
+
+        Only the repeat knows the loss of a pass during which its worker has died.
+        """
         live = json.loads(Path(folder, "summary.json").read_text())
         out = f"{folder}-repeat-{len(list(Path().iterdir()))}"
         again = self.result(f"{words} --meetings={folder}/meetings.txt --out={out} {more}")
@@ -79,8 +82,10 @@ class LiveRuns(InFolder):
             self.assertEqual(live[key], again[key], key)
         ours, theirs = rows_of(folder), rows_of(out)
         self.assertEqual([row["step"] for row in ours], list(range(live["steps"])))
-        for key in ("top1", "top1_average", "lr", "epoch", "images"):
+        # Before the end, simulated workers test only their average.
+        scores = ["top1_average"] if "--platform" in more else ["top1", "top1_average"]
+        for key in (*scores, "lr", "epoch", "images"):
             self.assertEqual([row.get(key) for row in ours], [row.get(key) for row in theirs], key)
-        np.testing.assert_allclose(
-            [row["loss"] for row in ours], [row["loss"] for row in theirs], rtol=1e-9
-        )
+        losses = [[row["loss"] for row in rows] for rows in (ours, theirs)]
+        self.assertTrue(np.isfinite(losses).all())
+        self.assertLessEqual(np.sum(~np.isclose(*losses, rtol=1e-9, atol=0)), lost_losses, losses)

@@ -67,10 +67,13 @@ Test(roster, eight_hung_workers_cost_no_more_time_than_two)
 static void deliver(struct roster *roster)
 {
     struct notice notice;
+    bool is_signed = false;
     cr_assert(address_wait(roster->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
               roster->self.worker);
     for (int fd; (fd = accept4(roster->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
-        cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) && receive(roster, fd, &notice));
+        cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) &&
+                  notice_receive(roster, fd, &notice, &is_signed));
+        cr_assert(is_signed);
         handle(roster, &notice);
     }
 }
@@ -158,5 +161,32 @@ Test(roster, rank_0_is_the_last_to_get_a_result)
     server_close(server);
     cr_assert_eq(results, WORKERS);
     cr_expect_str_eq(receivers[WORKERS - 1], rank_0_address);
+    close_rosters(&host, 1);
+}
+
+/* Without the lifelines, the leader would wait for a whole deadline, and then fail with STATUS_TIMEOUT. */
+Test(roster, a_guest_that_dies_before_it_has_joined_is_lost_at_once)
+{
+    const struct job_options options = {.deadline = 200};
+    struct roster *host;
+    struct server *server = NULL;
+    struct channel *channel = NULL;
+    int living[2], dying[2];
+    open_rosters(&host, 1);
+    cr_assert(socketpair(AF_UNIX, SOCK_STREAM, 0, living) == 0 && socketpair(AF_UNIX, SOCK_STREAM, 0, dying) == 0);
+    const struct server_request request = {.size = WORKERS,
+                                           .deadline = options.deadline,
+                                           .listener = host->listener,
+                                           .lifeline = (const int[]){-1, living[0], dying[0]}};
+    const struct channel_request leader = {
+        .address = host->address, .hosted = true, .size = WORKERS, .deadline = options.deadline, .options = &options};
+    host->listener = -1;
+    EXPECT_OK(server_open(&request, &server));
+    close(dying[1]);
+    cr_expect_eq(channel_open(&leader, &channel), STATUS_PEER_LOST, "%s", status_message());
+    cr_expect_not_null(strstr(status_message(), "rank 2 was lost"), "%s", status_message());
+    channel_close(channel);
+    server_close(server);
+    close(living[1]);
     close_rosters(&host, 1);
 }

@@ -31,6 +31,7 @@ static void *accept_all(void *context)
 static void start_hub(struct hub *hub)
 {
     *hub = (struct hub){.socket = {-1, -1, -1}};
+    hub->port = 0;
     cr_assert_eq(star_listen(HOST, &hub->listener, &hub->port), STATUS_OK);
     cr_assert_eq(pthread_create(&hub->thread, NULL, accept_all, hub), 0);
 }
@@ -113,7 +114,7 @@ static void *pretend(void *context)
 
 Test(star, a_worker_refuses_a_server_without_the_token)
 {
-    struct hub hub;
+    struct hub hub = {.port = 0};
     cr_assert_eq(star_listen(HOST, &hub.listener, &hub.port), STATUS_OK);
     cr_assert_eq(pthread_create(&hub.thread, NULL, pretend, &hub), 0);
     expect_refused(&hub, &ours, 1);
@@ -126,7 +127,7 @@ Test(star, a_worker_refuses_a_server_without_the_token)
 Test(star, names_the_worker_that_does_not_come)
 {
     const struct star_key hasty = {.deadline = 0.01};
-    int listener, port, socket[WORKERS] = {STDIN_FILENO, -1, -1};
+    int listener, port = 0, socket[WORKERS] = {STDIN_FILENO, -1, -1};
     cr_assert_eq(star_listen(HOST, &listener, &port), STATUS_OK);
     cr_expect_eq(star_accept(listener, &hasty, WORKERS, socket), STATUS_TIMEOUT);
     cr_expect_not_null(strstr(status_message(), "rank 1 has not connected"), "%s", status_message());

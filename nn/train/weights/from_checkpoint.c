@@ -111,18 +111,24 @@ static enum status read_mean(struct reading *reading)
     if (json_object_get(header, "rank") != NULL)
         return fail(STATUS_USAGE, "checkpoint %s is one worker's part: pass the name without .worker-RANK",
                     checkpoint_name(reading->main));
-    if (files == 0)
-        return invalid(reading->main, "worker_files");
     weights->step = (uint64_t)json_integer_value(json_object_get(header, "step"));
     weights->of_worker_0 = entries == NULL;
     weights->has_normalisation = normalisation != NULL;
     if (normalisation != NULL && !weights_parse_normalisation(normalisation, &weights->normalisation))
         return invalid(reading->main, "normalisation");
-    for (size_t rank = 0; rank < files; rank++)
-        TRY(shared ? add_file(reading, reading->main) : add_worker(reading, json_array_get(entries, rank), rank));
+    size_t models = 0;
+    for (size_t rank = 0; rank < files; rank++) {
+        const json_t *entry = json_array_get(entries, rank);
+        if (!shared && json_is_null(entry)) /* a dead worker */
+            continue;
+        TRY(shared ? add_file(reading, reading->main) : add_worker(reading, entry, rank));
+        models++;
+    }
+    if (models == 0)
+        return invalid(reading->main, "worker_files");
     const size_t count = weights->model->parameters;
     for (size_t i = 0; i < count + weights->model->state; i++)
-        weights->values[i] = (float)(reading->sum[i] / (double)(i < count ? files : reading->states));
+        weights->values[i] = (float)(reading->sum[i] / (double)(i < count ? models : reading->states));
     return STATUS_OK;
 }
 
