@@ -23,7 +23,7 @@ endif()
 set(under_asan "^(base|algos|comm)[.]test_|^nn[.]cuda[.]test_(kernels|shim)|[.]fuzz_"
                "^nn[.]test_(formats|odd|images|checkpoint|loader|data|downloads|released_data)([.]|$)")
 list(JOIN under_asan "|" under_asan)
-set(under_tsan "[.]plain_|^cli[.]live_threads$")
+set(under_tsan "[.]plain_|^cli[.]live_(threads|deaths)$")
 add_custom_target(asan_tests)
 add_custom_target(tsan_tests)
 
@@ -164,7 +164,7 @@ endforeach()
 chorale_test(experiments.pytorch ${CMAKE_CURRENT_SOURCE_DIR}/experiments/pytorch.sh ${CMAKE_BINARY_DIR})
 
 foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_test_library_weights
-                comm_test_library_traffic comm_plain_library
+                comm_test_library_traffic comm_plain_library comm_plain_sites
         comm_worker_library comm_worker_verbs)
     target_link_libraries(${program} PRIVATE chorale_library)
 endforeach()
@@ -263,7 +263,11 @@ chorale_test(cli.profile_defaults ${here}/cli/profile_defaults.py)
 chorale_test(cli.half_weights ${here}/cli/half_weights.py)
 chorale_test(cli.live ${here}/cli/live.py)
 chorale_test(cli.live_threads ${here}/cli/live_threads.py)
-add_dependencies(tsan_tests chorale chorale_device_toy)
+chorale_test(cli.live_deaths ${here}/cli/live_deaths.py)
+add_library(kill_points MODULE cli/kill_points.c)
+set_target_properties(kill_points PROPERTIES PREFIX "")
+target_link_libraries(kill_points PRIVATE ${CMAKE_DL_LIBS})
+add_dependencies(tsan_tests chorale chorale_device_toy kill_points)
 chorale_test(cli.sigterm ${here}/cli/sigterm.py)
 chorale_test(cli.timed_exchanges ${here}/cli/timed_exchanges.py)
 chorale_test(cli.weights ${here}/cli/weights.py)

@@ -765,6 +765,107 @@ int chorale_method_program(chorale_method *method, size_t index, size_t room, ch
 /* Free the steps of a program. */
 void chorale_program_release(chorale_program *program);
 
+/* ---- training between sites that can fail ----
+ *
+ * A site is one participant in a fault-tolerant training job, such as one cluster. Each site is started on its own, and
+ * needs no launcher and no chorale_group. The job continues as long as a majority of its sites can reach each other,
+ * and a site that is restarted joins with the model of a running one. docs/pytorch/sites.md explains the rules.
+ *
+ * Your code trains in rounds of local steps with its own optimizer. Between two rounds, the library takes your model,
+ * performs the training method's exchange, and returns the model from which to continue:
+ *
+ *     chorale_round round = {sizeof round};
+ *     while (chorale_site_next(site, model, NULL, 0, &round) == CHORALE_OK && round.steps > 0)
+ *         for (uint64_t step = round.step; step < round.step + round.steps; step++) {
+ *             train_one_step(model, learning_rate(step));
+ *             chorale_site_beat(site);
+ *         }
+ *
+ * A background thread of the library talks to the other sites over TCP, also while you compute. It keeps the method's
+ * vectors in host memory. An exchange takes effect on all its surviving participants or on none. Only one thread at a
+ * time may use a chorale_site. Since 0.6.0. */
+
+/* An opaque handle of this process's part in a job of sites, which chorale_site_open() creates. */
+typedef struct chorale_site chorale_site;
+
+/* The options of chorale_site_open(), which copies all that it needs. Initialise the struct with
+ * `{sizeof(chorale_site_options)}`. The job refuses a site that differs from it in any of the fields from `method` to
+ * `token`. */
+typedef struct {
+    size_t size; /* the size of this struct */
+    /* The training method: "local", "diloco" or "gossip", or the asynchronous "diloco:inner=quorum" or "ad-psgd".
+     * Options that need fragments, a delay, a warm-up, another allreduce or the optimizer's state are refused. */
+    const char *method;
+    const char *wire; /* "f16" or "bf16"; NULL means "f32" */
+    uint64_t seed;    /* the seed of the method's random partners */
+    size_t count;     /* the number of parameters */
+    /* The number of further floats that follow the parameters in every array of the model, such as the running
+     * statistics of batch norms. Each site keeps its own. A joining site copies them, and the job ends with their mean. */
+    size_t statistics;
+    uint64_t model_id; /* any number that identifies the model, such as a hash of its shapes */
+    uint64_t steps;    /* the job ends when its fastest site has made this many steps */
+    int sites;         /* the number of sites, from 2 to 64 */
+    int primary;       /* if the sites split into two equal parts, the part with this site continues */
+    const char *token; /* the job's secret, of at least 16 characters; NULL means the variable CHORALE_JOB_TOKEN */
+
+    int site; /* this site's number, counted from 0 */
+    /* Where this site listens, as "HOST:PORT", "HOST" or ":PORT". The site uses that port and the next three. The
+     * default host is this machine's address on the route to the first peer, and the default port is 29600. */
+    const char *listen;
+    /* The `listen` addresses of some other sites, separated by commas. The list may include this site. A site learns
+     * the remaining addresses from those that answer. */
+    const char *peers;
+    /* This site's initial parameters, and the steps that they have been trained for. A job begins once all its sites
+     * are present, from the parameters with the most steps, or else from those of site 0. */
+    const float *start;
+    uint64_t start_step;
+    /* A site that does not answer for this many seconds counts as failed. With 0, the value is that of the environment
+     * variable CHORALE_DEADLINE, or else 30. */
+    double deadline;
+    /* The site fails if it has waited this many seconds for the other sites to begin the job, to admit it, or to form
+     * a majority. It also leaves the job temporarily if your code calls neither chorale_site_beat() nor
+     * chorale_site_next() for this long. With 0, the value is 600. */
+    double patience;
+} chorale_site_options;
+
+/* The next round of local steps, which chorale_site_next() fills in. Initialise the struct with
+ * `{sizeof(chorale_round)}`. */
+typedef struct {
+    size_t size;     /* the size of this struct */
+    uint64_t step;   /* the steps that the returned model has made in the job; use it for your learning rate */
+    uint64_t steps;  /* the steps to make before the next call; 0 if the job has ended */
+    uint64_t living; /* the sites that are training, with the bit `1 << site` for each */
+    /* If this site has just joined the job, the number of the site whose model it has copied, and otherwise -1. A site
+     * also joins again after it was cut off from the others. */
+    int donor;
+    uint64_t bytes_sent; /* the payload that this site has sent in complete exchanges */
+} chorale_round;
+
+/* The size of a note in chorale_site_next() and chorale_site_note(). */
+enum { CHORALE_NOTE_BYTES = 48 };
+
+/* Check the options, and begin to look for the other sites in the background. On failure, `*site` is NULL. */
+int chorale_site_open(const chorale_site_options *options, chorale_site **site);
+/* End the present round, and wait for the next one. `parameters` holds your model after the round's steps, and receives
+ * the model from which to continue. The first call only receives. At the end of the job, all sites receive the same
+ * model. `note` is NULL, or CHORALE_NOTE_BYTES bytes of your choice that the other sites can read.
+ *
+ * If no round has begun after `seconds`, the function returns CHORALE_AGAIN, and chorale_error() says what the site is
+ * waiting for. Call it again then, without training in between. With 0 seconds, only `options.patience` limits the
+ * wait.
+ *
+ * The function returns CHORALE_FORMAT for a model that is not finite, CHORALE_REFUSED if the job does not admit this
+ * site, and CHORALE_TIMEOUT if the other sites are missing. After a failure, you can only close the site. */
+int chorale_site_next(chorale_site *site, float *parameters, const void *note, double seconds, chorale_round *round);
+/* Tell the library that your training loop is making progress. The function sends no message, and is cheap enough to
+ * call after every step. */
+void chorale_site_beat(chorale_site *site);
+/* Copy the latest note that this site has received from the site `number`, even if that one has failed since. The
+ * function returns CHORALE_AGAIN if that site has sent none since it last joined. */
+int chorale_site_note(chorale_site *site, int number, void *note);
+/* Free the site. Before the end of the job, the other sites treat this like a failure. `site` may be NULL. */
+void chorale_site_close(chorale_site *site);
+
 #ifdef __cplusplus
 }
 #endif

@@ -1,0 +1,176 @@
+/* site.c - the public calls of a site. See site.h. */
+#include "comm/library/site.h"
+
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "comm/transport/transport.h"
+
+_Static_assert((int)CHORALE_NOTE_BYTES == (int)MATCHMAKER_NOTE_BYTES, "a note travels in a report");
+
+static enum status check_site(const chorale_site *site)
+{
+    if (site != NULL && site->pid == getpid())
+        return STATUS_OK;
+    (void)fail(STATUS_USAGE, "the site is NULL, or belongs to the parent of a fork(): use chorale_site_open()");
+    return STATUS_USAGE;
+}
+
+/* ---- rounds; the caller of these three holds the lock ---- */
+
+static void hand_in(chorale_site *site, const float *parameters, const void *note)
+{
+    struct matchmaker_report report = {.kind = ENTRY_PASS, .has_note = note != NULL};
+    site->round.phase = ROUND_NONE;
+    if (!site_method_hand_in(&site->method, parameters)) {
+        site->round.failure = STATUS_FORMAT;
+        (void)snprintf(site->round.cause, sizeof site->round.cause,
+                       "the model of site %d is not finite, so the site leaves the job: lower the learning rate",
+                       site->job.site);
+        atomic_store(&site->job.stops, true);
+        return;
+    }
+    if (note != NULL)
+        memcpy(report.note, note, sizeof report.note);
+    ledger_report(site->ledger, report);
+}
+
+static void await_offer(chorale_site *site, double seconds)
+{
+    const uint64_t due_ns = deadline_after(seconds);
+    const struct timespec due = {.tv_sec = (time_t)(due_ns / 1000000000), .tv_nsec = (long)(due_ns % 1000000000)};
+    site->round.is_waiting = true;
+    while (site->round.phase != ROUND_OFFERED && site->round.failure == STATUS_OK && !deadline_passed(due_ns))
+        (void)pthread_cond_timedwait(&site->changed, &site->lock, &due);
+    site->round.is_waiting = false;
+    site->round.beat_s = clock_seconds();
+}
+
+/* The last offer stays, so that further calls repeat it. */
+static enum status take_offer(chorale_site *site, float *parameters, chorale_round *round)
+{
+    const size_t size = round->size;
+    if (site->round.failure < 0)
+        return fail(site->round.failure, "%s", site->round.cause);
+    if (site->round.phase != ROUND_OFFERED)
+        return fail(STATUS_AGAIN, "site %d waits for %s", site->job.site, site->round.waits_for);
+    memcpy(parameters, site->method.vector[GRADIENT],
+           (site->method.count + site->method.statistics_count) * sizeof(float));
+    *round = site->round.offer;
+    round->size = size;
+    if (round->steps > 0)
+        site->round.phase = ROUND_TAKEN;
+    return STATUS_OK;
+}
+
+int chorale_site_next(chorale_site *site, float *parameters, const void *note, double seconds, chorale_round *round)
+{
+    TRY(check_site(site));
+    if (parameters == NULL || round == NULL || round->size < sizeof *round || !(seconds >= 0))
+        return fail(STATUS_USAGE, "next round: pass the model, a time of 0 or more, and a chorale_round with its size");
+    pthread_mutex_lock(&site->lock);
+    if (site->round.phase == ROUND_TAKEN)
+        hand_in(site, parameters, note);
+    await_offer(site, seconds);
+    const enum status status = take_offer(site, parameters, round);
+    pthread_mutex_unlock(&site->lock);
+    return status;
+}
+
+void chorale_site_beat(chorale_site *site)
+{
+    if (check_site(site) < 0)
+        return;
+    pthread_mutex_lock(&site->lock);
+    site->round.beat_s = clock_seconds();
+    pthread_mutex_unlock(&site->lock);
+}
+
+int chorale_site_note(chorale_site *site, int number, void *note)
+{
+    TRY(check_site(site));
+    if (number < 0 || number >= site->job.sites || note == NULL)
+        return fail(STATUS_USAGE, "read a note: pass a buffer, and a site from 0 to %d", site->job.sites - 1);
+    return ledger_note(site->ledger, number, note) ? STATUS_OK : STATUS_AGAIN;
+}
+
+/* ---- open, close ---- */
+
+static enum status start_thread(chorale_site *site)
+{
+    sigset_t all, former;
+    fabric_set_environment(); /* The thread's own call would race with the caller's getenv(). */
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &former);
+    const int error = pthread_create(&site->thread, NULL, site_run, site);
+    pthread_sigmask(SIG_SETMASK, &former, NULL);
+    if (error != 0)
+        return fail(STATUS_IO, "cannot start a thread for the site: %s", strerror(error));
+    site->has_thread = true;
+    site_watch_forks(site);
+    return STATUS_OK;
+}
+
+static enum status open_site(const chorale_site_options *options, chorale_site *site)
+{
+    const struct ledger_request ledger = {
+        .workers = options->sites, .self = options->site, .memo_bytes = sizeof site->start_step};
+    TRY(site_method_open(options, &site->method));
+    TRY(site_read_options(options, site));
+    TRY(ledger_create(&ledger, &site->ledger));
+    site->round.beat_s = clock_seconds();
+    (void)snprintf(site->round.waits_for, sizeof site->round.waits_for, "the other sites");
+    return start_thread(site);
+}
+
+static enum status check_size(const chorale_site_options *options)
+{
+    if (options == NULL || options->size < sizeof *options)
+        return fail(STATUS_USAGE, "open a site: set options.size to sizeof(chorale_site_options)");
+    for (size_t i = sizeof *options; i < options->size; i++)
+        if (((const unsigned char *)options)[i] != 0)
+            return fail(STATUS_REFUSED,
+                        "open a site: an option is newer than libchorale " CHORALE_VERSION ": update it");
+    return STATUS_OK;
+}
+
+int chorale_site_open(const chorale_site_options *options, chorale_site **out)
+{
+    pthread_condattr_t monotonic;
+    chorale_site *site;
+    *out = NULL;
+    TRY(check_size(options));
+    TRY(NEW(site, 1));
+    site->pid = getpid();
+    pthread_mutex_init(&site->lock, NULL);
+    pthread_condattr_init(&monotonic);
+    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
+    pthread_cond_init(&site->changed, &monotonic);
+    pthread_condattr_destroy(&monotonic);
+    const enum status status = open_site(options, site);
+    if (status < 0)
+        chorale_site_close(site);
+    else
+        *out = site;
+    return status;
+}
+
+void chorale_site_close(chorale_site *site)
+{
+    if (site == NULL || site->pid != getpid())
+        return;
+    atomic_store(&site->job.stops, true);
+    if (site->has_thread) {
+        pthread_join(site->thread, NULL);
+        site_ignore_forks(site);
+    }
+    ledger_destroy(site->ledger);
+    site_method_close(&site->method);
+    region_release(&site->memory);
+    pthread_cond_destroy(&site->changed);
+    pthread_mutex_destroy(&site->lock);
+    free(site);
+}

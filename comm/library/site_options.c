@@ -1,0 +1,165 @@
+/* site_options.c - see site.h. */
+#include <math.h>
+#include <string.h>
+
+#include "base/hash.h"
+#include "comm/bootstrap/environment.h"
+#include "comm/control/control.h"
+#include "comm/library/site.h"
+
+#define DEFAULT_PATIENCE 600.0
+#define PROTOCOL "sites 1" /* Change this with any message between sites. */
+#define BLANKS " \t\r\n"
+enum { DEFAULT_PORT = 29600, SECRET_LEAST = 16 };
+
+static enum status keep_text(chorale_site *site, const char *text, const char **kept)
+{
+    char *copy;
+    TRY(NEW_IN(&site->memory, copy, strlen(text) + 1));
+    *kept = memcpy(copy, text, strlen(text) + 1);
+    return STATUS_OK;
+}
+
+/* Read "HOST:PORT", "HOST" or ":PORT". An IPv6 address needs brackets. `host` must hold ADDRESS_HOST_BYTES. */
+static enum status split_address(const char *what, const char *address, char *host, int *port)
+{
+    const char *after_host = address[0] == '[' ? address + strcspn(address, "]") : address;
+    const bool has_host = address[0] != ':' && address[0] != '\0';
+    char whole[ADDRESS_BYTES + 16];
+    if (strchr(after_host, ':') == NULL)
+        (void)snprintf(whole, sizeof whole, "%.*s:%d", ADDRESS_BYTES, has_host ? address : "-", DEFAULT_PORT);
+    else
+        (void)snprintf(whole, sizeof whole, "%s%.*s", has_host ? "" : "-", ADDRESS_BYTES, address);
+    const bool is_bare_ipv6 = strchr(after_host, ':') != strrchr(after_host, ':');
+    if (is_bare_ipv6 || strchr(address, '/') != NULL || address_split(what, whole, host, port) < 0 ||
+        *port > UINT16_MAX + 1 - JOB_PORT_COUNT)
+        return fail(STATUS_USAGE, "%s: \"%.80s\" is no address: use HOST:PORT, such as 10.0.0.1:%d or [::1]:%d", what,
+                    address, DEFAULT_PORT, DEFAULT_PORT);
+    if (!has_host)
+        host[0] = '\0';
+    return STATUS_OK;
+}
+
+static enum status add_peer(chorale_site *site, const char *word, size_t length, const char **peer)
+{
+    char given[ADDRESS_BYTES], host[ADDRESS_HOST_BYTES], address[ADDRESS_BYTES];
+    int port = 0;
+    if (site->job.peers == JOB_SITES_MOST)
+        return fail(STATUS_USAGE, "peers: the list has more than %d addresses: a few are enough", JOB_SITES_MOST);
+    (void)snprintf(given, sizeof given, "%.*s", (int)length, word);
+    TRY(split_address("peers", given, host, &port));
+    TRY(address_print(host[0] != '\0' ? host : "127.0.0.1", port, address));
+    return keep_text(site, address, &peer[site->job.peers++]);
+}
+
+static enum status read_peers(const char *list, chorale_site *site)
+{
+    const char **peer;
+    TRY(NEW_IN(&site->memory, peer, JOB_SITES_MOST));
+    site->job.peer = peer;
+    for (const char *word = list + strspn(list, "," BLANKS); *word != '\0'; word += strspn(word, "," BLANKS)) {
+        const size_t length = strcspn(word, "," BLANKS);
+        TRY(add_peer(site, word, length, peer));
+        word += length;
+    }
+    if (site->job.peers == 0)
+        return fail(STATUS_USAGE, "peers: the list is empty: give the HOST:PORT of at least one other site");
+    return STATUS_OK;
+}
+
+/* Take the address on the route to a peer. A site's own name can resolve to loopback, so another route is preferred. */
+static enum status find_own_host(const struct job_sites *job, char *own)
+{
+    own[0] = '\0';
+    for (int i = 0; i < job->peers; i++) {
+        char host[ADDRESS_HOST_BYTES];
+        struct addrinfo *list = NULL;
+        int port = 0;
+        if (address_split("peers", job->peer[i], host, &port) < 0 || address_resolve(host, port, &list) < 0)
+            continue;
+        const bool is_loopback = address_is_loopback(list->ai_addr);
+        const bool is_found = (!is_loopback || own[0] == '\0') && address_towards(list, own);
+        freeaddrinfo(list);
+        if (is_found && !is_loopback)
+            break;
+    }
+    if (own[0] == '\0')
+        return fail(STATUS_UNAVAILABLE, "peers: this host cannot resolve or reach %s or any other: check the names",
+                    job->peer[0]);
+    return STATUS_OK;
+}
+
+static enum status read_own_address(const char *address, chorale_site *site)
+{
+    char host[ADDRESS_HOST_BYTES];
+    TRY(split_address("listen", address, host, &site->job.port));
+    /* The other sites are told this address, so it cannot be a wildcard. */
+    if (host[0] == '\0' || strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0)
+        TRY(find_own_host(&site->job, host));
+    return keep_text(site, host, &site->job.host);
+}
+
+static enum status read_secret(const char *token, chorale_site *site)
+{
+    const char *secret = token != NULL ? token : environment_variable("CHORALE_JOB_TOKEN");
+    if (secret == NULL || strlen(secret) < SECRET_LEAST)
+        return fail(STATUS_USAGE,
+                    "a job of sites needs a secret of at least %d characters: give all sites the same "
+                    "CHORALE_JOB_TOKEN (openssl rand -hex 16)",
+                    SECRET_LEAST);
+    return keep_text(site, secret, &site->job.secret);
+}
+
+static enum status read_identity(const chorale_site_options *options, chorale_site *site)
+{
+    struct job_sites *job = &site->job;
+    const uint64_t model[] = {options->count, options->statistics, options->model_id};
+    const uint64_t settings[] = {options->steps, options->seed, (uint64_t)options->primary};
+    struct text method = {0};
+    spec_canonical(&site->method.spec, &method);
+    text_add(&method, " ");
+    wire_format_canonical(&site->method.wire, &method);
+    job->identity[0] = hash_bytes(HASH_START, text_string(&method), method.length);
+    job->difference[0] = "another method or wire format: give all sites the same ones";
+    job->identity[1] = hash_bytes(HASH_START, model, sizeof model);
+    job->difference[1] = "another model: train the same parameters on all sites";
+    job->identity[2] = hash_bytes(hash_bytes(HASH_START, PROTOCOL, sizeof PROTOCOL), settings, sizeof settings);
+    job->difference[2] = "other steps, another seed of the method, another primary site or another chorale: give all "
+                         "sites the same ones";
+    const enum status status = text_check(&method);
+    text_release(&method);
+    return status;
+}
+
+static enum status read_times(const chorale_site_options *options, chorale_site *site)
+{
+    if (!(options->deadline >= 0) || !(options->patience >= 0))
+        return fail(STATUS_USAGE, "the deadline or the patience is negative or NaN: use seconds, or 0 for the default");
+    TRY(job_environment_deadline(&site->deadline));
+    site->deadline = control_deadline(options->deadline > 0 ? options->deadline : site->deadline);
+    site->patience = site->job.patience = options->patience > 0 ? options->patience : DEFAULT_PATIENCE;
+    return STATUS_OK;
+}
+
+enum status site_read_options(const chorale_site_options *options, chorale_site *site)
+{
+    const int last = options->sites - 1;
+    if (options->site < 0 || options->site > last)
+        return fail(STATUS_USAGE, "site %d does not exist: number the sites from 0 to %d", options->site, last);
+    if (options->primary < 0 || options->primary > last)
+        return fail(STATUS_USAGE, "the primary site %d does not exist: use 0 to %d", options->primary, last);
+    if (options->start_step >= options->steps)
+        return fail(STATUS_USAGE, "the site starts at step %llu of %llu, so no step is left: raise the job's steps",
+                    (unsigned long long)options->start_step, (unsigned long long)options->steps);
+    site->job.site = options->site;
+    site->job.sites = options->sites;
+    site->job.primary = options->primary;
+    site->seed = options->seed;
+    site->steps = options->steps;
+    site->start_step = options->start_step;
+    TRY(read_times(options, site));
+    TRY(read_secret(options->token, site));
+    TRY(read_peers(options->peers != NULL ? options->peers : "", site));
+    TRY(read_own_address(options->listen != NULL ? options->listen : "", site));
+    return read_identity(options, site);
+}

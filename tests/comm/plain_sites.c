@@ -1,0 +1,330 @@
+/* plain_sites.c - jobs of chorale_site, with a thread for each site, also for ThreadSanitizer.
+ *
+ * In each step, site j adds 1 to element j of its model. So the elements show whose steps a model contains, and under
+ * any average they add up to the number of steps. */
+#include <math.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "tests/comm/support_library.h"
+
+enum { MOST = 7, STATISTICS = 1, FLOATS = MOST + STATISTICS, FIRST_PORT = 21000, PERIOD = 3 };
+enum { LONG_STEPS = 900, DEATHS = 6, STEPS_BETWEEN_DEATHS = 9 };
+
+struct job {
+    const char *method;
+    int sites;
+    uint64_t steps;
+    bool has_one_model; /* in each round */
+    bool keeps_sum;
+    unsigned seed; /* of the deaths; with 0, there are none */
+
+    pthread_mutex_t lock;
+    int deaths, away;
+    int victim;
+    uint64_t due; /* the victim dies in its first round from this step on */
+    bool was_offered[LONG_STEPS + 1];
+    float offered[LONG_STEPS + 1][MOST];
+    float final[MOST][FLOATS];
+};
+
+struct site {
+    struct job *job;
+    int number;
+    char listen[32], peers[64];
+    float model[FLOATS];
+    chorale_site_options options;
+};
+
+/* Other tests can run at the same time, so each process takes a loopback address of its own. */
+static void print_address(char *text, size_t room, int number)
+{
+    const unsigned pid = (unsigned)getpid();
+    (void)snprintf(text, room, "127.%u.%u.%u:%d", 64 + (pid >> 16 & 63), pid >> 8 & 255, pid & 255,
+                   FIRST_PORT + 4 * number);
+}
+
+/* Each site knows only its two neighbours. */
+static void describe(struct job *job, int number, struct site *site)
+{
+    char next[32], previous[32];
+    *site = (struct site){.job = job, .number = number};
+    print_address(site->listen, sizeof site->listen, number);
+    print_address(next, sizeof next, (number + 1) % job->sites);
+    print_address(previous, sizeof previous, (number + job->sites - 1) % job->sites);
+    (void)snprintf(site->peers, sizeof site->peers, "%s,%s", next, previous);
+    site->options = (chorale_site_options){.size = sizeof site->options,
+                                           .method = job->method,
+                                           .count = MOST,
+                                           .statistics = STATISTICS,
+                                           .steps = job->steps,
+                                           .sites = job->sites,
+                                           .token = "a secret of enough letters",
+                                           .site = number,
+                                           .listen = site->listen,
+                                           .peers = site->peers,
+                                           .start = site->model};
+}
+
+static bool are_equal(const float *a, const float *b, int count)
+{
+    for (int i = 0; i < count; i++)
+        if (a[i] != b[i])
+            return false;
+    return true;
+}
+
+static bool is_near(double value, double expected)
+{
+    return fabs(value - expected) <= 1e-4 * (1 + fabs(expected));
+}
+
+static void check_offer(struct job *job, uint64_t step, const float *model)
+{
+    double sum = 0;
+    for (int i = 0; i < MOST; i++)
+        sum += model[i];
+    MUST(!job->keeps_sum || is_near(sum, (double)step));
+    pthread_mutex_lock(&job->lock);
+    MUST(!job->has_one_model || !job->was_offered[step] || are_equal(job->offered[step], model, MOST));
+    job->was_offered[step] = true;
+    memcpy(job->offered[step], model, sizeof job->offered[step]);
+    pthread_mutex_unlock(&job->lock);
+}
+
+/* ---- deaths ---- */
+
+static unsigned draw(struct job *job, unsigned count)
+{
+    job->seed = job->seed * 1103515245U + 12345U;
+    return (job->seed >> 16) % count;
+}
+
+static bool must_die(struct job *job, int number, uint64_t step)
+{
+    pthread_mutex_lock(&job->lock);
+    const bool leaves_majority = 2 * (job->sites - job->away - 1) > job->sites;
+    const bool dies = job->deaths > 0 && number == job->victim && step >= job->due && leaves_majority;
+    if (dies) {
+        job->deaths--;
+        job->away++;
+        job->victim = (int)draw(job, (unsigned)job->sites);
+        job->due = step + draw(job, STEPS_BETWEEN_DEATHS);
+    }
+    pthread_mutex_unlock(&job->lock);
+    return dies;
+}
+
+/* The job must not end before a restarted site is back, nor before a slow victim has died. */
+static void dawdle_if_needed(struct job *job, uint64_t step)
+{
+    pthread_mutex_lock(&job->lock);
+    const bool must_wait = job->away > 0 || (job->deaths > 0 && step > job->due + STEPS_BETWEEN_DEATHS);
+    pthread_mutex_unlock(&job->lock);
+    if (must_wait)
+        (void)nanosleep(&(struct timespec){.tv_nsec = 150000000}, NULL);
+}
+
+static void note_return(struct job *job)
+{
+    pthread_mutex_lock(&job->lock);
+    job->away--;
+    pthread_mutex_unlock(&job->lock);
+}
+
+/* ---- a site ---- */
+
+/* Returns false if the site has died. It hands its round in first, so that it can be inside the exchange. */
+static bool live(struct site *site, bool is_restarted)
+{
+    struct job *job = site->job;
+    chorale_round round = {.size = sizeof round};
+    chorale_site *handle;
+    OK(chorale_site_open(&site->options, &handle));
+    OK(chorale_site_next(handle, site->model, NULL, 0, &round));
+    if (is_restarted) {
+        MUST(round.donor >= 0 && round.donor != site->number);
+        note_return(job);
+    }
+    while (round.steps > 0) {
+        check_offer(job, round.step, site->model);
+        dawdle_if_needed(job, round.step);
+        site->model[site->number] += (float)round.steps;
+        site->model[MOST] = (float)site->number;
+        if (must_die(job, site->number, round.step)) {
+            MUST(chorale_site_next(handle, site->model, NULL, 1e-4 * (double)(1 + round.step % 5), &round) >= 0);
+            break;
+        }
+        OK(chorale_site_next(handle, site->model, NULL, 0, &round));
+    }
+    chorale_site_close(handle);
+    return round.steps == 0;
+}
+
+static void *run_site(void *context)
+{
+    struct site *site = context;
+    for (bool is_restarted = false; !live(site, is_restarted); is_restarted = true)
+        site->model[0] = 1e6F; /* A restarted site's own model must have no effect. */
+    memcpy(site->job->final[site->number], site->model, sizeof site->model);
+    return NULL;
+}
+
+static void run_job(struct job *job, void (*meanwhile)(struct job *job))
+{
+    struct site site[MOST];
+    pthread_t thread[MOST];
+    printf("%s on %d sites, seed %u\n", job->method, job->sites, job->seed);
+    pthread_mutex_init(&job->lock, NULL);
+    job->deaths = job->seed != 0 ? DEATHS : 0;
+    job->due = STEPS_BETWEEN_DEATHS;
+    job->away = meanwhile != NULL;
+    for (int number = 0; number < job->sites; number++) {
+        describe(job, number, &site[number]);
+        MUST(pthread_create(&thread[number], NULL, run_site, &site[number]) == 0);
+    }
+    if (meanwhile != NULL) {
+        meanwhile(job);
+        note_return(job);
+    }
+    for (int number = 0; number < job->sites; number++)
+        pthread_join(thread[number], NULL);
+    pthread_mutex_destroy(&job->lock);
+    MUST(job->deaths == 0);
+    for (int number = 0; number < job->sites; number++)
+        MUST(are_equal(job->final[number], job->final[0], FLOATS));
+    MUST(is_near(job->final[0][MOST], (job->sites - 1) / 2.0));
+    check_offer(job, job->steps, job->final[0]);
+}
+
+/* ---- the tests ---- */
+
+/* DiLoCo's outer step is SGD with Nesterov momentum. The last of these four rounds has one step. */
+static void diloco_follows_its_equations(void)
+{
+    struct job job = {
+        .method = "diloco:period=3,rate=0.7,momentum=0.9", .sites = 5, .steps = 10, .has_one_model = true};
+    double value = 0, momentum = 0;
+    run_job(&job, NULL);
+    for (int step = 0; step < 10; step += PERIOD) {
+        const double gradient = -fmin(PERIOD, 10 - step) / job.sites;
+        MUST(job.was_offered[step] && is_near(job.offered[step][0], value));
+        momentum = 0.9 * momentum + gradient;
+        value -= 0.7 * (gradient + 0.9 * momentum);
+    }
+    for (int i = 0; i < MOST; i++)
+        MUST(is_near(job.final[0][i], i < job.sites ? value : 0));
+}
+
+static void no_step_is_lost_without_a_death(void)
+{
+    const char *const methods[] = {"local:period=3", "gossip", "gossip:graph=ring"};
+    for (int k = 0; k < 3; k++) {
+        struct job job = {.method = methods[k], .sites = 3 + 2 * k, .steps = 20, .keeps_sum = true};
+        run_job(&job, NULL);
+        for (int i = 0; i < job.sites; i++)
+            MUST(is_near(job.final[0][i], 20.0 / job.sites));
+    }
+}
+
+static void jobs_outlive_their_sites(void)
+{
+    struct job jobs[] = {
+        {.method = "local:period=3", .sites = 3, .has_one_model = true, .keeps_sum = true},
+        {.method = "diloco:period=3", .sites = 5, .has_one_model = true},
+        {.method = "gossip", .sites = 4, .keeps_sum = true},
+        {.method = "diloco:period=3,inner=quorum", .sites = 5},
+        {.method = "ad-psgd", .sites = 3},
+    };
+    for (unsigned k = 0; k < sizeof jobs / sizeof jobs[0]; k++) {
+        jobs[k].steps = LONG_STEPS;
+        jobs[k].seed = k + 1;
+        run_job(&jobs[k], NULL);
+    }
+}
+
+static void expect_refusal(struct site *stranger, const char *cause)
+{
+    chorale_round round = {.size = sizeof round};
+    chorale_site *handle;
+    print_address(stranger->listen, sizeof stranger->listen, MOST);
+    OK(chorale_site_open(&stranger->options, &handle));
+    FAILS(chorale_site_next(handle, stranger->model, NULL, 0, &round), CHORALE_REFUSED, cause);
+    chorale_site_close(handle);
+}
+
+static void send_strangers(struct job *job)
+{
+    struct site stranger;
+    describe(job, 2, &stranger);
+    stranger.options.token = "another secret of enough letters";
+    expect_refusal(&stranger, "another token");
+    describe(job, 2, &stranger);
+    stranger.options.method = "local:period=4";
+    expect_refusal(&stranger, "another method");
+    describe(job, 2, &stranger);
+    stranger.options.model_id = 1;
+    expect_refusal(&stranger, "another model");
+    describe(job, 2, &stranger);
+    stranger.options.steps++;
+    expect_refusal(&stranger, "other steps");
+    describe(job, 2, &stranger);
+    stranger.options.sites++;
+    expect_refusal(&stranger, "another number of sites");
+}
+
+static void strangers_do_no_harm(void)
+{
+    struct job job = {.method = "local:period=3", .sites = 3, .steps = LONG_STEPS, .keeps_sum = true};
+    run_job(&job, send_strangers);
+    for (int i = 0; i < job.sites; i++)
+        MUST(is_near(job.final[0][i], (double)LONG_STEPS / job.sites));
+}
+
+static void a_lone_site_begins_no_job(void)
+{
+    struct job job = {.method = "local", .sites = 2, .steps = 10};
+    chorale_round round = {.size = sizeof round};
+    chorale_site *handle;
+    struct site site;
+    describe(&job, 0, &site);
+    site.options.patience = 0.2;
+    OK(chorale_site_open(&site.options, &handle));
+    FAILS(chorale_site_next(handle, site.model, NULL, 0, &round), CHORALE_TIMEOUT, "site 1, because no running job");
+    chorale_site_close(handle);
+}
+
+static void wrong_options_are_refused(void)
+{
+    const char *const methods[] = {"ring", "double-buffered", "diloco:late=1", "diloco:fragments=2", "local:inner=rhd"};
+    struct job job = {.sites = 3, .steps = 10};
+    chorale_site *handle;
+    struct site site;
+    for (size_t k = 0; k < sizeof methods / sizeof methods[0]; k++) {
+        job.method = methods[k];
+        describe(&job, 0, &site);
+        FAILS(chorale_site_open(&site.options, &handle), CHORALE_REFUSED, "cannot run between sites");
+    }
+    site.options.method = "local";
+    site.options.token = "short";
+    FAILS(chorale_site_open(&site.options, &handle), CHORALE_USAGE, "secret");
+    describe(&job, 3, &site);
+    site.options.method = "local";
+    FAILS(chorale_site_open(&site.options, &handle), CHORALE_USAGE, "site 3 does not exist");
+    MUST(handle == NULL);
+}
+
+int main(void)
+{
+    (void)setvbuf(stdout, NULL, _IOLBF, 0);
+    wrong_options_are_refused();
+    a_lone_site_begins_no_job();
+    diloco_follows_its_equations();
+    no_step_is_lost_without_a_death();
+    strangers_do_no_harm();
+    jobs_outlive_their_sites();
+    return 0;
+}
