@@ -30,6 +30,7 @@ LAYERS = [
     ["chorale._training.stepping"],
     ["chorale._training.checkpoints"],
     ["chorale._training.attaching"],
+    ["chorale._training.sites"],
     ["chorale._training._session"],
     ["chorale._training.patches"],
     ["chorale._training"],

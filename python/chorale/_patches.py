@@ -34,13 +34,14 @@ class Patch(NamedTuple):
 # The conditions are headings in the manual.
 _IMPORT = "When `chorale.torch` is imported"
 _LAUNCHER = "Under both launchers"
-_OLD_TORCH = "Under both launchers, if torch lacks the optimizer hooks of release 2.1"
+_OLD_TORCH = "With `--sites`, and under both launchers if torch lacks the hooks of release 2.1"
 _ANY_METHOD = "Under both launchers, and with `Method`"
 _SYNCHRONOUS = "With the method `synchronous`"
 _DIFFERING = "With any method other than `synchronous`"
 _REPLACED_MODEL = "With `--shared-model` or `--average-model`"
 _SHARED_MODEL = "With `--shared-model`"
 _WATCHED = "With any method other than `synchronous`, and on simulated workers"
+_SITES = "With `--sites`"
 _SIMULATED = "On simulated workers"
 _BACKEND = "With the backend `chorale`, from torch 2.14 on"
 
@@ -62,6 +63,12 @@ PATCHES = (
         ("state_dict", "load_state_dict"),
         "save and restore the state of the training method",
         _OLD_TORCH,
+    ),
+    Patch(
+        "torch.optim.lr_scheduler:LRScheduler",
+        ("step",),
+        "stop a scheduler that has reached the job's end before the script's loop has",
+        _SITES,
     ),
     Patch(
         "torch.multiprocessing",

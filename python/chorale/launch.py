@@ -14,12 +14,17 @@ import sys
 from typing import Callable, Optional, Sequence
 
 from . import Error
+from ._bindings import _sites
 from ._common.errors import FAILED, WRONG_USAGE
 from ._training.context import _command, _settings
 
 # One of these after the script's name gets a warning. --seed and --steps are left out, because
 # many scripts have such options of their own.
-_OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier"
+_OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier sites peers"
+# These are attributes of the parsed options.
+_SITE_OPTIONS = ("site", "peers", "listen", "primary_site", "site_timeout")
+_NEEDED_BY_SITES = ("site", "peers", "steps")
+_REFUSED_BY_SITES = ("meetings", "shared_model", "carrier", "offload")
 
 
 def _parser() -> _command.Parser:
@@ -50,7 +55,79 @@ def _parser() -> _command.Parser:
         help="replay an asynchronous run from the list of exchanges that chorale.simulate stored",
     )
     parser.add_shared_options()
+    _add_site_options(parser)
     return parser
+
+
+def _add_site_options(parser: _command.Parser) -> None:
+    parser.add_argument(
+        "--sites",
+        type=_command.positive,
+        metavar="N",
+        help="run the method between N sites, each of which is a torchrun job of its own and may "
+        "fail; needs --site, --peers, --steps and the variable CHORALE_JOB_TOKEN",
+    )
+    parser.add_argument(
+        "--site", type=int, metavar="N", help="with --sites: this site's number, counted from 0"
+    )
+    parser.add_argument(
+        "--peers",
+        metavar="ADDRESSES",
+        help="with --sites: the --listen addresses of some other sites, as in "
+        "`10.0.0.1:29600,10.0.1.1:29600`; the list may include this site",
+    )
+    parser.add_argument(
+        "--listen",
+        metavar="HOST:PORT",
+        help="with --sites: where this site's rank 0 listens; it uses this port and the next three "
+        "(default: its address on the route to the peers, and port 29600)",
+    )
+    parser.add_argument(
+        "--primary-site",
+        type=int,
+        metavar="N",
+        help="with --sites: if the sites split into two equal parts, the part with this site "
+        "continues (default 0)",
+    )
+    parser.add_argument(
+        "--site-timeout",
+        metavar="TIME",
+        help="with --sites: how long a site waits for missing sites, and how long its script may "
+        "make no step before the others continue without it (default 10min)",
+    )
+
+
+def _flag(name: str) -> str:
+    return "--" + name.replace("_", "-")
+
+
+def _sites_of(options: argparse.Namespace) -> Optional[_settings.Sites]:
+    if options.sites is None:
+        for name in _SITE_OPTIONS:
+            if getattr(options, name) is not None:
+                raise Error(f"{_flag(name)} needs the number of sites: add --sites=N")
+        return None
+    missing = [_flag(name) for name in _NEEDED_BY_SITES if getattr(options, name) is None]
+    if missing:
+        raise Error(f"--sites needs more options: add {' and '.join(missing)}")
+    refused = [_flag(name) for name in _REFUSED_BY_SITES if getattr(options, name)]
+    refused += ["--replica"] if options.replica != "1" else []
+    if refused:
+        raise Error(f"{refused[0]} does not work between sites: remove the option")
+    if _settings.python_file(options.method):
+        raise Error(
+            f"{options.method}: a method in Python cannot run between sites: "
+            "use local, diloco, gossip, diloco:inner=quorum or ad-psgd"
+        )
+    timeout = options.site_timeout
+    return _settings.Sites(
+        count=options.sites,
+        number=options.site,
+        peers=options.peers,
+        listen=options.listen,
+        primary=options.primary_site or 0,
+        patience_s=_sites.seconds("--site-timeout", timeout) if timeout else 0,
+    )
 
 
 def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
@@ -64,6 +141,9 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
 def _prepare(options: argparse.Namespace) -> Callable[[], None]:
     """Check the options and their files, and start a session. Return what runs the script."""
     _command.check_script(options, _OFTEN_MISPLACED_FLAGS)
+    sites = _sites_of(options)
+    if sites:
+        os.environ.pop("CHORALE_METHOD", None)  # It must not apply within the site.
     _command.require("torch")
     # These modules import torch, which --help must not need.
     from ._training import _launcher
@@ -80,6 +160,7 @@ def _prepare(options: argparse.Namespace) -> Callable[[], None]:
         shared_model=options.shared_model,
         carrier=options.carrier,
         offload=options.offload,
+        sites=sites,
     )
     # A faulty file must fail before the script starts, so both files are read here.
     if _settings.python_file(method):

@@ -46,3 +46,12 @@ shows 'gradients.py .* ok$' python3 -m chorale.simulate -n 3 --platform=ethernet
     --method=overlap.py train.py
 grep -q 'overlap.py .* ok$' output
 shows 'sparseloco:period=30 .* ok$' bash -e -c "$(block sh pytorch/compressed-methods.md)"
+
+# The two terminals of the page on sites. Debian's torchrun cannot start workers, so `chorale run` stands in for it.
+printf '#!/bin/sh\nshift 2\nexec chorale run -n 2 -- python3 "$@"\n' >bin/torchrun
+chmod +x bin/torchrun
+block python pytorch/sites.md | sed /time.sleep/d >site_train.py
+timeout 300 bash -e -c "$(block sh pytorch/sites.md 1)" >site0 2>&1 &
+shows 'common model on sites 0, 1' timeout 300 bash -e -c "$(block sh pytorch/sites.md 2)"
+wait $!
+grep -q 'step 400: loss 0\.' site0

@@ -35,4 +35,4 @@ shows '^5 passed, 0 failed, 0 skipped' \
     test_optimizers test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_carrier.Checks test_fake_cuda \
     test_memory test_patches test_schedules test_sessions test_routes test_readings test_late_weights \
     test_views test_job_ranks test_wire_report test_int8_weights test_programs test_phases test_matrix test_precision \
-    test_papers test_average_model
+    test_papers test_average_model test_sites.WithoutFaults test_sites.Refusals scheduler_catches_up loss_of_all_sites

@@ -7,16 +7,15 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
 
 import torch
-from torch import Tensor
 from torch.nn import Module
 
 from .. import Error
 from . import _session
 from ._session import Session
 from .context import _host
+from .model._inputs import dense_tensors, may_be_compiling
 from .model._replica import Replica, checksum
 from .model._sharded import is_sharded
 from .stepping._training import Training
@@ -39,38 +38,20 @@ def watch(session: Session, training: Training) -> None:
     training.call_after_next_pass(check)
 
 
-def _dense_tensors(value: Any) -> list[Tensor]:
-    if type(value) is Tensor and value.layout == torch.strided:
-        return [value]
-    found = []
-    if isinstance(value, (list, tuple)):
-        for part in value:
-            found += _dense_tensors(part)
-    return found
-
-
-def _may_be_compiling() -> bool:
-    if not hasattr(torch, "compiler"):
-        return False
-    if not hasattr(torch.compiler, "is_compiling"):  # This torch can compile, but does not tell.
-        return True
-    return torch.compiler.is_compiling()
-
-
 def _note_inputs(model: Module, inputs: tuple) -> None:
     """Dropout makes gradients differ, so only the inputs reveal equal batches.
 
     A copy of the model keeps this hook, and torch.save() then stores the hook's name and module. So
     neither may change, and the hook must work without a session.
     """
-    if _may_be_compiling() or not _session.has_started():
+    if may_be_compiling() or not _session.has_started():
         return
     first_inputs = _session.current().first_inputs
     awaits_inputs = model in first_inputs and first_inputs[model] is None
     is_training_pass = model.training and torch.is_grad_enabled()
     if not awaits_inputs or not is_training_pass:
         return
-    tensors = _dense_tensors(inputs)
+    tensors = dense_tensors(inputs)
     if not tensors:
         return
     try:

@@ -5,6 +5,8 @@ chorale.launch and chorale.simulate call start() and then run(). The take-over h
 1. DDP and FSDP2 stop averaging the gradients between replicas. In synchronous training they go on.
 2. The method makes the step of each optimizer that has their parameters.
 3. When the script ends, its trainings are finished.
+
+A job that is one of several sites is not taken over in this way. sites/ describes it.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ def start(settings: Settings, record: Recorder | None = None) -> Session:
     """Start a session with the launcher's method, and patch torch. A wrong spec raises Error."""
     assert settings.method
     session = _session.start(settings, record)
-    _install.for_launcher(session, settings.method)
+    if session.site is not None:
+        _install.for_site()
+    else:
+        _install.for_launcher(session, settings.method)
     return session
 
 
@@ -38,8 +43,12 @@ def run(session: Session, command: Sequence[str], module: bool) -> None:
         _run_script(command, module)
     finally:
         session.script_has_ended = True
+        if session.site is not None:
+            session.site.close()  # The other sites must not wait for this process's end.
     _finish_all(session)
-    if not session.trainings.any_began:
+    if session.site is not None:
+        session.site.warn_if_unfinished()
+    if not session.trainings.any_began and not (session.site and session.site.has_begun):
         raise Error(
             f"{session.context.settings.method}: {command[0]} made no step with DDP or Method, so "
             "the method never took effect: check that it trains",

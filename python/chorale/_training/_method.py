@@ -98,6 +98,8 @@ class Method(torch.optim.Optimizer):
         _check_at_least("every", every, 1)
         _check_at_least("steps", steps or 0, 0)
         session = _session.join_or_start()
+        if session.site is not None:
+            raise Error("--sites: the script creates a chorale.torch.Method: use plain DDP instead")
         context = session.context
         world = context.group()
         self.optimizer = optimizer

@@ -24,6 +24,7 @@ from .checkpoints._checkpoint import LoadedEntries
 from .context._context import Context
 from .context._record import Recorder
 from .context._settings import Settings
+from .sites._site import Site
 from .stepping._training import Training
 from .stepping._trainings import Trainings
 
@@ -38,7 +39,10 @@ class Session:
         self.loaded = LoadedEntries()
         self.wrappers = Wrappers()
         self.takeover: Takeover | None = None  # Only a launcher's session has one.
-        if settings.method:
+        self.site: Site | None = None  # A job that is one of several sites has this instead.
+        if settings.sites:
+            self.site = Site(self.context)
+        elif settings.method:
             self.takeover = Takeover(self.context, self.trainings, self.loaded, settings.method)
 
         # The functions of patches/ turn these two on, and their patches act only then.
@@ -58,6 +62,8 @@ class Session:
             training.take_over(model)
         if self.takeover is not None:
             self.takeover.add_model(model)
+        if self.site is not None:
+            self.site.add_model(model)
 
     def training_of(self, optimizer: Any) -> Training | None:
         """Return the training that the optimizer's step() drives. This can be collective."""

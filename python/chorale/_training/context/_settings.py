@@ -22,6 +22,18 @@ _PYTHON_SPEC = re.compile(r"(?P<path>/.+?\.py|[^:]+\.py)(?::(?P<options>.*))?", 
 
 
 @dataclasses.dataclass(frozen=True)
+class Sites:
+    """The place of this job in a job of sites. chorale_site_options explains the fields."""
+
+    count: int
+    number: int
+    peers: str
+    listen: str | None
+    primary: int
+    patience_s: float  # 0 stands for the library's default.
+
+
+@dataclasses.dataclass(frozen=True)
 class Settings:
     """The options of chorale.launch or chorale.simulate. Without a launcher, all are defaults.
 
@@ -37,6 +49,7 @@ class Settings:
     shared_model: bool = False  # The script saves and evaluates the method's shared model.
     carrier: str | None = None
     offload: bool = False  # The method's own vectors are in host memory.
+    sites: Sites | None = None  # The method runs between this job and others, on real workers only.
 
     # The rest is for simulated workers.
     folder: str | None = None  # The workers meet here.

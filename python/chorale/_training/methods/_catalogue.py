@@ -52,9 +52,9 @@ def describe(settings: Settings, replica: Replica, group: chorale.Group, spec: s
         raise Error(f"{facts.method}: {optimizer_name} has no SGD momentum: use torch.optim.SGD")
     if facts.asynchronous and not settings.clock and not settings.stored_meetings():
         raise Error(
-            f"{facts.method}: the method is asynchronous, and a PyTorch script can only replay it "
-            "on real workers: run chorale.simulate, and pass the list of exchanges that it stores "
-            "to chorale.launch --meetings=FILE or CHORALE_MEETINGS"
+            f"{facts.method}: the method is asynchronous, and the ranks of one job can only replay "
+            "it: run it between jobs with chorale.launch --sites, or pass the list of exchanges "
+            "that chorale.simulate stores to chorale.launch --meetings=FILE or CHORALE_MEETINGS"
         )
     return facts
 

@@ -173,11 +173,10 @@ _FUNCTIONS: dict[str, Callable] = {
 }
 
 
-def _if_models_can_differ(
-    function: Callable, original: Callable, /, *arguments: Any, **named: Any
-) -> Any:
+def _if_needed(function: Callable, original: Callable, /, *arguments: Any, **named: Any) -> Any:
     """The patches outlast their session, and a later session may be synchronous."""
-    if _session.current().models_can_differ:
+    session = _session.current()
+    if session.models_can_differ or session.site is not None:
         return function(original, *arguments, **named)
     return original(*arguments, **named)
 
@@ -186,7 +185,7 @@ def _if_models_can_differ(
 def install() -> None:
     """Install the patches. Further calls do nothing."""
     for label, function in _FUNCTIONS.items():
-        _patches.around_if_present(label, functools.partial(_if_models_can_differ, function))
+        _patches.around_if_present(label, functools.partial(_if_needed, function))
     is_newest = _patches.torch_version() >= _patches.NEWEST_TESTED
     if is_newest and not hasattr(module("state_dict"), _INITIALISER):
         lack = _patches.lack(f"state_dict.{_INITIALISER}")

@@ -15,7 +15,17 @@ from .._session import Session
 from ..attaching._fsdp import can_separate_replicas
 from ..attaching._wrapped import has_shards
 from ..stepping._training import Training
-from . import _collectives, _dcp, _ddp, _fsdp, _modules, _optimizer_steps, _processes, _scalers
+from . import (
+    _collectives,
+    _dcp,
+    _ddp,
+    _fsdp,
+    _modules,
+    _optimizer_steps,
+    _processes,
+    _scalers,
+    _sites,
+)
 
 
 def for_method(session: Session, spec: str) -> None:
@@ -88,6 +98,14 @@ def _rejoin_replicas(session: Session, spec: str) -> None:
                 "sharded model: call finish() on that Method first"
             )
     session.separates_fsdp_replicas = False
+
+
+def for_site() -> None:
+    """Like for_launcher(), for a job that is one of several sites."""
+    _backend.register()
+    _ddp.install()
+    _sites.install()
+    _processes.install_spawn_refusal()
 
 
 def for_launcher(session: Session, spec: str) -> None:

@@ -21,13 +21,17 @@ from . import _dcp, _optimizer_states
 _PATCHED_MARK = "chorale_watches"  # A patched step() has this attribute, and so do its wrappers.
 
 
-def _closure_in(nesting: Nesting, arguments: tuple, named: dict[str, Any]) -> Closure | None:
-    """Return the closure among the arguments of step(), ready to run within an update."""
+def given_closure(arguments: tuple, named: dict[str, Any]) -> Closure | None:
+    """Return the closure among the arguments of step()."""
     first_argument = arguments[0] if arguments else None
     given = named.get("closure", first_argument)
-    if not callable(given):
-        return None
-    return functools.partial(nesting.run_closure, given)
+    return given if callable(given) else None
+
+
+def _closure_in(nesting: Nesting, arguments: tuple, named: dict[str, Any]) -> Closure | None:
+    """Return that closure, ready to run within an update."""
+    given = given_closure(arguments, named)
+    return None if given is None else functools.partial(nesting.run_closure, given)
 
 
 def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: Any) -> Any:
@@ -62,13 +66,12 @@ def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: An
     return training.step(call=update, closure=closure)
 
 
-def _patch_step(optimizer_class: Any) -> None:
+def patch_step(optimizer_class: Any, step: Callable) -> None:
     """Each class of optimizers has its own step(), so a patch of the base class would not do."""
     if hasattr(optimizer_class.step, _PATCHED_MARK):
         return
-    step = _step
     if hasattr(torch, "_disable_dynamo"):
-        step = torch._disable_dynamo(_step)  # torch.compile cannot trace the library.
+        step = torch._disable_dynamo(step)  # torch.compile cannot trace the library.
     patched = _patches.around("Optimizer.step", step, optimizer_class)
     setattr(patched, _PATCHED_MARK, True)
 
@@ -78,7 +81,7 @@ def _create(original: Callable, optimizer: Optimizer, *arguments: Any, **named: 
     takeover = _session.current().takeover
     if takeover is not None:
         takeover.add_optimizer(optimizer)
-        _patch_step(type(optimizer))
+        patch_step(type(optimizer), _step)
         _optimizer_states.add_hooks(optimizer)
 
 

@@ -1,0 +1,11 @@
+"""Runs a method between sites, each of which is a torchrun job of its own (--sites).
+
+The script's DDP and its collectives stay as they are, so all ranks of a site hold one model. After
+each round of steps, rank 0 passes that model to libchorale, which talks to the other sites, and
+broadcasts the result in the script's process group.
+
+_site      counts the script's steps, and decides what each of them does
+_model     finds the tensors of the model, and copies them
+_envoy     rank 0's contact with the other sites
+_rates     gives a site that lags the job's learning rate
+"""

@@ -1,0 +1,172 @@
+"""Rank 0's contact with the other sites. It also tells the user what happens to the job."""
+
+from __future__ import annotations
+
+import struct
+import sys
+from typing import NamedTuple
+
+import torch
+
+from ..._bindings._sites import Handle, Round
+from ..context._context import Context
+from ._model import Model
+from ._rates import Point
+
+# The site's other ranks hear from rank 0 this often, so that their collectives do not time out.
+_WAIT_S = 5.0
+_NOTE = struct.Struct("<QQQdq")
+NO_INPUTS = 1 << 32  # No checksum has this value.
+
+
+class Note(NamedTuple):
+    """What a site tells the others at the end of each round."""
+
+    steps: int  # those of its script's loop
+    inputs: int  # the checksum of the first inputs of its process, or NO_INPUTS
+    furthest: Point
+
+    def packed(self) -> bytes:
+        return _NOTE.pack(self.steps, self.inputs, *self.furthest)
+
+
+def _unpacked(data: bytes) -> Note:
+    steps, inputs, *furthest = _NOTE.unpack_from(data)
+    return Note(steps, inputs, Point(*furthest))
+
+
+class News(NamedTuple):
+    """The beginning of a round, or the end of the job."""
+
+    step: int  # the steps that the model has made in the job
+    steps: int  # the length of the round; 0 at the end
+    has_joined: bool
+    keeps_gradient: bool  # The parameters are those at which the script has made its pass.
+    most_steps: int  # those of the living site's script that is nearest to the end of its loop
+    furthest: Point
+
+
+def _named(sites: list[int]) -> str:
+    return f"site{'s' * (len(sites) > 1)} {', '.join(map(str, sites))}"
+
+
+class Envoy:
+    """Creating it begins the search for the other sites. The script has made `steps` steps."""
+
+    def __init__(self, context: Context, model: Model, steps: int) -> None:
+        settings = context.settings
+        sites = settings.sites
+        assert sites
+        self._context = context
+        self._sites = sites
+        self._model = model
+        self._start_step = steps
+        self._flat = torch.empty(
+            model.count + model.statistics_count, dtype=torch.float32, device="cpu"
+        )
+        model.write_to(self._flat)
+        self._handle = Handle(
+            method=settings.method,
+            wire=settings.chosen_wire(),
+            seed=settings.seed,
+            count=model.count,
+            statistics=model.statistics_count,
+            model_id=model.identity(),
+            steps=settings.steps,
+            sites=sites.count,
+            primary=sites.primary,
+            site=sites.number,
+            listen=sites.listen,
+            peers=sites.peers,
+            start=self._flat.data_ptr(),
+            start_step=steps,
+            patience=sites.patience_s,
+        )
+        self._living: list[int] | None = None  # None before the first round
+        self._told_wait = ""
+        self._has_warned_of_inputs = False
+        self._say(
+            f"site {sites.number} of {sites.count} trains {model.count:,} parameters with "
+            f"{settings.method}, and sends {settings.chosen_wire() or 'f32'} over TCP"
+        )
+
+    def beat(self) -> None:
+        self._handle.beat()
+
+    def close(self) -> None:
+        self._handle.close()
+
+    def end_round(self) -> None:
+        self._model.write_to(self._flat)
+
+    def await_round(self, own: Note) -> News | None:
+        """Put the next round's model into rank 0's tensors. Return None after a few seconds."""
+        round_ = self._handle.next(self._flat.data_ptr(), own.packed(), _WAIT_S)
+        if round_ is None:
+            self._tell_wait()
+            return None
+        is_first = self._living is None
+        keeps_gradient = is_first and self._model.has_parameters_of(self._flat)
+        self._model.read_from(self._flat)
+        self._tell_changes(round_)
+        notes = self._notes_of_others()
+        self._warn_of_equal_inputs(own, notes)
+        living = [notes[site] for site in round_.living_sites() if site in notes]
+        return News(
+            step=round_.step,
+            steps=round_.steps,
+            has_joined=round_.donor >= 0,
+            keeps_gradient=keeps_gradient,
+            most_steps=max(note.steps for note in (own, *living)),
+            furthest=max(note.furthest for note in (own, *notes.values())),
+        )
+
+    def _notes_of_others(self) -> dict[int, Note]:
+        others = [site for site in range(self._sites.count) if site != self._sites.number]
+        found = {site: self._handle.note(site) for site in others}
+        return {site: _unpacked(data) for site, data in found.items() if data is not None}
+
+    # ---- messages ----
+
+    def _say(self, text: str) -> None:
+        sys.stderr.write(f"chorale: {text}\n")
+        sys.stderr.flush()
+
+    def _tell_wait(self) -> None:
+        if self._handle.waits_for != self._told_wait:
+            self._told_wait = self._handle.waits_for
+            self._say(self._told_wait)
+
+    def _tell_changes(self, round_: Round) -> None:
+        number = self._sites.number
+        living = round_.living_sites()
+        when = f"step {round_.step} of {self._context.settings.steps}"
+        if round_.donor >= 0:
+            self._say(f"site {number} has joined at {when}, with the model of site {round_.donor}")
+        elif self._living is None:
+            self._tell_beginning(when)
+        elif living != self._living:
+            self._say(f"from {when} on, the job has {_named(living)}")
+        if round_.steps == 0:
+            self._say(
+                f"the job has ended with a common model on {_named(living)}; "
+                f"site {number} has sent {round_.bytes_sent:,} bytes"
+            )
+        self._living = living
+
+    def _tell_beginning(self, when: str) -> None:
+        self._say(f"the job begins at {when}, with the model of site {self._sites.number}")
+        if self._start_step > 0:
+            self._context.warn(
+                "no site was running, so the job resumes from this site's checkpoint: "
+                "any outer momentum starts at 0"
+            )
+
+    def _warn_of_equal_inputs(self, own: Note, notes: dict[int, Note]) -> None:
+        equal = [site for site, note in notes.items() if note.inputs == own.inputs != NO_INPUTS]
+        if equal and not self._has_warned_of_inputs:
+            self._has_warned_of_inputs = True
+            self._context.warn(
+                f"this site's first batch equals that of {_named(equal)}, so they probably train "
+                "on the same batches: give each site its own seed or data"
+            )

@@ -1,0 +1,112 @@
+"""Keeps a site that lags from training the common model at the rate of an earlier step.
+
+A restarted script begins its learning-rate schedule again, or resumes it from an older checkpoint.
+A slow site is behind in its schedule too. Two rules apply:
+
+- When a site joins, its scheduler of torch.optim.lr_scheduler is advanced to the job's step.
+- Any site that still lags uses the rate of the furthest point that any site has reached.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import warnings
+from typing import Any, Callable, Iterator, NamedTuple
+
+from torch.optim import Optimizer, lr_scheduler
+
+from ... import _patches
+
+NO_SCHEDULER = -2  # A scheduler's count begins at -1.
+
+
+class Point(NamedTuple):
+    """A point in the schedule, as one site has seen it within a call of step()."""
+
+    position: int = 0  # the steps of the schedule, including that one
+    rate: float = 0  # the highest rate of any parameter group in that step
+    count: int = NO_SCHEDULER  # the scheduler's `last_epoch`
+
+
+def _scheduler_of(optimizer: Optimizer) -> Any:
+    """Return the scheduler that the script steps, if there is one that can step without a score.
+
+    An optimizer does not refer to its schedulers. They refer to it directly or by their __dict__.
+    """
+    kinds = (lr_scheduler.StepLR.__base__, lr_scheduler.ReduceLROnPlateau)
+    near = gc.get_referrers(optimizer)
+    near += gc.get_referrers(*(each for each in near if type(each) is dict))
+    # isinstance() would run the code of proxy objects.
+    found = {id(each): each for each in near if issubclass(type(each), kinds)}
+    schedulers = [each for each in found.values() if getattr(each, "optimizer", None) is optimizer]
+    parts = {id(part) for each in schedulers for part in getattr(each, "_schedulers", ())}
+    outermost = [each for each in schedulers if id(each) not in parts]
+    if len(outermost) != 1 or isinstance(outermost[0], lr_scheduler.ReduceLROnPlateau):
+        return None
+    return outermost[0] if hasattr(outermost[0], "last_epoch") else None
+
+
+class Rates:
+    """The schedule of one optimizer, of which the script has made `position` steps."""
+
+    def __init__(self, optimizer: Optimizer, position: int) -> None:
+        self.furthest = Point()
+        self.position = position
+        self._optimizer = optimizer
+        self._scheduler = _scheduler_of(optimizer)
+        self._has_advanced = False
+
+    def _own_rate(self) -> float:
+        return max(float(group.get("lr") or 0) for group in self._optimizer.param_groups)
+
+    def lags(self) -> bool:
+        return self.position < self.furthest.position
+
+    def note_step(self) -> None:
+        self.position += 1
+        if not self.lags():
+            count = self._scheduler.last_epoch if self._scheduler else NO_SCHEDULER
+            self.furthest = Point(self.position, self._own_rate(), count)
+
+    def advance_to(self, step: int) -> None:
+        """Let the present call of step() be the job's step with this number, if possible."""
+        known = self.furthest
+        if self._scheduler is None or known.count == NO_SCHEDULER or step <= self.position:
+            return
+        # A script may step its scheduler only once per epoch.
+        count = (known.count + 1) * step // known.position - 1
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # torch expects an update before the first of these.
+            for _ in range(count - self._scheduler.last_epoch):
+                self._scheduler.step()
+        self.position = step
+        self._has_advanced = True
+
+    def end(self) -> None:
+        """The script's loop can go on, and some schedulers refuse a step beyond their last one."""
+        if self._has_advanced:  # An attribute of the object would enter its state_dict().
+            _patches.around("LRScheduler.step", self._step_others, type(self._scheduler))
+
+    def _step_others(
+        self, original: Callable, scheduler: Any, *arguments: Any, **named: Any
+    ) -> None:
+        if scheduler is not self._scheduler:
+            original(scheduler, *arguments, **named)
+
+    @contextlib.contextmanager
+    def of_the_job(self) -> Iterator[None]:
+        """Surround an update. The groups' rates keep their ratios, and are restored afterwards."""
+        own_rate = self._own_rate() if self.lags() else 0
+        if own_rate == 0:
+            yield
+            return
+        groups = [group for group in self._optimizer.param_groups if group.get("lr")]
+        own_rates = [group["lr"] for group in groups]
+        for group in groups:
+            group["lr"] = group["lr"] * (self.furthest.rate / own_rate)
+        try:
+            yield
+        finally:
+            for group, rate in zip(groups, own_rates):
+                group["lr"] = rate

@@ -1,0 +1,422 @@
+"""Unchanged scripts under chorale.launch --sites, with sites that die, hang and are cut off."""
+
+import contextlib
+import copy
+import functools
+import importlib.util
+import io
+import os
+import signal
+import time
+import types
+import unittest
+
+import torch
+from site_jobs import Sites
+from site_network import Network
+from support import init
+from torch import nn
+from torch.nn.parallel import DistributedDataParallel as DDP
+
+import chorale.torch
+from chorale import launch
+
+STEPS = 600
+PEAK_RATE = 0.05
+PERIOD = 4
+LOCAL = f"local:period={PERIOD}"
+DILOCO = f"diloco:period={PERIOD},rate=0.7,momentum=0.5"
+QUORUM = f"{DILOCO},inner=quorum"
+JOINED = "has joined at step"
+
+
+def new_model(width=8, norm=False):
+    torch.manual_seed(0)
+    middle = nn.BatchNorm1d(width) if norm else nn.Identity()
+    return nn.Sequential(nn.Linear(5, width), middle, nn.Tanh(), nn.Linear(width, 1))
+
+
+def batch(*keys):
+    generator = torch.Generator().manual_seed(hash(keys) % 2**32)
+    inputs = torch.randn(16, 5, generator=generator)
+    return inputs, inputs[:, :2].sum(1, keepdim=True).tanh()
+
+
+def loss_of(model, *keys):
+    inputs, targets = batch(*keys)
+    return nn.functional.mse_loss(model(inputs), targets)
+
+
+def share_of_rate(step, steps=STEPS):
+    return 1 - step / steps
+
+
+class RecordingSgd(torch.optim.SGD):
+    """Appends the rate of each update that really happens to a file."""
+
+    path = None
+
+    def step(self, closure=None):
+        with open(self.path, "a") as file:
+            file.write(f"{self.param_groups[0]['lr']}\n")
+        return super().step(closure)
+
+
+def train(place, steps=STEPS, scheduler=True, resumes=False, same_data=False, **shape):
+    """An ordinary script with a decaying rate. It resumes from its own site's checkpoint."""
+    module = model = new_model(**shape)
+    if os.environ["WORLD_SIZE"] != "1":
+        init("gloo")
+        model = DDP(module)
+    optimizer = RecordingSgd(model.parameters(), PEAK_RATE, momentum=0.5)
+    optimizer.path = place.folder / f"rates{place.site}-{place.life}-{place.rank}"
+    share = functools.partial(share_of_rate, steps=steps)
+    parts = [module, optimizer]
+    if scheduler:
+        parts.append(torch.optim.lr_scheduler.LambdaLR(optimizer, share))
+    checkpoint = place.folder / f"checkpoint{place.site}"
+    first = 0
+    if resumes and checkpoint.exists():
+        first, states = torch.load(checkpoint, weights_only=False)
+        for part, state in zip(parts, states):
+            part.load_state_dict(state)
+    for step in range(first, steps):
+        place.pace()
+        if not scheduler:
+            optimizer.param_groups[0]["lr"] = PEAK_RATE * share(step)
+        optimizer.zero_grad()
+        loss_of(model, 0 if same_data else place.site, place.rank, step).backward()
+        optimizer.step()
+        if scheduler:
+            parts[-1].step()
+        if resumes and place.rank == 0 and step % 7 == 6:
+            torch.save((step + 1, [part.state_dict() for part in parts]), f"{checkpoint}.new")
+            os.replace(f"{checkpoint}.new", checkpoint)
+    values = [each.flatten() for each in module.state_dict().values() if each.is_floating_point()]
+    return types.SimpleNamespace(
+        values=torch.cat(values).tolist(), loss=loss_of(module.eval(), -1).item()
+    )
+
+
+def rates_of(job, site, life):
+    return [float(line) for line in (job.folder / f"rates{site}-{life}-0").read_text().split()]
+
+
+class Case(unittest.TestCase):
+    def common_result(self, results_of_sites):
+        results = [result for results in results_of_sites for result in results]
+        self.assertTrue(results)
+        for result in results:
+            self.assertEqual(result.values, results[0].values)
+        return results[0]
+
+    def assert_has_learnt(self, results_of_sites):
+        untrained = loss_of(new_model(), -1).item()
+        self.assertLess(self.common_result(results_of_sites).loss, untrained / 20)
+
+
+def reference(sites, ranks, steps, outer_rate, outer_momentum):
+    """DiLoCo in plain torch. With the rate 1 and no momentum, that is local SGD."""
+    shared = new_model()
+    outer = torch.optim.SGD(
+        shared.parameters(), outer_rate, momentum=outer_momentum, nesterov=outer_momentum > 0
+    )
+    models = [copy.deepcopy(shared) for _ in range(sites)]
+    inner = [torch.optim.SGD(model.parameters(), PEAK_RATE, momentum=0.5) for model in models]
+    for step in range(steps):
+        for site, (model, optimizer) in enumerate(zip(models, inner)):
+            optimizer.param_groups[0]["lr"] = PEAK_RATE * share_of_rate(step, steps)
+            optimizer.zero_grad()
+            (sum(loss_of(model, site, rank, step) for rank in range(ranks)) / ranks).backward()
+            optimizer.step()
+        if (step + 1) % PERIOD == 0:
+            for own, *copies in zip(*(model.parameters() for model in [shared, *models])):
+                own.grad = (own - torch.stack(copies).mean(0)).detach()
+            outer.step()
+            for model in models:
+                model.load_state_dict(shared.state_dict())
+    return nn.utils.parameters_to_vector(shared.parameters()).detach()
+
+
+class WithoutFaults(Case):
+    def test_local_sgd_and_diloco_equal_plain_torch(self):
+        steps = 5 * PERIOD
+        for method, sites, ranks, outer in (LOCAL, 2, 2, (1, 0)), (DILOCO, 3, 2, (0.7, 0.5)):
+            script = functools.partial(train, steps=steps)
+            with self.subTest(method), Sites(sites, script, method, steps, ranks=ranks) as job:
+                values = torch.tensor(self.common_result(job.run()).values)
+                torch.testing.assert_close(values, reference(sites, ranks, steps, *outer))
+                self.assertNotIn("warning", job.output(1))
+
+    def test_in_16_bits_all_methods_end_with_one_model_and_one_set_of_statistics(self):
+        script = functools.partial(train, steps=60, norm=True)
+        for method, wire in zip([LOCAL, DILOCO, QUORUM, "gossip", "ad-psgd"], 3 * ["f16", "bf16"]):
+            with self.subTest(method), Sites(3, script, method, 60, f"--wire={wire}") as job:
+                result = self.common_result(job.run())
+                self.assertLess(result.loss, loss_of(new_model(), -1).item() / 2)
+
+    def test_equal_batches_get_a_warning(self):
+        script = functools.partial(train, steps=12, same_data=True)
+        with Sites(2, script, LOCAL, 12) as job:
+            job.run()
+            self.assertEqual(job.output(0).count("give each site its own seed or data"), 1)
+
+    def test_a_loop_that_is_too_short_or_too_long_is_reported(self):
+        with Sites(2, None, LOCAL, 12) as job:
+            job.start(0, function=functools.partial(train, steps=13))
+            job.start(1, function=functools.partial(train, steps=6))
+            job.end_of(1)
+            job.end_of(0, code=1)
+            self.assertIn("has ended after 6 of 12 steps", job.output(1))
+            self.assertIn("goes on after --steps=12", job.output(0))
+
+
+class Restarts(Case):
+    def restart_each_site(self, job):
+        """Site 2 returns when the rate has fallen to less than a half."""
+        job.begin_held()
+        for site in range(3):
+            others = set(range(3)) - {site}
+            job.kill(site)
+            job.await_steps(others)
+            if site == 2:
+                with job.hurried():
+                    job.await_steps(others, STEPS // 2)
+            job.start(site)
+            job.await_output(site, JOINED)
+            job.await_steps(range(3))
+        return job.finish()
+
+    def test_no_original_process_is_left_and_a_scheduler_catches_up(self):
+        with Sites(3, train, DILOCO, STEPS, ranks=2) as job:
+            self.assert_has_learnt(self.restart_each_site(job))
+            rates = rates_of(job, 2, life=1)
+            self.assertLess(max(rates), PEAK_RATE / 2)
+            self.assertEqual(rates, sorted(rates, reverse=True))
+            self.assertLess(len(rates), STEPS / 2)
+            self.assertAlmostEqual(rates[-1], PEAK_RATE / STEPS)
+
+    def test_a_script_that_resumes_and_sets_its_own_rate_gets_the_jobs_rate(self):
+        script = functools.partial(train, scheduler=False, resumes=True)
+        for method in "gossip", QUORUM:
+            with self.subTest(method), Sites(3, script, method, STEPS) as job:
+                self.assert_has_learnt(self.restart_each_site(job))
+                self.assertLess(max(rates_of(job, 2, life=1)), PEAK_RATE / 2)
+
+    def test_a_checkpoint_does_not_replace_the_joined_model(self):
+        def only_sees_the_model(place):
+            model = new_model()
+            optimizer = torch.optim.SGD(model.parameters(), 0)
+            with torch.no_grad():  # This is the script's own resume.
+                model[0].bias.fill_(100 if place.life else 1)
+            for step in range(STEPS):
+                place.pace()
+                loss_of(model, place.site, step).backward()
+                optimizer.step()
+                assert model[0].bias.tolist() == [1] * 8
+            return True
+
+        with Sites(2, only_sees_the_model, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            job.start(1)
+            job.await_output(1, JOINED)
+            self.assertEqual(job.finish()[0], [True])
+
+    def test_of_two_sites_only_the_primary_goes_on_alone(self):
+        with Sites(2, train, LOCAL, STEPS, "--primary-site=1") as job:
+            job.begin_held()
+            job.kill(0)
+            job.await_steps([1])
+            job.start(0)
+            job.await_output(0, JOINED)
+            job.await_steps([0, 1])
+            job.kill(1)
+            job.await_output(0, "because the others are no majority")
+            job.start(1)
+            job.await_output(1, "with the model of site 0")
+            self.assert_has_learnt(job.finish())
+
+    def test_after_the_loss_of_all_sites_the_furthest_checkpoint_begins_the_job(self):
+        with Sites(
+            2, functools.partial(train, resumes=True), DILOCO, STEPS, "--primary-site=1"
+        ) as job:
+            job.begin_held()
+            job.kill(0)
+            job.await_steps([1], 20)
+            job.kill(1)
+            results = job.run()
+            self.assertIn("resumes from this site's checkpoint", job.output(1))
+            self.assertIn("with the model of site 1", job.output(0))
+            self.assert_has_learnt(results)
+
+    def test_a_site_that_comes_after_the_end_founds_no_job(self):
+        with Sites(2, functools.partial(train, steps=8), LOCAL, 8) as job:
+            job.run()
+            job.start(0, "--site-timeout=0.5s")
+            job.end_of(0, code=1)
+            self.assertIn("no running job answers", job.output(0))
+            self.assertFalse((job.folder / "rates0-1-0").exists())
+
+    def test_a_data_loaders_process_does_not_hide_a_death(self):
+        def forks_in_its_second_step(place):
+            pace = place.pace
+            steps = iter(range(STEPS))
+
+            def pace_and_fork():
+                if next(steps) == 1 and place.life == 0 and os.fork() == 0:
+                    while place.folder.exists():
+                        time.sleep(0.1)
+                    os._exit(0)
+                pace()
+
+            place.pace = pace_and_fork
+            return train(place)
+
+        with Sites(3, forks_in_its_second_step, LOCAL, STEPS) as job:
+            job.variables["CHORALE_DEADLINE"] = "1000"
+            job.begin_held()
+            job.kill(0)
+            job.start(0)
+            job.await_output(0, JOINED)
+            self.assert_has_learnt(job.finish())
+
+
+class Hangs(Case):
+    def test_a_stopped_site_is_left_out_and_joins_again(self):
+        with Sites(3, train, DILOCO, STEPS) as job:
+            job.variables["CHORALE_DEADLINE"] = "2"
+            job.begin_held()
+            job.signal(0, signal.SIGSTOP)
+            job.await_steps([1, 2], 3 * PERIOD)
+            job.signal(0, signal.SIGCONT)
+            job.await_output(0, JOINED)
+            self.assert_has_learnt(job.finish())
+
+    def test_so_is_a_site_whose_script_hangs(self):
+        def hangs_while_asked(place):
+            pace = place.pace
+
+            def pace_or_hang():
+                while place.site == 0 and (place.folder / "hang").exists():
+                    time.sleep(0.01)
+                pace()
+
+            place.pace = pace_or_hang
+            return train(place)
+
+        with Sites(3, hangs_while_asked, DILOCO, STEPS, "--site-timeout=5s") as job:
+            job.begin_held()
+            (job.folder / "hang").touch()
+            job.await_steps([1, 2], 3 * PERIOD)
+            (job.folder / "hang").unlink()
+            job.await_output(0, JOINED)
+            self.assert_has_learnt(job.finish())
+
+
+class Splits(Case):
+    def check_split(self, count, cut_off, how, *options):
+        others = set(range(count)) - set(cut_off)
+        with Sites(count, train, DILOCO, STEPS, *options, network=Network(count)) as job:
+            job.variables["CHORALE_DEADLINE"] = "2"
+            job.begin_held()
+            job.network.split(cut_off, how)
+            before = [job.paces(site) for site in cut_off]
+            job.await_steps(others, 4 * PERIOD)
+            for site, paces in zip(cut_off, before):
+                job.await_output(site, "because the others are no majority")
+                self.assertLessEqual(job.paces(site), paces + 2 * PERIOD)
+
+            restarted = cut_off[0]
+            job.kill(restarted)
+            job.start(restarted)
+            job.await_output(restarted, " waits for ")
+            self.assertFalse((job.folder / f"rates{restarted}-1-0").exists())
+
+            joins = [job.output(site).count(JOINED) for site in cut_off]
+            job.network.heal()
+            for site, earlier in zip(cut_off, joins):
+                job.await_output(site, JOINED, earlier + 1)
+            self.assert_has_learnt(job.finish())
+
+    def test_the_majority_continues_when_packets_are_dropped(self):
+        self.check_split(3, [0], "drop")
+
+    def test_the_primarys_half_continues_when_connections_are_rejected(self):
+        self.check_split(4, [0, 1], "reject", "--primary-site=3")
+
+
+class Refusals(Case):
+    def test_another_model_is_refused_and_the_job_goes_on(self):
+        with Sites(3, train, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(0)
+            job.start(0, function=functools.partial(train, width=9))
+            job.end_of(0, code=1)
+            self.assertIn("has another model", job.output(0).splitlines()[-1])
+            self.assert_has_learnt(job.finish([1, 2]))
+
+    def test_what_a_site_cannot_do_gets_one_line(self):
+        def with_method(place):
+            model = new_model()
+            chorale.torch.Method(model, torch.optim.SGD(model.parameters(), 0.1))
+
+        def without_ddp(place):
+            init("gloo")
+            torch.optim.SGD(new_model().parameters(), 0.1).step()
+
+        short = functools.partial(train, steps=8)
+        cases = [
+            (with_method, LOCAL, 1, "use plain DDP"),
+            (without_ddp, LOCAL, 2, "needs DDP"),
+            (short, "double-buffered", 2, "double-buffered cannot run between sites"),
+            (short, "diloco:late=1", 1, "late=1 cannot run between sites"),
+        ]
+        for function, method, ranks, cause in cases:
+            with self.subTest(cause), Sites(2, function, method, 8, ranks=ranks) as job:
+                job.start(0)
+                job.end_of(0, code=1)
+                self.assertIn(cause, job.output(0).splitlines()[-1])
+
+    def test_a_load_after_the_join_is_refused(self):
+        def loads_late(place):
+            optimizer = torch.optim.SGD(new_model().parameters(), 0.1)
+            optimizer.step()
+            optimizer.load_state_dict(optimizer.state_dict())
+
+        with Sites(2, functools.partial(train, steps=8), LOCAL, 8) as job:
+            job.start(0)
+            job.start(1, function=loads_late)
+            job.end_of(1, code=1)
+            self.assertIn("load it before the first step", job.output(1))
+            job.end_of(0)
+
+    @unittest.skipUnless(
+        importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2"
+    )
+    def test_fsdp2_is_refused(self):
+        from torch.distributed.fsdp import fully_shard
+
+        def shards(place):
+            init("gloo")
+            model = fully_shard(new_model())
+            torch.optim.SGD(model.parameters(), 0.1).step()
+
+        with Sites(2, shards, LOCAL, 8, ranks=2) as job:
+            job.start(0)
+            job.end_of(0, code=1)
+            self.assertIn("cannot shard its model with FSDP2", job.output(0))
+
+    def test_wrong_options_are_refused_before_the_script_starts(self):
+        whole = ["--sites=2", "--site=0", "--peers=a", "--steps=8"]
+        cases = {
+            "--site needs the number of sites": ["--site=0"],
+            "add --peers and --steps": whole[:2],
+            "--replica does not work": [*whole, "--replica=2"],
+            "--offload does not work": [*whole, "--offload"],
+            "in Python cannot run": [*whole, "--method=powersgd"],
+        }
+        for cause, options in cases.items():
+            with self.subTest(cause), contextlib.redirect_stderr(io.StringIO()) as output:
+                self.assertEqual(launch.main(["--method=diloco", *options, __file__]), 2)
+                self.assertIn(cause, output.getvalue())
