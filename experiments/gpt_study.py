@@ -9,12 +9,10 @@ from __future__ import annotations
 import math
 import os
 import pathlib
-import shutil
 from typing import Any, Iterable
 
-from chorale._common.errors import SKIPPED, Failure
 from chorale._places import EXPERIMENTS
-from chorale.lab import grid, report, tables, verdicts
+from chorale.lab import grid, king_james, report, verdicts
 from chorale.lab.grid import Cell
 from chorale.lab.grid.controls import SYNCHRONOUS
 from chorale.lab.options import FLAG, Command, Option, Values, whole
@@ -114,7 +112,7 @@ class GptStudy(Described):
     options = [
         Option("budget", "5s", "simulated time of each training"),
         Option("seeds", "6", "reported trainings of each method", whole(1, MOST_SEEDS)),
-        Option("text", None, "an ASCII text of at least 100 kB (default: the King James Bible)"),
+        king_james.OPTION,
         Option("untuned", None, "keep the values at which tuning would start", FLAG),
         Option("rivals", None, "run three variants of the methods, without the controls", FLAG),
     ]
@@ -124,16 +122,7 @@ class GptStudy(Described):
         return "gpt-rivals" if self.args.rivals else "gpt-study"
 
     def text(self) -> pathlib.Path:
-        """Return the text's file. The Bible's has one verse in each line, without its number."""
-        if self.args.text:
-            return pathlib.Path(self.args.text).resolve()
-        path = self.out / "kjv.txt"
-        if not path.exists():
-            if not shutil.which("bible"):
-                raise Failure("the text is missing: apt-get install bible-kjv", SKIPPED)
-            lines = self.output("bible", "-f", "gen1:1-rev22:21").splitlines()
-            tables.write(path, "".join(line.partition(" ")[2] + "\n" for line in lines))
-        return path
+        return king_james.text_of(self)
 
     def commands(self) -> Iterable[tuple[str, Values]]:
         entries, starts = (RIVALS, RIVAL_STARTS) if self.args.rivals else (ENTRIES, STARTS)

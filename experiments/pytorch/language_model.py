@@ -124,7 +124,9 @@ def main() -> None:
         nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()
         if rank == 0 and step in evaluated:
-            chorale.log(validation_loss=held_out_loss(network, validation))
+            loss = held_out_loss(network, validation)
+            chorale.log(validation_loss=loss)
+            print(f"step {step}: validation loss {loss:.4f}", flush=True)
     if rank == 0:
         chorale.log(tuning_loss=held_out_loss(network, tuning))
     dist.destroy_process_group()
