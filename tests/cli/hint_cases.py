@@ -29,6 +29,7 @@ START = f"chorale train {SMALL} --data=synthetic --eval=never"
 TRAIN = f"{START} --steps=1"
 SIMULATED = f"{TRAIN} -n 2 --platform=ideal"
 ASYNCHRONOUS = f"{TRAIN} -n 2 --method=ad-psgd"
+LOCKSTEP = f"{START} --lr-schedule=constant -n 2 --method=diloco:inner=quorum --out=new"
 REPLAY = "chorale train --device=replay:quick.txt --steps=1"
 RESUME = f"{START} --lr-schedule=constant --steps=3 --out=saved"
 RELAY = f"{START} --lr-schedule=constant --method=relay-sum:missing=initial"
@@ -280,7 +281,11 @@ TRAININGS = [
     (f"{TRAIN} -n 8 --method=hierarchical --platform=ideal,fdr-4gpu", r"use (--nodes=\S+),"),
     (f"{ASYNCHRONOUS} | --last=keep", r"use (--last=drop)"),
     (f"{ASYNCHRONOUS} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
-    (f"{ASYNCHRONOUS} | --tolerate=1", r"(--tolerate): .* remove the option", REMOVE),
+    (
+        f"{LOCKSTEP} --steps=1 && {LOCKSTEP} --steps=2 --resume | --tolerate=1",
+        r"(--tolerate): .* remove the option",
+        REMOVE,
+    ),
     (
         f"{ASYNCHRONOUS} --out=new --resume | --change-workers",
         r"(--change-workers): .* remove the option",

@@ -152,7 +152,8 @@ class Envoy:
                 f"the job has ended with a common model on {_named(living)}; "
                 f"site {number} has sent {round_.bytes_sent:,} bytes"
             )
-        self._living = living
+        # A job begins with all its sites, although they receive the model one after another.
+        self._living = living if round_.step > 0 else list(range(self._sites.count))
 
     def _tell_beginning(self, when: str) -> None:
         self._say(f"the job begins at {when}, with the model of site {self._sites.number}")

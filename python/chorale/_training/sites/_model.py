@@ -67,6 +67,7 @@ class Model:
         self._group = trained[0].process_group if trained else None
         if any(model.process_group.size() != site_size() for model in trained):
             raise Error("--sites: DDP's group is not the whole site: remove its process_group")
+        self._works: list[Any] = []
         self.count = sum(self._replica.sizes)
         self.statistics_count = sum(tensor.numel() for tensor in self.statistics())
 
@@ -92,12 +93,23 @@ class Model:
         pairs = zip(self._replica.values, parts)
         return all(torch.equal(value, part.to(value)) for value, part in pairs)
 
+    def _broadcast(self, tensor: Tensor) -> None:
+        """Keep the Work until the next round, because the script can end right after this one.
+
+        Otherwise Gloo's thread could be the tensor's last owner. That thread would need the GIL to
+        free it, and abort the process if Python is ending by then.
+        """
+        work = dist.broadcast(tensor, 0, group=self._group, async_op=True)
+        work.wait()
+        self._works.append(work)
+
     def broadcast_numbers(self, numbers: Sequence[Any]) -> list[float]:
         """Return rank 0's numbers. This is collective."""
         if site_size() == 1:
             return list(numbers)
         tensor = torch.tensor(numbers, dtype=torch.float64, device=self._replica.device)
-        dist.broadcast(tensor, 0, group=self._group)
+        self._works.clear()
+        self._broadcast(tensor)
         return tensor.tolist()
 
     def broadcast(self) -> None:
@@ -106,5 +118,6 @@ class Model:
             return
         for batch in _in_batches(self._tensors()):
             flat = flatten(batch, torch.float32, self._replica.device)
-            dist.broadcast(flat, 0, group=self._group)
+            self._broadcast(flat)
             assign(batch, unflatten(flat, [tensor.shape for tensor in batch]))
+            flat.set_()  # The Work keeps this tensor, but not its memory.
