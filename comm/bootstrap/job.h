@@ -44,7 +44,7 @@ struct job_store {
     const void *context;
 };
 
-enum { JOB_IDENTITY_PARTS = 3, JOB_SITES_MOST = 64 };
+enum { JOB_IDENTITY_PARTS = 6, JOB_SITES_MOST = 64 };
 /* A site listens on consecutive ports, so that a firewall can let them through. */
 enum job_port { JOB_ROSTER_PORT, JOB_CONTROL_PORT, JOB_STAR_PORT, JOB_DATA_PORT, JOB_PORT_COUNT };
 
@@ -58,7 +58,8 @@ struct job_sites {
     const char *const *peer; /* "HOST:PORT" */
     int peers;
     const char *secret;
-    /* A site with other values is refused. Its error then has the text of the first part that differs. */
+    /* A site with other values is refused. Its error then has the text of the first part that differs, which
+     * must have the form "WHAT DIFFERS: CURE". */
     uint64_t identity[JOB_IDENTITY_PARTS];
     const char *difference[JOB_IDENTITY_PARTS];
     double patience; /* the seconds for which the site waits for a generation; the caller can change it between them */

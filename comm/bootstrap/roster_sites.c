@@ -53,12 +53,13 @@ struct seeker {
     struct target target[TARGETS_MOST];
     int targets;
     struct sighting site[JOB_SITES_MOST];
-    bool runs;          /* this site is in a generation */
-    bool wants_regroup; /* while it runs */
-    double began_s;     /* when the wait for this generation began, */
-    double attempt_s;   /* and its present roll call */
-    char refusal[512];  /* why another site has refused this one; or empty */
-    struct text told;   /* the latest note */
+    bool runs;            /* this site is in a generation */
+    bool wants_regroup;   /* while it runs */
+    double began_s;       /* when the wait for this generation began, */
+    double attempt_s;     /* and its present roll call */
+    char refusal[512];    /* why another site has refused this one; or empty */
+    const char *stranger; /* how the latest site that cannot be in a job with this one differs, or NULL */
+    struct text told;     /* the latest note */
 };
 
 /* ---- addresses ---- */
@@ -216,8 +217,10 @@ static void take_notice(struct roster *roster, const struct notice *notice)
         return;
     learn(roster, notice->from.address, false);
     learn(roster, notice->leader, false);
-    if (notice->from.worker == roster->self.worker)
+    if (notice->from.worker == roster->self.worker) {
+        roster->seeker->stranger = "the same site number: give each site its own";
         return;
+    }
     if (notice->kind == NOTICE_SEEK) {
         note_seeker(roster, notice);
     } else {
@@ -235,7 +238,9 @@ void seeker_answer(struct roster *roster, int fd, const struct notice *notice, b
     }
     if (notice->kind != NOTICE_SEEK)
         return;
-    if (difference_in(roster, notice, is_signed) != NULL) {
+    const char *difference = difference_in(roster, notice, is_signed);
+    if (difference != NULL) {
+        roster->seeker->stranger = difference;
         (void)send_notice(roster, fd, &notice->from, NOTICE_REFUSE);
         return;
     }
@@ -365,6 +370,11 @@ static const char *describe_wait(const struct seeker *seeker, struct text *text)
     if (seniority_of(seeker, leader_of_seekers(seeker)) > 0) {
         text_add(text, ", because the others are no majority");
         return "check the network, and restart the missing sites";
+    }
+    if (seeker->stranger != NULL) {
+        text_addf(text, ", because a site that has called has %.*s", (int)strcspn(seeker->stranger, ":"),
+                  seeker->stranger);
+        return seeker->stranger + strcspn(seeker->stranger, ":") + strlen(": ");
     }
     text_add(text, ", because no running job answers, and a new one needs all sites");
     return "check the addresses of the peers, and whether the job has ended";

@@ -110,22 +110,29 @@ static enum status read_secret(const char *token, chorale_site *site)
     return keep_text(site, secret, &site->job.secret);
 }
 
+static void identify(struct job_sites *job, int part, uint64_t value, const char *difference)
+{
+    job->identity[part] = value;
+    job->difference[part] = difference;
+}
+
 static enum status read_identity(const chorale_site_options *options, chorale_site *site)
 {
     struct job_sites *job = &site->job;
     const uint64_t model[] = {options->count, options->statistics, options->model_id};
-    const uint64_t settings[] = {options->steps, options->seed, (uint64_t)options->primary};
     struct text method = {0};
     spec_canonical(&site->method.spec, &method);
     text_add(&method, " ");
     wire_format_canonical(&site->method.wire, &method);
-    job->identity[0] = hash_bytes(HASH_START, text_string(&method), method.length);
-    job->difference[0] = "another method or wire format: give all sites the same ones";
-    job->identity[1] = hash_bytes(HASH_START, model, sizeof model);
-    job->difference[1] = "another model: train the same parameters on all sites";
-    job->identity[2] = hash_bytes(hash_bytes(HASH_START, PROTOCOL, sizeof PROTOCOL), settings, sizeof settings);
-    job->difference[2] = "other steps, another seed of the method, another primary site or another chorale: give all "
-                         "sites the same ones";
+    identify(job, 0, hash_bytes(HASH_START, PROTOCOL, sizeof PROTOCOL),
+             "an incompatible chorale: install the same release on all sites");
+    identify(job, 1, hash_bytes(HASH_START, text_string(&method), method.length),
+             "another method or wire format: give all sites the same ones");
+    identify(job, 2, hash_bytes(HASH_START, model, sizeof model),
+             "another model: train the same parameters on all sites");
+    identify(job, 3, options->steps, "another number of steps: give all sites the same one");
+    identify(job, 4, options->seed, "another seed of the method: give all sites the same one");
+    identify(job, 5, (uint64_t)options->primary, "another primary site: give all sites the same one");
     const enum status status = text_check(&method);
     text_release(&method);
     return status;

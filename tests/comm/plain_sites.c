@@ -270,7 +270,7 @@ static void send_strangers(struct job *job)
     expect_refusal(&stranger, "another model");
     describe(job, 2, &stranger);
     stranger.options.steps++;
-    expect_refusal(&stranger, "other steps");
+    expect_refusal(&stranger, "another number of steps");
     describe(job, 2, &stranger);
     stranger.options.sites++;
     expect_refusal(&stranger, "another number of sites");
@@ -294,6 +294,23 @@ static void a_lone_site_begins_no_job(void)
     site.options.patience = 0.2;
     OK(chorale_site_open(&site.options, &handle));
     FAILS(chorale_site_next(handle, site.model, NULL, 0, &round), CHORALE_TIMEOUT, "site 1, because no running job");
+    chorale_site_close(handle);
+}
+
+static void a_waiting_site_says_whom_it_has_refused(void)
+{
+    struct job job = {.method = "local", .sites = 2, .steps = 10};
+    chorale_round round = {.size = sizeof round};
+    chorale_site *handle;
+    struct site site, stranger;
+    describe(&job, 0, &site);
+    describe(&job, 1, &stranger);
+    stranger.options.seed = 1;
+    OK(chorale_site_open(&site.options, &handle));
+    expect_refusal(&stranger, "another seed");
+    do
+        MUST(chorale_site_next(handle, site.model, NULL, 0.01, &round) == CHORALE_AGAIN);
+    while (!error_has("site 1, because a site that has called has another seed"));
     chorale_site_close(handle);
 }
 
@@ -322,6 +339,7 @@ int main(void)
     (void)setvbuf(stdout, NULL, _IOLBF, 0);
     wrong_options_are_refused();
     a_lone_site_begins_no_job();
+    a_waiting_site_says_whom_it_has_refused();
     diloco_follows_its_equations();
     no_step_is_lost_without_a_death();
     strangers_do_no_harm();

@@ -62,15 +62,15 @@ class RecordingSgd(torch.optim.SGD):
         return super().step(closure)
 
 
-def train(place, steps=STEPS, scheduler=True, resumes=False, same_data=False, **shape):
-    """An ordinary script with a decaying rate. It resumes from its own site's checkpoint."""
+def train(place, steps=STEPS, scheduler=True, epoch=1, resumes=False, same_data=False, **shape):
+    """An ordinary script with a decaying rate, whose scheduler steps after each `epoch` steps."""
     module = model = new_model(**shape)
     if os.environ["WORLD_SIZE"] != "1":
         init("gloo")
         model = DDP(module)
     optimizer = RecordingSgd(model.parameters(), PEAK_RATE, momentum=0.5)
     optimizer.path = place.folder / f"rates{place.site}-{place.life}-{place.rank}"
-    share = functools.partial(share_of_rate, steps=steps)
+    share = functools.partial(share_of_rate, steps=steps // epoch)
     parts = [module, optimizer]
     if scheduler:
         parts.append(torch.optim.lr_scheduler.LambdaLR(optimizer, share))
@@ -87,7 +87,7 @@ def train(place, steps=STEPS, scheduler=True, resumes=False, same_data=False, **
         optimizer.zero_grad()
         loss_of(model, 0 if same_data else place.site, place.rank, step).backward()
         optimizer.step()
-        if scheduler:
+        if scheduler and (step + 1) % epoch == 0:
             parts[-1].step()
         if resumes and place.rank == 0 and step % 7 == 6:
             torch.save((step + 1, [part.state_dict() for part in parts]), f"{checkpoint}.new")
@@ -195,6 +195,7 @@ class Restarts(Case):
             self.assertEqual(rates, sorted(rates, reverse=True))
             self.assertLess(len(rates), STEPS / 2)
             self.assertAlmostEqual(rates[-1], PEAK_RATE / STEPS)
+            self.assertRegex(job.output(2), "take the final model from site [01]")
 
     def test_a_script_that_resumes_and_sets_its_own_rate_gets_the_jobs_rate(self):
         script = functools.partial(train, scheduler=False, resumes=True)
@@ -202,6 +203,19 @@ class Restarts(Case):
             with self.subTest(method), Sites(3, script, method, STEPS) as job:
                 self.assert_has_learnt(self.restart_each_site(job))
                 self.assertLess(max(rates_of(job, 2, life=1)), PEAK_RATE / 2)
+
+    def test_a_scheduler_that_steps_once_per_epoch_lags_by_at_most_a_round(self):
+        with Sites(2, functools.partial(train, epoch=50), LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            job.await_steps([0], 15)
+            job.start(1)
+            job.await_output(1, JOINED)
+            job.finish()
+            theirs = rates_of(job, 0, life=0)
+            for before_end, rate in enumerate(reversed(rates_of(job, 1, life=1)), 1):
+                self.assertGreaterEqual(rate, theirs[-before_end] - 1e-12)
+                self.assertLessEqual(rate, theirs[-before_end - PERIOD] + 1e-12)
 
     def test_a_checkpoint_does_not_replace_the_joined_model(self):
         def only_sees_the_model(place):
@@ -243,12 +257,35 @@ class Restarts(Case):
         ) as job:
             job.begin_held()
             job.kill(0)
-            job.await_steps([1], 20)
+            with job.hurried():
+                job.await_steps([1], STEPS // 4)
             job.kill(1)
             results = job.run()
+            self.assertNotIn("does not follow its schedule", job.output(0))
+            ours, theirs = rates_of(job, 0, life=1), rates_of(job, 1, life=1)
+            self.assertEqual(ours, PERIOD * [0] + theirs[PERIOD:])
             self.assertIn("resumes from this site's checkpoint", job.output(1))
             self.assertIn("with the model of site 1", job.output(0))
             self.assert_has_learnt(results)
+
+    def test_the_checkpoint_of_a_site_that_has_missed_steps_keeps_the_jobs_step(self):
+        script = functools.partial(train, resumes=True)
+        with Sites(2, script, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            with job.hurried():
+                job.await_steps([0], STEPS // 4)
+            job.start(1)
+            job.await_output(1, JOINED)
+            job.await_steps([1], 8)
+            for site in range(2):
+                job.kill(site)
+            (job.folder / "checkpoint0").unlink()
+            job.run()
+            rates = rates_of(job, 1, life=2)
+            shares = [share_of_rate(step) for step in range(STEPS - len(rates), STEPS)]
+            self.assertLess(len(rates), 3 * STEPS / 4)
+            self.assertEqual(rates, [PEAK_RATE * share for share in shares])
 
     def test_a_site_that_comes_after_the_end_founds_no_job(self):
         with Sites(2, functools.partial(train, steps=8), LOCAL, 8) as job:

@@ -1,6 +1,7 @@
 """Passes the optimizer steps of a site's script to the session's Site, and nothing else.
 
-An optimizer's state_dict() gets an entry of checkpoints/_checkpoint.py that has only the steps.
+An optimizer's state_dict() gets an entry of checkpoints/_checkpoint.py that has only the site's
+counts of steps.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from torch.optim import Optimizer
 from ... import _patches
 from .. import _session
 from ..checkpoints import _checkpoint
+from ..sites._site import Progress
 from . import _dcp, _optimizer_steps, _scalers
 
 
@@ -45,7 +47,8 @@ def _state_dict(original: Callable, optimizer: Optimizer) -> dict:
     state = original(optimizer)
     if session.site is None:
         return state
-    entry = {**_checkpoint.entry_of(None, optimizer), "steps": session.site.steps_of(optimizer)}
+    progress = session.site.progress_of(optimizer)
+    entry = {**_checkpoint.entry_of(None, optimizer), **progress._asdict()}
     return _checkpoint.insert(state, entry, session.context.rank())
 
 
@@ -55,7 +58,9 @@ def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict)
         original(optimizer, state_dict)
         return
     plain_state, entry = _checkpoint.split(state_dict, session.context.rank())
-    session.site.note_load(optimizer, entry["steps"] if entry else 0)
+    # The entry of an ordinary job has only the steps.
+    counts = [entry.get(field, entry["steps"]) for field in Progress._fields] if entry else []
+    session.site.note_load(optimizer, Progress(*counts))
     original(optimizer, plain_state)
 
 

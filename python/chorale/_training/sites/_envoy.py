@@ -42,7 +42,8 @@ class News(NamedTuple):
     steps: int  # the length of the round; 0 at the end
     has_joined: bool
     keeps_gradient: bool  # The parameters are those at which the script has made its pass.
-    most_steps: int  # those of the living site's script that is nearest to the end of its loop
+    nearest: int  # the living site whose script is nearest to the end of its loop
+    most_steps: int  # those of that script
     furthest: Point
 
 
@@ -51,7 +52,7 @@ def _named(sites: list[int]) -> str:
 
 
 class Envoy:
-    """Creating it begins the search for the other sites. The script has made `steps` steps."""
+    """Creating it begins the search for the other sites. The model has made `steps` steps."""
 
     def __init__(self, context: Context, model: Model, steps: int) -> None:
         settings = context.settings
@@ -111,13 +112,16 @@ class Envoy:
         self._tell_changes(round_)
         notes = self._notes_of_others()
         self._warn_of_equal_inputs(own, notes)
-        living = [notes[site] for site in round_.living_sites() if site in notes]
+        living = {site: notes[site] for site in round_.living_sites() if site in notes}
+        living[self._sites.number] = own
+        nearest = max(living, key=lambda site: living[site].steps)
         return News(
             step=round_.step,
             steps=round_.steps,
             has_joined=round_.donor >= 0,
             keeps_gradient=keeps_gradient,
-            most_steps=max(note.steps for note in (own, *living)),
+            nearest=nearest,
+            most_steps=living[nearest].steps,
             furthest=max(note.furthest for note in (own, *notes.values())),
         )
 

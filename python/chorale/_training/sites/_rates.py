@@ -3,8 +3,10 @@
 A restarted script begins its learning-rate schedule again, or resumes it from an older checkpoint.
 A slow site is behind in its schedule too. Two rules apply:
 
-- When a site joins, its scheduler of torch.optim.lr_scheduler is advanced to the job's step.
-- Any site that still lags uses the rate of the furthest point that any site has reached.
+- When a site joins, its scheduler of torch.optim.lr_scheduler is advanced to the job's step, if the
+  script steps it after each update. One that is stepped once per epoch would stay out of phase.
+- Any site that still lags uses the rate of the furthest point that any site has reached. Until it
+  has heard of such a point, it uses the rate 0.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from torch.optim import Optimizer, lr_scheduler
 from ... import _patches
 
 NO_SCHEDULER = -2  # A scheduler's count begins at -1.
+_LEAST_COUNTS_PER_STEP = 0.9  # A script may omit the scheduler's step after an overflow.
 
 
 class Point(NamedTuple):
@@ -48,14 +51,15 @@ def _scheduler_of(optimizer: Optimizer) -> Any:
 
 
 class Rates:
-    """The schedule of one optimizer, of which the script has made `position` steps."""
+    """One optimizer's schedule. It is at `position`, which can be ahead of the script's loop."""
 
-    def __init__(self, optimizer: Optimizer, position: int) -> None:
+    def __init__(self, optimizer: Optimizer, position: int, is_ahead: bool) -> None:
         self.furthest = Point()
         self.position = position
         self._optimizer = optimizer
         self._scheduler = _scheduler_of(optimizer)
-        self._has_advanced = False
+        self._has_advanced = is_ahead and self._scheduler is not None
+        self.is_lost = False  # It has joined a job that is further, and knows no rate of that job.
 
     def _own_rate(self) -> float:
         return max(float(group.get("lr") or 0) for group in self._optimizer.param_groups)
@@ -69,12 +73,21 @@ class Rates:
             count = self._scheduler.last_epoch if self._scheduler else NO_SCHEDULER
             self.furthest = Point(self.position, self._own_rate(), count)
 
-    def advance_to(self, step: int) -> None:
+    def begin_round(self, step: int, furthest: Point, has_joined: bool) -> None:
+        """Right after all sites have been restarted, none has reported a point yet."""
+        must_advance = has_joined or self.is_lost
+        self.furthest = furthest
+        self.is_lost = has_joined and furthest.position == 0 and self.position < step
+        if must_advance:
+            self._advance_to(step)
+
+    def _advance_to(self, step: int) -> None:
         """Let the present call of step() be the job's step with this number, if possible."""
         known = self.furthest
-        if self._scheduler is None or known.count == NO_SCHEDULER or step <= self.position:
+        follows_steps = known.count + 1 >= _LEAST_COUNTS_PER_STEP * known.position > 0
+        if self._scheduler is None or not follows_steps or step <= self.position:
             return
-        # A script may step its scheduler only once per epoch.
+        # Accelerate steps a scheduler once for each rank.
         count = (known.count + 1) * step // known.position - 1
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # torch expects an update before the first of these.
@@ -97,14 +110,15 @@ class Rates:
     @contextlib.contextmanager
     def of_the_job(self) -> Iterator[None]:
         """Surround an update. The groups' rates keep their ratios, and are restored afterwards."""
-        own_rate = self._own_rate() if self.lags() else 0
+        own_rate = self._own_rate() if self.lags() or self.is_lost else 0
         if own_rate == 0:
             yield
             return
         groups = [group for group in self._optimizer.param_groups if group.get("lr")]
         own_rates = [group["lr"] for group in groups]
+        factor = 0 if self.is_lost else self.furthest.rate / own_rate
         for group in groups:
-            group["lr"] = group["lr"] * (self.furthest.rate / own_rate)
+            group["lr"] = group["lr"] * factor
         try:
             yield
         finally:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 import weakref
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple
 
 import torch
 from torch import Tensor
@@ -27,8 +27,16 @@ from ._envoy import NO_INPUTS, Envoy, News, Note
 from ._rates import Point, Rates
 
 _WAITS, _HAS_NEWS, _HAS_FAILED = range(3)  # what rank 0 tells the other ranks
-_NO_NEWS = News(0, 0, False, False, 0, Point())
+_NO_NEWS = News(0, 0, False, False, 0, 0, Point())
 _FAR_BEHIND = 0.1  # as a share of --steps
+
+
+class Progress(NamedTuple):
+    """What a site's checkpoint holds. The three counts differ once the site has missed steps."""
+
+    steps: int = 0  # of the script's loop
+    job_steps: int = 0  # of the model
+    position: int = 0  # of the learning-rate schedule
 
 
 class Site:
@@ -40,7 +48,7 @@ class Site:
         self._length = context.settings.steps
         self._spec = context.settings.method
         self._models: list[DDP] = []
-        self._loaded_steps: weakref.WeakKeyDictionary[Optimizer, int] = weakref.WeakKeyDictionary()
+        self._loaded: weakref.WeakKeyDictionary[Optimizer, Progress] = weakref.WeakKeyDictionary()
 
         # A hook fills these in until the first step has ended.
         self._inputs = NO_INPUTS
@@ -54,6 +62,7 @@ class Site:
         self._model: _model.Model
         self._rates: Rates
         self._envoy: Envoy | None = None  # Only rank 0 has one.
+        self._job_steps = 0
         self._steps_left = 0  # of the present round
         self._final_statistics: list[Tensor] | None = None  # None until the job has ended
         self._has_warned_of_rate = False
@@ -72,17 +81,18 @@ class Site:
         if tensors:
             self._inputs = checksum(*tensors)
 
-    def note_load(self, optimizer: Optimizer, steps: int) -> None:
+    def note_load(self, optimizer: Optimizer, progress: Progress) -> None:
         if optimizer is self._optimizer:
             raise Error(
                 "--sites: the script loads a checkpoint after it has joined the job, which would "
                 "replace the job's model: load it before the first step"
             )
-        self._loaded_steps[optimizer] = steps
+        self._loaded[optimizer] = progress
 
-    def steps_of(self, optimizer: Optimizer) -> int:
-        """Return the count for a checkpoint of this optimizer."""
-        return self.steps if optimizer is self._optimizer else self._loaded_steps.get(optimizer, 0)
+    def progress_of(self, optimizer: Optimizer) -> Progress:
+        if optimizer is self._optimizer:
+            return Progress(self.steps, self._job_steps, self._rates.position)
+        return self._loaded.get(optimizer, Progress())
 
     def trains_with(self, optimizer: Optimizer) -> bool:
         """Return whether the optimizer's steps are the site's. Any other optimizer stays local."""
@@ -123,12 +133,12 @@ class Site:
     ) -> Any:
         self._optimizer = optimizer
         self.has_begun = True
-        self.steps = self._loaded_steps.get(optimizer, 0)
+        self.steps, self._job_steps, position = self._loaded.get(optimizer, Progress())
         self._model = _model.Model(self._spec, optimizer, self._models, self._first_module)
-        self._rates = Rates(optimizer, self.steps)
+        self._rates = Rates(optimizer, position, is_ahead=position > self.steps)
         try:
             news = self._begin_round()
-            has_steps_to_spare = self.steps < news.step
+            has_steps_to_spare = position < news.step
             if has_steps_to_spare:
                 return self._idle_step(closure)
             # A closure has not made its pass yet. Otherwise the gradient belongs to another model.
@@ -140,6 +150,7 @@ class Site:
         with self._rates.of_the_job():
             result = update() if update else None
         self.steps += 1
+        self._job_steps += 1
         self._rates.note_step()
         self._steps_left -= 1
         if self._envoy is not None:
@@ -166,7 +177,7 @@ class Site:
 
     def _ask_envoy(self, ends_round: bool) -> News | None:
         if self._envoy is None:
-            self._envoy = Envoy(self._context, self._model, self.steps)
+            self._envoy = Envoy(self._context, self._model, self._job_steps)
         elif ends_round:
             self._envoy.end_round()
         return self._envoy.await_round(Note(self.steps, self._inputs, self._rates.furthest))
@@ -187,11 +198,10 @@ class Site:
             raise error or SystemExit(FAILED)
         if told[0] == _WAITS:
             return None
-        _, step, steps, has_joined, keeps_gradient, most_steps, position, rate, count = told
+        *counts, position, rate, count = told[1:]
+        step, steps, has_joined, keeps_gradient, nearest, most_steps = map(int, counts)
         point = Point(int(position), rate, int(count))
-        return News(
-            int(step), int(steps), bool(has_joined), bool(keeps_gradient), int(most_steps), point
-        )
+        return News(step, steps, bool(has_joined), bool(keeps_gradient), nearest, most_steps, point)
 
     def _begin_round(self) -> News:
         news = self._hear_rank_0(ends_round=True)
@@ -199,13 +209,13 @@ class Site:
             news = self._hear_rank_0(ends_round=False)
         self._model.broadcast()
         self._steps_left = news.steps
-        self._rates.furthest = news.furthest
+        self._job_steps = news.step
         if news.steps == 0:
             self._end_job(news)
             return news
-        if news.has_joined:
-            self._rates.advance_to(news.step)
-        self._warn_if_rate_is_held(news)
+        self._rates.begin_round(news.step, news.furthest, news.has_joined)
+        if not self._rates.is_lost:
+            self._warn_if_rate_is_held(news)
         return news
 
     def _warn_if_rate_is_held(self, news: News) -> None:
@@ -215,7 +225,7 @@ class Site:
             self._context.warn(
                 f"the job is at step {news.step}, but no site's script has got beyond step "
                 f"{reached}, so the learning rate does not follow its schedule: let the script "
-                "resume from checkpoints, or use a scheduler of torch.optim.lr_scheduler"
+                "resume from checkpoints, or step a scheduler of torch after each update"
             )
 
     # ---- the end ----
@@ -229,7 +239,7 @@ class Site:
         if news.most_steps - self.steps > _FAR_BEHIND * self._length:
             self._context.warn(
                 f"this site's script has {left} steps left, so it stops here: "
-                "take the final model from a site whose script is further"
+                f"take the final model from site {news.nearest}"
             )
             sys.exit(0)
         if left > 0:
