@@ -31,6 +31,7 @@ SLOW_SITE = 1
 SLOWDOWN = 4
 TIMED_S = 13  # This holds at least two rounds of the slow site.
 KILL_EVERY_S = 60
+SETTING = f"A step sleeps for {1e3 * STEP_S:.0f} ms, and DiLoCo's period is {PERIOD} steps."
 
 
 class Cell(NamedTuple):
@@ -203,11 +204,13 @@ def kills_table(rows: Rows) -> str:
         )
     head = ["system", "steps per second before the kills", "survivors' steps (%)"]
     head += ["longest pause (s)", "restarted site's steps"]
+    timeouts = [f"{cell.heartbeat_ms} and {cell.join_ms}" for cell in WITH_KILLS if cell.join_ms]
     return (
         f"Every {KILL_EVERY_S} s, another of the {SITES} sites gets SIGKILL and is restarted at "
         f"once. Each value describes the {KILL_EVERY_S} s after a kill, as the median of "
         f"{len(groups(rows, 'victim'))} kills with the smallest and largest in parentheses. "
-        f"torchft has the version {rows[-1]['torchft']}.\n\n{markdown(head, lines)}"
+        f"{SETTING} torchft {rows[-1]['torchft']} has heartbeat and join timeouts of "
+        f"{' ms, or of '.join(timeouts)} ms.\n\n{markdown(head, lines)}"
     )
 
 

@@ -159,7 +159,7 @@ static enum status broadcast_bytes(struct job *job, int root, size_t length, str
     for (size_t done = 0; done < length; done += sizeof piece) {
         const size_t count = length - done < sizeof piece ? length - done : sizeof piece;
         if (job_rank(job) == root)
-            memcpy(piece, bytes->data + done, count);
+            memcpy(piece, text_string(bytes) + done, count);
         TRY(job_broadcast(job, root, piece, count));
         if (job_rank(job) != root)
             add(bytes, piece, count);
@@ -200,7 +200,7 @@ static enum status agree(struct ledger *ledger, struct job *job, struct standing
     const int keeper = find_keeper(all, job_size(job));
     if (keeper < 0)
         return fail(STATUS_MISMATCH, "all workers that had the model are lost");
-    if (job_rank(job) == keeper)
+    if (job_rank(job) == keeper && ledger->list != NULL)
         TRY(decide(ledger, all, job_size(job), &verdict, bytes));
     TRY(job_broadcast(job, keeper, &verdict, sizeof verdict));
     TRY(broadcast_bytes(job, keeper, verdict.rest_bytes + verdict.copy_bytes, bytes));

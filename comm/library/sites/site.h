@@ -9,8 +9,8 @@
  *   site_method.c    turns the user's method into one for that list, and performs its acts
  *   site_thread.c    the background thread: one generation of the job after another
  *   site_forks.c     keeps forked processes from holding the site's sockets */
-#ifndef CHORALE_COMM_LIBRARY_SITE_H
-#define CHORALE_COMM_LIBRARY_SITE_H
+#ifndef CHORALE_COMM_LIBRARY_SITES_SITE_H
+#define CHORALE_COMM_LIBRARY_SITES_SITE_H
 
 #include <pthread.h>
 #include <stdio.h>

@@ -5,7 +5,7 @@
 #include "base/hash.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/control/control.h"
-#include "comm/library/site.h"
+#include "comm/library/sites/site.h"
 
 #define DEFAULT_PATIENCE 600.0
 #define PROTOCOL "sites 1" /* Change this with any message between sites. */
@@ -42,7 +42,7 @@ static enum status split_address(const char *what, const char *address, char *ho
 
 static enum status add_peer(chorale_site *site, const char *word, size_t length, const char **peer)
 {
-    char given[ADDRESS_BYTES], host[ADDRESS_HOST_BYTES], address[ADDRESS_BYTES];
+    char given[ADDRESS_BYTES], host[ADDRESS_HOST_BYTES] = "", address[ADDRESS_BYTES];
     int port = 0;
     if (site->job.peers == JOB_SITES_MOST)
         return fail(STATUS_USAGE, "peers: the list has more than %d addresses: a few are enough", JOB_SITES_MOST);
@@ -91,7 +91,7 @@ static enum status find_own_host(const struct job_sites *job, char *own)
 
 static enum status read_own_address(const char *address, chorale_site *site)
 {
-    char host[ADDRESS_HOST_BYTES];
+    char host[ADDRESS_HOST_BYTES] = "";
     TRY(split_address("listen", address, host, &site->job.port));
     /* The other sites are told this address, so it cannot be a wildcard. */
     if (host[0] == '\0' || strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0)

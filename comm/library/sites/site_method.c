@@ -6,7 +6,7 @@
 
 #include "algos/plan/traffic.h"
 #include "comm/kernels/combine.h"
-#include "comm/library/site.h"
+#include "comm/library/sites/site.h"
 #include "comm/training/meeting.h"
 
 #define BIT(vector) (1U << (vector))

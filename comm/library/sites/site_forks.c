@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "comm/library/site.h"
+#include "comm/library/sites/site.h"
 
 /* Fork handlers have no argument. */
 static struct {

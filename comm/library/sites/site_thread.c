@@ -6,7 +6,7 @@
 
 #include "base/clock.h"
 #include "comm/control/address.h"
-#include "comm/library/site.h"
+#include "comm/library/sites/site.h"
 #include "comm/transport/transport.h"
 
 #define TICK_NS 50000000 /* the longest wait between two looks at the roster */

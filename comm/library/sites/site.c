@@ -1,5 +1,5 @@
 /* site.c - the public calls of a site. See site.h. */
-#include "comm/library/site.h"
+#include "comm/library/sites/site.h"
 
 #include <signal.h>
 #include <stdlib.h>
