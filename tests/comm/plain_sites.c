@@ -192,12 +192,12 @@ static void run_job(struct job *job, void (*meanwhile)(struct job *job))
     }
     for (int number = 0; number < job->sites; number++)
         pthread_join(thread[number], NULL);
-    pthread_mutex_destroy(&job->lock);
     MUST(job->deaths == 0);
     for (int number = 0; number < job->sites; number++)
         MUST(are_equal(job->final[number], job->final[0], FLOATS));
     MUST(is_near(job->final[0][MOST], (job->sites - 1) / 2.0));
     check_offer(job, job->steps, job->final[0]);
+    pthread_mutex_destroy(&job->lock);
 }
 
 /* ---- the tests ---- */

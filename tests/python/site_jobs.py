@@ -1,6 +1,5 @@
 """Starts, disturbs and restarts sites. Each rank is a fork that runs chorale.launch --sites."""
 
-import contextlib
 import faulthandler
 import os
 import pickle
@@ -34,9 +33,10 @@ class Sites:
         self.network = network
         self.variables = {"CHORALE_JOB_TOKEN": "a secret of enough letters"}
         self._is_held = FORK.RawValue("b", False)
-        self._paces = FORK.RawArray("q", count + 1)  # The last place is a stranger's.
+        self._paces = FORK.RawArray("q", count)
+        self._hurries_until = FORK.RawArray("q", count)
         self._processes = {}
-        self._lives = [-1] * (count + 1)
+        self._lives = [-1] * count
 
     def __enter__(self):
         self._temporary = tempfile.TemporaryDirectory()
@@ -65,7 +65,7 @@ class Sites:
 
     def _pace(self, site, rank):
         self._paces[site] += rank == 0
-        if self._is_held.value:
+        if self._is_held.value and self._paces[site] > self._hurries_until[site]:
             time.sleep(HELD_STEP_S)
 
     def _work(self, site, rank, words, function):
@@ -149,11 +149,13 @@ class Sites:
     def await_output(self, site, text, times=1):
         self.wait_until(lambda: self.output(site).count(text) >= times)
 
-    @contextlib.contextmanager
-    def hurried(self):
-        self._is_held.value = False
-        yield
-        self._is_held.value = True
+    def hurry(self, sites, steps):
+        """Let these sites make so many steps at full speed."""
+        for site in sites:
+            self._hurries_until[site] = self.paces(site) + steps
+        self.wait_until(
+            lambda: all(self.paces(site) >= self._hurries_until[site] for site in sites)
+        )
 
     def end_of(self, site, code=0):
         """Wait for the site's ranks, and return the results of those whose script has ended."""

@@ -180,8 +180,7 @@ class Restarts(Case):
             job.kill(site)
             job.await_steps(others)
             if site == 2:
-                with job.hurried():
-                    job.await_steps(others, STEPS // 2)
+                job.hurry(others, STEPS // 2)
             job.start(site)
             job.await_output(site, JOINED)
             job.await_steps(range(3))
@@ -257,8 +256,7 @@ class Restarts(Case):
         ) as job:
             job.begin_held()
             job.kill(0)
-            with job.hurried():
-                job.await_steps([1], STEPS // 4)
+            job.hurry([1], STEPS // 4)
             job.kill(1)
             results = job.run()
             self.assertNotIn("does not follow its schedule", job.output(0))
@@ -273,8 +271,7 @@ class Restarts(Case):
         with Sites(2, script, LOCAL, STEPS) as job:
             job.begin_held()
             job.kill(1)
-            with job.hurried():
-                job.await_steps([0], STEPS // 4)
+            job.hurry([0], STEPS // 4)
             job.start(1)
             job.await_output(1, JOINED)
             job.await_steps([1], 8)
@@ -342,12 +339,15 @@ class Hangs(Case):
             place.pace = pace_or_hang
             return train(place)
 
-        with Sites(3, hangs_while_asked, DILOCO, STEPS, "--site-timeout=5s") as job:
+        with Sites(3, hangs_while_asked, DILOCO, STEPS) as job:
             job.begin_held()
+            job.kill(0)
+            job.start(0, "--site-timeout=10s")
+            job.await_output(0, JOINED)
             (job.folder / "hang").touch()
             job.await_steps([1, 2], 3 * PERIOD)
             (job.folder / "hang").unlink()
-            job.await_output(0, JOINED)
+            job.await_output(0, JOINED, times=2)
             self.assert_has_learnt(job.finish())
 
 
