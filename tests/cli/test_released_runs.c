@@ -389,7 +389,7 @@ static void expect_meetings_repeat(const char *release)
     json_decref(ours);
     json_decref(theirs);
     expect_error(shell(2,
-                       "sed -i 1s/meetings-1/meetings-3/ no-newline.txt && \"$CHORALE\" train $(cat meetings/options) "
+                       "sed -i 1s/meetings-1/meetings-4/ no-newline.txt && \"$CHORALE\" train $(cat meetings/options) "
                        "--steps=7 --meetings=no-newline.txt --out=newer"),
                  "no-newline.txt: the list was written by a newer chorale");
 }
