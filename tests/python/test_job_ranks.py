@@ -170,6 +170,7 @@ class Sources(unittest.TestCase):
         "training/ensemble.c",
         "training/joint.c",
         "training/matchmaker.c",
+        "training/outlet_",
         "training/timeline.c",
         "transport/node_links.c",
         "transport/solo.c",
