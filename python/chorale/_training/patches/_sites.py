@@ -59,7 +59,9 @@ def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict)
         return
     plain_state, entry = _checkpoint.split(state_dict, session.context.rank())
     # The entry of an ordinary job has only the steps.
-    counts = [entry.get(field, entry["steps"]) for field in Progress._fields] if entry else []
+    counts: list[Any] = []
+    if entry:
+        counts = [entry.get(field, entry["steps"]) for field in Progress._fields]
     session.site.note_load(optimizer, Progress(*counts))
     original(optimizer, plain_state)
 

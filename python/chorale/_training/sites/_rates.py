@@ -29,7 +29,7 @@ class Point(NamedTuple):
 
     position: int = 0  # the steps of the schedule, including that one
     rate: float = 0  # the highest rate of any parameter group in that step
-    count: int = NO_SCHEDULER  # the scheduler's `last_epoch`
+    last_epoch: int = NO_SCHEDULER  # the scheduler's count
 
 
 def _scheduler_of(optimizer: Optimizer) -> Any:
@@ -84,11 +84,11 @@ class Rates:
     def _advance_to(self, step: int) -> None:
         """Let the present call of step() be the job's step with this number, if possible."""
         known = self.furthest
-        follows_steps = known.count + 1 >= _LEAST_COUNTS_PER_STEP * known.position > 0
+        follows_steps = known.last_epoch + 1 >= _LEAST_COUNTS_PER_STEP * known.position > 0
         if self._scheduler is None or not follows_steps or step <= self.position:
             return
         # Accelerate steps a scheduler once for each rank.
-        count = (known.count + 1) * step // known.position - 1
+        count = (known.last_epoch + 1) * step // known.position - 1
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # torch expects an update before the first of these.
             for _ in range(count - self._scheduler.last_epoch):

@@ -198,8 +198,8 @@ class Site:
             raise error or SystemExit(FAILED)
         if told[0] == _WAITS:
             return None
-        *counts, position, rate, count = told[1:]
-        step, steps, has_joined, keeps_gradient, nearest, most_steps = map(int, counts)
+        *numbers, position, rate, count = told[1:]
+        step, steps, has_joined, keeps_gradient, nearest, most_steps = map(int, numbers)
         point = Point(int(position), rate, int(count))
         return News(step, steps, bool(has_joined), bool(keeps_gradient), nearest, most_steps, point)
 
