@@ -84,11 +84,14 @@ class Rates:
     def _advance_to(self, step: int) -> None:
         """Let the present call of step() be the job's step with this number, if possible."""
         known = self.furthest
-        follows_steps = known.last_epoch + 1 >= _LEAST_COUNTS_PER_STEP * known.position > 0
-        if self._scheduler is None or not follows_steps or step <= self.position:
+        if self._scheduler is None or known.position == 0 or step <= self.position:
             return
-        # Accelerate steps a scheduler once for each rank.
-        count = (known.last_epoch + 1) * step // known.position - 1
+        scheduler_steps = known.last_epoch + 1
+        follows_each_update = scheduler_steps >= _LEAST_COUNTS_PER_STEP * known.position
+        if not follows_each_update:
+            return
+        # The ratio need not be 1, because Accelerate steps a scheduler once for each rank.
+        count = scheduler_steps * step // known.position - 1
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # torch expects an update before the first of these.
             for _ in range(count - self._scheduler.last_epoch):
