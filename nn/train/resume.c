@@ -9,6 +9,7 @@
 #include "base/file.h"
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/tolerance.h"
 #include "nn/train/weights/weights.h"
 #include "nn/train/worker_state.h"
 
@@ -76,8 +77,9 @@ static bool may_differ(const struct train_settings *settings, const char *key)
                (settings->schedule == RATE_STEP && settings->decay_epochs != NULL);
     if (strcmp(key, "nodes") == 0 && settings->live && settings->tolerate > 0)
         return true; /* They lack the dead workers, and change no result. */
-    return settings->change_workers &&
-           (strcmp(key, "batch") == 0 || strcmp(key, "accumulate") == 0 || strcmp(key, "nodes") == 0);
+    if (strcmp(key, "batch") == 0 || strcmp(key, "accumulate") == 0)
+        return settings->change_workers && option_given(settings->options, "change-workers"); /* not by --tolerate */
+    return settings->change_workers && strcmp(key, "nodes") == 0;
 }
 
 static enum status compare_option(const struct train_settings *settings, const char *path, const char *key,
@@ -240,6 +242,7 @@ static enum status read_position(struct trainer *trainer, struct resumed *resume
         return resume_bad_header(resumed, "workers");
     resumed->workers = (int)workers;
     resumed->same = resumed->workers == trainer->order.workers;
+    tolerance_expect_checkpoint(trainer, resumed->workers);
     /* With --change-workers, the first batch of the new size begins where the saved run stopped in the data. */
     const json_t *origin = trainer->settings->change_workers ? header : json_object_get(header, "origin");
     TRY(header_integer(resumed, origin, "step", trainer->first, &to->step));

@@ -72,7 +72,8 @@ struct tolerance {
     struct survivor *survivor; /* NULL unless the run is live */
     bool continues;            /* see tolerance_continues() */
     struct train_settings settings;
-    double began; /* this host's clock when the throughput measurement began */
+    bool changes_workers; /* settings.change_workers, regardless of any checkpoint */
+    double began;         /* this host's clock when the throughput measurement began */
     bool has_applicant;
     char cause[512];                                    /* the error that ended the previous generation */
     char own_folder[PATH_MAX + 32], way[PATH_MAX + 48]; /* this generation's subfolder, and the path through it */
@@ -171,7 +172,13 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
     const struct method_plan *plan = trainer->plan;
     history->in_memory = plan->facts.mixes && !(plan->facts.averages && plan_own_vectors(plan) > 0);
     const bool has_checkpoints = settings->checkpoint_steps > 0 || strcmp(settings->checkpoint, "epoch") == 0;
-    if (!history->in_memory && !settings->live && !has_checkpoints)
+    const bool needs_checkpoints = !history->in_memory && !settings->live;
+    if (needs_checkpoints && settings->profile != NULL)
+        return fail(STATUS_REFUSED,
+                    "--tolerate: the method %s continues from checkpoints, which an emulated device does not write: "
+                    "remove the option, or use gossip or an asynchronous method",
+                    plan->method->name);
+    if (needs_checkpoints && !has_checkpoints)
         return fail(STATUS_USAGE,
                     "--tolerate: the method %s continues from its last checkpoint: add --checkpoint=STEPS",
                     plan->method->name);
@@ -233,6 +240,7 @@ enum status tolerance_begin(struct trainer *trainer)
     tolerance->has_applicant = tolerance->claimed = false;
     tolerance->settings = *trainer->settings;
     tolerance->settings.change_workers |= job_generation(trainer->job) > 0 && !live;
+    tolerance->changes_workers = tolerance->settings.change_workers;
     if (history->snapshot.step > 0 || tolerance->continues)
         tolerance->settings.resume = NULL;
     else if (history->has_checkpoint)
@@ -242,6 +250,16 @@ enum status tolerance_begin(struct trainer *trainer)
     text_add(&trainer->folder, history->folder);
     TRY(text_check(&trainer->folder));
     return trainer->folder.length > 0 ? tolerance_claim_folder(trainer) : STATUS_OK;
+}
+
+void tolerance_expect_checkpoint(const struct trainer *trainer, int workers)
+{
+    struct tolerance *tolerance = trainer->request->tolerance;
+    if (tolerance == NULL || tolerance->settings.live)
+        return;
+    const int missing = job_full_size(trainer->job) - workers;
+    const bool is_of_survivors = missing > 0 && missing <= tolerance->settings.tolerate;
+    tolerance->settings.change_workers = tolerance->changes_workers || is_of_survivors;
 }
 
 void tolerance_position(struct trainer *trainer)

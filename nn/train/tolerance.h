@@ -25,9 +25,13 @@ const char *tolerance_folder(const struct trainer *trainer);
 struct survivor *tolerance_survivor(const struct trainer *trainer);
 /* Returns true if that run has begun in an earlier generation. */
 bool tolerance_continues(const struct trainer *trainer);
+/* A checkpoint of so many workers is about to be read. If it could be that of this job's survivors, allow the change of
+ * the worker count in trainer->settings, because the missing workers return with the new job. */
+void tolerance_expect_checkpoint(const struct trainer *trainer, int workers);
 /* Set the first step and the data position if there is a snapshot. */
 void tolerance_position(struct trainer *trainer);
-/* Collective. Load the snapshot or the live run's model, if there is one. A worker without the snapshot gets a neighbour's. */
+/* Collective. Load the snapshot or the live run's model, if there is one. A worker without the snapshot gets a
+ * neighbour's. */
 enum status tolerance_restore(struct trainer *trainer, struct metrics_request *metrics) MUST_CHECK;
 /* Record and print the membership changes. Returns true if an earlier generation has already begun to train. */
 bool tolerance_announce(struct trainer *trainer);

@@ -280,6 +280,7 @@ TRAININGS = [
     (f"{SIMULATED} | --method=mpi", r"another (--method)", "{kept} {}=ring"),
     (f"{TRAIN} -n 8 --method=hierarchical --platform=ideal,fdr-4gpu", r"use (--nodes=\S+),"),
     (f"{ASYNCHRONOUS} | --last=keep", r"use (--last=drop)"),
+    (f"{REPLAY} -n 2 | --tolerate=1", r"(--tolerate): .* remove the option", REMOVE),
     (f"{ASYNCHRONOUS} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
     (
         f"{LOCKSTEP} --steps=1 && {LOCKSTEP} --steps=2 --resume | --tolerate=1",

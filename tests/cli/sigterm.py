@@ -208,10 +208,14 @@ class Sigterm(InFolder):
         os.truncate("errors", 0)
         terminate(launcher.pid)
         step, resume = self.saved(launcher)
-        resumed = self.result(
-            f"{TRAIN}-n 3 --allreduce=gossip --steps={step + 2} {resume} --change-workers"
-        )
+        words = f"{TRAIN}--allreduce=gossip --steps={step + 2} {resume}"
+        self.refused(f"{words} -n 3", "--change-workers")
+        self.refused(f"{words} -n 4 --tolerate=1", "--change-workers")
+        self.refused(f"{words} -n 3 --tolerate=1 --batch=3", "--batch=2")
+        changed = self.result(f"{words} -n 3 --change-workers --out=changed")
+        resumed = self.result(f"{words} -n 3 --tolerate=1")
         self.assertEqual(resumed["resumed_at"], step)
+        self.assertEqual(resumed["parameter_hash"], changed["parameter_hash"])
 
     def test_a_run_without_checkpoints_removes_none(self):
         """The later files are placeholders, at a step that this run cannot reach."""
