@@ -39,9 +39,7 @@ class Cell(NamedTuple):
     method: str = DILOCO
     sites: int = SITES
     slowdown: int = 1
-    is_one_job: bool = (
-        False  # The hosts are the ranks of an ordinary job, which ends with any of them.
-    )
+    is_one_job: bool = False  # The hosts are the ranks of an ordinary job.
     heartbeat_ms: int = 0  # With torchft, a site that is silent for so long counts as dead,
     join_ms: int = 0  # and a living one is awaited for so long.
 
@@ -214,6 +212,16 @@ def kills_table(rows: Rows) -> str:
     )
 
 
+def kills_headline(rows: Rows) -> tuple[str, str, str]:
+    ours, _, tuned = (100 * median(column(rows, "kept", name=cell.name)) for cell in WITH_KILLS)
+    return (
+        f"PyTorch sites with one kill every {KILL_EVERY_S} s (emulated)",
+        f"The surviving sites keep {ours:.1f} % of their steps.",
+        f"With short timeouts, torchft keeps {tuned:.1f} %. The steps only sleep, and the hosts "
+        "stay reachable. The loss of a whole host costs a timeout.",
+    )
+
+
 class SiteSpeed(Experiment):
     options = (
         Option("rounds", "3", "repetitions without --kills", whole(1)),
@@ -255,6 +263,10 @@ class SiteSpeed(Experiment):
     @staticmethod
     def table(rows: Rows) -> str:
         return kills_table(rows) if "victim" in rows[0] else speed_table(rows)
+
+    @staticmethod
+    def headline(rows: Rows) -> list[tuple[str, str, str]]:
+        return [kills_headline(rows)] if "victim" in rows[0] else []
 
 
 if __name__ == "__main__":
