@@ -369,10 +369,10 @@ static const char *describe_wait(const struct seeker *seeker, struct text *text)
     name_missing(seeker, text);
     if (seniority_of(seeker, leader_of_seekers(seeker)) > 0) {
         text_add(text, ", because the others are no majority");
-        return "check the network, and restart the missing sites";
+        return "unless the job has ended without this site, check the network and restart the missing sites";
     }
     if (seeker->stranger != NULL) {
-        text_addf(text, ", because a site that has called has %.*s", (int)strcspn(seeker->stranger, ":"),
+        text_addf(text, ", because a site that tried to join has %.*s", (int)strcspn(seeker->stranger, ":"),
                   seeker->stranger);
         return seeker->stranger + strcspn(seeker->stranger, ":") + strlen(": ");
     }

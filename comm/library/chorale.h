@@ -819,6 +819,9 @@ typedef struct {
      * are present, from the parameters with the most steps, or else from those of site 0. */
     const float *start;
     uint64_t start_step;
+    /* NULL, or a note as in chorale_site_next(). If the job begins from this site's parameters, the other sites can
+     * read this note from their first round on, for example to learn the job's learning rate. */
+    const void *start_note;
     /* A site that does not answer for this many seconds counts as failed. With 0, the value is that of the environment
      * variable CHORALE_DEADLINE, or else 30. */
     double deadline;

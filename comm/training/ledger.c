@@ -531,6 +531,15 @@ void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings
     ledger_drop_work(ledger);
 }
 
+void ledger_set_first_note(struct ledger *ledger, const unsigned char note[MATCHMAKER_NOTE_BYTES])
+{
+    struct ledger_seat *seat = &ledger->seat[ledger->request.self];
+    pthread_mutex_lock(&ledger->lock);
+    seat->has_note = true;
+    memcpy(seat->note, note, sizeof seat->note);
+    pthread_mutex_unlock(&ledger->lock);
+}
+
 static enum status set_up(struct ledger *ledger)
 {
     const size_t workers = (size_t)ledger->request.workers;

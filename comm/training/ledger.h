@@ -33,6 +33,8 @@ void ledger_destroy(struct ledger *ledger); /* accepts NULL */
 /* Begin a run, because this worker has a model and no other has a run. `start` is new, or from meetings_continue(), and
  * the ledger takes ownership of it. `mark` is the end of its log. The others may begin with equal values, or join. */
 void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings_log_mark mark, const void *memo);
+/* Right after ledger_begin(), set the note that ledger_note() gives for this worker until its first report. */
+void ledger_set_first_note(struct ledger *ledger, const unsigned char note[MATCHMAKER_NOTE_BYTES]);
 /* Return 0 if this worker has no model of a run. Otherwise the number rises with each generation that it takes part in. */
 uint64_t ledger_seniority(const struct ledger *ledger);
 

@@ -310,8 +310,30 @@ static void a_waiting_site_says_whom_it_has_refused(void)
     expect_refusal(&stranger, "another seed");
     do
         MUST(chorale_site_next(handle, site.model, NULL, 0.01, &round) == CHORALE_AGAIN);
-    while (!error_has("site 1, because a site that has called has another seed"));
+    while (!error_has("site 1, because a site that tried to join has another seed"));
     chorale_site_close(handle);
+}
+
+static void the_start_note_comes_with_the_first_model(void)
+{
+    struct job job = {.method = "local", .sites = 2, .steps = 10};
+    const char notes[2][CHORALE_NOTE_BYTES] = {"behind", "ahead"};
+    chorale_round round = {.size = sizeof round};
+    char note[CHORALE_NOTE_BYTES];
+    chorale_site *handle[2];
+    struct site site[2];
+    for (int number = 0; number < 2; number++) {
+        describe(&job, number, &site[number]);
+        site[number].options.start_step = (uint64_t)number;
+        site[number].options.start_note = notes[number];
+        OK(chorale_site_open(&site[number].options, &handle[number]));
+    }
+    OK(chorale_site_next(handle[0], site[0].model, NULL, 0, &round));
+    MUST(round.donor == 1 && round.step == 1);
+    MUST(chorale_site_note(handle[0], 1, note) == CHORALE_OK && strcmp(note, "ahead") == 0);
+    MUST(chorale_site_note(handle[1], 0, note) == CHORALE_AGAIN);
+    for (int number = 0; number < 2; number++)
+        chorale_site_close(handle[number]);
 }
 
 static void wrong_options_are_refused(void)
@@ -340,6 +362,7 @@ int main(void)
     wrong_options_are_refused();
     a_lone_site_begins_no_job();
     a_waiting_site_says_whom_it_has_refused();
+    the_start_note_comes_with_the_first_model();
     diloco_follows_its_equations();
     no_step_is_lost_without_a_death();
     strangers_do_no_harm();

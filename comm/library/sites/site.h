@@ -60,6 +60,8 @@ struct chorale_site {
     struct region memory; /* the strings of `job` */
     struct job_sites job;
     uint64_t seed, steps, start_step;
+    bool has_start_note;
+    unsigned char start_note[CHORALE_NOTE_BYTES];
     double deadline, patience;
     struct site_method method;
     struct ledger *ledger;

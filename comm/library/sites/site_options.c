@@ -164,6 +164,9 @@ enum status site_read_options(const chorale_site_options *options, chorale_site 
     site->seed = options->seed;
     site->steps = options->steps;
     site->start_step = options->start_step;
+    site->has_start_note = options->start_note != NULL;
+    if (site->has_start_note)
+        memcpy(site->start_note, options->start_note, sizeof site->start_note);
     TRY(read_times(options, site));
     TRY(read_secret(options->token, site));
     TRY(read_peers(options->peers != NULL ? options->peers : "", site));

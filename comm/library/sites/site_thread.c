@@ -186,6 +186,8 @@ static enum status found_if_new(struct runner *runner)
     TRY(meetings_create(site->method.plan, (site->steps - site->start_step + period - 1) / period, &list));
     list->bounded = true;
     ledger_begin(site->ledger, list, (struct meetings_log_mark){.bytes = 0}, &site->start_step);
+    if (site->has_start_note)
+        ledger_set_first_note(site->ledger, site->start_note);
     return STATUS_OK;
 }
 
@@ -214,7 +216,7 @@ static enum status open_generation(struct runner *runner, struct generation *gen
     TRY(status);
     TRY(star_open(job, &generation->star));
     TRY(ledger_connect(site->ledger, &generation->star, site->seed, job_deadline(job), &generation->matchmaker));
-    note_wait(site, "other sites to end their rounds");
+    note_wait(site, "the other sites to reach the next exchange");
     if (generation->matchmaker == NULL)
         return STATUS_OK;
     generation->is_finishing = ledger_list(site->ledger)->finishing;
