@@ -20,6 +20,7 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale.torch
 from chorale import launch
+from chorale._training.sites._rates import Point, Rates
 
 STEPS = 600
 PEAK_RATE = 0.05
@@ -30,8 +31,8 @@ QUORUM = f"{DILOCO},inner=quorum"
 JOINED = "has joined at step"
 
 
-def new_model(width=8, norm=False):
-    torch.manual_seed(0)
+def new_model(width=8, norm=False, seed=0):
+    torch.manual_seed(seed)
     middle = nn.BatchNorm1d(width) if norm else nn.Identity()
     return nn.Sequential(nn.Linear(5, width), middle, nn.Tanh(), nn.Linear(width, 1))
 
@@ -148,6 +149,15 @@ class WithoutFaults(Case):
                 torch.testing.assert_close(values, reference(sites, ranks, steps, *outer))
                 self.assertNotIn("warning", job.output(1))
 
+    def test_only_a_site_that_is_more_than_a_round_ahead_lends_its_rate(self):
+        """Whether a site hears of another's end of the same round depends on timing."""
+        for position, expected in (2 * PERIOD, 1), (2 * PERIOD + 1, 0.5):
+            optimizer = torch.optim.SGD(new_model().parameters(), 1)
+            rates = Rates(optimizer, position=PERIOD, is_ahead=False)
+            rates.begin_round(PERIOD, PERIOD, Point(position, 0.5), has_joined=False)
+            with rates.of_the_job():
+                self.assertEqual(optimizer.param_groups[0]["lr"], expected)
+
     def test_in_16_bits_all_methods_end_with_one_model_and_one_set_of_statistics(self):
         script = functools.partial(train, steps=60, norm=True)
         for method, wire in zip([LOCAL, DILOCO, QUORUM, "gossip", "ad-psgd"], 3 * ["f16", "bf16"]):
@@ -160,6 +170,21 @@ class WithoutFaults(Case):
         with Sites(2, script, LOCAL, 12) as job:
             job.run()
             self.assertEqual(job.output(0).count("give each site its own seed or data"), 1)
+
+    def test_frozen_parameters_that_differ_get_a_warning(self):
+        def freezes(place):
+            model = new_model(seed=place.site // 2)
+            model[0].requires_grad_(False)
+            optimizer = torch.optim.SGD(model.parameters(), 0.1)
+            for step in range(12):
+                loss_of(model, place.site, step).backward()
+                optimizer.step()
+
+        with Sites(3, freezes, LOCAL, 12) as job:
+            job.run()
+            self.assertEqual(job.output(0).count("frozen parameters differ"), 1)
+            self.assertIn("frozen parameters differ from those of site 2 and", job.output(0))
+            self.assertIn("frozen parameters differ", job.output(2))
 
     def test_a_loop_that_is_too_short_or_too_long_is_reported(self):
         with Sites(2, None, LOCAL, 12) as job:
@@ -203,7 +228,7 @@ class Restarts(Case):
                 self.assert_has_learnt(self.restart_each_site(job))
                 self.assertLess(max(rates_of(job, 2, life=1)), PEAK_RATE / 2)
 
-    def test_a_scheduler_that_steps_once_per_epoch_lags_by_at_most_a_round(self):
+    def test_a_scheduler_that_steps_once_per_epoch_is_off_by_at_most_a_round(self):
         with Sites(2, functools.partial(train, epoch=50), LOCAL, STEPS) as job:
             job.begin_held()
             job.kill(1)
@@ -213,7 +238,8 @@ class Restarts(Case):
             job.finish()
             theirs = rates_of(job, 0, life=0)
             for before_end, rate in enumerate(reversed(rates_of(job, 1, life=1)), 1):
-                self.assertGreaterEqual(rate, theirs[-before_end] - 1e-12)
+                a_round_later = min(-before_end + PERIOD, -1)
+                self.assertGreaterEqual(rate, theirs[a_round_later] - 1e-12)
                 self.assertLessEqual(rate, theirs[-before_end - PERIOD] + 1e-12)
 
     def test_a_checkpoint_does_not_replace_the_joined_model(self):
@@ -261,10 +287,61 @@ class Restarts(Case):
             results = job.run()
             self.assertNotIn("does not follow its schedule", job.output(0))
             ours, theirs = rates_of(job, 0, life=1), rates_of(job, 1, life=1)
-            self.assertEqual(ours, PERIOD * [0] + theirs[PERIOD:])
+            self.assertEqual(ours, theirs)
             self.assertIn("resumes from this site's checkpoint", job.output(1))
             self.assertIn("with the model of site 1", job.output(0))
             self.assert_has_learnt(results)
+
+    def test_after_the_loss_of_all_sites_a_script_without_a_scheduler_borrows_at_once(self):
+        script = functools.partial(train, scheduler=False, resumes=True)
+        with Sites(2, script, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            job.hurry([0], STEPS // 4)
+            job.kill(0)
+            job.run()
+            theirs = rates_of(job, 0, life=1)[:PERIOD]
+            for rate in rates_of(job, 1, life=1)[:PERIOD]:
+                self.assertTrue(theirs[-1] - 1e-12 <= rate <= theirs[0] + 1e-12, (rate, theirs))
+
+    @unittest.skipUnless(importlib.util.find_spec("transformers"), "pip install transformers")
+    def test_the_trainers_scheduler_catches_up(self):
+        import transformers
+
+        class Paced(nn.Module):
+            def __init__(self, place):
+                super().__init__()
+                self.pace = place.pace
+                self.layers = new_model()
+
+            def forward(self, inputs, labels):
+                self.pace()
+                return {"loss": nn.functional.mse_loss(self.layers(inputs), labels)}
+
+        def uses_the_trainer(place):
+            for name in "RANK", "WORLD_SIZE":
+                del os.environ[name]
+            RecordingSgd.path = place.folder / f"rates{place.site}-{place.life}-0"
+            examples = [{"inputs": x, "labels": y} for x, y in zip(*batch(place.site))]
+            arguments = transformers.TrainingArguments(
+                place.folder / "out", max_steps=STEPS, save_strategy="no", use_cpu=True
+            )
+            transformers.Trainer(
+                Paced(place),
+                arguments,
+                train_dataset=examples,
+                optimizer_cls_and_kwargs=(RecordingSgd, {"lr": PEAK_RATE}),
+            ).train()
+
+        with Sites(2, uses_the_trainer, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            job.hurry([0], STEPS // 4)
+            job.start(1)
+            job.await_output(1, JOINED)
+            job.finish()
+            ours = rates_of(job, 1, life=1)
+            self.assertEqual(ours, rates_of(job, 0, life=0)[-len(ours) :])
 
     def test_the_checkpoint_of_a_site_that_has_missed_steps_keeps_the_jobs_step(self):
         script = functools.partial(train, resumes=True)
@@ -348,6 +425,7 @@ class Hangs(Case):
             job.await_steps([1, 2], 3 * PERIOD)
             (job.folder / "hang").unlink()
             job.await_output(0, JOINED, times=2)
+            self.assertIn("raise --site-timeout", job.output(0))
             self.assert_has_learnt(job.finish())
 
 
@@ -426,6 +504,21 @@ class Refusals(Case):
             job.start(1, function=loads_late)
             job.end_of(1, code=1)
             self.assertIn("load it before the first step", job.output(1))
+            job.end_of(0)
+
+    def test_a_parameter_that_is_unfrozen_later_is_refused(self):
+        def unfreezes(place):
+            model = new_model()
+            optimizer = torch.optim.SGD(model.parameters(), 0.1)
+            for step in range(8):
+                model[0].requires_grad_(step > 0 and place.site == 1)
+                optimizer.step()
+
+        with Sites(2, unfreezes, LOCAL, 8) as job:
+            job.start(0)
+            job.start(1)
+            job.end_of(1, code=1)
+            self.assertIn("added or unfrozen", job.output(1).splitlines()[-1])
             job.end_of(0)
 
     @unittest.skipUnless(

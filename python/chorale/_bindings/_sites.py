@@ -36,6 +36,7 @@ class Options(ctypes.Structure):
         ("peers", c_char_p),
         ("start", c_void_p),
         ("start_step", c_uint64),
+        ("start_note", c_char_p),
         ("deadline", c_double),
         ("patience", c_double),
     ]
@@ -76,23 +77,26 @@ def seconds(option: str, text: str) -> float:
     return value.value
 
 
+def _padded(note: bytes) -> bytes:
+    return note.ljust(NOTE_BYTES, b"\0")
+
+
 class Handle:
     """An open site. The keywords are the fields of chorale_site_options."""
 
-    def __init__(self, **fields: str | float | None) -> None:
-        options = Options(ctypes.sizeof(Options))
+    def __init__(self, start_note: bytes, **fields: str | float | None) -> None:
+        options = Options(ctypes.sizeof(Options), start_note=_padded(start_note))
         for name, value in fields.items():
             setattr(options, name, value.encode() if isinstance(value, str) else value)
         self._site = c_void_p()
         self.waits_for = ""  # a sentence about the latest call of next() that returned None
         chorale._check(_declared().chorale_site_open(options, self._site))
 
-    def next(self, model: int, note: bytes | None, wait_s: float) -> Round | None:
+    def next(self, model: int, note: bytes, wait_s: float) -> Round | None:
         """Hand the model in, and return the next round, or None if that has not begun in time."""
         library = _declared()
         round_ = Round(ctypes.sizeof(Round))
-        padded = note and note.ljust(NOTE_BYTES, b"\0")
-        status = library.chorale_site_next(self._site, model, padded, wait_s, round_)
+        status = library.chorale_site_next(self._site, model, _padded(note), wait_s, round_)
         if status == _AGAIN:
             self.waits_for = library.chorale_error().decode(errors="replace")
             return None

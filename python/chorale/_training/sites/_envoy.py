@@ -15,7 +15,7 @@ from ._rates import Point
 
 # The site's other ranks hear from rank 0 this often, so that their collectives do not time out.
 _WAIT_S = 5.0
-_NOTE = struct.Struct("<QQQdq")
+_NOTE = struct.Struct("<QQIQdq")
 NO_INPUTS = 1 << 32  # No checksum has this value.
 
 
@@ -24,15 +24,16 @@ class Note(NamedTuple):
 
     steps: int  # those of its script's loop
     inputs: int  # the checksum of the first inputs of its process, or NO_INPUTS
+    frozen: int  # the checksum of its frozen parameters, when its process joined the job
     furthest: Point
 
     def packed(self) -> bytes:
-        return _NOTE.pack(self.steps, self.inputs, *self.furthest)
+        return _NOTE.pack(self.steps, self.inputs, self.frozen, *self.furthest)
 
 
 def _unpacked(data: bytes) -> Note:
-    steps, inputs, *furthest = _NOTE.unpack_from(data)
-    return Note(steps, inputs, Point(*furthest))
+    steps, inputs, frozen, *furthest = _NOTE.unpack_from(data)
+    return Note(steps, inputs, frozen, Point(*furthest))
 
 
 class News(NamedTuple):
@@ -52,9 +53,12 @@ def _named(sites: list[int]) -> str:
 
 
 class Envoy:
-    """Creating it begins the search for the other sites. The model has made `steps` steps."""
+    """Creating it begins the search for the other sites.
 
-    def __init__(self, context: Context, model: Model, steps: int) -> None:
+    The model has made `steps` steps. If the job begins from it, the others receive `note` with it.
+    """
+
+    def __init__(self, context: Context, model: Model, steps: int, note: Note) -> None:
         settings = context.settings
         sites = settings.sites
         assert sites
@@ -81,11 +85,13 @@ class Envoy:
             peers=sites.peers,
             start=self._flat.data_ptr(),
             start_step=steps,
+            start_note=note.packed(),
             patience=sites.patience_s,
         )
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
         self._has_warned_of_inputs = False
+        self._has_warned_of_frozen = False
         self._say(
             f"site {sites.number} of {sites.count} trains {model.count:,} parameters with "
             f"{settings.method}, and sends {settings.chosen_wire() or 'f32'} over TCP"
@@ -112,6 +118,7 @@ class Envoy:
         self._tell_changes(round_)
         notes = self._notes_of_others()
         self._warn_of_equal_inputs(own, notes)
+        self._warn_of_other_frozen_parameters(own, notes)
         living = {site: notes[site] for site in round_.living_sites() if site in notes}
         living[self._sites.number] = own
         nearest = max(living, key=lambda site: living[site].steps)
@@ -145,6 +152,11 @@ class Envoy:
         number = self._sites.number
         living = round_.living_sites()
         when = f"step {round_.step} of {self._context.settings.steps}"
+        if round_.donor >= 0 and self._living is not None:
+            self._context.warn(
+                "the job has continued without this site, which was cut off or too slow to answer: "
+                "if neither its network nor its host has failed, raise --site-timeout"
+            )
         if round_.donor >= 0:
             self._say(f"site {number} has joined at {when}, with the model of site {round_.donor}")
         elif self._living is None:
@@ -174,4 +186,14 @@ class Envoy:
             self._context.warn(
                 f"this site's first batch equals that of {_named(equal)}, so they probably train "
                 "on the same batches: give each site its own seed or data"
+            )
+
+    def _warn_of_other_frozen_parameters(self, own: Note, notes: dict[int, Note]) -> None:
+        """This is no error, because a script may update them itself, as for a moving average."""
+        others = [site for site, note in notes.items() if note.frozen != own.frozen]
+        if others and not self._has_warned_of_frozen:
+            self._has_warned_of_frozen = True
+            self._context.warn(
+                f"this site's frozen parameters differ from those of {_named(others)} and are not "
+                "exchanged, so the sites train different models: give all sites the same values"
             )

@@ -7,16 +7,17 @@ from typing import Any, Iterator, Sequence
 import torch
 import torch.distributed as dist
 from torch import Tensor
-from torch.nn import Module, ModuleList
+from torch.nn import Module, ModuleList, Parameter
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.optim import Optimizer
 
 from ... import Error
 from ..context._claims import parameters_of
-from ..model._replica import Replica, assign, flatten, optimized, unflatten
+from ..model._replica import Replica, assign, checksum, flatten, optimized, unflatten
 from ..model._sharded import is_sharded
 
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
+_COMPARED_ELEMENTS = 1024  # of each frozen parameter
 
 
 def site_size() -> int:
@@ -67,9 +68,26 @@ class Model:
         self._group = trained[0].process_group if trained else None
         if any(model.process_group.size() != site_size() for model in trained):
             raise Error("--sites: DDP's group is not the whole site: remove its process_group")
+        self._models = models
+        self._shared = shared
         self._works: list[Any] = []
+        self.frozen_checksum = self._checksum_of_frozen()
         self.count = sum(self._replica.sizes)
         self.statistics_count = sum(tensor.numel() for tensor in self.statistics())
+
+    def _checksum_of_frozen(self) -> int:
+        """Subclasses, such as quantized weights, need not have their values in plain memory."""
+        frozen = [each for each in self._replica.model.parameters() if id(each) not in self._shared]
+        plain = [each for each in frozen if type(each) is Parameter and not each.is_meta]
+        dense = [each.detach() for each in plain if each.layout == torch.strided]
+        return checksum(*(each.flatten()[:_COMPARED_ELEMENTS] for each in dense))
+
+    def check_parameters(self) -> None:
+        if not _shared_ids(self._replica.optimizer, self._models) <= self._shared:
+            raise Error(
+                "--sites: a parameter was added or unfrozen after the first step, so the sites "
+                "would not exchange it: let it be trainable in the first step"
+            )
 
     def identity(self) -> int:
         return self._replica.signature()

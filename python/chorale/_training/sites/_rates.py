@@ -32,17 +32,20 @@ class Point(NamedTuple):
     last_epoch: int = NO_SCHEDULER  # the scheduler's count
 
 
+def _groups_of(scheduler: Any) -> Any:
+    return getattr(getattr(scheduler, "optimizer", None), "param_groups", None)
+
+
 def _scheduler_of(optimizer: Optimizer) -> Any:
     """Return the scheduler that the script steps, if there is one that can step without a score.
 
-    An optimizer does not refer to its schedulers. They refer to it directly or by their __dict__.
+    An optimizer does not refer to its schedulers. A scheduler's own optimizer can be a wrapper with
+    the same parameter groups, as under Accelerate.
     """
     kinds = (lr_scheduler.StepLR.__base__, lr_scheduler.ReduceLROnPlateau)
-    near = gc.get_referrers(optimizer)
-    near += gc.get_referrers(*(each for each in near if type(each) is dict))
     # isinstance() would run the code of proxy objects.
-    found = {id(each): each for each in near if issubclass(type(each), kinds)}
-    schedulers = [each for each in found.values() if getattr(each, "optimizer", None) is optimizer]
+    found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
+    schedulers = [each for each in found if _groups_of(each) is optimizer.param_groups]
     parts = {id(part) for each in schedulers for part in getattr(each, "_schedulers", ())}
     outermost = [each for each in schedulers if id(each) not in parts]
     if len(outermost) != 1 or isinstance(outermost[0], lr_scheduler.ReduceLROnPlateau):
@@ -67,19 +70,30 @@ class Rates:
     def lags(self) -> bool:
         return self.position < self.furthest.position
 
+    def _point(self, position: int) -> Point:
+        count = self._scheduler.last_epoch if self._scheduler else NO_SCHEDULER
+        return Point(position, self._own_rate(), count)
+
+    def resumed_point(self) -> Point:
+        """Return the point of the script's first step, unless that is the schedule's beginning."""
+        return self._point(self.position + 1) if self.position > 0 else Point()
+
     def note_step(self) -> None:
         self.position += 1
         if not self.lags():
-            count = self._scheduler.last_epoch if self._scheduler else NO_SCHEDULER
-            self.furthest = Point(self.position, self._own_rate(), count)
+            self.furthest = self._point(self.position)
 
-    def begin_round(self, step: int, furthest: Point, has_joined: bool) -> None:
-        """Right after all sites have been restarted, none has reported a point yet."""
+    def begin_round(self, step: int, steps: int, furthest: Point, has_joined: bool) -> None:
+        """No point is known if all other sites have just joined too, and have reported none."""
         must_advance = has_joined or self.is_lost
         self.furthest = furthest
         self.is_lost = has_joined and furthest.position == 0 and self.position < step
         if must_advance:
             self._advance_to(step)
+        # A faster site may already have reported the end of this very round.
+        is_level = step <= self.position < furthest.position <= step + steps
+        if is_level:
+            self.furthest = Point()
 
     def _advance_to(self, step: int) -> None:
         """Let the present call of step() be the job's step with this number, if possible."""

@@ -176,11 +176,13 @@ class Site:
     # ---- rounds ----
 
     def _ask_envoy(self, ends_round: bool) -> News | None:
+        note = Note(self.steps, self._inputs, self._model.frozen_checksum, self._rates.furthest)
         if self._envoy is None:
-            self._envoy = Envoy(self._context, self._model, self._job_steps)
+            first_note = note._replace(furthest=self._rates.resumed_point())
+            self._envoy = Envoy(self._context, self._model, self._job_steps, first_note)
         elif ends_round:
             self._envoy.end_round()
-        return self._envoy.await_round(Note(self.steps, self._inputs, self._rates.furthest))
+        return self._envoy.await_round(note)
 
     def _hear_rank_0(self, ends_round: bool) -> News | None:
         """This is collective. After an error, only rank 0 prints it."""
@@ -204,6 +206,7 @@ class Site:
         return News(step, steps, bool(has_joined), bool(keeps_gradient), nearest, most_steps, point)
 
     def _begin_round(self) -> News:
+        self._model.check_parameters()
         news = self._hear_rank_0(ends_round=True)
         while news is None:
             news = self._hear_rank_0(ends_round=False)
@@ -213,7 +216,7 @@ class Site:
         if news.steps == 0:
             self._end_job(news)
             return news
-        self._rates.begin_round(news.step, news.furthest, news.has_joined)
+        self._rates.begin_round(news.step, news.steps, news.furthest, news.has_joined)
         if not self._rates.is_lost:
             self._warn_if_rate_is_held(news)
         return news
