@@ -361,6 +361,23 @@ class Restarts(Case):
             self.assertLess(len(rates), 3 * STEPS / 4)
             self.assertEqual(rates, [PEAK_RATE * share for share in shares])
 
+    def test_it_also_keeps_the_rate_that_the_site_has_borrowed(self):
+        script = functools.partial(train, scheduler=False, resumes=True)
+        with Sites(2, script, LOCAL, STEPS) as job:
+            job.begin_held()
+            job.kill(1)
+            job.hurry([0], STEPS // 2)
+            job.start(1)
+            job.await_output(1, JOINED)
+            job.await_steps([1], 16)
+            for site in range(2):
+                job.kill(site)
+            (job.folder / "checkpoint0").unlink()
+            job.run()
+            for rates in rates_of(job, 0, life=1), rates_of(job, 1, life=2):
+                self.assertLess(max(rates), PEAK_RATE / 2)
+                self.assertGreater(min(rates), 0)
+
     def test_a_site_that_comes_after_the_end_founds_no_job(self):
         with Sites(2, functools.partial(train, steps=8), LOCAL, 8) as job:
             job.run()

@@ -20,7 +20,7 @@ plain Python values, which torch.load() accepts by default:
 
 A method of the catalogue adds "live", "live_sum" and "equal" (methods/_catalogue_state.py). A
 method in Python adds "python" and "pending" (methods/_worker_state.py). The entry of a site has no
-vectors, but adds "job_steps" and "position" (sites/_site.py).
+vectors, but adds "job_steps", "position" and "borrowed" (sites/_site.py).
 
 Layout 1 has no number, is under the state's key "chorale", and has only "steps", "rates" and
 "vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole

@@ -1,7 +1,7 @@
 """Passes the optimizer steps of a site's script to the session's Site, and nothing else.
 
 An optimizer's state_dict() gets an entry of checkpoints/_checkpoint.py that has only the site's
-counts of steps.
+Progress.
 """
 
 from __future__ import annotations
@@ -52,17 +52,20 @@ def _state_dict(original: Callable, optimizer: Optimizer) -> dict:
     return _checkpoint.insert(state, entry, session.context.rank())
 
 
+def _progress_in(entry: dict) -> Progress:
+    """The entry of an ordinary job has only the steps."""
+    steps = entry["steps"]
+    stored = {field: entry[field] for field in Progress._fields if field in entry}
+    return Progress(steps, job_steps=steps, position=steps)._replace(**stored)
+
+
 def _load_state_dict(original: Callable, optimizer: Optimizer, state_dict: dict) -> None:
     session = _session.current()
     if session.site is None:
         original(optimizer, state_dict)
         return
     plain_state, entry = _checkpoint.split(state_dict, session.context.rank())
-    # The entry of an ordinary job has only the steps.
-    counts: list[Any] = []
-    if entry:
-        counts = [entry.get(field, entry["steps"]) for field in Progress._fields]
-    session.site.note_load(optimizer, Progress(*counts))
+    session.site.note_load(optimizer, _progress_in(entry) if entry else Progress())
     original(optimizer, plain_state)
 
 

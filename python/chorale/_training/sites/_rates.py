@@ -70,12 +70,17 @@ class Rates:
     def lags(self) -> bool:
         return self.position < self.furthest.position
 
+    def borrowed(self) -> tuple:
+        return tuple(self.furthest) if self.lags() else ()
+
     def _point(self, position: int) -> Point:
         count = self._scheduler.last_epoch if self._scheduler else NO_SCHEDULER
         return Point(position, self._own_rate(), count)
 
     def resumed_point(self) -> Point:
-        """Return the point of the script's first step, unless that is the schedule's beginning."""
+        """Return the furthest point that the script's checkpoint knows."""
+        if self.lags():
+            return self.furthest
         return self._point(self.position + 1) if self.position > 0 else Point()
 
     def note_step(self) -> None:

@@ -37,6 +37,7 @@ class Progress(NamedTuple):
     steps: int = 0  # of the script's loop
     job_steps: int = 0  # of the model
     position: int = 0  # of the learning-rate schedule
+    borrowed: tuple = ()  # the fields of the Point whose rate the site has borrowed, if any
 
 
 class Site:
@@ -91,7 +92,9 @@ class Site:
 
     def progress_of(self, optimizer: Optimizer) -> Progress:
         if optimizer is self._optimizer:
-            return Progress(self.steps, self._job_steps, self._rates.position)
+            return Progress(
+                self.steps, self._job_steps, self._rates.position, self._rates.borrowed()
+            )
         return self._loaded.get(optimizer, Progress())
 
     def trains_with(self, optimizer: Optimizer) -> bool:
@@ -133,9 +136,10 @@ class Site:
     ) -> Any:
         self._optimizer = optimizer
         self.has_begun = True
-        self.steps, self._job_steps, position = self._loaded.get(optimizer, Progress())
+        self.steps, self._job_steps, position, borrowed = self._loaded.get(optimizer, Progress())
         self._model = _model.Model(self._spec, optimizer, self._models, self._first_module)
         self._rates = Rates(optimizer, position, is_ahead=position > self.steps)
+        self._rates.furthest = Point(*borrowed)
         try:
             news = self._begin_round()
             has_steps_to_spare = position < news.step
