@@ -80,7 +80,7 @@ class Model:
         frozen = [each for each in self._replica.model.parameters() if id(each) not in self._shared]
         plain = [each for each in frozen if type(each) is Parameter and not each.is_meta]
         dense = [each.detach() for each in plain if each.layout == torch.strided]
-        return checksum(*(each.flatten()[:_COMPARED_ELEMENTS] for each in dense))
+        return checksum(*(each.flatten()[:_COMPARED_ELEMENTS].clone() for each in dense))
 
     def check_parameters(self) -> None:
         if not _shared_ids(self._replica.optimizer, self._models) <= self._shared:
