@@ -228,8 +228,9 @@ class Restarts(Case):
                 self.assert_has_learnt(self.restart_each_site(job))
                 self.assertLess(max(rates_of(job, 2, life=1)), PEAK_RATE / 2)
 
-    def test_a_scheduler_that_steps_once_per_epoch_is_off_by_at_most_a_round(self):
-        with Sites(2, functools.partial(train, epoch=50), LOCAL, STEPS) as job:
+    def test_a_scheduler_that_steps_once_per_epoch_lags_by_at_most_a_round(self):
+        """An epoch has whole rounds, because a site can hear of the present round's last rate."""
+        with Sites(2, functools.partial(train, epoch=15 * PERIOD), LOCAL, STEPS) as job:
             job.begin_held()
             job.kill(1)
             job.await_steps([0], 15)
@@ -238,8 +239,7 @@ class Restarts(Case):
             job.finish()
             theirs = rates_of(job, 0, life=0)
             for before_end, rate in enumerate(reversed(rates_of(job, 1, life=1)), 1):
-                a_round_later = min(-before_end + PERIOD, -1)
-                self.assertGreaterEqual(rate, theirs[a_round_later] - 1e-12)
+                self.assertGreaterEqual(rate, theirs[-before_end] - 1e-12)
                 self.assertLessEqual(rate, theirs[-before_end - PERIOD] + 1e-12)
 
     def test_a_checkpoint_does_not_replace_the_joined_model(self):
