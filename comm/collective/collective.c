@@ -344,7 +344,9 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     c->traffic = (struct collective_traffic){0};
     collective_link(c);
     comm->moved = true;
+    const uint64_t began_ns = comm_issue_begin(comm);
     const enum status status = executor_start(c);
+    comm_issue_end(comm, began_ns);
     return status < 0 ? comm_fail(comm, status) : STATUS_OK;
 }
 

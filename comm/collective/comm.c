@@ -161,7 +161,10 @@ enum status comm_progress(struct comm *comm, bool *moved)
 {
     *moved = false;
     TRY(comm_failed(comm));
+    const uint64_t began_ns = comm_issue_begin(comm);
     const enum status status = progress_once(comm, moved);
+    if (*moved)
+        comm_issue_end(comm, began_ns);
     if (status < 0) {
         (void)comm_fail(comm, status);
         (void)!mail_flush(&comm->calls.mail); /* send queued messages, so peers learn of a mismatched call */
@@ -621,6 +624,18 @@ struct comm_totals comm_totals(const struct comm *comm)
                                 .infinite = atomic_load(&totals->infinite),
                                 .nan = atomic_load(&totals->nan),
                                 .flushed = atomic_load(&totals->flushed)};
+}
+
+void comm_measure_issuing(struct comm *comm)
+{
+    comm_enter(comm);
+    comm->measures_issuing = true;
+    comm_leave(comm);
+}
+
+double comm_issue_seconds(const struct comm *comm)
+{
+    return (double)atomic_load(&comm->issue_ns) * 1e-9;
 }
 
 void comm_set_deadline(struct comm *comm, double seconds)

@@ -84,6 +84,11 @@ struct comm_totals {
     uint64_t bytes_sent, infinite, nan, flushed;
 };
 struct comm_totals comm_totals(const struct comm *comm);
+/* Start to measure the time that this worker's threads spend on messages: starting collectives, and every poll that
+ * has made progress. Idle polls and sleeps do not count. With vectors on a device, this is the time for issuing copies,
+ * kernels, events and sends. With vectors in host memory, it includes the copies and reductions themselves. */
+void comm_measure_issuing(struct comm *comm);
+double comm_issue_seconds(const struct comm *comm);        /* the total so far; any thread may ask, without a wait */
 void comm_set_deadline(struct comm *comm, double seconds); /* replaces the request's; must be positive */
 
 /* Allocate a zeroed, page-aligned vector. Workers of one node can read it without a copy if they share memory.

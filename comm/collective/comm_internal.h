@@ -5,6 +5,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "base/clock.h"
 #include "comm/collective/calls.h"
 
 struct comm {
@@ -26,7 +27,21 @@ struct comm {
     uint64_t progressed_ns, checked_ns; /* times of the last progress and the last deadline check */
     enum status status;                 /* the first failure, which all later calls return */
     char message[1024];
+    bool measures_issuing;     /* see comm_measure_issuing() */
+    _Atomic uint64_t issue_ns; /* readers need no lock */
 };
+
+/* These two enclose work that counts for comm_issue_seconds(). They require the lock. */
+static inline uint64_t comm_issue_begin(const struct comm *comm)
+{
+    return comm->measures_issuing ? clock_ns() : 0;
+}
+
+static inline void comm_issue_end(struct comm *comm, uint64_t began_ns)
+{
+    if (comm->measures_issuing)
+        atomic_fetch_add_explicit(&comm->issue_ns, clock_ns() - began_ns, memory_order_relaxed);
+}
 
 /* Return the stored failure, or STATUS_OK. */
 static inline MUST_CHECK enum status comm_failed(const struct comm *comm)

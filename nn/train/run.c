@@ -327,13 +327,13 @@ static enum status run_step(struct trainer *trainer, struct run *run, uint64_t s
 static enum status run_steps(struct trainer *trainer, struct run *run)
 {
     const uint64_t timed_from = first_timed_step(trainer);
-    struct worker_time start = {NAN, NAN, NAN};
+    struct worker_time start = {NAN, NAN, NAN, NAN};
     for (uint64_t step = trainer->first; step < trainer->steps && !run->halted; step++) {
         if (step == trainer->first || step == timed_from)
-            start = trainer_time_since((struct worker_time){0});
+            start = trainer_time_start(trainer);
         TRY(run_step(trainer, run, step));
     }
-    run->used = trainer_time_since(start);
+    run->used = trainer_time_since(trainer, start);
     return STATUS_OK;
 }
 
@@ -360,7 +360,7 @@ static uint64_t next_pause(const struct trainer *trainer, uint64_t steps)
 
 static enum status run_live(struct trainer *trainer, struct run *run)
 {
-    const struct worker_time start = trainer_time_since((struct worker_time){0});
+    const struct worker_time start = trainer_time_start(trainer);
     struct matchmaker_pause pause = {.steps = trainer->first};
     while (pause.steps < trainer->steps && !run->halted) {
         TRY(live_run(trainer, next_pause(trainer, pause.steps), &pause));
@@ -370,7 +370,7 @@ static enum status run_live(struct trainer *trainer, struct run *run)
         if (!run->halted)
             TRY(live_leave_pause(trainer));
     }
-    run->used = trainer_time_since(start);
+    run->used = trainer_time_since(trainer, start);
     return STATUS_OK;
 }
 

@@ -170,17 +170,18 @@ static json_t *add_moved(json_t *object, const struct trainer *trainer)
 
 static json_t *add_machine(json_t *object, const struct trainer *trainer, const struct worker_time *used)
 {
-    json_t *wall = json_array(), *run = json_array(), *wait = json_array();
+    json_t *wall = json_array(), *run = json_array(), *wait = json_array(), *issue = json_array();
     for (int r = 0; r < job_size(trainer->job); r++) {
         (void)json_array_append_new(wall, json_number(used[r].wall_s));
         (void)json_array_append_new(run, json_number(used[r].run_s));
         (void)json_array_append_new(wait, json_number(used[r].wait_s));
+        (void)json_array_append_new(issue, json_number(used[r].issue_s));
     }
+    json_t *processor = json_pack("{so so so so}", "wall_s", wall, "run_s", run, "wait_s", wait, "issue_s", issue);
     return JSON_EXTEND(object, {"host", json_string(job_host(trainer->job))}, {"versions", summary_versions(trainer)},
                        {"placement", json_incref(trainer->request->placement)},
                        {"workers_per_card", count_or_null((uint64_t)trainer->workers_per_gpu)},
-                       {"device_memory_bytes", count_or_null(device_memory_bytes(trainer))},
-                       {"processor", json_pack("{so so so}", "wall_s", wall, "run_s", run, "wait_s", wait)});
+                       {"device_memory_bytes", count_or_null(device_memory_bytes(trainer))}, {"processor", processor});
 }
 
 /* Return quantile `q` of the sorted times in milliseconds, without interpolation. */

@@ -616,10 +616,19 @@ bool trainer_statistics_due(const struct trainer *trainer, uint64_t step)
     return trainer_epoch_ends(trainer, step) && !trainer_defers_statistics(trainer);
 }
 
-struct worker_time trainer_time_since(struct worker_time start)
+struct worker_time trainer_time_start(const struct trainer *trainer)
+{
+    comm_measure_issuing(trainer->request->comm);
+    return trainer_time_since(trainer, (struct worker_time){0});
+}
+
+struct worker_time trainer_time_since(const struct trainer *trainer, struct worker_time start)
 {
     struct processor_time now;
     clock_processor(&now);
     const double wait_s = now.wait_s - start.wait_s; /* can be negative, as exited threads drop out of the total */
-    return (struct worker_time){clock_seconds() - start.wall_s, now.run_s - start.run_s, wait_s < 0 ? 0 : wait_s};
+    return (struct worker_time){.wall_s = clock_seconds() - start.wall_s,
+                                .run_s = now.run_s - start.run_s,
+                                .wait_s = wait_s < 0 ? 0 : wait_s,
+                                .issue_s = comm_issue_seconds(trainer->request->comm) - start.issue_s};
 }

@@ -123,11 +123,12 @@ bool trainer_defers_statistics(const struct trainer *trainer); /* they are avera
 /* True if running statistics that are averaged at all are averaged right after `step`. */
 bool trainer_statistics_due(const struct trainer *trainer, uint64_t step);
 
-/* A worker's elapsed time, CPU time, and time spent waiting for a CPU. */
+/* A worker's elapsed time, CPU time, time spent waiting for a CPU, and time spent issuing messages (comm.h). */
 struct worker_time {
-    double wall_s, run_s, wait_s;
+    double wall_s, run_s, wait_s, issue_s;
 };
-struct worker_time trainer_time_since(struct worker_time start);
+struct worker_time trainer_time_start(const struct trainer *trainer);
+struct worker_time trainer_time_since(const struct trainer *trainer, struct worker_time start);
 
 /* ---- steps.c ---- */
 

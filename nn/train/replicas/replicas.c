@@ -422,7 +422,7 @@ static enum status begin(struct replicas *replicas)
 enum status replicas_train(struct replicas *replicas, const struct meetings *meetings, bool *halted)
 {
     struct trainer *trainer = &replicas->trainer;
-    const struct worker_time start = trainer_time_since((struct worker_time){0});
+    const struct worker_time start = trainer_time_start(trainer);
     json_t *summary = NULL;
     replicas->meetings = meetings;
     TRY(begin(replicas));
@@ -438,7 +438,7 @@ enum status replicas_train(struct replicas *replicas, const struct meetings *mee
             return halt(replicas, step + 1);
     }
     TRY(finish(replicas));
-    const struct worker_time used = trainer_time_since(start);
+    const struct worker_time used = trainer_time_since(trainer, start);
     const enum status status = summary_write(trainer, &used, &summary);
     json_decref(summary);
     return status >= 0 && trainer->settings->save != NULL ? replicas_save_model(replicas) : status;

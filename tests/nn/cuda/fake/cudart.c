@@ -57,6 +57,8 @@ static void set_word(const char *word)
         settings.driver = (int)value;
     else if (IS("capability="))
         settings.capability = (int)value;
+    else if (IS("call-us="))
+        settings.call_us = value;
     else if (IS("drop="))
         settings.drop = value;
     else if (IS("megabytes="))
@@ -507,10 +509,19 @@ static bool is_captured(const struct stream *stream)
     return captured;
 }
 
+/* Call this without the lock, because the driver serves other threads during a call. */
+static void count_call(void)
+{
+    calls++;
+    if (fake_settings()->call_us > 0)
+        clock_sleep_ns(settings.call_us * 1000);
+}
+
 cudaError_t fake_enqueue(cudaStream_t stream, const struct fake_work *work)
 {
     const bool idle = fake_settings()->idle && __atomic_fetch_add(&pieces, 1, __ATOMIC_RELAXED) >= settings.idle_after;
-    calls += !is_captured(stream_of(stream));
+    if (!is_captured(stream_of(stream)))
+        count_call();
     if (idle) {
         work->release(work->argument);
         return cudaSuccess;
@@ -1065,7 +1076,7 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
     (void)flags;
     cudaError_t code = cudaSuccess;
     struct event *of = event_of(event);
-    calls++;
+    count_call();
     (void)pthread_mutex_lock(&lock);
     if (of == NULL)
         code = cudaErrorInvalidResourceHandle;
@@ -1133,8 +1144,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream)
     if (known(stream_of(stream)) && stream_of(stream)->gpu == of->gpu)
         code = record(of, stream_of(stream));
     marks += of->marks_steps;
-    calls++;
     (void)pthread_mutex_unlock(&lock);
+    count_call();
     return set_error(code);
 }
 
@@ -1145,8 +1156,9 @@ cudaError_t cudaEventQuery(cudaEvent_t event)
     if (!happened(of))
         do_some();
     const bool ready = happened(of);
-    calls += ready;
     (void)pthread_mutex_unlock(&lock);
+    if (ready)
+        count_call();
     return ready ? cudaSuccess : set_error(cudaErrorNotReady);
 }
 
@@ -1283,8 +1295,8 @@ cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream)
     if (code == cudaSuccess)
         code = copy_tasks(&of->tasks, &graph_of(executable)->tasks);
     graphs++;
-    calls++;
     (void)pthread_mutex_unlock(&lock);
+    count_call();
     return set_error(code);
 }
 

@@ -30,6 +30,7 @@
  *     report-captures at exit, print the step of the last graph capture, counted from 0
  *     report-calls    at exit, print the number of calls, and of stream synchronisations. A call is a copy, a launch of
  *                     a kernel or graph, an event's recording, a stream's wait, or a query that succeeds
+ *     call-us=N       each such call takes N microseconds
  *     idle[=N]        run only the first N copies, kernels, convolutions or products; device memory starts as zeros
  */
 #ifndef CHORALE_TESTS_NN_CUDA_FAKE_H
@@ -41,7 +42,7 @@
 #include <stdint.h>
 
 struct fake_settings {
-    uint64_t seed, drop, megabytes, fail, import, zeros, launches, idle_after;
+    uint64_t seed, drop, megabytes, fail, import, zeros, launches, idle_after, call_us;
     int gpus, driver, capability, first;
     bool refuse_capture, report_captures, report_calls, idle, clobber;
 };
