@@ -210,6 +210,15 @@ static void note_trust(struct run *run, const char *library, const struct trust 
     text_release(&line);
 }
 
+static void note_drift(struct run *run, const char *name)
+{
+    struct text line = {0};
+    text_addf(&line, "# chorale train would reject %s, because its sums can round differently on each worker\n", name);
+    if (strstr(text_string(&run->notes), text_string(&line)) == NULL)
+        text_add(&run->notes, text_string(&line));
+    text_release(&line);
+}
+
 /* Name a much faster way of exact training than the fastest row on the most workers. */
 static enum status note_better(struct run *run, const struct sim_train_request *request)
 {
@@ -376,6 +385,8 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
     if (!run->json) {
         const struct trust trust = trust_of_training(&request, &result);
         note_trust(run, result.library, &trust);
+        if (result.could_drift)
+            note_drift(run, name);
         if (is_synchronous(spec) && run->model.shards == 1 && layout->workers >= run->hinted) {
             run->hinted_s = layout->workers > run->hinted ? result.step_s : fmin(run->hinted_s, result.step_s);
             run->hinted = layout->workers;

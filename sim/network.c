@@ -100,6 +100,9 @@ static enum status simulate(struct network *network, const struct act *act, stru
     request.out_of_place = outcome->pattern.out_of_place;
     TRY(plan_shape(network->plan, act, outcome->pattern.count, &shape));
     TRY_TO(done, traffic_check_exchange(network->plan, act, shape, request.wire));
+    const bool has_equal_bits = shape->workers == 1 || (shape->traits & TRAIT_EQUAL_BITS) != 0;
+    if (outcome->pattern.carrier->averages && !has_equal_bits)
+        network->could_drift = true;
     if (is_evened(shape, count))
         count += (shape->chunks - count % shape->chunks) % shape->chunks;
     status = sim_schedule(&request, shape, count, sizeof(float), outcome->before_s, outcome->after_s, &outcome->result);

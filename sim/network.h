@@ -15,6 +15,7 @@ struct network {
     double *free_s;           /* when each worker's latest exchange ends; the ports' times follow */
     uint64_t *sent;           /* bytes that each worker has sent; the caller may reset them */
     struct sim_result totals; /* only events, engines, messages and bytes are set */
+    bool could_drift;         /* see struct sim_train_result */
     /* An allreduce starts when the last worker's input is ready. Set this if inputs come at random times, because no
      * exchange would repeat otherwise. Exchanges over a graph are not affected. */
     bool aligns;

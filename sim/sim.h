@@ -126,12 +126,14 @@ struct sim_train_result {
     double slowest_steps_per_s;
     double others_steps_per_s;  /* the mean over all workers but the slowest; NaN for one worker */
     size_t bytes_sent_per_step; /* see algos/plan/traffic.h; includes the warm-up if request.steps is set */
+    double messages_per_step;   /* sent, as a mean over the workers; 0 for a library, a gathering or deaths */
     uint64_t counted_steps;     /* the means cover this many steps */
     double run_s;               /* if request.steps is set, the end of the run after the method's final acts */
     struct cycle cycle;         /* of the method */
     const char *library;        /* "nccl" or "mpi" if the method exchanges by one, else NULL */
     size_t bucket_bytes;        /* of the largest bucket, as f32 */
     bool asynchronous;          /* the method has a gathering */
+    bool could_drift;           /* an allreduce lacks TRAIT_EQUAL_BITS, so real workers would reject it */
     struct sim_result totals;   /* for the whole run, until the last worker finishes */
 };
 enum status sim_train(const struct sim_train_request *request, struct sim_train_result *result) MUST_CHECK;

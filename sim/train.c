@@ -20,6 +20,7 @@ struct sample {
     uint64_t warmup, counted;
     double *elapsed_s; /* each worker's time for the counted steps */
     double exposed_s;  /* in all counted steps, as a mean over the workers */
+    size_t messages;   /* of all workers, in the counted steps */
 };
 
 static enum status choose_steps(const struct training *training, struct sample *sample)
@@ -70,11 +71,13 @@ static enum status measure(struct training *training, struct sample *sample)
     for (size_t r = 0; r < training->workers; r++)
         sample->elapsed_s[r] = -training->clock_s[r];
     const double before_s = backlog_s(training);
+    const size_t messages_before = training->network.totals.messages;
     training->waited_s = 0;
     if (training->request->steps == 0)
         training->bytes = training->byte_steps = 0;
     for (uint64_t step = 0; step < sample->counted; step++)
         TRY(training_step(training, sample->warmup + step));
+    sample->messages = training->network.totals.messages - messages_before;
     /* A network that is slightly too slow falls behind for many steps before a worker has to wait. In the steady state,
      * that growth of the backlog is exposed too. */
     const double growth_s = training->request->steps == 0 ? backlog_s(training) - before_s : 0;
@@ -127,6 +130,7 @@ static void report(const struct training *training, const struct sample *sample,
     result->step_s = result->compute_s + result->exposed_s;
     result->images_per_s = (double)training->workers * request->batch * fmax(1, request->accumulate) / result->step_s;
     result->efficiency = training->compute_s / result->step_s;
+    result->messages_per_step = (double)sample->messages / (double)(sample->counted * training->workers);
     if (training->byte_steps > 0)
         result->bytes_sent_per_step = (training->bytes + training->byte_steps / 2) / training->byte_steps;
     report_workers(training, sample, result);
@@ -205,6 +209,7 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
     result->images_per_s *= fmax(1, request->profile->shards);
+    result->could_drift = training.network.could_drift;
     result->asynchronous = training.plan->gathering != NULL;
     result->totals.events = training.network.totals.events; /* also after a refusal */
     result->totals.wall_s = clock_seconds() - wall_s;

@@ -117,6 +117,18 @@ json_t *trust_json(const struct trust *trust)
                        {"unmeasured", json_name(trust->unmeasured)});
 }
 
+/* With --shards, the layout holds the workers of only one shard, and the result is null. */
+static json_t *nodes_json(const struct sim_train_request *request)
+{
+    if (request->network.layout == NULL || request->profile->shards > 1)
+        return json_null();
+    struct text nodes = {0};
+    layout_describe(request->network.layout, &nodes);
+    json_t *value = json_string(text_string(&nodes));
+    text_release(&nodes);
+    return value;
+}
+
 json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result)
 {
     const struct trust trust = trust_of_training(request, result);
@@ -133,11 +145,14 @@ json_t *training_json(const struct sim_train_request *request, const char *name,
         {"others_steps_per_s", json_number(result->others_steps_per_s)},
         {"run_s", request->steps > 0 ? json_number(result->run_s) : json_null()},
         {"bytes_sent_per_step", json_count((uint64_t)result->bytes_sent_per_step)},
+        {"messages_per_step", result->messages_per_step > 0 ? json_number(result->messages_per_step) : json_null()},
         {"counted_steps", json_count(result->counted_steps)}, {"cycle_start", json_count(result->cycle.start)},
         {"cycle_period", json_count(result->cycle.period)}, {"accumulate", json_integer(request->accumulate)},
         {"whole_tensors", json_boolean(request->tensors > 0)}, {"seed", json_count(request->seed)},
         {"batch", json_integer(request->batch)}, {"shards", json_integer(shards)},
         {"bucket_bytes", request->bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(request->bucket)},
         {"tiny_buckets", json_string(request->joins_tiny ? "join" : "keep")},
-        {"overlap", json_string(request->overlap ? "bucket" : "none")}, {"trust", trust_json(&trust)});
+        {"overlap", json_string(request->overlap ? "bucket" : "none")}, {"trust", trust_json(&trust)},
+        {"nodes", nodes_json(request)}, {"on_gpu", json_boolean(!request->profile->cpu)},
+        {"trainable", json_boolean(!result->could_drift)});
 }
