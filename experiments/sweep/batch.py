@@ -21,11 +21,13 @@ from chorale._common.text import plural
 
 from . import defaults, rows, slurm
 from .job import CellName, Job
+from .running import log
 from .site_commands import ask, gist, require
 
 SCRIPT = os.path.dirname(os.path.realpath(__file__))  # A job runs this folder with Python.
 # `sbatch --parsable` prints NUMBER or NUMBER;CLUSTER. A site's wrapper may print more lines.
 SBATCH_ANSWER = re.compile(r"(?m)^([0-9]+)(?:;(\S+))?")
+ALL_MEMORY = "--mem=0"  # --exclusive alone grants only the site's default amount.
 
 
 class Request(enum.Enum):
@@ -86,6 +88,7 @@ class Batch:
         self.jobs = [Job.load(os.path.dirname(path)) for path in sorted(paths)]
         # The states of the jobs in the queue, by name. It is empty until collect() has asked Slurm.
         self.active: dict[str, str] = {}
+        self.may_request_memory = not slurm.requests_memory(self.extra)
 
     def active_jobs(self) -> list[Job]:
         return [job for job in self.jobs if job.name in self.active]
@@ -195,6 +198,7 @@ class Batch:
                 words.append(f"--{name}={self.options[name]}")
         words += [f"--output={_escape_for_sbatch(job.path('log'))}", "--open-mode=append"]
         words += self.placement
+        words += self._gpus()
         if after:
             # These override the user's dependency and list of clusters, which `after` has obeyed.
             # In a dry run, no job has a number.
@@ -217,9 +221,29 @@ class Batch:
             words = [whole_nodes, task_per_worker]
         else:
             words = [whole_nodes]
-        if self.options["device"] != "cpu" and not slurm.requests_gpus(self.extra):
-            words.append(f"--gres=gpu:{self.per_node}")
+        if whole_nodes in [*words, *self.extra] and self.may_request_memory:
+            words.append(ALL_MEMORY)
         return words
+
+    def _gpus(self) -> list[str]:
+        """Return the request for GPUs. It replaces the user's --gres, and so repeats that."""
+        if self.options["device"] == "cpu" or slurm.requests_gpus(self.extra):
+            return []
+        resources = [f"gpu:{self.per_node}", *slurm.resources_in(self.extra)]
+        return [f"--gres={','.join(resources)}"]
+
+    def _call_sbatch(self, job: Job, after: Job | None) -> str:
+        """Return sbatch's answer. Some sites forbid any request for memory. Raises Failure."""
+        cure = "check --partition, --account, --time and --sbatch-options"
+        try:
+            return ask(self.command(job, after), cure)
+        except Failure:
+            if ALL_MEMORY not in self._resources() or _may_be_queued(job):
+                raise
+        self.may_request_memory = False
+        answer = ask(self.command(job, after), cure)
+        log(f"warning: sbatch rejected {ALL_MEMORY}, so the jobs get the site's default memory")
+        return answer
 
     def submit(self, job: Job, after: Job | None, program: str, table: rows.Rows) -> None:
         """Write the job's folder, call sbatch, and store its answer in `job`. Raises Failure."""
@@ -228,9 +252,8 @@ class Batch:
             job.cluster = after.cluster
         self._write_folder(job, program, table)
         job.save()  # If this process dies during sbatch, the next sweep finds the job by its name.
-        cure = "check --partition, --account, --time and --sbatch-options"
         try:
-            answer = ask(self.command(job, after), cure)
+            answer = self._call_sbatch(job, after)
         except Failure:
             if not _may_be_queued(job):
                 shutil.rmtree(job.folder)

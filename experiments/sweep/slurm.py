@@ -16,7 +16,11 @@ from .site_commands import ask
 
 CURE_IF_MISSING = "run the sweep on a login node of a Slurm cluster, or use another --launcher"
 CURE_IF_BROKEN = "check that Slurm works on this host, and run the same command again"
-GPU_OPTION = re.compile(r"--gres(=|$)|--gpus|-G")
+GPU_OPTION = re.compile(r"--gpus|-G")
+# This matches an entry of --gres that asks for GPUs or for parts of one, or that rules them out.
+GPU_RESOURCE = re.compile(r"(gres[:/])?(gpu|mps|shard|none)([:=]|$)", re.IGNORECASE)
+MEMORY_OPTION = re.compile(r"--mem(-per-[cg]pu)?(=|$)")
+MEMORY_VARIABLES = ("SBATCH_MEM_PER_NODE", "SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU")
 CLUSTER_OPTIONS = ("--clusters", "--cluster", "-M")
 CLUSTER_OPTION_WITH_VALUE = re.compile(r"(?:--clusters?=|-M)(?P<value>.+)", re.DOTALL)
 
@@ -27,9 +31,26 @@ class Partition(NamedTuple):
     is_default: bool
 
 
+def resources_in(options: Sequence[str], flag: str = "--gres") -> list[str]:
+    """Return the entries of the last such option, because Slurm ignores the earlier ones."""
+    value = ""
+    for previous, word in zip(["", *options], options):
+        if previous == flag:
+            value = word
+        elif word.startswith(f"{flag}="):
+            value = word.partition("=")[2]
+    return value.split(",") if value else []
+
+
 def requests_gpus(options: Sequence[str]) -> bool:
     """True if these options of srun or sbatch ask for GPUs."""
-    return any(GPU_OPTION.match(word) for word in options)
+    resources = [*resources_in(options), *resources_in(options, "--tres-per-task")]
+    return any(map(GPU_OPTION.match, options)) or any(map(GPU_RESOURCE.match, resources))
+
+
+def requests_memory(options: Sequence[str]) -> bool:
+    """True if these options of sbatch, or its environment, ask for an amount of memory."""
+    return any(map(MEMORY_OPTION.match, options)) or any(map(os.environ.get, MEMORY_VARIABLES))
 
 
 def clusters_in(options: Sequence[str]) -> str:

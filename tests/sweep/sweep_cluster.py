@@ -19,7 +19,8 @@ from unittest import mock
 from chorale._common import lock
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
-from experiments.sweep import hostfile, launchers
+from experiments.sweep import hostfile, launchers, options
+from experiments.sweep.batch import Batch
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TINY = (
@@ -336,6 +337,29 @@ class Commands(Folder):
                 re.findall(r"--exclusive|--ntasks\S+", re.search("(?m)^sbatch.*", said.stdout)[0]),
                 wanted,
             )
+
+    def test_a_job_gets_its_gpus_and_the_memory_of_whole_nodes(self):
+        for extra, memory, resources in (
+            ("--mem-bind=local --gres-flags=enforce-binding", ["--mem=0"], ["gpu:4"]),
+            ("--gres=nvme:100 --mem=9G", ["--mem=9G"], ["gpu:4,nvme:100"]),
+            ("--gres=gpu:1 --gres gpumem:9G --exclusive", ["--mem=0"], ["gpu:4,gpumem:9G"]),
+            ("--gres=nvme:1,gpu:a100:2 --mem-per-gpu=9G", [], ["nvme:1,gpu:a100:2"]),
+            ("--tres-per-task=gres/gpu=1 -c 8", [], []),
+        ):
+            given = options.parse(
+                ["--launcher=slurm", "--device=cuda", f"--sbatch-options={extra}"]
+            )
+            jobs = Batch(given, [], self.folder, 4)
+            command = " ".join(jobs.command(jobs.plan(1, [], [], ""), None))
+            self.assertEqual(re.findall(r"--mem=\S+", command), memory, extra)
+            self.assertEqual(re.findall(r"--gres[= ](\S+)", command)[-1:], resources, extra)
+
+    def test_a_site_may_forbid_a_request_for_memory(self):
+        strict = SLURM.replace("case ", "[[ $* != *--mem=* ]] || exit 1\ncase ")
+        self.write(os.path.join(self.slurm, "sbatch"), strict)
+        said = self.sweep(*TINY, "--launcher=slurm", "--gpus=1,2", "--allreduce=ring").stderr
+        self.assertEqual(["--mem=0" in line for line in self.submitted()], [True, False, False])
+        self.assertEqual(said.count("default memory"), 1)
 
     def test_the_script_requires_cuda_of_the_set_up(self):
         os.mkdir(os.path.join(self.folder, "experiments"))
