@@ -213,9 +213,9 @@ def figure(
     drawable = _drawable(points)
     curves = []
     keys: list[Key] = []
-    for index, (label, own_points) in enumerate(bench.curves_of(drawable).items()):
-        style = canvas.curve_style(index)
-        curves.append(Curve(style, own_points))
+    points_by_label = bench.curves_of(drawable)
+    for label, style in canvas.curve_styles(points_by_label).items():
+        curves.append(Curve(style, points_by_label[label]))
         keys.append((style, label))
     if any(point.predicted > 0 for point in drawable):
         style = {**canvas.curve_style(0), **PREDICTION, "color": canvas.INK}

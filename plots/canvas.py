@@ -5,19 +5,22 @@ from __future__ import annotations
 import atexit
 import importlib.util
 import io
+import itertools
 import logging
+import math
 import os
 import shutil
 import sys
 import tempfile
 import warnings
-from typing import Any, Callable, Dict, Sequence
+from typing import Any, Callable, Dict, Iterable, Sequence
 
 from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.plots import fonts
 from chorale.results import runs
+from chorale.results.networks import PICTURED
 
 Style = Dict[str, Any]  # keyword arguments for matplotlib
 
@@ -42,6 +45,7 @@ COLORS = (
 )
 MARKERS = "os^DvPX<>ph"
 DASHES = ("-", (0, (4, 1.6)), (0, (1, 1.2)), (0, (5, 1.4, 1, 1.4)))
+FIXED_STYLES = (*PICTURED, "gossip:order=overlapped")  # These look the same in every figure.
 
 RC_PARAMS = {
     "font.family": fonts.FONT,
@@ -62,7 +66,8 @@ SHIFT_SHARE = 0.055  # All curves together are shifted over this share,
 MOST_SHIFT_FACTOR = 1.4  # but over no more than this factor.
 PADDING_SHARE = 0.045  # This share stays free at both ends,
 LEAST_PADDING_FACTOR = 1.25  # but at least this factor.
-LEAST_TICK_SHARE = 1 / 7.5  # Closer labels would overlap.
+TICK_SHARE = 1 / 7.5  # Labels this far apart never overlap.
+CHARACTER_SHARE = 0.03  # Short ones need this much for each character, and for the gap.
 
 # ---- matplotlib ----
 
@@ -126,6 +131,14 @@ def curve_style(number: int) -> Style:
     }
 
 
+def curve_styles(names: Iterable[str]) -> dict[str, Style]:
+    """Give each distinct name a style. Those without a fixed one take the free ones in order."""
+    distinct = list(dict.fromkeys(names))
+    fixed = {name: number for number, name in enumerate(FIXED_STYLES) if name in distinct}
+    free = (number for number in itertools.count() if number not in fixed.values())
+    return {name: curve_style(fixed[name] if name in fixed else next(free)) for name in distinct}
+
+
 def aside(index: int, curve_count: int, xs: Sequence[float]) -> float:
     """Return the factor that shifts a curve on a logarithmic axis, so that none hides another."""
     whole_shift = min(MOST_SHIFT_FACTOR, (max(xs) / min(xs)) ** SHIFT_SHARE)
@@ -143,15 +156,29 @@ def plain_numbers(axes: Any) -> None:
     axes.yaxis.set_major_formatter(plain_number)
 
 
+def _ticks(counts: Sequence[float], label: Callable[[float], str]) -> list[float]:
+    """Choose the values whose labels fit: the largest, then powers of two, then the others."""
+    falling = sorted(set(counts), reverse=True)
+    whole_factor = falling[0] / falling[-1]
+
+    def are_apart(one: float, other: float) -> bool:
+        characters = (len(label(one)) + len(label(other))) / 2 + 1
+        share = min(TICK_SHARE, CHARACTER_SHARE * characters)
+        return bool(max(one / other, other / one) >= whole_factor**share)
+
+    powers_of_two = [count for count in falling if math.log2(count).is_integer()]
+    ticks: list[float] = []
+    for count in dict.fromkeys([falling[0], *powers_of_two, *falling]):
+        if all(are_apart(count, tick) for tick in ticks):
+            ticks.append(count)
+    return sorted(ticks, reverse=True)
+
+
 def count_axis(axes: Any, counts: Sequence[float], label: Callable[[float], str] = str) -> None:
     """Make the x axis logarithmic, with labels at these values as far as they fit."""
     low = min(counts)
     high = max(counts)
-    least_tick_factor = (high / low) ** LEAST_TICK_SHARE
-    ticks: list[float] = []
-    for count in sorted(set(counts), reverse=True):
-        if not ticks or ticks[-1] / count >= least_tick_factor:
-            ticks.append(count)
+    ticks = _ticks(counts, label)
     padding = max(LEAST_PADDING_FACTOR, (high / low) ** PADDING_SHARE)
     axes.set_xscale("log", base=2)
     axes.set_xlim(low / padding, high * padding)

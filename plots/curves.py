@@ -134,11 +134,6 @@ def _tiles(page: Page, charts: Sequence[Chart]) -> list[Tile]:
     return [functools.partial(_draw_chart, page, chart) for chart in charts]
 
 
-def _styles(names: Sequence[str]) -> dict[str, Style]:
-    """Give each distinct name a style, in the order of their first appearance."""
-    return {name: canvas.curve_style(index) for index, name in enumerate(dict.fromkeys(names))}
-
-
 # ---- stored traces ----
 
 
@@ -167,8 +162,10 @@ def _styles_of_panels(panels: dict[Panel, SeedsByLabel]) -> dict[str, Style]:
                 controls.append(label)
             else:
                 methods.append(label)
-    styles = _styles(methods)
-    for (label, style), dashes in zip(_styles(controls).items(), itertools.cycle(CONTROL_DASHES)):
+    styles = canvas.curve_styles(methods)
+    for (label, style), dashes in zip(
+        canvas.curve_styles(controls).items(), itertools.cycle(CONTROL_DASHES)
+    ):
         styles[label] = {**style, "color": canvas.QUIET, "linestyle": dashes}
     return styles
 
@@ -349,7 +346,7 @@ def _charts_of_quantity(
 
 def simulation_figure(curves: Sequence[Curve], subtitle: str) -> Any:
     """Draw the charts of the loss or the evaluation, and then those of each logged name."""
-    styles = _styles([curve.method for curve in curves])
+    styles = canvas.curve_styles([curve.method for curve in curves])
     styles_by_label = {label_of(curve): styles[curve.method] for curve in curves}
     keys = [(style, label) for label, style in styles_by_label.items()]
     shown: list[str | None] = []

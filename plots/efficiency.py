@@ -15,7 +15,7 @@ import sys
 from typing import Any, NamedTuple
 
 from chorale._common.errors import Failure
-from chorale.plots import canvas, step_bars
+from chorale.plots import canvas, scaling, step_bars
 from chorale.results import networks, published, runs
 from chorale.plots.canvas import INK, QUIET, import_pyplot, save
 from chorale.plots.fonts import SMALL
@@ -38,12 +38,12 @@ class Reference(NamedTuple):
     points: dict[int, float]  # efficiency by worker count
 
 
-def style_of(spec: str, specs: dict[str, int]) -> dict[str, Any]:
-    return dict(CONTROL) if spec == networks.CONTROL else canvas.curve_style(specs[spec])
+def style_of(spec: str, specs: dict[str, canvas.Style]) -> dict[str, Any]:
+    return dict(CONTROL) if spec == networks.CONTROL else specs[spec]
 
 
 def bar_of(cell: Cell, label: str) -> Bar:
-    figure = f"{cell.mark} {cell.percent(0)} %".strip() if cell.efficiency > 0 else cell.mark
+    figure = f"{cell.signs} {cell.percent(0)} %".strip() if cell.efficiency > 0 else cell.signs
     return Bar(label, cell.step, cell.number("compute_ms"), cell.number("exposed_ms"), cell.step_error, cell.predicted,
                figure, bool(cell.mark), cell.row["status"])  # fmt: skip
 
@@ -86,7 +86,7 @@ def references_of(network: Network) -> list[Reference]:
     return found
 
 
-def draw_curves(page: Page, shown: list[Cell], specs: dict[str, int], references: list[Reference], left: float, top: float,
+def draw_curves(page: Page, shown: list[Cell], specs: dict[str, canvas.Style], references: list[Reference], left: float, top: float,
                 width: float) -> float:  # fmt: skip
     axes, bottom = page.chart(left, top, width, "efficiency", "workers", 1.55 if shown else 0.7)
     curves: dict[str, list[Cell]] = {}
@@ -105,7 +105,7 @@ def draw_curves(page: Page, shown: list[Cell], specs: dict[str, int], references
     return bottom
 
 
-def tiles_of(page: Page, network: Network, specs: dict[str, int]) -> tuple[list[Tile], list[Bar]]:
+def tiles_of(page: Page, network: Network, specs: dict[str, canvas.Style]) -> tuple[list[Tile], list[Bar]]:
     """Return a network's tiles, and their bars. Curves come with the bars of the largest worker count."""
     counts = list(network.rankings)
     references = references_of(network) if published.shares_assumptions(network) else []
@@ -133,7 +133,8 @@ def tiles_of(page: Page, network: Network, specs: dict[str, int]) -> tuple[list[
 
 def draw_title(page: Page, network: Network, top: float) -> float:
     title = network.title if network.name else network.title[0].upper() + network.title[1:]
-    top = page.paragraph(MARGIN, page.rule(top), page.inner, page.wording.of(title), SMALL + 2, "bold")
+    title = page.wording.with_suffix(title, f", {network.layout}" if network.layout else "")
+    top = page.paragraph(MARGIN, page.rule(top), page.inner, title, SMALL + 2, "bold")
     settings = "; ".join(filter(None, [network.setup, exchange_settings(network.cells)]))
     return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.03
 
@@ -170,11 +171,12 @@ def notes(found: list[Network], bars: list[Bar], origins: list[dict[str, Any]]) 
 
 
 def draw(pyplot: Any, found: list[Network], origins: list[dict[str, Any]], width: float | None = None, chainermn: bool = True,
-         wording: Wording | None = None) -> Any:
-    """Return the figure of these networks. `origins` holds the provenance of their sweeps. `chainermn` allows its panel."""
+         wording: Wording | None = None, styles: dict[str, canvas.Style] | None = None) -> Any:
+    """Return the figure of these networks. `origins` holds the provenance of their sweeps. `chainermn` allows its panel.
+    A figure of only some of a sweep's networks needs the `styles` of them all."""
     names = dict.fromkeys(cell.spec for network in found for cell in network.cells)
-    specs = {spec: index for index, spec in enumerate(sorted(names, key=lambda spec: spec == networks.CONTROL))}
-    page = Page(pyplot, width or (PAGE_INCHES if len(specs) > 1 else COLUMN_INCHES), wording)
+    specs = styles or scaling.styles_of(found)
+    page = Page(pyplot, width or (PAGE_INCHES if len(names) > 1 else COLUMN_INCHES), wording)
     panels = [tiles_of(page, network, specs) for network in found]
     bars = [bar for _, some in panels for bar in some]
     top = page.heading("Step time and efficiency by algorithm", "Efficiency: throughput on n workers / (n × throughput on "

@@ -21,7 +21,7 @@ def _words_of(text: str) -> set[str]:
 
 
 def _choices(found: Sequence[Network]) -> str:
-    choices = [f"{number} ({network.title})" for number, network in enumerate(found, 1)]
+    choices = [f"{number} ({network.heading})" for number, network in enumerate(found, 1)]
     if any(network.has_curves for network in found):
         choices.append(SCALING)
     if any(map(published.applies, found)):
@@ -35,6 +35,7 @@ def network_named(name: str, found: Sequence[Network]) -> Network:
     if name in numbered:
         return numbered[name]
     matches = [network for network in found if _words_of(name) <= _words_of(network.title)]
+    matches = matches or [each for each in found if _words_of(name) <= _words_of(each.heading)]
     if len(matches) == 1:
         return matches[0]
     cause = "several panels match" if matches else "no such panel"
@@ -58,4 +59,12 @@ def draw(
         page = Page(pyplot, width, wording)
         return page.finish(efficiency.draw_chainermn(page, on_its_cluster[0], MARGIN), [])
     network = network_named(name, found)
-    return efficiency.draw(pyplot, [network], origins, width, chainermn=False, wording=wording)
+    return efficiency.draw(
+        pyplot,
+        [network],
+        origins,
+        width,
+        chainermn=False,
+        wording=wording,
+        styles=scaling.styles_of(found),
+    )

@@ -13,15 +13,6 @@ from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.results import networks, pending, ranking
 
 
-def encodable(text: str, encoding: str) -> str:
-    """Spell out the characters that the terminal's encoding lacks."""
-    has_plus_minus = "±".encode(encoding, "ignore") != b""
-    if not has_plus_minus:
-        # "+-" takes the place of a space too, so that the columns stay aligned.
-        text = text.replace(" ± ", " +-").replace("±", "+-")
-    return text.encode(encoding, "backslashreplace").decode(encoding)
-
-
 def main(arguments: list[str]) -> int:
     usage = (__doc__ or "").strip()
     if "--help" in arguments or "-h" in arguments:
@@ -39,7 +30,7 @@ def main(arguments: list[str]) -> int:
     except Failure as error:
         print(f"ranking.py: {error}", file=sys.stderr)
         return error.code
-    sys.stdout.write(encodable(text, sys.stdout.encoding or "utf-8"))
+    sys.stdout.write(ranking.encodable(text, sys.stdout.encoding or "utf-8"))
     return 0
 
 

@@ -15,9 +15,9 @@ from html import escape
 from typing import Callable, Iterable, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
-from chorale.results import networks, pending, ranking, runs
+from chorale.results import caveats, networks, pending, ranking, runs
 from chorale.results.conclusion import verdicts
-from chorale.results.cells import Cell, Row
+from chorale.results.cells import MARKS, Cell, Row
 from chorale.results.networks import Network
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -46,7 +46,8 @@ def remark(cell: Cell) -> str:
     row = cell.row
     if not cell.ok:
         return f"{row['status']}: {row['reason']}"
-    return "; ".join(part for part in (row["doubt"] and f"uncertain: {row['doubt']}", row["reason"]) if part)
+    parts = (row["doubt"] and f"uncertain: {row['doubt']}", *(MARKS[note] for note in cell.notes), row["reason"])
+    return "; ".join(part for part in parts if part)
 
 
 def transport(cell: Cell) -> str:
@@ -70,6 +71,8 @@ COLUMNS = (
     Column("compute ms", "times", number("compute_ms")),
     Column("comm ms", "times", number("comm_ms")),
     Column("exposed ms", "times", number("exposed_ms")),
+    Column("host ms", "times", number("host_ms")),
+    Column("% with host", "times", number("efficiency_with_host", 100)),
     Column("schedule", "text times", lambda cell: cell.row["schedule"]),
     Column("image wait ms", "machine", number("image_wait_ms")),
     Column("cores used", "machine", number("cores_used"), 2),
@@ -98,7 +101,8 @@ def choice(name: str, label: str, options: Iterable[tuple[str, str]]) -> str:
 
 def table(rows: list[Row]) -> str:
     """One table of all rows, with its controls. Within a network, the fastest cell of the most workers comes first."""
-    cells = [Cell(row) for row in rows]
+    ranked = {id(cell.row): cell for cell in networks.cells_of(networks.group(rows))}  # These share their baselines.
+    cells = [ranked.get(id(row)) or Cell(row) for row in rows]
     cells.sort(key=lambda c: (networks.ORDER.index(c.row["mode"]), where(c), -c.workers, c.step if c.ok else math.inf))
     lines = []
     for cell in cells:
@@ -129,7 +133,7 @@ def ranking_table(one: ranking.Table) -> str:
 def rankings(found: list[Network]) -> str:
     parts = []
     for network in found:
-        parts.append(f'<h3>{escape(network.title)}</h3><p class="note">{escape(network.setup)}</p>')
+        parts.append(f'<h3>{escape(network.heading)}</h3><p class="note">{escape(network.setup)}</p>')
         parts += map(ranking_table, ranking.tables_of(network))
         parts += [f'<p class="note">{escape(sentence)}</p>' for sentence in network.forms]
     return "\n".join([*parts, f'<p class="note">{"<br>".join(map(escape, ranking.notes(found)))}</p>'])
@@ -137,9 +141,10 @@ def rankings(found: list[Network]) -> str:
 
 def conclusion(found: list[Network], awaited: Sequence[Network] = ()) -> str:
     items = "".join(f"<li><strong>{escape(title)}.</strong> {escape(text)}</li>" for title, text in verdicts(found, awaited))
+    doubts = "".join(f'<p class="note">{escape(text)}</p>' for text in caveats.sentences(networks.cells_of(found)))
     return f"""{f"<ul>{items}</ul>" if items else "<p>No worker count has two algorithms to compare.</p>"}
 <p>Efficiency per step does not rank methods by accuracy. A method with * changes what is learnt, and may need more
-steps. <code>chorale study</code> compares accuracies after equal times.</p>"""
+steps. <code>chorale study</code> compares accuracies after equal times.</p>{doubts}"""
 
 
 def picture(png: bytes | None, description: str = "Step time and efficiency by algorithm") -> str:
@@ -174,6 +179,7 @@ def origin(rows: list[Row], path: str) -> str:
         ("networks of libraries", span(rows, "library_network")),
         ("data", span(rows, "data")),
         ("platform file", notes.get("platform")),
+        ("simulated platforms", span(rows, "platform")),
         ("profile file", notes.get("profile")),
         ("baselines", "; ".join(sorted({row["baseline"] for row in rows if row["baseline"]}))),
     ]
@@ -181,28 +187,35 @@ def origin(rows: list[Row], path: str) -> str:
 
 
 def page(rows: list[Row], path: str, png: bytes | None, scaling: bytes | None = None) -> str:
-    count = {status: sum(row["status"] == status for row in rows) for status in runs.STATES}
-    summary = f"{len(rows)} cells: {count['ok']} with results, {count['refused']} refused, {count['failed']} failed; "
-    summary += f"{sum(bool(row['doubt']) for row in rows)} uncertain."
+    own = [row for row in rows if not Cell(row).is_copy]  # The sweep's progress counts only these.
+    count = {status: sum(row["status"] == status for row in own) for status in runs.STATES}
+    summary = f"{len(own)} cells: {count['ok']} with results, {count['refused']} refused, {count['failed']} failed; "
+    summary += f"{sum(bool(row['doubt']) for row in own)} uncertain."
+    if len(own) < len(rows):
+        summary += f" Further rows that repeat the times of these cells: {len(rows) - len(own)}."
+    step_times = f"<details><summary>Step times</summary>{picture(png)}</details>" if scaling else ""
     found = networks.group(rows)
     style, script = ((HERE / name).read_text(encoding="utf-8") for name in ("report.css", "report.js"))
     return f"""<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><title>Parallel efficiency by algorithm</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><style>{style}</style></head><body>
 <h1>Parallel efficiency by algorithm</h1>
+{picture(scaling, "Parallel efficiency by worker count") if scaling else picture(png)}
 <h2>Conclusion</h2>
 {conclusion(found, pending.of_table(path, rows))}
-{picture(scaling, "Parallel efficiency by worker count") if scaling else ""}
-{picture(png)}
-<h2>Ranking</h2>
+{step_times}
+<details><summary>Ranking</summary>
 <p>Efficiency: throughput on n workers / (n × throughput on one worker of the same mode). {summary}</p>
 {rankings(found)}
-<h2>Cells</h2>
+</details>
+<details><summary>Cells</summary>
 {table(rows)}
 <p class="note">Click a heading to sort. Bytes sent are counted in the transport; a run whose bytes differ from its
 schedule's fails. Cores used, CPU wait and other load are in CPU seconds per second.</p>
-<h2>Provenance</h2>
+</details>
+<details><summary>Provenance</summary>
 {origin(rows, path)}
+</details>
 <script>{script}</script>
 </body></html>
 """

@@ -9,19 +9,20 @@ from __future__ import annotations
 import functools
 import math
 import sys
-from typing import Any, NamedTuple, Sequence
+from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
+from chorale._common.text import plural
 from chorale.plots import canvas
 from chorale.plots.canvas import INK, Style
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
-from chorale.results import networks, published, runs
+from chorale.results import conclusion, layouts, networks, published, runs
 from chorale.results.cells import MARKS, MEETINGS, Cell, exchange_settings
 from chorale.results.networks import PICTURED, Network
 
-MOST_CURVES = 6
+MOST_CURVES = len(canvas.COLORS)
 SHORT_NAMES = {"recursive-halving-doubling": "halving-doubling"}
 PLATFORM_TITLES = {
     published.PLATFORM: "ChainerMN's FDR InfiniBand",
@@ -50,25 +51,39 @@ class Curve(NamedTuple):
     cells: list[Cell]  # by rising worker count
 
 
-def specs_of(found: Sequence[Network]) -> list[str]:
-    """Choose the algorithms: all if they are few, else the usual five, else the fastest."""
+class Title(NamedTuple):
+    name: str
+    layout: str  # with its comma, or empty
+
+
+def all_specs(found: Sequence[Network]) -> list[str]:
+    """Return the algorithms, with the fastest of the first network in front."""
     every = [spec for network in found for spec in network.labels if spec != networks.CONTROL]
-    every = list(dict.fromkeys(every))
+    return list(dict.fromkeys(every))
+
+
+def specs_of(found: Sequence[Network]) -> list[str]:
+    """Choose all algorithms if they are few. Else take the winners, and the usual or fastest."""
+    every = all_specs(found)
     usual = [spec for spec in PICTURED if spec in every]
+    winners = [spec for network in found for spec in conclusion.leaders(network)]
+    needed = list(dict.fromkeys([*usual, *winners]))
     if len(every) > MOST_CURVES and len(usual) > 1:
-        return usual
-    others = [spec for spec in every if spec not in usual]
-    return [*usual, *others][:MOST_CURVES]
+        return needed
+    others = [spec for spec in every if spec not in needed]
+    return [*needed, *others][: max(MOST_CURVES, len(needed))]
+
+
+def styles_of(sweeps: Sequence[Network]) -> dict[str, Style]:
+    """Return each algorithm's style for all figures. Those of this picture differ in colour."""
+    pictured = specs_of([network for network in sweeps if network.has_curves])
+    return canvas.curve_styles([*sorted(pictured), *sorted(all_specs(sweeps))])
 
 
 def curves_of(network: Network, specs: Sequence[str]) -> list[Curve]:
     cells = sorted(network.cells, key=lambda cell: cell.workers)
     curves = [Curve(spec, [cell for cell in cells if cell.spec == spec]) for spec in specs]
     return [curve for curve in curves if curve.cells]
-
-
-def style_of(spec: str, specs: Sequence[str]) -> Style:
-    return {**canvas.curve_style(specs.index(spec)), "linewidth": 1.4, "markersize": 4}
 
 
 def label_of(cell: Cell) -> str:
@@ -98,14 +113,16 @@ def counts_gpus(network: Network) -> bool:
     return network.field("device") != "cpu"
 
 
-def title_of(network: Network) -> str:
+def title_of(network: Network) -> Title:
     platform = network.field("platform")
     is_described = network.mode == "simulated" and platform in PLATFORM_TITLES and not network.name
+    layout = layouts.phrase(network.cells, "GPU" if counts_gpus(network) else "worker")
     if not is_described:
-        return network.title
-    _, _, per_node = network.field("nodes", max(network.rankings)).partition("x")
-    per_node = per_node or ("4" if platform == published.PLATFORM else "")
-    return PLATFORM_TITLES[platform] + (f", {per_node} GPUs per node" if per_node else "")
+        return Title(network.title, f", {layout}" if layout else "")
+    size = max(layouts.of_cell(cell).size for cell in network.cells)
+    if published.has_its_nodes(network):  # Rows up to 0.6.0 do not record them.
+        size = published.GPUS_PER_NODE
+    return Title(PLATFORM_TITLES[platform], f", {plural(size, 'GPU')} per node" if size else "")
 
 
 def limits_of(cells: Sequence[Cell]) -> tuple[float, float]:
@@ -131,11 +148,13 @@ def draw_curve(axes: Any, curve: Curve, style: Style) -> None:
     for cell, x, y in zip(curve.cells, xs[1:], ys[1:]):
         if cell.mark:
             axes.plot(x, y, zorder=4, **{**style, "markerfacecolor": "white"})
+        if cell.notes and cell is not curve.cells[-1]:  # The last value shows its own notes.
+            axes.annotate(cell.notes, (x, y), xytext=(2.5, 2.5), textcoords="offset points")
         if cell.error > 0:
             axes.errorbar(x, y, yerr=100 * cell.error, color=style["color"], elinewidth=0.7)
 
 
-def write_last_values(axes: Any, curves: Sequence[Curve], specs: Sequence[str]) -> None:
+def write_last_values(axes: Any, curves: Sequence[Curve], styles: Mapping[str, Style]) -> None:
     most = max(curve.cells[-1].workers for curve in curves)
     last = [curve.cells[-1] for curve in curves]
     last = [cell for cell in last if cell.workers == most and cell.efficiency > 0]
@@ -148,11 +167,11 @@ def write_last_values(axes: Any, curves: Sequence[Curve], specs: Sequence[str]) 
         axes.text(
             1.01,
             height + lift,
-            f"{100 * cell.efficiency:.0f} %{cell.mark}",
+            f"{100 * cell.efficiency:.0f} %{cell.signs}",
             transform=axes.get_yaxis_transform(),
             va="center",
             weight="bold",
-            color=style_of(cell.spec, specs)["color"],
+            color=styles[cell.spec]["color"],
         )
 
 
@@ -181,25 +200,27 @@ def draw_published(axes: Any) -> None:
 def draw_network(
     page: Page,
     network: Network,
-    specs: Sequence[str],
+    styles: Mapping[str, Style],
     limits: tuple[float, float],
     left: float,
     top: float,
     width: float,
 ) -> float:
-    top = page.paragraph(left, top, width, page.wording.of(title_of(network)), TEXT_POINTS, "bold")
+    top = page.paragraph(
+        left, top, width, page.wording.with_suffix(*title_of(network)), TEXT_POINTS, "bold"
+    )
     unit = "GPUs" if counts_gpus(network) else "workers"
     y_label = "parallel efficiency" if page.wording.is_bare else ""  # Otherwise the title says it.
     axes, bottom = page.chart(left, top, width - VALUES_INCHES, "", unit, CHART_INCHES, y_label)
-    curves = curves_of(network, specs)
+    curves = curves_of(network, list(styles))
     counts = [1, *network.rankings]
     for curve in curves:
-        draw_curve(axes, curve, style_of(curve.spec, specs))
+        draw_curve(axes, curve, styles[curve.spec])
     canvas.count_axis(axes, counts)
     axes.set_ylim(*limits)
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g} %")
     if curves:
-        write_last_values(axes, curves, specs)
+        write_last_values(axes, curves, styles)
     if shows_published(network):
         draw_published(axes)
     return bottom
@@ -230,7 +251,7 @@ def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
         notes.append("Gossip between nodes follows an exact mean within each node.")
     if any(shows_published(network) and not published.has_its_gpu(network) for network in found):
         notes.append(f"The stars are from other GPUs ({published.GPU}) than the curves.")
-    used = {cell.mark for cell in cells} | {"*" for cell in cells if cell.inexact}
+    used = {sign for cell in cells for sign in cell.signs} | {"*" for cell in cells if cell.inexact}
     marks = [f"{mark} {meaning}." for mark, meaning in MARKS.items() if mark in used]
     paragraph = " ".join(notes)
     return [paragraph, " ".join(marks)] if marks else [paragraph]
@@ -252,12 +273,14 @@ def draw(
     labels = {cell.spec: key_of(cell, found) for cell in cells}
     page = Page(pyplot, width, wording)
     top = page.heading("Parallel efficiency by way of exchanging", subtitle_of(found))
-    keys = [(style_of(spec, specs), labels[spec]) for spec in specs]
+    shared = styles_of(sweeps)
+    styles = {spec: {**shared[spec], "linewidth": 1.4, "markersize": 4} for spec in specs}
+    keys = [(styles[spec], labels[spec]) for spec in specs]
     if any(map(shows_published, found)):
         keys.append((PUBLISHED, "published"))
     top = page.keys(MARGIN, top, page.inner, keys) + 0.08
     limits = limits_of(cells)
-    tiles = [functools.partial(draw_network, page, network, specs, limits) for network in found]
+    tiles = [functools.partial(draw_network, page, network, styles, limits) for network in found]
     top = page.tiles(top, tiles)
     return page.finish(page.footnotes(top, notes_of(found, cells)), [])
 

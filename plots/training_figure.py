@@ -146,9 +146,9 @@ def _draw_steps(page: Page, top: float, runs: Sequence[Run]) -> float:
 def figure(
     pyplot: Any, found: Sequence[Training], width: float, wording: Wording | None = None
 ) -> Any:
-    runs = []
-    for index, label in enumerate(trainings.labels_of(found)):
-        runs.append(Run(found[index], label, canvas.curve_style(index)))
+    labels = trainings.labels_of(found)
+    styles = canvas.curve_styles(labels)
+    runs = [Run(training, label, styles[label]) for training, label in zip(found, labels)]
     # A replayed run computes nothing, so it has only times.
     learning = [run for run in runs if run.training.summary.get("mode") != "replayed"]
     page = Page(pyplot, width, wording)

@@ -243,6 +243,9 @@ endforeach()
 chorale_test(experiments.gpu_notebook ${CMAKE_CURRENT_SOURCE_DIR}/experiments/gpu_notebook.py ${CMAKE_BINARY_DIR})
 chorale_test(package.cuda_setup ${CMAKE_CURRENT_SOURCE_DIR}/package/cuda_setup.sh ${CMAKE_BINARY_DIR})
 chorale_test(sweep.graph_captures ${CMAKE_CURRENT_SOURCE_DIR}/sweep/graph_captures.py ${CMAKE_BINARY_DIR})
+foreach(name every_option layouts output host_overhead)
+    chorale_test(sweep.${name} ${CMAKE_CURRENT_SOURCE_DIR}/sweep/test_${name}.py)
+endforeach()
 chorale_test(experiments.timing_programs ${CMAKE_CURRENT_SOURCE_DIR}/experiments/timing_programs.sh ${CMAKE_BINARY_DIR})
 
 # ---- steps ----

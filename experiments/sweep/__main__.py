@@ -11,7 +11,6 @@ import runpy
 import shlex
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -32,23 +31,26 @@ from . import login
 from . import model_size
 from . import options as options_of
 from . import origin
+from . import outputs
+from . import platforms
 from . import preflight
-from . import second_network
 from . import slow_paths
+from . import unused
 from .cells import Cell, Settings
 from chorale import _places
 from chorale.lab import emulated
 from chorale.lab.machine import CORES
 from chorale.lab.options import platform_notes
-from chorale.results import networks, released
+from chorale.results import released
 from chorale.results.pending import entry_of
-from .choose_ahead import Chooser
 from .cluster import UNKNOWN, Cluster
 from .job import Job
 from .json_files import store
-from .options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, ROOT
+from .options import DEFAULT_COUNTS, FORMER, MOST_WORKERS_PER_CORE, SCRIPT_RESULTS
+from .progress import Progress, log_cell
 from .rows import Rows, read
 from .running import log
+from .simulate_ahead import Simulator
 
 # For the time-left estimate: seconds per unit of Clock.weight_of(), assumed until a mode's first run has finished.
 FIRST_GUESS_S = {"measured": 15.0, "emulated": 1.5, "replayed": 1.5, "simulated": 0.05}
@@ -102,8 +104,9 @@ def plan(options, counts, specs):
         for link in options["link"] if mode == "emulated" else [options["measured-link"] if mode == "measured" else 0.0]:
             wanted = [Cell(mode, cells.BASELINE_SPEC, 1, link)]
             wanted += [Cell(mode, spec, count, link) for count in counts[mode] for spec in (specs if mode == "simulated" else short)]
-            if mode == "simulated" and second_network.is_wanted(options):
-                wanted += [Cell(mode, spec, count, second=True) for count in counts[mode] for spec in second_network.SPECS if count > 1]
+            further = platforms.of_options(options)[1:] if mode == "simulated" else []
+            for index, each in enumerate(further, 1):
+                wanted += [Cell(mode, spec, count, platform=index) for count in counts[mode] for spec in each.specs or specs if count > 1]
             cells_of += dict.fromkeys(wanted)
     return cells_of
 
@@ -141,6 +144,7 @@ class Sweep:
         self.settings, self.table, self.clock = settings, table, Clock()
         self.latest = {}  # maps each mode to its latest baseline run
         self.source = {}  # maps each cell to the cell that runs for it, which is mostly itself
+        self.failures = 0  # of the cells that this process has run
         self.kinds = None  # on a login node, the kinds of node whose rows count; None = all
 
     def row(self, cell):
@@ -200,40 +204,42 @@ class Sweep:
         done = len(work) - len(pending)
         log(f"{len(work)} cells, {done} done before, about {duration(self.clock.left(pending))} for the others")
         guard = slow_paths.Guard(self, planned)
-        chooser = Chooser(self.settings, pending)
-        try:
+        ahead = Simulator(self.settings, pending)
+        with contextlib.ExitStack() as stack:
+            stack.callback(ahead.cancel)
+            progress = stack.enter_context(Progress())
             for cell in work:
                 runs = cell in pending
                 if runs and cell.mode != "simulated":
-                    chooser.finish()
+                    ahead.finish()
                 if runs:
+                    progress.show(self.position(cell, len(work), pending))
                     guard.check(cell, pending)
-                    self.run_one(cell, len(work), pending)
+                    self.run_one(cell, pending)
                 self.share(cell)
                 if runs and pending and pending[0].mode != cell.mode:
+                    progress.clear()
                     show()
-        finally:
-            chooser.cancel()
 
-    def run_one(self, cell, count, pending):
+    def position(self, cell, count, pending):
+        """Describe the progress at the start of a cell."""
+        failed = f", {self.failures} failed" if self.failures else ""
+        left = duration(self.clock.left(pending))
+        return f"[{count - len(pending) + 1}/{count}] {left} left{failed}: {cell.mode} {cell.spec} on {cell.workers}"
+
+    def run_one(self, cell, pending):
         began = time.monotonic()
         row, self.latest[cell.mode] = cells.run(self.settings, cell, self.latest.get(cell.mode), self.simulated_rate())
         self.table.put(row)
         pending.remove(cell)
         seconds = time.monotonic() - began
         self.clock.took(cell, seconds)
-        outcome = f"{row['status']}: {row['reason']}"
-        if row["status"] == "ok":
-            has_only_a_profile = row["mode"] == "simulated" or row["device"] == "replay"
-            unit = "samples/s" if has_only_a_profile and not row["model"].startswith("resnet") else "images/s"
-            outcome = f"{float(row['images_per_s']):.1f} {unit}"
-            outcome += f", efficiency {float(row['efficiency']):.3f}" if row["efficiency"] else ""
-            outcome += f", {float(row['step_ms']):.0f} ms per step, predicted {float(row['predicted_step_ms']):.0f}" if row["predicted_step_ms"] else ""
-            outcome += ", uncertain" if row["doubt"] else ""
-        left = f", {duration(self.clock.left(pending))} left" if pending else ""
-        head = f"[{count - len(pending)}/{count}] {cell.mode} {cell.spec} on {cell.workers}" + (f" at {row['link']}" if cell.link else f" at {row['platform']}" if cell.second else "")
-        head += f" by {row['schedule']}" if row["schedule"] else ""
-        log(f"{head}: {outcome} ({seconds:.0f} s{left})")
+        log_cell(self.settings.folder, row, seconds)
+        if row["status"] == "failed":
+            self.failures += 1
+            # The first failure lets the user stop a hopeless sweep. A batch job has no summary that names the others.
+            if (self.failures == 1 and pending) or self.settings.options["job"]:
+                log(failure_line([row]))
         if row["status"] == "failed" and pending and self.settings.on_cluster(cell):
             self.settings.cluster.check_again()
 
@@ -270,36 +276,11 @@ def write_provenance(settings, argv, rows, pending):
     store(os.path.join(settings.folder, "provenance.json"), document)
 
 
-def plots_script(settings, script, *results):
-    """Run a script of plots/ on the table, and return True if it succeeded. matplotlib gets a scratch folder, as HOME
-    may be read-only."""
-    paths = [os.path.join(settings.folder, name) for name in ("runs.csv", *results)]
-    scratch = os.path.join(os.path.dirname(settings.program.path), "matplotlib")
-    environment = dict(os.environ, MPLCONFIGDIR=scratch, MPLBACKEND="Agg", PYTHONDONTWRITEBYTECODE="1", CHORALE_PROGRAM=settings.program.path)
-    command = [sys.executable, os.path.join(ROOT, "plots", script), *paths]
-    return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode == 0
-
-
-def has_curves(settings):
-    """True if the table has enough worker counts for scaling.png. If not, an earlier sweep's picture is removed."""
-    with contextlib.suppress(Failure):  # The other figures report a table that they cannot read.
-        if any(network.has_curves for network in networks.group(networks.rows_of(os.path.join(settings.folder, "runs.csv")))):
-            return True
-    with contextlib.suppress(FileNotFoundError):
-        os.remove(os.path.join(settings.folder, "scaling.png"))
-    return False
-
-
-def draw(settings):
-    """Write the plots and the report; return the file names, and whether all were made."""
-    made = ["runs.csv"]
-    wanted = [("scaling.py", "scaling.png")] * has_curves(settings) + [("efficiency.py", "efficiency.png"), ("report.py", "report.html")]
-    for script, result in wanted:
-        if plots_script(settings, script, result):
-            made.append(result)
-        else:
-            log(f"{result} could not be made; {os.path.join(settings.folder, 'runs.csv')} is intact")
-    return made, len(made) > len(wanted)
+def failure_line(rows):
+    """Describe rows that have failed for the same reason."""
+    first, *others = rows
+    more = f" and {len(others)} more" if others else ""
+    return f"failed: {first['mode']} {first['allreduce']} on {first['workers']}{more}: {first['reason']}"
 
 
 def emulation(options):
@@ -366,8 +347,9 @@ def sweep(options, argv):
     implied = [f"--defaults={options['defaults']}"] if defaults.are_earlier(options) and "defaults" not in options["given"] else []
     if implied:
         log(f"this sweep continues with the defaults of release {options['defaults']}; --defaults=current changes that")
-    for text in platform_notes(options["platform"]):
-        log(text)
+    for source in options["platforms"]:
+        for text in platform_notes(source):
+            log(text)
     specs = specs_of(options)
     cluster = Cluster(options) if options["launcher"] != "local" and options["modes"] != ["simulated"] else None
     counts = counts_of(options, cluster)
@@ -385,6 +367,8 @@ def sweep(options, argv):
         work = Sweep(Settings(options, specs, threads, scratch, hosts, cluster), table)
         if job:
             return in_job.run_job(work, planned, job)
+        for text in unused.warnings(work.settings, planned, options_of.is_by_script(argv)):
+            log(text)
         if cluster:
             preflight.check_nodes(work.settings, planned)
         batch = login.jobs_of(work.settings, [*argv, *implied], folder)
@@ -398,17 +382,19 @@ def sweep(options, argv):
 def run_and_report(work, planned, batch, argv):
     """Run the missing cells, write the figure and the report, and return the exit code."""
     settings, code = work.settings, 0
+    announced = False
 
     def record():
         found = {cell: work.row(cell) for cell in planned}
         write_provenance(settings, argv, list(filter(None, found.values())), [cell for cell in found if not found[cell]])
 
     def show():
+        nonlocal announced
         record()
-        if has_curves(settings) and plots_script(settings, "scaling.py", "scaling.png"):
-            log(f"the scaling figure so far: {os.path.relpath(os.path.join(settings.folder, 'scaling.png'))}")
-        if plots_script(settings, "efficiency.py", "efficiency.png"):
-            log(f"the step time figure so far: {os.path.relpath(os.path.join(settings.folder, 'efficiency.png'))}")
+        made = [name for name, exists in outputs.draw_figures(settings).items() if exists]
+        if made and not announced:
+            announced = True
+            log(f"the figures so far are in {os.path.relpath(settings.folder)}: {', '.join(made)}")
 
     try:
         if batch is None:
@@ -431,28 +417,21 @@ def run_and_report(work, planned, batch, argv):
         rows = [row for row in rows if row["status"] != "failed" or (row["mode"], row["allreduce"], row["workers"]) not in again]
     if settings.cluster and not rows:
         return code
+    failed = {}
     for row in rows:
-        if row["status"] == "failed" or row["doubt"]:
-            kind = "uncertain" if row["doubt"] else "failed"
-            log(f"{kind}: {row['mode']} {row['allreduce']} on {row['workers']}: {row['doubt'] or row['reason']}")
-            code = code or int(row["status"] == "failed")
-    if any(row["limited_by"] == "images" for row in rows):
-        log("some cells waited for images: give each worker more cores or --loaders, or use --data=synthetic")
-    if any(row["limited_by"] == "processors" for row in rows):
-        log("the CPUs limited some cells instead of the network: use fewer workers, or the mode emulated with a slower --link")
-    if any(row["doubt"] and not row["limited_by"] for row in rows):
-        log("uncertain cells are hollow in the plot: measure them again with --retry on an idle machine")
+        if row["status"] == "failed":
+            failed.setdefault(row["reason"], []).append(row)
+    for alike in failed.values():
+        log(failure_line(alike))
     record()
-    made, complete = draw(settings)
-    plots_script(settings, "ranking.py")
-    log(f"results in {os.path.relpath(settings.folder)}: {', '.join(made)}")
-    return code or int(not complete)
+    complete = outputs.write_all(settings)
+    return code or int(bool(failed) or not complete)
 
 
 def main():
     argv = sys.argv[1:]
     if "CHORALE_PROGRAM" not in os.environ and not _places.INSTALLED:  # started as `python3 experiments/sweep`
-        argv.insert(0, f"--results={os.path.join(ROOT, 'results')}")
+        argv.insert(0, f"--results={SCRIPT_RESULTS}")
     options = options_of.parse(argv)
     if options["check-options"]:
         return 0

@@ -17,18 +17,18 @@ from chorale._common.errors import Failure, Refused
 from . import dataset
 from . import defaults
 from . import forms
+from . import host_overhead
 from . import interval
 from . import model_size
 from . import origin
-from . import second_network
+from . import platforms
 from . import turns
 from . import twins
 from chorale.lab import emulated, machine, stats
 from chorale.results import released
 from chorale.results.cells import MEETINGS
 from chorale.results.runs import stored_text
-from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS, MEETING_STEPS, file_of
-from .origin import stem
+from .options import DEFAULT_BATCH, DEFAULT_STEPS, FORMER, GPU_STEPS, LEAST_ROUNDS, LINKED_STEPS, MEETING_STEPS, stem
 from .rows import COLUMNS
 from .running import Local, check, result_of, run_query
 
@@ -51,7 +51,7 @@ class Cell:
     spec: str  # canonical
     workers: int
     link: emulated.Link = 0.0  # of the emulated hosts
-    second: bool = False  # simulated on the second network instead of --platform
+    platform: int = 0  # of a simulated cell, as an index of Settings.platforms
 
 
 class Settings:
@@ -74,7 +74,9 @@ class Settings:
         self.host, self.processor, self.cores = socket.gethostname(), machine.processor()["model name"], machine.CORES
         self.files = {"platform": self.program.keep("platform", options["platform"]), "profile": self.keep_profile()}
         self.prints = {key: origin.fingerprint(path) for key, path in self.files.items()}
-        self.second_file = self.program.keep("second", file_of("platform")(second_network.PLATFORM)) if second_network.is_wanted(options) else None
+        self.platforms = platforms.of_options(options)
+        further = [self.program.keep(f"platform-{number}", each.source) for number, each in enumerate(self.platforms[1:], 2)]
+        self.platform_files = [self.files["platform"], *further]
         self.aliases = released.aliases({self.prints[key]: origin.read(path) for key, path in self.files.items()})
         self.data, former = dataset.identify(options) if "measured" in options["modes"] else ("", {})
         self.aliases.update(former)
@@ -116,13 +118,11 @@ class Settings:
 
     def layout_words(self, cell):
         """Return the options of `chorale sim` that describe the cell's workers, nodes and links."""
-        platform = self.files["platform"]
-        if cell.second:
-            return ["-n", str(cell.workers), f"--nodes={second_network.nodes_of(cell.workers)}", f"--platform={self.second_file}"]
+        platform = self.platform_files[cell.platform]
         if cell.link:
             os.makedirs(self.cell_folder(cell), exist_ok=True)
             platform = self.hosts(cell.link, None).write_platform(self.cell_folder(cell))
-        nodes = [] if cell.mode == "simulated" else [f"--nodes={self.nodes(cell)}"]
+        nodes = [f"--nodes={self.nodes(cell)}"] if self.nodes(cell) else []
         return ["-n", str(cell.workers), *nodes, f"--platform={platform}"]
 
     def model_words(self, cell):
@@ -151,10 +151,12 @@ class Settings:
         """Return the launcher that starts the cell's workers."""
         if cell.link and cell.workers > 1:
             return self.hosts(cell.link, self.options["gpus-per-node"])
-        return self.cluster if self.on_cluster(cell) else Local()
+        return self.cluster if self.on_cluster(cell) else Local(self.options["gpus-per-node"])
 
     def nodes(self, cell):
-        """Return the cell's node layout in the syntax of --nodes."""
+        """Return the cell's node layout in the syntax of --nodes, or "" if a simulated cell has that of its platform."""
+        if cell.mode == "simulated":
+            return self.platforms[cell.platform].nodes(cell.workers)
         return "+".join(map(str, self.launcher(cell).nodes(cell.workers)))
 
     def key(self, cell, transport=None):
@@ -174,6 +176,8 @@ class Settings:
             network += [f"chosen-for={self.prints['platform']},{self.prints['profile']}"] if cell.mode in ("measured", "replayed") else []
         if cell.link:
             parts += [f"link={emulated.link_name(cell.link)}", f"nodes={self.nodes(cell)}", f"emulate={self.hosts.name}"]
+        elif cell.mode != "simulated" and self.cluster is None and len(self.launcher(cell).nodes(cell.workers)) > 1:
+            parts += [f"nodes={self.nodes(cell)}"]
         if cell.mode == "measured":
             parts += [f"device={options['device']}", f"model={options['model']}", f"image-size={options['image-size']}"]
             parts += [f"{name}={options[name]}" for name in MEASURED_OPTIONS if options[name] is not None]
@@ -183,9 +187,12 @@ class Settings:
         elif cell.mode in SLEEPING_MODES:
             parts += [f"device=replay:{self.prints['profile']}", f"threads={self.threads}", *run]
         else:
-            platform = origin.fingerprint(self.second_file) if cell.second else self.prints["platform"]
+            platform = origin.fingerprint(self.platform_files[cell.platform]) if cell.platform else self.prints["platform"]
             parts += [f"profile={self.prints['profile']}", f"platform={platform}", f"seed={options['seed']}"]
-            parts += [f"nodes={second_network.nodes_of(cell.workers)}"] if cell.second else []
+            if cell.platform:  # runs.chosen() knows a further platform by this part.
+                parts += [f"nodes={self.nodes(cell) or 'auto'}"]
+            elif options["gpus-per-node"] and cell.workers > 1:
+                parts += [f"per-node={options['gpus-per-node']}"]
         parts += model_size.settings(options)
         return stored_text(" ".join([*parts, f"batch={self.batch(cell.mode)}", *network, *self.origin_parts(cell)]))
 
@@ -301,7 +308,7 @@ def train_words(settings, cell, out, skip, timed):
 def sim_words(settings, cell):
     """Return the `chorale sim train` arguments for a simulated cell."""
     words = ["sim", "train", f"--allreduce={settings.full_spec(cell)}", *settings.model_words(cell)]
-    return [*words, *network_words(settings, cell), *defaults.former_words(settings, cell), "--json"]
+    return [*words, *network_words(settings, cell), *defaults.former_words(settings, cell)]
 
 
 def predict(settings, cell, summary):
@@ -342,8 +349,8 @@ def common_fields(settings, cell):
         "baseline": settings.baseline_text(cell),
         "seed": options["seed"],
         "transport": "" if simulated or settings.uses_library(cell) else settings.transport(cell),
-        "platform": second_network.PLATFORM if cell.second else stem(options["platform"]) if simulated else "",
-        "nodes": second_network.nodes_of(cell.workers) if cell.second else "",
+        "platform": stem(settings.platforms[cell.platform].source) if simulated else "",
+        "nodes": settings.nodes(cell) if simulated else "",
         "commit": settings.program.commit,
         "host": settings.host,
         "started": datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ"),
@@ -430,6 +437,18 @@ def mark_fallbacks(result, fields):
         fields.update(limited_by=FALLBACK, doubt="; ".join(filter(None, (fields["doubt"], *lines))))
 
 
+def mark_host_limit(settings, cell, result, fields):
+    """Add to the fields the host's time for issuing messages, and whether it has bounded the step."""
+    if cell.spec == BASELINE_SPEC or settings.uses_library(cell):
+        return
+    fields["host_ms"] = host_overhead.issue_ms(result.runs)
+    on_gpus = cell.mode == "measured" and settings.options["device"] != "cpu"
+    # The time of a CPU worker that lacks a core includes its waits for one. Other checks cover that.
+    lacks_core = not result.quiet or (settings.cluster is None and cell.workers > settings.cores)
+    if (on_gpus or not lacks_core) and (why := host_overhead.doubt(fields, on_gpus)):
+        fields.update(limited_by=fields["limited_by"] or host_overhead.LIMIT, doubt="; ".join(filter(None, (fields["doubt"], why))))
+
+
 def crowd(settings, cell):
     """Return a warning if the workers oversubscribe the cores, else an empty string."""
     workers = max(settings.cluster.nodes(cell.workers)) if settings.cluster else cell.workers
@@ -481,6 +500,7 @@ def train_fields(settings, cell, latest):
     # A control run says nothing on a busy machine, and the cell is marked for that anyway.
     if result.quiet and cell.mode in SLEEPING_MODES and cell.workers > (1 if cell.link else settings.cores):
         mark_processor_limit(settings, cell, fields)
+    mark_host_limit(settings, cell, result, fields)
     mark_fallbacks(result, fields)
     return fields, (result.bases or result.runs)[-1]
 
@@ -529,12 +549,20 @@ def result_fields(settings, cell, result):
     }
 
 
+def simulate(settings, cell):
+    """Return the simulator's result, and the step time with chorale's overhead on GPUs, or nan. Both are remembered."""
+    words = sim_words(settings, cell)
+    issues_messages = cell.spec != BASELINE_SPEC and not settings.uses_library(cell)
+    return settings.forms.query(words), host_overhead.simulated_step_ms(settings, words) if issues_messages else math.nan
+
+
 def sim_fields(settings, cell, rate):
     """Simulate a cell and return the row's fields. `rate` is the baseline's images/s."""
     os.makedirs(os.path.join(settings.folder, "cells"), exist_ok=True)
-    result = result_of([settings.program.path, *sim_words(settings, cell)], os.path.join(settings.folder, "cells", "sim.log"))
+    result, with_host_ms = simulate(settings, cell)
     model, image_size = profile_model(settings.files["profile"])
     rate = result["images_per_s"] if cell == settings.baseline(cell) else rate
+    efficiency = result["images_per_s"] / (cell.workers * rate)
     return {
         "model": model,
         "image_size": image_size,
@@ -543,7 +571,10 @@ def sim_fields(settings, cell, rate):
         # The simulator reports only the mean, which is no quantile if the steps of a round differ.
         **dict.fromkeys(("step_ms_p50", "step_ms_p99"), result["step_ms"] if result["cycle_period"] == 1 else None),
         "step_ms_ci95": 0.0,  # the simulator is deterministic
-        "efficiency": result["images_per_s"] / (cell.workers * rate),
+        "efficiency": efficiency,
+        "efficiency_with_host": efficiency * result["step_ms"] / with_host_ms,
+        "trainable": "yes" if result["trainable"] else "no",
+        "nodes": settings.nodes(cell) or result["nodes"],
         "efficiency_ci95": 0.0,
         "baseline_images_per_s": rate,
         "prediction_error": result["trust"]["error"],

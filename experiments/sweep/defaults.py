@@ -27,7 +27,7 @@ EARLIER = (*WITH_SMALL_BUCKETS, "0.5.0")
 LAYOUT_OF_0_5_0 = 4  # of runs.csv
 # Each send and each receive makes a GPU's host issue copies, kernels and events. This is an
 # estimate from the number of CUDA calls, which nothing has timed (docs/gpu.md).
-HOST_OVERHEAD = "7us"
+HOST_OVERHEAD_US = 7
 
 
 def release_of(options: Mapping[str, Any]) -> str:
@@ -107,7 +107,7 @@ def are_in_key(settings: Any, cell: Any) -> bool:
 
 def choice_words(settings: Any, cell: Any) -> list[str]:
     """Return the options of `chorale sim` that apply only to the choice of a schedule."""
-    return [f"--host-overhead={HOST_OVERHEAD}"] if apply_to(settings, cell) else []
+    return [f"--host-overhead={HOST_OVERHEAD_US}us"] if apply_to(settings, cell) else []
 
 
 def sum_words(settings: Any, cell: Any) -> list[str]:

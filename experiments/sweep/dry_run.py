@@ -89,7 +89,7 @@ def _nodes_held(cluster: Any, needed: int) -> int:
 def _first_command(settings: Any, cell: Cell) -> list[str]:
     """Return the command of the cell's first run."""
     if cell.mode == "simulated":
-        return [settings.program.path, *cells.sim_words(settings, cell)]
+        return [settings.program.path, *cells.sim_words(settings, cell), "--json"]
     folder = settings.cell_folder(cell)
     os.makedirs(folder, exist_ok=True)
     untimed, timed = estimate.steps_of(settings, cell)

@@ -11,6 +11,7 @@ from chorale.lab.options import FILE, FLAG, Command, Option, Type, choice, plain
 
 # The folder that holds plots/: the checkout, or PREFIX/share/chorale.
 ROOT = str(_places.EXPERIMENTS if _places.INSTALLED else _places.ROOT)
+SCRIPT_RESULTS = os.path.join(ROOT, "results")  # sweep.sh passes this as --results, before the user's options.
 
 MODES = ("simulated", "emulated", "replayed", "measured")  # in the order in which they run
 DEFAULT_COUNTS = {"measured": (1, 2), "emulated": (1, 4, 8), "replayed": (1, 2, 4, 8), "simulated": (2, 4, 8, 16, 32, 64, 128)}
@@ -42,7 +43,7 @@ FORMER_SHORT_SPECS = "ring rhd hierarchical naive double-buffered gossip none"
 USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
 Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
-runs.csv, scaling.png, efficiency.png and report.html to --out. Repeat the command to resume.
+runs.csv, ranking.txt, two figures and report.html to --out. Repeat the command to resume.
 In messages, a "cell" is the measurement of one algorithm at one worker count.
 --modes selects how the times are obtained (each mode's default worker counts are in parentheses):
   simulated  predicts the times from --platform and --profile (2,4,8,16,32,64,128)
@@ -155,13 +156,34 @@ def file_of(kind):
     return parse
 
 
+def platforms(text):
+    """Parse one platform, or several with commas between them. A file's name may contain a comma too."""
+    parse = file_of("platform")
+    try:
+        return [parse(text)]
+    except ValueError:
+        parts = [part.strip() for part in text.split(",")]
+        if len(parts) == 1 or not all(parts):
+            raise
+    found = list(dict.fromkeys(map(parse, parts)))
+    if len(set(map(stem, found))) < len(found):
+        raise ValueError("the results name a platform by its file, and two files have the same name: rename one")
+    return found
+
+
+def stem(path):
+    """Return the file name without folder and extension. A rate is its own name."""
+    return path if path.endswith("bit/s") else os.path.splitext(os.path.basename(path))[0]
+
+
 GROUPS = {
     "basics": [
         Option("allreduce", SPECS, "algorithms and methods, or all; may be repeated", repeats=True),
         Option("gpus", None, "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated", counts, letter="n"),
+        Option("gpus-per-node", None, "workers per node, in every mode (default: as in --platform when simulated, 2 on emulated hosts, and on a cluster as in the allocation or hostfile, or else 1)", whole(1, 1024)),
         Option("modes", "simulated,emulated,measured", "modes to run; without --modes and --method, the slower modes skip some default algorithms", modes),
         Option("link", "1Gbit/s", "link bandwidths of the emulated hosts, per direction, e.g. 1Gbit/s,2Gbit/s; 500Mbit/s+1Gbit/s slows host 0", links),
-        Option("platform", "fdr-4gpu", "cluster to simulate, which also decides each method's allreduce: a name, platform file, table of links or bandwidth", file_of("platform")),
+        Option("platform", "fdr-4gpu", "clusters to simulate, separated by commas: names, platform files, tables of links or bandwidths; the first also decides each method's allreduce in real runs", platforms),
         Option("profile", "p100-fp32", "model size and compute times for all modes except `measured`: a bundled name or a profile file", file_of("profile")),
         Option("parameters", None, "size of your own model, such as 7B; replaces --profile, and excludes the `measured` mode", whole(1, MOST_PARAMETERS)),
         Option("pass", None, "with --parameters: the time of a forward and backward pass", Type("seconds", pass_time)),
@@ -175,7 +197,7 @@ GROUPS = {
         Option("name", "default", "instead of --out: name of the output folder inside --results", name),
         Option("results", "results", "parent folder of the output folder that --name names", FILE),
         Option("keep", None, "when resuming, also reuse the results of other builds or releases of chorale", FLAG),
-        Option("defaults", None, "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current, but with --keep, the release that wrote the latest result in --out)", choice("current", *reversed(defaults.EARLIER))),
+        Option("defaults", None, "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, links, profiles and simulated costs (default: current, but with --keep, the release that wrote the latest result in --out)", choice("current", defaults.CURRENT, *reversed(defaults.EARLIER))),
         Option("allow-fallbacks", None, "on a cluster, skip the network test, and continue even if a run falls back to a slow path, such as TCP instead of RDMA", FLAG),
         Option("retry", None, "repeat the measurements that are marked as uncertain", FLAG),
     ],
@@ -206,7 +228,6 @@ GROUPS = {
         Option("inject", None, "network faults and stragglers to inject in all modes except `simulated`, as in chorale train"),
     ],
     "hosts": [
-        Option("gpus-per-node", None, "workers per host (default 2 on emulated hosts; on a cluster, taken from the allocation or hostfile, otherwise 1)", whole(1, 1024)),
         Option("measured-link", None, "bandwidth between the emulated hosts on which the `measured` mode trains, or `none` to train on one host (default: 1Gbit/s on the CPU, unless --modes or --transport is given)", one_link),
         Option("emulate", "auto", "how hosts are emulated: in network namespaces, or on the loopback interface; auto uses the first that works", choice("auto", "namespaces", "loopback")),
         Option("launcher", "local", "how workers are started: local, slurm, mpirun, or your own command with the placeholders {workers} and {nodes}", launchers.parse),
@@ -233,9 +254,13 @@ GROUPS = {
 }
 
 
+def is_by_script(arguments):
+    return arguments[:1] == [f"--results={SCRIPT_RESULTS}"]
+
+
 def whole_command(arguments):
     """Return the command as the user types it. sweep.sh adds --results, and --check-options before it builds."""
-    if arguments[:1] == [f"--results={os.path.join(ROOT, 'results')}"]:
+    if is_by_script(arguments):
         return ["experiments/sweep.sh", *(word for word in arguments[1:] if word != "--check-options")]
     return ["chorale", "sweep", *arguments]
 
@@ -311,6 +336,8 @@ def parse(argv):
     if "out" in given and ("name" in given or not options["out"]):
         usage_error("--out is the path of the output folder: give a path, and leave --name out")
     options["out"] = options["out"] or os.path.join(options["results"], options["name"])
+    options["platforms"] = options["platform"] or [None]  # --check-options may run before the program is built.
+    options["platform"] = options["platforms"][0]
     apply_launcher(options, given)
     if "parameters" in given or "pass" in given:
         apply_model_size(options, given)

@@ -11,7 +11,7 @@ from chorale._common.errors import Failure
 from chorale._common.program import check, run
 from chorale._places import PROGRAM
 from chorale.lab.options import names_table, plain
-from .options import ROOT
+from .options import ROOT, stem
 
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h
@@ -19,14 +19,10 @@ BUNDLED = "chorale.libs"  # The manylinux wheel's program finds its libraries he
 GENERATED = "synthetic"
 SOURCES = ("*.c", "*.h", "*.def", "*.cu", "*.cuh", "*.txt", "CMakePresets.json")
 
-# These differ between builds of the same sources, so they are excluded from the hash.
-COMMIT = re.compile(rb"(?<=\0)[0-9a-f]{12}(?=\0)")
-BUILD_ID = re.compile(rb"(?s)(?<=\x14\0\0\0\x03\0\0\0GNU\0).{20}")
-
-
-def stem(path):
-    """Return the file name without folder and extension. A rate is its own name."""
-    return path if path.endswith("bit/s") else os.path.splitext(os.path.basename(path))[0]
+# These differ between builds of the same sources, so they are excluded from the hash. A pattern that begins with
+# a fixed byte is searched several times as fast as one that looks behind.
+COMMIT = re.compile(rb"\0([0-9a-f]{12})(?=\0)")
+BUILD_ID = re.compile(rb"(?s)(\x14\0\0\0\x03\0\0\0GNU\0).{20}")
 
 
 def read(path):
@@ -68,10 +64,10 @@ class Program:
         self.modules_hash = self._hash(sorted(glob.glob(os.path.join(glob.escape(folder), "*.so"))), [])
 
     def keep(self, name, path):
-        """Copy an input file, so that later edits do not affect the sweep. Return the copy's path."""
+        """Copy a platform into the folder `name`, so that later edits do not affect the sweep. Return the copy's path."""
         folder = os.path.join(os.path.dirname(self.path), name)
         os.makedirs(folder)
-        if name != "platform" or os.path.isfile(path) and not names_table(path):
+        if os.path.isfile(path) and not names_table(path):
             return shutil.copy(path, folder)
         copy = os.path.join(folder, stem(path).replace("/", "p") + ".txt")
         with open(copy, "w", encoding="utf-8") as file:
@@ -91,7 +87,7 @@ class Program:
     def _hash(ours, others):
         total = hashlib.sha256()
         for path in ours:
-            total.update(hashlib.sha256(BUILD_ID.sub(b"", COMMIT.sub(b"", read(path)))).digest())
+            total.update(hashlib.sha256(BUILD_ID.sub(rb"\1", COMMIT.sub(b"\0", read(path)))).digest())
         for path in others:
             total.update(hashlib.sha256(read(path)).digest())
         return total.hexdigest()[:12]

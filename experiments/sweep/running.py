@@ -7,6 +7,7 @@ row the status `refused`, which a later sweep does not run again.
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -15,23 +16,39 @@ from typing import Any, Sequence
 from chorale._common import program
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
 
+CLEAR_LINE = "\r\033[K"
+
 
 class Local:
     """Starts all workers on this host. Clusters and emulated hosts have the same two methods."""
 
     name = "local"
 
+    def __init__(self, per_node: int | None = None) -> None:
+        """With `per_node`, the algorithms treat each group of so many workers as a node."""
+        self.per_node = per_node
+
     def command(self, program: str, words: list[str], workers: int) -> list[str]:
         """Return the command that runs `program` as `workers` workers. `words` lack -n."""
-        return [program, *words, "-n", str(workers)]
+        nodes = self.nodes(workers)
+        layout = [f"--nodes={'+'.join(map(str, nodes))}"] if len(nodes) > 1 else []
+        return [program, *words, *layout, "-n", str(workers)]
 
     def nodes(self, workers: int) -> list[int]:
         """Return the number of workers on each node."""
-        return [workers]
+        size = self.per_node or workers
+        return [min(size, workers - first) for first in range(0, workers, size)]
+
+
+def is_on_terminal() -> bool:
+    """True if messages go to a terminal that can erase a line."""
+    return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
 
 
 def log(text: str) -> None:
-    print(f"sweep: {text}", file=sys.stderr, flush=True)
+    """Print a line, in place of the progress on a terminal. Several threads may call this."""
+    start = CLEAR_LINE if is_on_terminal() else ""
+    print(f"{start}sweep: {text}\n", end="", file=sys.stderr, flush=True)
 
 
 def run_query(command: Sequence[str]) -> subprocess.CompletedProcess[str]:

@@ -30,6 +30,7 @@ const choose = (id, value) => {
   control.dispatchEvent(new Event("input", {bubbles: true}));
 };
 addEventListener("load", () => {
+  all("summary").forEach(one => one.click());
   const tags = all("li, table, img").map(one => one.tagName).join();
   seen.first = tags.replace(/(LI,)+/, "LI,").slice(0, 12);
   seen.picture = all("img")[0].naturalWidth;
@@ -103,9 +104,10 @@ class Report(Folder):
     def test_leads_with_the_conclusion_and_escapes_text(self):
         page = self.page().read_text(encoding="utf-8")
         self.assertEqual(
-            re.findall("<h2>(.*?)<", page), ["Conclusion", "Ranking", "Cells", "Provenance"]
+            re.findall("<(?:h2|summary)>(.*?)<", page),
+            ["Conclusion", "Ranking", "Cells", "Provenance"],
         )
-        self.assertIn("does not rank methods by accuracy", page.partition("<h2>Ranking")[0])
+        self.assertIn("does not rank methods by accuracy", page.partition("<details>")[0])
         self.assertRegex(page, r"8 workers.*Fastest exact: ring .*Fastest of all: gossip \*")
         self.assertIn(html.escape(AWKWARD), page)
         self.assertNotIn("<b>", page)
@@ -161,7 +163,7 @@ class Report(Folder):
             seen,
             {
                 "cut": [],
-                "first": "LI,IMG,TABLE",
+                "first": "IMG,LI,TABLE",
                 "picture": 1540,
                 "bold": 0,
                 "unreachable": 0,

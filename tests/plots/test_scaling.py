@@ -19,7 +19,7 @@ def step_ms(platform, spec, workers):
 def simulated(platform, spec, workers, **changes):
     layout = {}
     if platform != "fdr-4gpu":
-        nodes = f"{workers // 4}x4"
+        nodes = f"{workers // 4}x4" if workers >= 4 else str(workers)
         layout = {"nodes": nodes, "key": f"{spec} simulated workers={workers} nodes={nodes}"}
     fields = {"mode": "simulated", "model": "resnet50", "device": "p100-fp32", **layout, **changes}
     return row(
@@ -45,6 +45,8 @@ class Scaling(Folder):
         return save.call_args[0][0]
 
     def test_shows_the_five_on_both_networks_with_one_axis(self):
+        slow = [{**self.rows[-1], "allreduce": f"slow-{number}"} for number in range(3)]
+        self.write(*self.rows, *slow)  # Now there are more algorithms than colours.
         drawing = self.panel("scaling")
         left, right = drawing.axes
         self.assertEqual(left.get_ylim(), right.get_ylim())

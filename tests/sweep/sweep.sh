@@ -108,9 +108,10 @@ holds "a picture" test -s "$folder/efficiency.png"
 holds "a report" grep -q 'data:image/png;base64' "$folder/report.html"
 
 sum=$(sha256sum "$folder/runs.csv")
+rm "$folder/progress.log"
 holds "a second run" "${sweep[@]}" 2>"$folder/log"
 holds "a second run measures nothing" test "$sum" = "$(sha256sum "$folder/runs.csv")"
-holds "a second run runs nothing" bash -c "! grep -q 'images/s' '$folder/log'"
+holds "a second run runs nothing" test ! -e "$folder/progress.log"
 
 # A running sweep locks its folder. An interrupted sweep leaves a valid table.
 holds "two sweeps of one name" bash -c "exec 8>>'$folder/.lock'; flock 8; ! ${sweep[*]@Q} 2>'$folder/log'"

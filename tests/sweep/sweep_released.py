@@ -128,11 +128,10 @@ class Released(unittest.TestCase):
                     origin.read(os.path.join(folder, "efficiency.png")).startswith(b"\x89PNG")
                 )
                 # An old row must not pass as the algorithm that has its name today.
-                said = self.sweep(
-                    folder, "--keep", "--modes=simulated", "--allreduce=ring rhd gossip"
-                )
+                self.sweep(folder, "--keep", "--modes=simulated", "--allreduce=ring rhd gossip")
+                said = Path(folder, "progress.log").read_text()
                 ran = ["recursive-halving-doubling", *(["gossip"] if release == "e98d41f" else [])]
-                self.assertEqual(re.findall(r"\] simulated (\S+) on 3", said), ran)
+                self.assertEqual(re.findall(r" simulated (\S+) on 3", said), ran)
 
     def test_a_table_of_0_3_0_is_read_whole(self):
         old, new = raw(stored("0.3.0")), runs.load(stored("0.3.0"))
@@ -141,20 +140,20 @@ class Released(unittest.TestCase):
         )
         self.assertEqual(
             [{name: row[name] for name in old[0]} for row in new],
-            [{**row, "table_version": "5"} for row in old],
+            [{**row, "table_version": "6"} for row in old],
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
-    def test_tables_of_layout_4_are_read_whole(self):
-        for release, count in ("0.4.0", 6), ("0.5.0", 8):
+    def test_tables_of_layouts_4_and_5_are_read_whole(self):
+        for release, count, width in ("0.4.0", 6, 68), ("0.5.0", 8, 68), ("0.6.0", 6, 69):
             old, new = raw(stored(release)), runs.load(stored(release))
-            self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:68]))
-            added = {"table_version": "5", "library_network": ""}
+            self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:width]))
+            added = {"table_version": "6", **dict.fromkeys(runs.COLUMNS[width:], "")}
             self.assertEqual(new, [{**row, **added} for row in old])
 
     def test_the_defaults_of_a_release_repeat_its_simulations(self):
         columns = "allreduce", "device", "step_ms", "exposed_ms", "bytes_sent_per_step"
-        for release in "0.3.0", "0.4.0", "0.5.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0":
             folder = self.copy(release)
             table = os.path.join(folder, "runs.csv")
             old = [row for row in runs.load(table) if row["mode"] == "simulated"]
@@ -255,7 +254,7 @@ class Released(unittest.TestCase):
         self.assertIn("3 cells, 0 done before", self.sweep(folder, *words, "--defaults=current"))
 
     def test_half_finished_sweeps_resume(self):
-        """Two of the sweeps were interrupted after 6 of 8 cells. The others are cut there."""
+        """Three of the sweeps were interrupted after 6 of 8 cells. The others are cut there."""
         for release, allreduce, cells, done in (
             # The gossip of e98d41f did not overlap, so that row needs --overlap=none.
             ("e98d41f", "ring rhd:order=far", 6, 5),
@@ -263,6 +262,7 @@ class Released(unittest.TestCase):
             ("0.3.0", "ring rhd gossip", 8, 6),
             ("0.4.0", "ring rhd gossip", 8, 6),
             ("0.5.0", "ring rhd gossip", 8, 6),
+            ("0.6.0", "ring rhd gossip", 8, 6),
         ):
             with self.subTest(release):
                 folder = self.copy(release)
@@ -282,7 +282,7 @@ class Released(unittest.TestCase):
                 )
 
     def test_batch_jobs_are_collected(self):
-        for release in "0.3.0", "0.4.0", "0.5.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0":
             with self.subTest(release):
                 self.collect_job(release)
 
@@ -354,7 +354,7 @@ class Released(unittest.TestCase):
         self.assertEqual(set(listed.stdout.split()), set(upgraded))
 
     def test_stored_provenance_selects_all_rows(self):
-        counts = {"e98d41f": 8, "81d4c50": 8, "0.3.0": 6, "0.4.0": 6, "0.5.0": 8}
+        counts = {"e98d41f": 8, "81d4c50": 8, "0.3.0": 6, "0.4.0": 6, "0.5.0": 8, "0.6.0": 6}
         for release, count in counts.items():
             with open(stored(release, "provenance.json"), encoding="utf-8") as file:
                 self.assertEqual(

@@ -79,7 +79,7 @@ queue_has() {
 ran_once() {
     local before
     before=$(grep -h "^ring measured workers=$2 " before.csv) && grep -qxF "$before" "$results/$1/runs.csv" &&
-        [[ $(cat "${@:3}" | grep -c "measured ring on $2: .* images/s") -eq 1 ]]
+        [[ $(cat "${@:3}" | grep -c "measured ring on $2: .* ms per step") -eq 1 ]]
 }
 
 by_srun() {
@@ -91,10 +91,10 @@ by_srun() {
     "${login[@]}" scancel --user=root
     wait "$allocation"
     patiently test ! -s "$results/srun/.lock" || return 1
-    cp out first.out && cp "$results/srun/runs.csv" before.csv && touch go &&
+    cp "$results/srun/runs.csv" before.csv && touch go &&
         table srun "ring[2]['hosts'] in ('h3', 'h4') and ring.get(4, {}).get('status') != 'ok'" &&
         on_login salloc -N4 --exclusive "${sweep[@]}" --name=srun --launcher=slurm "$gate" &&
-        complete srun slurm && ran_once srun 2 first.out out
+        complete srun slurm && ran_once srun 2 "$results/srun/progress.log"
 }
 
 by_sbatch() {
@@ -108,8 +108,8 @@ by_sbatch() {
     "${login[@]}" scancel --user=root
     patiently queue_has 0 && touch go &&
         on_login "${submit[@]}" --wait && ! grep -q 'submitted job .*(1 node)' out &&
-        complete sbatch slurm && ran_once sbatch 2 "$results"/sbatch/jobs/*/log &&
-        [[ $(cat "$results"/sbatch/jobs/*/log | grep -c 'measured .* images/s') -eq 4 ]] &&
+        complete sbatch slurm && ran_once sbatch 2 "$results"/sbatch/jobs/*/progress.log &&
+        [[ $(cat "$results"/sbatch/jobs/*/progress.log | grep -c 'measured .* ms per step') -eq 4 ]] &&
         [[ -z $(find "$results/sbatch" -name chorale) ]]
 }
 

@@ -16,17 +16,22 @@ MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 # The relative error of a simulated time of communication, for rows that do not record it.
 # sim/advice/trust.c has the same value.
 UNFITTED_ERROR = 0.5
-# The footnotes of tables and figures. "*" is part of Cell.label, and the others are a Cell.mark.
+# The footnotes of tables and figures. "*" is part of Cell.label, "^" and "x" are Cell.notes, and
+# the others are a Cell.mark.
 MARKS = {
     "*": "changes what is learnt (stale or inexact averages): "
     "it may need more steps for the same accuracy",
     "?": "uncertain: the column 'doubt' of runs.csv has the reason",
     "!": "the processors set the time, not the network",
     "#": "the workers waited for images, so the time says little about the exchange",
+    "@": "chorale's own time for issuing messages bounded the step, not the network",
+    "^": "on real GPUs, chorale's estimated host overhead would cost over 5 points",
+    "x": "chorale train would reject it, because its sums can round differently on each worker",
 }
+NOTED_HOST_LOSS = 0.05  # of efficiency, as the footnote "^" says
 # A test compares these with the catalogue, which a reader of results does not have.
 DEFAULT_PERIODS = {"local": "8", "slowmo": "12", "diloco": "30", "noloco": "50"}
-MARK_OF_LIMIT = {"processors": "!", "images": "#"}  # by the column limited_by
+MARK_OF_LIMIT = {"processors": "!", "images": "#", "host": "@"}  # by the column limited_by
 SKIPPED_LEVEL = re.compile(r"\b(inter|intra)=\[?none\b")  # in a hierarchical spec, at any depth
 # The sweep copies these between cells that share a run. Two real runs never agree in all of them.
 TIME_COLUMNS = ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
@@ -58,7 +63,8 @@ class Cell:
     workers            the worker count
     ok                 whether the run succeeded
     step, step_error   the step time in milliseconds, and the half-width of its 95 % interval
-    efficiency, error  the parallel efficiency, and the half-width of its 95 % interval
+    efficiency, error  the parallel efficiency, and the half-width of its 95 % interval; within a
+                       Network, they refer to the baseline that its cells share
     """
 
     def __init__(self, row: Row) -> None:
@@ -73,6 +79,7 @@ class Cell:
         self.step_error = self.number("step_ms_ci95")
         self.efficiency = self.number("efficiency")
         self.error = self.number("efficiency_ci95")  # of the efficiency
+        self.baseline = self.number("baseline_images_per_s")  # to which `efficiency` refers
         self.predicted = self.number("predicted_step_ms")  # the simulator's step time
         self.mark = _mark_of(row)  # a key of MARKS if the result is doubtful, or else ""
 
@@ -96,6 +103,38 @@ class Cell:
         skips_a_level = SKIPPED_LEVEL.search(self.spec) is not None
         has_lossy_wire = self.row["wire"] not in ("", "f32")
         return is_other_method or skips_a_level or has_lossy_wire
+
+    @property
+    def trainable(self) -> bool:
+        """False for a simulated algorithm that real workers would reject."""
+        return self.row.get("trainable") != "no"
+
+    @property
+    def efficiency_with_host(self) -> float:
+        """A simulated cell's efficiency with chorale's estimated overhead on GPUs, or nan."""
+        return float(runs.number(self.row.get("efficiency_with_host")))
+
+    @property
+    def loses_to_host(self) -> bool:
+        return self.efficiency - self.efficiency_with_host > NOTED_HOST_LOSS
+
+    @property
+    def notes(self) -> str:
+        """The keys of MARKS that say how a real training would differ from this simulation."""
+        return ("^" if self.loses_to_host else "") + ("" if self.trainable else "x")
+
+    @property
+    def signs(self) -> str:
+        """The mark and the notes, as tables and figures print them after the efficiency."""
+        return self.mark + self.notes
+
+    @property
+    def is_copy(self) -> bool:
+        """True if the sweep copied the times from the baseline, or from an identical schedule."""
+        if self.workers == 1:
+            return not self.control
+        has_trained = self.ok and self.row["mode"] == "measured"
+        return has_trained and bool(self.row["reason"]) and not self.row["loss"]
 
     @property
     def asynchronous(self) -> bool:

@@ -33,8 +33,9 @@ def _joined(words: Sequence[str]) -> str:
     return ", ".join(first) + " and " + last if first else last
 
 
-def _names(cells: list[Cell]) -> str:
-    specs = [cell.spec for cell in cells]
+def names_of(cells: list[Cell]) -> str:
+    """List the distinct specs of these cells, or the first few."""
+    specs = list(dict.fromkeys(cell.spec for cell in cells))
     if len(specs) > MOST_NAMES:
         named = specs[: MOST_NAMES - 1]
         specs = [*named, f"{len(specs) - len(named)} more"]
@@ -44,7 +45,12 @@ def _names(cells: list[Cell]) -> str:
 def _with_efficiency(cell: Cell) -> str:
     if math.isnan(cell.efficiency):
         return cell.label
-    return f"{cell.label} ({100 * cell.efficiency:.0f} %{', uncertain' if cell.mark else ''})"
+    facts = [f"{100 * cell.efficiency:.0f} %"]
+    if cell.mark:
+        facts.append("uncertain")
+    if cell.loses_to_host:
+        facts.append(f"or {100 * cell.efficiency_with_host:.0f} % with the host overhead")
+    return f"{cell.label} ({', '.join(facts)})"
 
 
 def _amount(value: float) -> str:
@@ -90,10 +96,10 @@ def _doubted(places: list[Place]) -> list[Cell]:
 
 def _no_winner(among: str, doubted: list[Cell]) -> str:
     runs = "run is" if len(doubted) == 1 else "runs are"
-    return f"No winner {among}: the {runs} uncertain for {_names(doubted)}."
+    return f"No winner {among}: the {runs} uncertain for {names_of(doubted)}."
 
 
-def _fastest(heading: str, places: list[Place], explains: bool = True) -> str:
+def _fastest(heading: str, places: list[Place], explains: bool) -> str:
     """Name the first of these places, those that it does not beat, and why it beats the next.
 
     The figures of an uncertain run explain nothing.
@@ -104,12 +110,12 @@ def _fastest(heading: str, places: list[Place], explains: bool = True) -> str:
     beaten = [cell for cell in certain if cell not in first.ties]
     sentence = f"{heading}: {_with_efficiency(first.cell)}"
     if tied:
-        sentence += f", not decided against {_names(tied)}"
+        sentence += f", not decided against {names_of(tied)}"
     reason = _reason(first.cell, beaten[0]) if beaten and explains else ""
     return f"{sentence}. {reason}".strip()
 
 
-def _about_exact(exact: list[Place], is_alone: bool) -> str:
+def _about_exact(exact: list[Place], is_alone: bool, explains: bool) -> str:
     """Beside methods, a tie needs no reason, which keeps the conclusion short."""
     if len(exact) == 1:
         return f"Exact: {_with_efficiency(exact[0].cell)}."
@@ -117,10 +123,10 @@ def _about_exact(exact: list[Place], is_alone: bool) -> str:
     if doubted:
         return _no_winner("among the exact algorithms", doubted)
     has_tie = exact[1].cell in exact[0].ties
-    return _fastest("Fastest exact", exact, explains=is_alone or not has_tie)
+    return _fastest("Fastest exact", exact, explains and (is_alone or not has_tie))
 
 
-def _about_inexact(places: list[Place], exact: list[Place]) -> str:
+def _about_inexact(places: list[Place], exact: list[Place], explains: bool) -> str:
     """Compare the methods that change what is learnt with the fastest exact algorithm."""
     inexact = [place for place in places if place.cell.inexact]
     doubted = _doubted(places)
@@ -128,22 +134,33 @@ def _about_inexact(places: list[Place], exact: list[Place]) -> str:
         has_been_said = len(exact) > 1 and set(doubted) <= set(_doubted(exact))
         return "" if has_been_said else _no_winner("of all", doubted)
     if not exact:
-        return _fastest("Fastest", inexact)
+        return _fastest("Fastest", inexact, explains)
     first, best_exact = inexact[0], exact[0]
     beats_exact = first is places[0] and best_exact.cell not in first.ties
     if not beats_exact:
         return f"No method with * is clearly faster; the best is {_with_efficiency(first.cell)}."
     tied = [place for place in inexact if place.cell in first.ties]
-    return _fastest("Fastest of all", [first, *tied, best_exact])
+    return _fastest("Fastest of all", [first, *tied, best_exact], explains)
 
 
 def compared(network: Network) -> tuple[int, list[Place]]:
-    """Return the largest worker count that has two algorithms to compare, and their places."""
+    """Return the largest worker count that has two algorithms to compare, and their places.
+
+    An algorithm that the trainer would reject cannot win, and is left out of the places.
+    """
     for count, ranking in reversed(network.rankings.items()):
         places = [place for place in ranking if place.is_ranked]
         if len(places) >= 2:
-            return count, places
+            return count, [place for place in places if place.cell.trainable]
     return 0, []
+
+
+def leaders(network: Network) -> list[str]:
+    """Return the specs that sentences() may name as the best: an exact one, and another."""
+    _, places = compared(network)
+    exact = [place.cell.spec for place in places if not place.cell.inexact]
+    inexact = [place.cell.spec for place in places if place.cell.inexact]
+    return [*exact[:1], *inexact[:1]]
 
 
 def _missing(pending: Sequence[Cell]) -> str:
@@ -161,33 +178,37 @@ def _missing(pending: Sequence[Cell]) -> str:
     return f"Not run yet: {'; '.join(phrases)}."
 
 
-def _about_places(places: list[Place], awaited: list[Cell]) -> list[str]:
+def _about_places(places: list[Place], awaited: list[Cell], explains: bool) -> list[str]:
     """Name the winners, as far as the `awaited` rivals cannot change them."""
     if any(not cell.inexact for cell in awaited):
         return ["No winner yet."]
     exact = [place for place in places if not place.cell.inexact]
-    found = [_about_exact(exact, is_alone=len(exact) == len(places))] if exact else []
+    is_alone = len(exact) == len(places)
+    found = [_about_exact(exact, is_alone, explains)] if exact else []
     if awaited:
         found.append("No winner of all yet.")
     elif len(exact) < len(places):
-        found.append(_about_inexact(places, exact))
+        found.append(_about_inexact(places, exact, explains))
     return [sentence for sentence in found if sentence]
 
 
-def sentences(network: Network, pending: Sequence[Cell] = ()) -> list[str]:
+def sentences(network: Network, pending: Sequence[Cell] = (), explains: bool = True) -> list[str]:
     """Return statements about the exact algorithms, the others, and the cells without a result.
 
-    `pending` has the network's cells that are still to run.
+    `pending` has the network's cells that are still to run. `explains` adds why a winner wins.
     """
     count, places = compared(network)
     found = []
-    if places:
+    if count:
         awaited = [cell for cell in pending if cell.workers == count and not cell.control]
-        found += _about_places(places, awaited)
+        found += _about_places(places, awaited, explains)
         rivals = [place.cell for place in network.rankings[count] if not place.cell.control]
         failed = [cell.spec for cell in rivals if cell.row["status"] == "failed"]
         if failed:
             found.append(f"Failed, and so not compared: {_joined(failed)}.")
+        rejected = [cell for cell in rivals if not cell.trainable]
+        if rejected:
+            found.append(f"Not usable for training: {names_of(rejected)}.")
     if pending:
         found.append(_missing(pending))
     return found
@@ -199,12 +220,14 @@ def heading(network: Network) -> str:
     return f"{network.title}, {network.team(count)}" if count else network.title
 
 
-def verdicts(found: list[Network], pending: Sequence[Network] = ()) -> list[Verdict]:
+def verdicts(
+    found: list[Network], pending: Sequence[Network] = (), explains: bool = True
+) -> list[Verdict]:
     """Conclude for each network that has something to say. `pending` is from pending.of_table()."""
     said = []
     for network in found:
         cells = networks.cells_of(filter(network.has_conditions_of, pending))
-        said.append(Verdict(heading(network), " ".join(sentences(network, cells))))
+        said.append(Verdict(heading(network), " ".join(sentences(network, cells, explains))))
     for network in pending:
         if not any(map(network.has_conditions_of, found)):
             said.append(Verdict(network.title, _missing(network.cells)))

@@ -7,6 +7,7 @@ the kind of doubt, and each kind allows another gain:
     a busy machine          the time that the workers waited for cores, and the use of shared cores
     waiting for images      the time of that wait
     the processors' limit   any
+    the host's overhead     any
     a slow path             any
     anything else           any
 
@@ -37,14 +38,31 @@ def _load(cell: Cell, column: str) -> float:
     return cell.number(column) if cell.row[column] else 0.0
 
 
+def _is_busy(cell: Cell) -> bool:
+    return _load(cell, "cores_others") + _load(cell, "cores_stolen") > QUIET_CORES
+
+
+def _is_wide(cell: Cell) -> bool:
+    """This judges the run's own interval, as the sweep did."""
+    return cell.number("efficiency_ci95") > WIDE_INTERVAL * cell.number("efficiency")
+
+
+def kind_of(cell: Cell) -> str:
+    """Return the main doubt about an uncertain run: its `limited_by`, or busy, wide or other."""
+    if cell.row["limited_by"]:
+        return cell.row["limited_by"]
+    if _is_busy(cell):
+        return "busy"
+    return "wide" if _is_wide(cell) else "other"
+
+
 def _most_slowdown(cell: Cell) -> float:
     """Return the largest factor by which disturbances may have lengthened the step."""
     limit = cell.row["limited_by"]
     others, stolen = _load(cell, "cores_others"), _load(cell, "cores_stolen")
-    is_busy = others + stolen > QUIET_CORES
+    is_busy = _is_busy(cell)
     is_starved = limit == "images"
-    is_wide = cell.error > WIDE_INTERVAL * cell.efficiency
-    is_explained = is_starved if limit else is_busy or is_wide
+    is_explained = is_starved if limit else is_busy or _is_wide(cell)
     if not is_explained:
         return math.inf
     lost_share = 0.0  # of one worker's time; nan if the row lacks it

@@ -14,7 +14,7 @@ from typing import Iterable, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from chorale.results import released, runs
+from chorale.results import baselines, layouts, released, runs
 from chorale.results.cells import CONTROL, MARKS, Cell, Row
 from chorale.results.places import Place, ranked
 
@@ -89,7 +89,7 @@ class Network:
 
     A Network holds one `Cell` object for each algorithm and worker count, such as ring on 8
     workers. All these results have the same `mode` (for example, all are simulated), and the same
-    network, device, batch size and settings.
+    network, node layout, device, batch size and settings. Their efficiencies share one baseline.
     """
 
     mode: str  # "simulated", "emulated", "replayed" or "measured"
@@ -155,6 +155,16 @@ class Network:
         return _listed(parts)
 
     @property
+    def layout(self) -> str:
+        """A phrase such as "4 workers per node", or "" if the rows do not record their nodes."""
+        return layouts.phrase(self.cells, "worker")
+
+    @property
+    def heading(self) -> str:
+        """The title with the layout."""
+        return _listed([self.title, self.layout])
+
+    @property
     def setup(self) -> str:
         """A description of the mode, the workload and the transport."""
         meaning = MEANINGS[self.mode]
@@ -168,6 +178,7 @@ class Network:
             self._transport_phrase(),
             *self._library_phrases(),
             *self._setting_phrases(),
+            baselines.phrase(self.cells),
         ]
         return f"{meaning}; {_listed(phrases)}"
 
@@ -175,6 +186,12 @@ class Network:
     def workload(self) -> str:
         """The model, the batch and the device."""
         return _listed([self._model_phrase(), self._batch_phrase(), self._device_phrase()])
+
+    @property
+    def short_workload(self) -> str:
+        """The workload without the threads."""
+        device = self.field("device").replace("replay:", "")
+        return _listed([self._model_phrase(), self._batch_phrase(), device])
 
     def _model_phrase(self) -> str:
         model = self.field("model")
@@ -267,8 +284,7 @@ class Network:
     def team(self, workers: int) -> str:
         """Describe a worker count with its node layout, as in "8 workers on 2 nodes"."""
         text = plural(workers, "worker")
-        layout = re.fullmatch(r"(?P<nodes>\d+)x\d+", self.field("nodes", workers))
-        nodes = int(layout["nodes"]) if layout else 1
+        nodes = max((layouts.of_cell(cell).nodes for cell in self._cells_of(workers)), default=0)
         return f"{text} on {nodes} nodes" if nodes > 1 else text
 
 
@@ -314,7 +330,11 @@ def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Networ
     groups: dict[_Conditions, list[Cell]] = {}
     for cell in _without_baselines([Cell(row) for row in rows]):
         groups.setdefault(_conditions_of(cell), []).append(cell)
-    found = [Network(conditions.mode, folder, name, cells) for conditions, cells in groups.items()]
+    found = []
+    for conditions, cells in groups.items():
+        for comparable in layouts.split(cells):
+            baselines.unify(comparable)
+            found.append(Network(conditions.mode, folder, name, comparable))
     return sorted(found, key=lambda network: ORDER.index(network.mode))
 
 
@@ -366,7 +386,7 @@ def error_note(networks: Iterable[Network]) -> str:
 def marks_of(networks: Iterable[Network]) -> dict[str, str]:
     """Return the marks that occur in these networks, with their meanings."""
     cells = [cell for cell in cells_of(networks) if cell.ok]
-    used = {cell.mark for cell in cells}
+    used = {sign for cell in cells for sign in cell.signs}
     if any(cell.inexact for cell in cells):
         used.add("*")
     return {mark: meaning for mark, meaning in MARKS.items() if mark in used}

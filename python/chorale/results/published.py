@@ -16,12 +16,13 @@ from typing import NamedTuple
 from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, PROGRAM
-from chorale.results import runs
+from chorale.results import layouts, runs
 from chorale.results.networks import Network
 from chorale.results.rows import from_csv
 
 POINTS = pathlib.Path(__file__).with_name("chainermn-2017.csv")
 PLATFORM = "fdr-4gpu"
+GPUS_PER_NODE = 4
 PROFILE = "titanx-fp32"
 GPU = "TITAN X"
 MODEL = "resnet50"
@@ -46,14 +47,16 @@ class _Stored(NamedTuple):
     efficiencies: dict[int, float]  # by worker count
 
 
+def has_its_nodes(network: Network) -> bool:
+    """True if the network simulates ChainerMN's cluster, with its number of GPUs per node."""
+    sizes = set(map(layouts.requested_size, network.cells))
+    is_on_its_platform = network.mode == "simulated" and network.field("platform") == PLATFORM
+    return is_on_its_platform and sizes <= {None, layouts.OF_PLATFORM, GPUS_PER_NODE}
+
+
 def applies(network: Network) -> bool:
     """True if the network simulates ChainerMN's cluster and model with weak scaling."""
-    return (
-        network.mode == "simulated"
-        and network.field("platform") == PLATFORM
-        and network.field("model") == MODEL
-        and not network.strong
-    )
+    return has_its_nodes(network) and network.field("model") == MODEL and not network.strong
 
 
 def shares_assumptions(network: Network) -> bool:

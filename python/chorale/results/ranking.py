@@ -63,7 +63,7 @@ def _decimals_for(milliseconds: float) -> int:
     return 1 if milliseconds >= 10 else 2
 
 
-def _time_text(milliseconds: float, error: float = math.nan) -> str:
+def time_text(milliseconds: float, error: float = math.nan) -> str:
     if math.isnan(milliseconds):
         return "-"
     decimals = _decimals_for(milliseconds)
@@ -101,13 +101,13 @@ def _listing(network: Network, count: int) -> Table:
     above: list[Cell] = []
     for place in places:
         cell = place.cell
-        line = [place.text, cell.label, cell.percent(), _time_text(cell.step, cell.step_error)]
+        line = [place.text, cell.label, cell.percent(), time_text(cell.step, cell.step_error)]
         if has_predictions:
-            line.append(_time_text(cell.predicted))
+            line.append(time_text(cell.predicted))
         remark = _remark(place, above)
-        line.append(f"{cell.mark} {remark.full}".strip())
+        line.append(f"{cell.signs} {remark.full}".strip())
         lines.append(line)
-        short_remarks.append(f"{cell.mark} {remark.short}".strip())
+        short_remarks.append(f"{cell.signs} {remark.short}".strip())
         above.append(cell)
     text_columns = (head.index("algorithm"), len(head) - 1)
     return Table(network.team(count), head, lines, text_columns, short_remarks)
@@ -129,7 +129,7 @@ def _entry_of(place: Place | None) -> _Entry:
     cell = place.cell
     if not cell.ok:
         return _Entry(cell.row["status"])
-    suffix = f"{cell.mark}({place.text})" if place.is_ranked else cell.mark
+    suffix = f"{cell.signs}({place.text})" if place.is_ranked else cell.signs
     return _Entry(cell.percent().replace(" ", ""), suffix)
 
 
@@ -175,7 +175,7 @@ def tables_of(network: Network) -> list[Table]:
 # ---- the terminal ----
 
 
-def _aligned(table: Table) -> list[str]:
+def aligned(table: Table) -> list[str]:
     widths = [max(map(len, column)) for column in zip(table.head, *table.lines)]
 
     def padded(fields: list[str]) -> str:
@@ -195,23 +195,33 @@ def _aligned(table: Table) -> list[str]:
     return lines
 
 
-def _wrapped(words: str, indent: str = "") -> list[str]:
+def wrapped(words: str, indent: str = "") -> list[str]:
     return textwrap.wrap(
         words, WIDTH, initial_indent=indent, subsequent_indent=INDENT, break_on_hyphens=False
     )
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
     """Replace control characters, with which a spec in a foreign table could steer the terminal."""
     return "".join(each if each.isprintable() or each == "\n" else " " for each in text)
 
 
-def _conclusion(found: list[Network], pending: Sequence[Network]) -> list[str]:
+def encodable(text: str, encoding: str) -> str:
+    """Spell out the characters that the terminal's encoding lacks."""
+    has_plus_minus = "±".encode(encoding, "ignore") != b""
+    if not has_plus_minus:
+        # "+-" takes the place of a space too, so that the columns stay aligned.
+        text = text.replace(" ± ", " +-").replace("±", "+-")
+    return text.encode(encoding, "backslashreplace").decode(encoding)
+
+
+def conclusion_lines(found: list[Network], pending: Sequence[Network], explains: bool) -> list[str]:
+    """Return the conclusion with its heading. `explains` adds why each winner wins."""
     lines = []
-    for verdict in conclusion.verdicts(found, pending):
-        lines += _wrapped(f"{verdict.heading}: {verdict.text}")
+    for verdict in conclusion.verdicts(found, pending, explains):
+        lines += wrapped(f"{verdict.heading}: {verdict.text}")
     if lines and "*" in networks.marks_of(found):
-        lines += _wrapped(conclusion.CAVEAT)
+        lines += wrapped(conclusion.CAVEAT)
     return ["", "Conclusion", *lines] if lines else []
 
 
@@ -221,12 +231,12 @@ def text(found: list[Network], pending: Sequence[Network] = ()) -> str:
     for network in found:
         if lines:
             lines.append("")
-        lines += _wrapped(f"{network.title}: {network.setup}")
+        lines += wrapped(f"{network.heading}: {network.setup}")
         for table in tables_of(network):
-            lines += _aligned(table)
+            lines += aligned(table)
         for sentence in network.forms:
-            lines += _wrapped(sentence, INDENT)
+            lines += wrapped(sentence, INDENT)
     for note in notes(found):
-        lines += _wrapped(note)
-    lines += _conclusion(found, pending)
-    return _printable("\n".join(lines)) + "\n"
+        lines += wrapped(note)
+    lines += conclusion_lines(found, pending, explains=True)
+    return printable("\n".join(lines)) + "\n"

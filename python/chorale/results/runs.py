@@ -12,15 +12,17 @@ from dataclasses import dataclass
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
-VERSION = 5  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+VERSION = 6  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
     "host,started,kind,wire,bucket_bytes,overlap,threads,nodes,warmup_steps,repeats,step_ms_ci95,segment,window,"
     "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
     "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
-    "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network"
+    "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
+    "host_ms,efficiency_with_host,trainable"
 ).split(",")
+ADDED_IN_LAYOUT_6 = COLUMNS[-3:]
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
 STATES = ("ok", "refused", "failed")
@@ -30,7 +32,7 @@ WHOLE = (*COUNTS, "image_size", "steps", "seed", "bucket_bytes", "threads", "war
 REALS: tuple[str, ...] = ("images_per_s", "step_ms_p50", "step_ms_p99", "step_ms_ci95", "compute_ms", "comm_ms", "exposed_ms")
 REALS += ("bytes_sent_per_step", "efficiency", "efficiency_ci95", "baseline_images_per_s", "loss", "consensus", "top1")
 REALS += ("cores_used", "cores_waited", "cores_others", "cores_stolen", "step_ms", "predicted_step_ms", "predicted_efficiency")
-REALS += ("image_wait_ms", "prediction_error")
+REALS += ("image_wait_ms", "prediction_error", "host_ms", "efficiency_with_host")
 
 
 def number(text):
@@ -106,6 +108,16 @@ def row_of(fields: dict[str, str], mark: str) -> dict[str, str]:
     return row
 
 
+def header_of(sheet) -> list[str]:
+    """Return the headings. In a table of an earlier layout, a user's own column gives way to a new one of its name."""
+    names = list(map(spreadsheet.column_name, sheet.header))
+    versions = {number(dict(zip(names, record.fields or ())).get("table_version")) for record in sheet.records}
+    is_earlier = any(version < 6 for version in versions) and 6 not in versions
+    if not is_earlier or set(ADDED_IN_LAYOUT_6) <= set(names):
+        return list(sheet.header)
+    return [f"own {text}" if name in ADDED_IN_LAYOUT_6 else text for name, text in zip(names, sheet.header)]
+
+
 def check_version(rows: list[dict[str, str]]) -> None:
     for row in rows:
         if (version := number(row.get("table_version"))) > VERSION:
@@ -116,7 +128,7 @@ def parse(data: bytes) -> Table:
     """Read the bytes of a table of any release. Raises Failure if the table as a whole is unusable."""
     sheet = spreadsheet.parse(data, COLUMNS)
     check_version([dict(zip(map(spreadsheet.column_name, sheet.header), record.fields or ())) for record in sheet.records])
-    names, found, flaws = names_of(sheet.header), {}, {}
+    names, found, flaws = names_of(header_of(sheet)), {}, {}
     least = max(place for place, name in enumerate(names, 1) if name in COLUMNS)
     for record in sheet.records:
         fields = record.fields
@@ -136,7 +148,7 @@ def parse(data: bytes) -> Table:
     if "table_version" not in names and "defaults" not in names:
         released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
     elif "defaults" not in names:
-        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5")], 3)
+        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6")], 3)
     for row in rows:
         version = number(row["table_version"])  # The user may have removed that column.
         if version < 5 or math.isnan(version) and "library_network" not in names:
@@ -181,16 +193,19 @@ def chosen(rows, notes):
             return True
         return row["host"] == notes.get("host", row["host"]) and notes.get("launcher") not in CLUSTER_LAUNCHERS
 
-    def is_on_second_network(row):  # Only there does a simulated cell have its own layout.
-        return row["mode"] == "simulated" and "nodes" in released.settings_of(row["key"])
+    def further_platform(row):  # Only the keys on a sweep's second and later platforms have `nodes`.
+        return row["platform"] if row["mode"] == "simulated" and "nodes" in released.settings_of(row["key"]) else ""
 
-    def point(row):
-        return row["allreduce"], row["mode"], row["workers"], row["link"], row["scaling"] or "weak", is_on_second_network(row)
+    def best_of(some, platform_of):
+        def point(row):
+            return row["allreduce"], row["mode"], row["workers"], row["link"], row["scaling"] or "weak", platform_of(row)
+
+        best = {point(row): row for row in sorted(some, key=lambda row: (row["key"] in keys, row["started"]))}
+        return [row for row in some if best[point(row)] is row]
 
     keys = set(notes.get("keys", ()))
-    here = [row for row in rows if counts(row)]
-    best = {point(row): row for row in sorted(here, key=lambda row: (row["key"] in keys, row["started"]))}
-    return [row for row in here if best[point(row)] is row]
+    latest = best_of([row for row in rows if counts(row)], further_platform)
+    return best_of(latest, lambda row: row["platform"])  # One sweep's first platform may be another's second.
 
 
 def json_object(path):

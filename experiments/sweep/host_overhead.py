@@ -1,0 +1,73 @@
+"""Finds the cells whose time says more about chorale's code than about their algorithm.
+
+In chorale the host issues every copy, kernel and send, whereas NCCL runs a whole ring in one
+kernel. Real workers measure that time. For simulated GPUs it is an estimate (docs/gpu.md).
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Mapping, Sequence
+
+from chorale._common.errors import Failure
+from chorale.lab.emulated import EXPOSED
+
+from .defaults import HOST_OVERHEAD_US
+from .turns import Run
+
+LIMIT = "host"  # a value of the column limited_by
+BUSY_SHARE = 0.5  # A host that is busier than this spends more time on messages than on waiting.
+GPU_SEGMENT = "2M"  # the default of --segment on a GPU
+ALWAYS_SIMULATED_WORKERS = 128
+MOST_SIMULATED_MESSAGES = 200_000  # per step; they take a few seconds
+
+
+def issue_ms(runs: Sequence[Run]) -> float | None:
+    """Return the busiest worker's time per step for issuing messages.
+
+    Return None for a program up to 0.6.0, which a waiting batch job may still run.
+    """
+    times = []
+    for run in runs:
+        processor = run.summary["processor"]
+        if "issue_s" not in processor:
+            return None
+        shares = [issue / wall for issue, wall in zip(processor["issue_s"], processor["wall_s"])]
+        times.append(max(shares) * run.step_ms)
+    return float(sum(times) / len(times))
+
+
+def doubt(fields: Mapping[str, Any], on_gpus: bool) -> str:
+    """Say that the host has bounded the step of a row with these fields, or return "".
+
+    On GPUs, the host should mostly wait while an exchange is in flight. A CPU worker also copies
+    and adds in that time, as any implementation must. So it is judged against the whole step.
+    """
+    host_ms, step_ms = fields["host_ms"], fields["step_ms"]
+    is_hidden = fields["exposed_ms"] < EXPOSED * step_ms
+    if not host_ms or host_ms < EXPOSED * step_ms or is_hidden:
+        return ""
+    available_ms = min(step_ms, fields["comm_ms"]) if on_gpus else step_ms
+    if host_ms <= BUSY_SHARE * available_ms:
+        return ""
+    return f"the host spent {host_ms:.1f} ms of a step of {step_ms:.1f} ms on issuing messages"
+
+
+def simulated_step_ms(settings: Any, words: Sequence[str]) -> float:
+    """Return the step time of `chorale WORDS` on the trainer's path for GPUs, or nan for a CPU.
+
+    That path needs the simulator's slow engine. So a very large cell gets only a lower bound: the
+    host's time for all sends and receives. `settings` is a cells.Settings.
+    """
+    ideal = settings.forms.query(words)
+    if not ideal["on_gpu"]:
+        return math.nan
+    workers = ideal["workers"]
+    sends = ideal["messages_per_step"] or 0
+    if workers > ALWAYS_SIMULATED_WORKERS and workers * sends > MOST_SIMULATED_MESSAGES:
+        return float(max(ideal["step_ms"], 2 * sends * HOST_OVERHEAD_US / 1e3))
+    segment = [] if settings.options["segment"] else [f"--segment={GPU_SEGMENT}"]
+    try:
+        return float(settings.forms.query([*words, "--staging=segments", *segment])["step_ms"])
+    except Failure:  # The cell's own result is worth keeping without this estimate.
+        return math.nan

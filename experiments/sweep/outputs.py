@@ -1,0 +1,94 @@
+"""Turns a sweep's runs.csv into its figures, its report, its full ranking and its summary.
+
+`settings` is always a cells.Settings.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+from typing import Any, Mapping
+
+from chorale._common.errors import Failure
+from chorale.results import networks, pending, ranking, runs, summary
+
+from .options import ROOT
+from .running import log
+
+TABLE = "runs.csv"
+RANKING = "ranking.txt"
+SCALING = "scaling.png"
+REPORT = "report.html"
+
+
+def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
+    """Run scripts of plots/ side by side. Both mappings have the names of the results as keys."""
+    environment = {
+        **os.environ,
+        # matplotlib gets a scratch folder, because HOME may be read-only.
+        "MPLCONFIGDIR": os.path.join(os.path.dirname(settings.program.path), "matplotlib"),
+        "MPLBACKEND": "Agg",
+        "PYTHONDONTWRITEBYTECODE": "1",
+        "CHORALE_PROGRAM": settings.program.path,
+    }
+    processes = {}
+    with contextlib.ExitStack() as stack:  # It waits for the processes.
+        for result, script in scripts.items():
+            paths = [os.path.join(settings.folder, name) for name in (TABLE, result)]
+            command = [sys.executable, os.path.join(ROOT, "plots", script), *paths]
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
+            processes[result] = stack.enter_context(process)
+    return {result: process.returncode == 0 for result, process in processes.items()}
+
+
+def _has_curves(folder: str) -> bool:
+    try:
+        found = networks.group(networks.rows_of(os.path.join(folder, TABLE)))
+    except Failure:  # The other figure reports a table that it cannot read.
+        return False
+    return any(network.has_curves for network in found)
+
+
+def draw_figures(settings: Any) -> dict[str, bool]:
+    """Return for each figure's file whether it was made."""
+    scripts = {SCALING: "scaling.py", "efficiency.png": "efficiency.py"}
+    if not _has_curves(settings.folder):
+        del scripts[SCALING]
+        with contextlib.suppress(FileNotFoundError):  # An earlier sweep may have left one.
+            os.remove(os.path.join(settings.folder, SCALING))
+    return _run_scripts(settings, scripts)
+
+
+def _rank(folder: str) -> bool:
+    """Print the summary, and write the full ranking. Return False if the table is unusable."""
+    table = os.path.join(folder, TABLE)
+    try:
+        rows = networks.rows_of(table)
+    except Failure as error:
+        log(str(error))
+        return False
+    found = networks.group(rows)
+    awaited = pending.of_table(table, rows)
+    full_text = ranking.text(found, awaited)
+    runs.write(os.path.join(folder, RANKING), full_text.encode("utf-8", "replace"))
+    encoding = sys.stdout.encoding or "utf-8"
+    text = ranking.encodable(summary.text(found, awaited), encoding)
+    # A reader that has gone, such as head, does not fail the sweep.
+    with contextlib.suppress(OSError), open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
+        stdout.write(text.encode(encoding))
+    return True
+
+
+def write_all(settings: Any) -> bool:
+    """Write all files, print the summary, and return True if nothing is missing."""
+    made = draw_figures(settings)
+    made.update(_run_scripts(settings, {REPORT: "report.py"}))  # It embeds the figures.
+    made[RANKING] = _rank(settings.folder)
+    for name, exists in made.items():
+        if not exists:
+            log(f"{name} could not be made; {os.path.join(settings.folder, TABLE)} is intact")
+    names = [TABLE, *(name for name, exists in made.items() if exists)]
+    log(f"results in {os.path.relpath(settings.folder)}: {', '.join(names)}")
+    return all(made.values())

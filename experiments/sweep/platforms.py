@@ -1,0 +1,42 @@
+"""The clusters that a sweep simulates: those of --platform, or the two of the default sweep.
+
+On ChainerMN's network, computation hides nearly all communication, so good algorithms look alike.
+The default sweep therefore simulates the five of its picture on a slower network too.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Mapping, NamedTuple, Sequence
+
+from chorale.results import layouts, networks
+
+from . import defaults
+from .options import file_of
+
+SECOND = "ethernet-10g"
+SECOND_PER_NODE = 4  # as on ChainerMN's cluster
+# Overlapped gossip beats all five there, so a ranking without it would name the wrong winner.
+SECOND_SPECS = (*networks.PICTURED, "gossip:order=overlapped")
+
+
+class Platform(NamedTuple):
+    source: str  # a path, or a bandwidth
+    per_node: int | None  # None leaves the workers per node to the platform
+    specs: Sequence[str] | None = None  # None stands for all of the sweep's
+
+    def nodes(self, workers: int) -> str:
+        """Return the value of --nodes, or "" if the platform decides."""
+        return layouts.filled(workers, self.per_node) if self.per_node else ""
+
+
+def of_options(options: Mapping[str, Any]) -> list[Platform]:
+    """Return the platforms. The first also serves to choose the allreduce of real runs."""
+    per_node = options["gpus-per-node"]
+    found = [Platform(source, per_node) for source in options["platforms"]]
+    if "simulated" not in options["modes"]:
+        return found[:1]
+    has_own_choice = options["given"] & {"allreduce", "platform"}
+    if defaults.are_for_gpus(options) and not has_own_choice:
+        second = file_of("platform")(SECOND)
+        found.append(Platform(second, per_node or SECOND_PER_NODE, SECOND_SPECS))
+    return found

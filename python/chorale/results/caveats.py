@@ -1,0 +1,67 @@
+"""Says in one sentence for each kind what is doubtful about a sweep's cells, and what to do."""
+
+from __future__ import annotations
+
+from typing import Sequence
+
+from chorale._common.text import plural
+from chorale.results import doubts
+from chorale.results.cells import Cell
+from chorale.results.conclusion import names_of
+
+# By doubts.kind_of(). Each follows a number of cells.
+DOUBTS = {
+    "busy": "ran on a busy machine: repeat the command with --retry when it is idle",
+    "wide": "ended with a wide interval: add --retry and a higher --cell-seconds",
+    "processors": "ran into the CPUs' limit: use fewer workers, or emulate a slower --link",
+    "images": "waited for images: add cores or --loaders, or use --data=synthetic",
+    "host": "measured chorale's time for issuing messages, not the network ({names}): "
+    "a larger --bucket or --batch reduces its share",
+    "fallback": "took a slow path ({doubt}): fix its cause, and add --retry",
+    "other": "may be distorted ({doubt}): add --retry on an idle machine",
+}
+
+
+def _about_doubts(cells: Sequence[Cell]) -> list[str]:
+    by_kind: dict[str, list[Cell]] = {}
+    for cell in cells:
+        if cell.mark and not cell.is_copy:
+            by_kind.setdefault(doubts.kind_of(cell), []).append(cell)
+    found = []
+    for kind, doubted in by_kind.items():
+        first = doubted[0]
+        pattern = DOUBTS.get(kind, DOUBTS["other"])
+        what = pattern.format(names=names_of(doubted), doubt=first.row["doubt"])
+        found.append(f"{first.mark} {plural(len(doubted), 'cell')} {what}.")
+    return found
+
+
+def _about_host_overhead(cells: Sequence[Cell]) -> list[str]:
+    noted = [cell for cell in cells if cell.loses_to_host]
+    if not noted:
+        return []
+    worst = max(noted, key=lambda cell: cell.efficiency - cell.efficiency_with_host)
+    return [
+        f"^ On real GPUs, chorale's estimated host overhead would cost {plural(len(noted), 'cell')}"
+        f" over 5 points: {worst.spec} on {worst.workers} would reach"
+        f" {100 * worst.efficiency_with_host:.0f} % instead of {100 * worst.efficiency:.0f} %."
+    ]
+
+
+def _about_rejections(cells: Sequence[Cell]) -> list[str]:
+    found = []
+    drifting = [cell for cell in cells if not cell.trainable]
+    if drifting:
+        cause = "sums that round differently on each worker would let the models drift apart"
+        found.append(f"x chorale train would reject {names_of(drifting)}: {cause}.")
+    refused = [cell for cell in cells if cell.row["status"] == "refused"]
+    if refused:
+        first = refused[0]
+        example = f"{first.spec} on {first.workers}: {first.row['reason'].rstrip('.')}"
+        found.append(f"chorale refused {plural(len(refused), 'cell')}, beginning with {example}.")
+    return found
+
+
+def sentences(cells: Sequence[Cell]) -> list[str]:
+    """Return the sentences. Each begins with the sign that its cells have in tables, if any."""
+    return [*_about_doubts(cells), *_about_host_overhead(cells), *_about_rejections(cells)]

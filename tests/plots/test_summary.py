@@ -1,0 +1,139 @@
+"""The short end of a sweep's output, a table's common baseline, and its node layout."""
+
+import random
+import unittest
+
+from support import Folder, labelled, row
+
+from chorale.plots import canvas, efficiency, panels, report, scaling
+from chorale.results import conclusion, networks, runs, summary
+
+SPECS = (*networks.PICTURED, *(f"own-{number}" for number in range(7)))
+
+
+def timed(spec, step, alone_ms, **changes):
+    """A row whose own runs of one worker took `alone_ms` per step."""
+    own = {"efficiency": alone_ms / step, "baseline_images_per_s": 8e3 / alone_ms}
+    return row(spec, step, **own, **changes)
+
+
+def curves(**changes):
+    """The last algorithm is the fastest."""
+    return [
+        row(spec, 400 - 20 * index + workers, workers=workers, **changes)
+        for workers in (2, 4, 8)
+        for index, spec in enumerate(SPECS)
+    ]
+
+
+class Baseline(unittest.TestCase):
+    def test_efficiency_and_step_time_give_the_same_order_under_drift(self):
+        for seed in range(40):
+            draw = random.Random(seed)
+            link = draw.choice(["", "1Gbit/s"])
+            rows = [
+                timed(spec, draw.uniform(900, 1100), 400 * 1.05**index, link=link, workers=3)
+                for index, spec in enumerate(SPECS[:7])
+            ]
+            stored = [dict(each) for each in rows]
+            (network,) = networks.group(rows)
+            cells = [place.cell for place in network.rankings[3]]
+            self.assertEqual(cells, sorted(cells, key=lambda cell: cell.step))
+            for cell in cells:
+                self.assertAlmostEqual(cell.efficiency, 400 * 1.05**3 / cell.step)
+            self.assertEqual(rows, stored)
+
+    def test_drift_decides_no_place(self):
+        rows = [timed("ring", 200, 100), timed("naive", 260, 130)]
+        (network,) = networks.group(rows)
+        self.assertEqual([place.text for place in network.rankings[2]], ["1-2", "1-2"])
+
+    def test_a_disturbed_baseline_is_not_used_even_in_the_report(self):
+        rows = [timed("ring", 200, 100), timed("naive", 250, 160, doubt="busy")]
+        (network,) = networks.group(rows)
+        self.assertEqual([round(cell.efficiency, 6) for cell in network.cells], [0.5, 0.4])
+        self.assertIn("baseline 80 samples/s", network.setup)
+        self.assertIn('data-value="40">40.0<', report.table(rows))
+
+
+class Layouts(unittest.TestCase):
+    def layouts(self, *nodes):
+        rows = []
+        for spec, text in zip(SPECS, nodes):
+            workers = sum(map(int, text.split("+")))
+            key = f"{spec} measured nodes={text}"
+            rows.append(row(spec, workers=workers, link="1Gbit/s", nodes=text, key=key))
+        return [(network.layout, len(network.cells)) for network in networks.group(rows)]
+
+    def test_one_sweep_gives_one_table(self):
+        self.assertEqual(self.layouts("2", "4", "4+3"), [("4 workers per node", 3)])
+        self.assertEqual(self.layouts("1+1", "2+1", "2+2"), [("1 or 2 workers per node", 3)])
+
+    def test_other_nodes_give_another_table(self):
+        wanted = [("2 workers per node", 1), ("1 worker per node", 2), ("one node", 1)]
+        self.assertEqual(self.layouts("2+2", "1+1+1+1", "1+1", "4"), wanted)
+
+
+class Summary(unittest.TestCase):
+    def test_four_networks_on_a_busy_machine_stay_short(self):
+        busy = {"doubt": "busy", "cores_others": 1, "cores_waited": 0.5}
+        rows = [*curves(**busy), *curves(mode="emulated", link="1Gbit/s", **busy)]
+        rows += [*curves(mode="simulated", platform="a"), *curves(mode="simulated", platform="b")]
+        lines = summary.text(networks.group(rows)).splitlines()
+        self.assertLessEqual(len(lines), 50)
+        self.assertLessEqual(max(map(len, lines)), 100)
+        self.assertEqual([line[:10] for line in lines if "busy" in line], ["? 72 cells"])
+        for spec in (*networks.PICTURED, SPECS[-1]):
+            self.assertEqual(
+                sum(
+                    line.startswith(f"  {spec}  ") or line.startswith(f"  {spec} *  ")
+                    for line in lines
+                ),
+                4,
+                spec,
+            )
+
+    def test_a_single_network_shows_all_its_algorithms(self):
+        lines = summary.text(networks.group(curves())).splitlines()
+        self.assertEqual([line.split()[0] for line in lines[2:14]], list(SPECS[::-1]))
+
+    def test_an_algorithm_that_cannot_train_does_not_win(self):
+        rows = [row("own", 101, trainable="no"), row("ring", 150), row("naive", 300)]
+        first, second = conclusion.sentences(networks.group(rows)[0], explains=False)
+        self.assertEqual(first, "Fastest exact: ring (67 %).")
+        self.assertEqual(second, "Not usable for training: own.")
+
+    def test_a_users_column_survives_a_new_one_of_its_name(self):
+        text = "allreduce,workers,mode,batch,images_per_s,status,table_version,host_ms\n"
+        table = runs.parse(f"{text}ring,2,measured,8,10,ok,5,mine\n".encode())
+        self.assertEqual((table.rows[0]["host_ms"], table.rows[0]["own host_ms"]), ("", "mine"))
+
+
+class Figures(Folder):
+    def test_an_algorithm_looks_the_same_everywhere_and_the_winner_is_drawn(self):
+        rows = [*curves(mode="simulated", platform="a"), *curves(link="1Gbit/s")[::-2]]
+        found = networks.group(rows)
+        picture = scaling.draw(self.pyplot, found)
+        self.assertEqual(len(labelled(picture, SPECS[-1])), 2)
+        panel = panels.draw(self.pyplot, "1", found, [], 7)
+        drawings = picture, efficiency.draw(self.pyplot, found, []), panel
+        looks = {
+            (spec, line.get_color(), line.get_marker())
+            for spec in SPECS
+            for drawing in drawings
+            for line in labelled(drawing, spec)
+        }
+        self.assertEqual(len(looks), len(SPECS))
+        self.assertEqual(len({look[1:] for look in looks}), len(SPECS))
+
+    def test_the_axis_keeps_the_powers_of_two(self):
+        for counts, wanted in ([1, 2, 4, 8, 12, 16, 24], 5), (range(1, 129), 8):
+            _, axes = self.pyplot.subplots()
+            canvas.count_axis(axes, counts)
+            self.assertLessEqual({2**power for power in range(wanted)}, set(axes.get_xticks()))
+
+    def test_the_report_opens_with_the_picture_and_the_conclusion(self):
+        visible, _, folded = report.page(curves(), self.path, b"a", b"b").partition("<details>")
+        self.assertRegex(visible, "<img (?s:.*)Conclusion(?s:.*)Fastest exact")
+        self.assertNotIn("<table", visible)
+        self.assertIn("<table", folded)

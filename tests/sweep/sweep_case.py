@@ -1,0 +1,42 @@
+"""A test case that runs `chorale sweep` in a scratch folder."""
+
+import csv
+import json
+import os
+import pathlib
+import subprocess
+import tempfile
+import unittest
+
+from chorale._places import PROGRAM
+
+TINY = "--model=cnn --image-size=8 --batch=2 --data=synthetic --threads=1"
+ONE_RUN = "--steps=2 --timing-skip=1 --cell-seconds=0"
+
+
+class SweepCase(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = pathlib.Path(folder.name)
+        self.out = self.folder / "results/default"
+
+    def chorale(self, line, code=0, **variables):
+        done = subprocess.run(
+            [PROGRAM, *line.split()],
+            cwd=self.folder,
+            env={**os.environ, **variables},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual(done.returncode, code, done.stderr)
+        return done
+
+    def query(self, line):
+        return json.loads(self.chorale(f"{line} --json").stdout)
+
+    def rows(self):
+        """Return the stored rows, without those of one worker."""
+        with open(self.out / "runs.csv", encoding="utf-8", newline="") as file:
+            return [row for row in csv.DictReader(file) if row["workers"] != "1"]

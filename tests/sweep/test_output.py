@@ -1,0 +1,61 @@
+#!/usr/bin/env python3
+"""What a sweep prints while it runs, on a terminal and into a log."""
+
+import contextlib
+import io
+import os
+import pty
+import re
+import subprocess
+import unittest
+from unittest import mock
+
+from sweep_case import SweepCase
+
+from chorale._places import PROGRAM
+from experiments.sweep import progress
+
+SWEEP = "sweep ring,rhd,naive --modes=simulated --platform=ethernet-1g --gpus=1,3,5"
+
+
+class Output(SweepCase):
+    def test_a_terminal_keeps_no_line_of_progress(self):
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        command = [PROGRAM, *SWEEP.split()]
+        environment = {**os.environ, "TERM": "xterm"}
+        shown = b""
+        with subprocess.Popen(
+            command, cwd=self.folder, env=environment, stdout=theirs, stderr=theirs
+        ) as process:
+            os.close(theirs)
+            with contextlib.suppress(OSError):  # Linux reports the end of a terminal as EIO.
+                while part := os.read(ours, 4096):
+                    shown += part
+        self.assertEqual(process.returncode, 0)
+        self.assertEqual(re.findall(r"\[(\d)/7\]", shown.decode()), list("1234567"))
+        screen = [line.rpartition("\r\033[K")[2] for line in shown.decode().split("\r\n")]
+        self.assertEqual([line for line in screen if "/7]" in line], [])
+        self.assertIn("Conclusion", screen)
+
+    def test_a_log_and_the_report_count_the_same_cells(self):
+        done = self.chorale(SWEEP)
+        self.assertNotIn("\033", done.stdout + done.stderr)
+        self.assertIn("sweep: 7 cells, ", done.stderr)
+        self.assertIn(" 7 cells: 7 with results", (self.out / "report.html").read_text())
+
+    def test_a_log_gets_a_line_after_each_pause_and_none_for_a_cell(self):
+        with contextlib.redirect_stderr(io.StringIO()) as log:
+            shown = progress.Progress()
+            shown.show("first")
+            shown.show("second")
+            ends = [False] * 12 + [True]
+            with mock.patch.object(shown._has_ended, "wait", side_effect=ends) as wait, shown:
+                pass
+        self.assertEqual(log.getvalue(), "sweep: second\n" * 12)
+        pauses = [call.args[0] for call in wait.call_args_list]
+        self.assertEqual((pauses[0], min(pauses), max(pauses)), (30, 30, 60))
+
+
+if __name__ == "__main__":
+    unittest.main()
