@@ -2,11 +2,13 @@
 #include "algos/spec.h"
 
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "algos/graph.h"
 #include "algos/method.h"
+#include "algos/suggest.h"
 #include "base/hash.h"
 #include "base/names.h"
 
@@ -49,7 +51,7 @@ bool algorithm_in_all(const struct algorithm *algorithm)
 
 static void add_word(struct text *text, const char *word)
 {
-    if (word[0] != '\0')
+    if (word != NULL && word[0] != '\0')
         text_addf(text, "%s ", word);
 }
 
@@ -102,9 +104,6 @@ static const char *usual_name(const char *name)
 static enum status unknown_name(const char *name, bool outermost)
 {
     struct text words = {0}, known = {0};
-    const char **candidates = NULL;
-    size_t count = 0;
-    char *rest = NULL;
     const char *ending = strrchr(name, '.');
     if (ending != NULL && strcmp(ending, ".py") == 0)
         return fail(STATUS_USAGE,
@@ -114,16 +113,12 @@ static enum status unknown_name(const char *name, bool outermost)
     add_names(&known, outermost);
     add_names(&words, outermost);
     add_other_names(&words, outermost);
-    if (!words.failed && NEW(candidates, words.length) == STATUS_OK)
-        for (char *word = strtok_r(words.data, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest))
-            candidates[count++] = word;
     const char *usual = outermost ? usual_name(name) : NULL;
-    const char *nearest = usual != NULL ? usual : nearest_spelling(name, candidates, count);
+    const char *nearest = usual != NULL ? usual : suggest_name(name, &words);
     if (nearest != NULL)
         fail(STATUS_USAGE, "unknown algorithm %s: did you mean %s?", name, nearest);
     else
         fail(STATUS_USAGE, "unknown algorithm %s: choose from %s(see chorale list)", name, text_string(&known));
-    free(candidates);
     text_release(&words);
     text_release(&known);
     return STATUS_USAGE;
@@ -131,14 +126,21 @@ static enum status unknown_name(const char *name, bool outermost)
 
 static enum status unknown_graph(const char *name)
 {
+    struct text words = {0}, known = {0};
     size_t count;
     const struct graph *const *graphs = catalogue_graphs(&count);
-    const char **names;
-    TRY(NEW(names, count));
-    for (size_t i = 0; i < count; i++)
-        names[i] = graphs[i]->name;
-    fail_unknown("graph", name, names, count);
-    free(names);
+    for (size_t i = 0; i < count; i++) {
+        text_addf(&known, "%s%s", i > 0 ? ", " : "", graphs[i]->name);
+        add_word(&words, graphs[i]->name);
+        add_word(&words, graphs[i]->aliases);
+    }
+    const char *nearest = suggest_name(name, &words);
+    if (nearest != NULL)
+        fail(STATUS_USAGE, "unknown graph %s: did you mean %s? (%s)", name, nearest, text_string(&known));
+    else
+        fail(STATUS_USAGE, "unknown graph %s: use one of %s", name, text_string(&known));
+    text_release(&words);
+    text_release(&known);
     return STATUS_USAGE;
 }
 
@@ -292,15 +294,53 @@ static enum status split_item(char **rest, char **item)
     return STATUS_OK;
 }
 
+/* True if `value` is one of the names that the option takes. The options of a nested spec are not checked. */
+static bool takes_name(const struct option *entry, const char *value)
+{
+    char name[64];
+    value += value[0] == '[';
+    (void)snprintf(name, sizeof name, "%.*s", (int)strcspn(value, ":]"), value);
+    if (entry->type == OPTION_CHOICE)
+        return name_choose(value, entry->choices, NULL) >= 0;
+    if (entry->type == OPTION_GRAPH)
+        return graph_find(name) != NULL || gathering_find(name) != NULL;
+    const bool is_allreduce = algorithm_find(name) != NULL || preset_find(name) != NULL || external_find(name) != NULL;
+    return entry->type == OPTION_SPEC && is_allreduce;
+}
+
+/* Fail for a value without a key, as in double-buffered:ring. Name the options that take it, or else all options. */
+static enum status missing_key(const struct spec *spec, const char *value)
+{
+    struct text fitting = {0}, keys = {0};
+    const bool needs_brackets = value[0] != '[' && strchr(value, ':') != NULL;
+    for (const struct option *entry = spec->table; entry->key != NULL; entry++) {
+        text_addf(&keys, "%s%s=", keys.length > 0 ? ", " : "", entry->key);
+        if (!takes_name(entry, value))
+            continue;
+        text_add(&fitting, fitting.length > 0 ? " or " : "");
+        text_addf(&fitting, needs_brackets ? "%s=[%s]" : "%s=%s", entry->key, value);
+    }
+    if (fitting.length > 0)
+        fail(STATUS_USAGE, "\"%s\" is not an option: use %s", value, text_string(&fitting));
+    else if (keys.length > 0)
+        fail(STATUS_USAGE, "\"%s\" is not an option: use key=value (%s)", value, text_string(&keys));
+    else
+        fail(STATUS_USAGE, "\"%s\" is not an option: %s takes no options", value, spec_name(spec));
+    text_release(&fitting);
+    text_release(&keys);
+    return STATUS_USAGE;
+}
+
 /* A method's over= is short for that option of its graph. It is left in *over until the graph is known. */
 static enum status parse_options(char *rest, int depth, struct spec *spec, const char **over)
 {
     while (rest != NULL) {
         char *item;
         TRY(split_item(&rest, &item));
-        char *equals = strchr(item, '=');
-        if (equals == NULL || equals == item)
-            return fail(STATUS_USAGE, "\"%s\" is not an option: use key=value", item);
+        char *equals = item + strcspn(item, "=:[");
+        const bool has_key = *equals == '=' && equals > item;
+        if (!has_key)
+            return missing_key(spec, name_trim(item));
         *equals = '\0';
         const char *key = name_trim(item);
         if (!name_same(key, "over") || entry_of(spec->table, key) != NULL || entry_of(spec->table, "graph") == NULL)

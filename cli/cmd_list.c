@@ -5,6 +5,7 @@
 
 #include "algos/codec.h"
 #include "algos/explain/explain_method.h"
+#include "algos/suggest.h"
 #include "base/names.h"
 #include "cli/common/program.h"
 #include "nn/models/model.h"
@@ -71,12 +72,18 @@ static json_t *traits_json(unsigned traits)
     return list;
 }
 
+/* A plug-in may leave out its aliases, summary and source. */
+static const char *or_empty(const char *text)
+{
+    return text != NULL ? text : "";
+}
+
 static json_t *entry_json(const char *name, const char *aliases, const char *kind, const char *summary,
                           const char *source, bool exact, unsigned traits, const struct option *options)
 {
-    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:b, s:o, s:o}", "name", name, "aliases", aliases, "kind", kind,
-                     "summary", summary, "source", source, "exact", (int)exact, "traits", traits_json(traits),
-                     "options", options_json(options));
+    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:b, s:o, s:o}", "name", name, "aliases", or_empty(aliases), "kind",
+                     kind, "summary", or_empty(summary), "source", or_empty(source), "exact", (int)exact, "traits",
+                     traits_json(traits), "options", options_json(options));
 }
 
 /* The facts are those of the default options and four workers. A method that is refused there is listed without any. */
@@ -166,9 +173,10 @@ static json_t *graphs_json(void)
     const struct graph *const *graphs = catalogue_graphs(&count);
     for (size_t i = 0; i < count; i++) {
         const struct graph *g = graphs[i];
-        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "name", g->name, "aliases", g->aliases,
-                                              "summary", g->summary, "source", g->source, "traits",
-                                              graph_traits_json(g->traits), "options", options_json(g->options)));
+        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "name", g->name, "aliases",
+                                              or_empty(g->aliases), "summary", or_empty(g->summary), "source",
+                                              or_empty(g->source), "traits", graph_traits_json(g->traits), "options",
+                                              options_json(g->options)));
     }
     return list;
 }
@@ -181,8 +189,8 @@ static json_t *gathering_json(const struct gathering *g)
     for (size_t i = 0; i < count; i++)
         if ((methods[i]->gatherings & g->style) != 0)
             text_addf(&names, "%s%s", names.length > 0 ? " " : "", methods[i]->name);
-    json_t *entry = json_pack("{s:s, s:s, s:s, s:s, s:o}", "name", g->name, "summary", g->summary, "source", g->source,
-                              "methods", text_string(&names), "options", options_json(g->options));
+    json_t *entry = json_pack("{s:s, s:s, s:s, s:s, s:o}", "name", g->name, "summary", or_empty(g->summary), "source",
+                              or_empty(g->source), "methods", text_string(&names), "options", options_json(g->options));
     text_release(&names);
     return entry;
 }
@@ -344,10 +352,36 @@ static bool add_kind(struct text *text, const json_t *document, const char *word
             add_section(text, &sections[i], json_object_get(document, sections[i].key), false);
     if (choice_index("platforms|profiles|recipes", word) >= 0)
         program_add_bundled(word, text);
-    if (name_same(word, "models"))
-        for (const char *c = MODEL_NAMES "|"; *c != '\0'; c++)
+    if (name_same(word, "models")) {
+        for (const char *c = MODEL_NAMES; *c != '\0'; c++)
             text_add_bytes(text, *c == '|' ? "\n" : c, 1);
+        text_add(text, "\n");
+    }
     return text->length > before;
+}
+
+static enum status unknown_entry(const json_t *document, const char *name)
+{
+    struct text names = {0};
+    for (size_t s = 0; s < sizeof sections / sizeof *sections; s++) {
+        const json_t *entries = json_object_get(document, sections[s].key);
+        text_addf(&names, "%s ", sections[s].word);
+        for (size_t i = 0; i < json_array_size(entries); i++) {
+            const json_t *entry = json_array_get(entries, i);
+            text_addf(&names, "%s %s ", field(entry, "name"), field(entry, "aliases"));
+        }
+    }
+    text_add(&names, "platforms profiles models recipes");
+    const char *nearest = suggest_name(name, &names);
+    if (nearest != NULL)
+        fail(STATUS_USAGE, "no entry is called %s: did you mean %s? (see chorale list)", name, nearest);
+    else
+        fail(STATUS_USAGE,
+             "no entry is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
+             "models or recipes",
+             name);
+    text_release(&names);
+    return STATUS_USAGE;
 }
 
 /* A name can appear in several sections, as "ring" does. */
@@ -368,10 +402,7 @@ static enum status add_named(struct text *text, const json_t *document, const ch
     }
     if (found || add_kind(text, document, name))
         return STATUS_OK;
-    return fail(STATUS_USAGE,
-                "no entry is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
-                "models or recipes",
-                name);
+    return unknown_entry(document, name);
 }
 
 static enum status list_named(const struct option_values *options, char **names)

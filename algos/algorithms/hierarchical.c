@@ -451,7 +451,7 @@ static void hierarchical_describe(const struct shape *shape, struct text *text)
 
 const struct algorithm algorithm_hierarchical = {
     .name = "hierarchical",
-    .aliases = "hier",
+    .aliases = "hier two-level two-level-hierarchical",
     .summary = "one algorithm within nodes and another between them",
     .source = "Horovod; BlueConnect (Cho et al. 2019)",
     .traits = TRAIT_ANY_SIZE | TRAIT_HALVES | TRAIT_EQUAL_BITS,

@@ -124,7 +124,7 @@ static double rhd_cost(const struct shape *shape, const struct cost_model *model
 
 const struct algorithm algorithm_recursive_halving_doubling = {
     .name = "recursive-halving-doubling",
-    .aliases = "rhd rabenseifner",
+    .aliases = "rhd rabenseifner halving-doubling",
     .summary = "bandwidth-optimal in 2 lg p rounds; best for powers of two",
     .source = "Rabenseifner 2004; MPICH, Open MPI",
     .traits = TRAIT_ANY_SIZE | TRAIT_HALVES | TRAIT_EQUAL_BITS | TRAIT_SAME_ORDER,

@@ -53,6 +53,45 @@ Test(spec, canonical_spelling_has_full_names_sorted_keys_and_no_defaults)
     expect_canonical("gossip:graph=one-peer-exponential", "gossip");
 }
 
+Test(spec, the_names_in_figures_are_aliases_at_any_depth)
+{
+    expect_canonical("halving-doubling", "recursive-halving-doubling");
+    expect_canonical("two-level", "hierarchical");
+    expect_canonical("Two_Level_Hierarchical", "hierarchical");
+    expect_canonical("db:inner=[two-level:inter=halving-doubling]",
+                     "double-buffered:inner=[hierarchical:inter=recursive-halving-doubling]");
+}
+
+Test(spec, a_name_with_other_words_gets_a_suggestion)
+{
+    expect_usage("recursive-halving", "did you mean recursive-halving-doubling?");
+    expect_usage("doubling-halving", "did you mean halving-doubling?");
+    expect_usage("halving", "did you mean halving-doubling?");
+    expect_usage("2-level", "did you mean two-level?");
+    expect_usage("hierarch", "did you mean hierarchical?");
+    expect_usage("RingAllReduce", "did you mean ring?");
+    expect_usage("all_reduce_ring", "did you mean ring?");
+    expect_usage("heirarchical-allreduce", "did you mean hierarchical?");
+    expect_usage("double-tree", "did you mean double-binary-tree?");
+    expect_usage("double-buffering", "did you mean double-buffered?");
+    expect_usage("decentralized-gossip", "did you mean gossip?");
+    expect_usage("db:inner=naive-sum", "did you mean naive?");
+    expect_usage("gossip:graph=one-peer", "did you mean one-peer-exponential?");
+    expect_usage("allreduce", "choose from");
+    expect_usage("---", "choose from");
+}
+
+Test(spec, a_value_without_a_key_is_told_its_key)
+{
+    expect_usage("double-buffered:hierarchical", "use inner=hierarchical");
+    expect_usage("db:hier:inter=rhd", "use inner=[hier:inter=rhd]");
+    expect_usage("db:[hier:inter=rhd]", "use inner=[hier:inter=rhd]");
+    expect_usage("hierarchical:rhd", "use intra=rhd or inter=rhd");
+    expect_usage("gossip:ring", "graph=ring");
+    expect_usage("gossip:overlapped", "use order=overlapped");
+    expect_usage("local:8", "period=");
+}
+
 Test(spec, unknown_words_come_with_the_nearest_spelling)
 {
     expect_usage("rign", "did you mean ring?");
