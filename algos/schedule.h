@@ -88,9 +88,9 @@ struct op {
     uint16_t lanes;     /* FENCE: how many consecutive lanes it synchronises, starting at `lane` */
     int32_t peer;       /* the rank to send to or receive from */
     struct range src, dst;
-    double weight;       /* factor applied to the data; only gossip uses values other than 1 */
+    double weight;       /* factor on the data; must be 1, except in gossip; emit_op() in message.h sets it */
     double dst_weight;   /* only with OP_BLEND or OP_REPAY */
-    uint32_t round;      /* the round that emitted this op */
+    uint32_t round;      /* must be sink->round; emit_op() sets it, and also `lane` */
     uint32_t wait_round; /* WAIT: the last round to wait for, at most `round` */
 };
 
@@ -104,7 +104,7 @@ struct sink {
 };
 
 /* Emit one op on the vector, in sink->round and sink->lane. `final` sets OP_FINAL.
- * For scratch ranges, REDUCE, COPY, WAIT or OP_MORE, fill a struct op and call sink->op(). */
+ * For scratch ranges, REDUCE, COPY, WAIT or OP_MORE, use the helpers in algos/algorithms/message.h. */
 enum status emit_send(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks) MUST_CHECK;
 enum status emit_recv(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks) MUST_CHECK;
 enum status emit_recv_reduce(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks, bool final) MUST_CHECK;
@@ -136,7 +136,7 @@ enum trait {
     TRAIT_INEXACT = 32,        /* The algorithm does not compute the full sum; --allreduce=all skips it. */
     TRAIT_HALVES = 64,         /* The algorithm is a reduce-scatter followed by an allgather. */
     TRAIT_MIXING = 128,        /* The algorithm is gossip: workers compute weighted averages with neighbours. */
-    TRAIT_EQUAL_BITS = 256,    /* All workers get bitwise identical results. */
+    TRAIT_EQUAL_BITS = 256,    /* All workers get bitwise identical results. Training requires this. */
     TRAIT_SAME_ORDER = 512,    /* All chunks add the workers' contributions in the same order. */
     TRAIT_WHOLE_INPUTS = 1024, /* Messages carry one worker's input or a final result, never a partial sum. */
     TRAIT_NEEDS_FILE = 2048,   /* The algorithm needs an input file, so --allreduce=all skips it. */

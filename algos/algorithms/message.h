@@ -25,12 +25,13 @@ static inline struct range vector_part(uint32_t chunk, uint32_t chunks)
     return (struct range){.chunk = chunk, .chunks = chunks, .buffer = BUFFER_VECTOR};
 }
 
+/* Chunks of scratch buffer number `plane`, which must be below shape->scratch. Write them before you read them. */
 static inline struct range plane_part(const struct shape *shape, uint32_t plane, uint32_t chunk, uint32_t chunks)
 {
     return (struct range){.chunk = plane * shape->chunks + chunk, .chunks = chunks, .buffer = BUFFER_SCRATCH};
 }
 
-/* Emit a SEND, RECV or RECV_REDUCE that transfers `range`. */
+/* Emit a SEND, RECV or RECV_REDUCE that transfers `range`. `flags` is 0, or has OP_FINAL or OP_MORE. */
 static inline enum status emit_message(struct sink *sink, enum op_kind kind, unsigned flags, int peer,
                                        struct range range)
 {

@@ -227,19 +227,23 @@ static bool may_keep_error(const struct shape *shape, const struct op *op)
     return mixes_vector && (scales || blends);
 }
 
+#define USE_EMIT_OP "let emit_op() of algos/algorithms/message.h set it"
+
 static enum status check_op(struct progression *p, const struct op *op)
 {
     const struct shape *shape = p->shape;
     if (op->kind >= OP_KINDS)
         return malformed(p, op, FLAW_BAD_OP, "unknown kind of op");
     if (op->round != p->round)
-        return malformed(p, op, FLAW_BAD_OP, "op.round differs from the round that emitted the op");
+        return malformed(p, op, FLAW_BAD_OP, "op.round differs from the round that emitted the op: " USE_EMIT_OP);
     if (op->lane >= shape->lanes)
-        return malformed(p, op, FLAW_BAD_OP, "lane out of range");
+        return malformed(p, op, FLAW_BAD_OP, "lane out of range: raise shape->lanes in shape()");
     if (op_is_message(op) && (op->peer < 0 || op->peer >= shape->workers || op->peer == p->rank))
         return malformed(p, op, FLAW_BAD_OP, "peer out of range");
     const bool scratch_src = op_has_src(op) && op->src.buffer != BUFFER_VECTOR;
     const bool scratch_dst = op_has_dst(op) && op->dst.buffer != BUFFER_VECTOR;
+    if ((scratch_src || scratch_dst) && shape->scratch == 0)
+        return malformed(p, op, FLAW_SCRATCH, "there is no scratch buffer: set shape->scratch in shape()");
     if (op_has_src(op) && !range_fits(shape, &op->src))
         return malformed(p, op, scratch_src ? FLAW_SCRATCH : FLAW_BAD_OP, "source range out of bounds");
     if (op_has_dst(op) && !range_fits(shape, &op->dst))
@@ -253,7 +257,7 @@ static enum status check_op(struct progression *p, const struct op *op)
     if ((op->flags & OP_FINAL) && op->kind != OP_RECV_REDUCE && op->kind != OP_REDUCE)
         return malformed(p, op, FLAW_BAD_OP, "OP_FINAL on an op that reduces nothing");
     if (op->weight != 1 && (op->kind == OP_SEND || op->kind == OP_RECV || op->kind == OP_COPY))
-        return malformed(p, op, FLAW_BAD_OP, "a weight is not allowed on SEND, RECV or COPY");
+        return malformed(p, op, FLAW_BAD_OP, "op.weight must be 1 on SEND, RECV and COPY: " USE_EMIT_OP);
     if ((op->flags & OP_BLEND) && op->kind != OP_RECV_REDUCE)
         return malformed(p, op, FLAW_BAD_OP, "OP_BLEND is allowed only on RECV_REDUCE");
     if (op_keeps_error(op) && !may_keep_error(shape, op))

@@ -76,7 +76,8 @@ enum status plan_route_shape(const struct method_plan *plan, const struct act *a
     if (carrier->averages && (*shape)->workers > 1 && ((*shape)->traits & TRAIT_EQUAL_BITS) == 0)
         return fail(STATUS_REFUSED,
                     "%s can round differently on each of the %d workers, so their parameters could drift apart. Use an "
-                    "algorithm with the equal-bits trait (TRAIT_EQUAL_BITS), such as ring",
+                    "algorithm with the equal-bits trait (TRAIT_EQUAL_BITS), such as ring, or declare that trait in "
+                    "your own if chorale verify reports bitwise identical results",
                     spec_name(&carrier->allreduce), (*shape)->workers);
     return traffic_check_exchange(plan, act, *shape, wire);
 }

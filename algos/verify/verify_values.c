@@ -198,8 +198,10 @@ static void check_weight(struct world *w, int worker, const struct op *op)
 {
     const double weight = op->weight != 1 ? op->weight : op_dst_weight(op);
     if (!w->scope->mixing && weight != 1)
-        report(w, FAULT_WEIGHTS, "worker %d round %u: an op has weight %.6f, but an allreduce needs weight 1", worker,
-               (unsigned)op->round, weight);
+        report(w, FAULT_WEIGHTS,
+               "worker %d round %u: an op has weight %.6f, but an allreduce needs weight 1: "
+               "let emit_op() of algos/algorithms/message.h set it",
+               worker, (unsigned)op->round, weight);
     if (w->scope->mixing && (op->flags & OP_FINAL))
         report(w, FAULT_BAD_OP, "worker %d round %u: OP_FINAL is not allowed in a gossip step", worker,
                (unsigned)op->round);
