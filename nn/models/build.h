@@ -1,7 +1,12 @@
 /* build.h - builds a network with one call per layer.
  *
  * Each function appends a layer and returns its index, for use as `input` of later layers. After a failure, later calls
- * do nothing and build_end() returns the error. */
+ * do nothing and build_end() returns the error.
+ *
+ * The backends accept only some orders of layers; docs/extending/model.md has all rules. Above all:
+ *  - A linear layer follows an average pool, or on the CPU another linear layer. The last layer is linear, with
+ *    build->model->classes outputs.
+ *  - On the CPU, a convolution's output channels are a multiple of 16. */
 #ifndef CHORALE_NN_MODELS_BUILD_H
 #define CHORALE_NN_MODELS_BUILD_H
 
@@ -41,9 +46,10 @@ struct resnet {
 
 /* Append all layers of a network, after build_begin(). */
 void resnet_layers(struct build *build, const struct resnet *net);
-void resnet20_layers(struct build *build);
-void vgg16_layers(struct build *build);
-void cnn_layers(struct build *build);
-void lenet_layers(struct build *build);
+#define MODEL(name, pixels) void name##_layers(struct build *build);
+#define RESNET(...)
+#include "nn/models/catalogue.def"
+#undef MODEL
+#undef RESNET
 
 #endif

@@ -23,5 +23,5 @@ void cnn_layers(struct build *build)
         }
     }
     x = build_average_pool(build, x, "avgpool");
-    build_linear(build, x, "fc", build->model ? build->model->classes : 0);
+    build_linear(build, x, "fc", build->model->classes);
 }

@@ -10,5 +10,5 @@ void lenet_layers(struct build *build)
     x = build_relu(build, build_conv_bias(build, x, "conv2", 16, 3, 2), "relu2");
     x = build_average_pool_to(build, x, "avgpool", 4);
     x = build_relu(build, build_linear(build, x, "fc1", 64), "relu3");
-    build_linear(build, x, "fc2", build->model ? build->model->classes : 0);
+    build_linear(build, x, "fc2", build->model->classes);
 }

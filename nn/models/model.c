@@ -21,17 +21,23 @@ struct family {
 };
 
 static const struct family families[] = {
-    {"resnet18", 32, .resnet = {{2, 2, 2, 2}, .bottleneck = false}},
-    {"resnet20", 8, .layers = resnet20_layers},
-    {"resnet34", 32, .resnet = {{3, 4, 6, 3}, .bottleneck = false}},
-    {"resnet50", 32, .resnet = {{3, 4, 6, 3}, .bottleneck = true}},
-    {"resnet101", 32, .resnet = {{3, 4, 23, 3}, .bottleneck = true}},
-    {"resnet152", 32, .resnet = {{3, 8, 36, 3}, .bottleneck = true}},
-    {"vgg16", 32, .layers = vgg16_layers},
-    {"cnn", 8, .layers = cnn_layers},
-    {"lenet", 8, .layers = lenet_layers},
+#define MODEL(name, pixels) {#name, (pixels), .layers = name##_layers},
+#define RESNET(name, has_bottleneck, ...) {#name, 32, .resnet = {{__VA_ARGS__}, .bottleneck = (has_bottleneck)}},
+#include "nn/models/catalogue.def"
 };
 enum { FAMILIES = sizeof families / sizeof families[0] };
+
+char model_choices[FAMILIES * sizeof((struct model *)NULL)->name];
+
+/* Option tables need the names at a constant address. The preprocessor cannot join them, because the models that users
+ * added up to release 0.6.0 have a row in `families`, but no line in the catalogue. */
+__attribute__((constructor)) static void join_names(void)
+{
+    for (size_t k = 0; k < FAMILIES; k++) {
+        const size_t used = strlen(model_choices);
+        snprintf(model_choices + used, sizeof model_choices - used, "%s%s", k > 0 ? "|" : "", families[k].name);
+    }
+}
 
 enum status model_create(const char *name, int classes, int image_size, struct model **model)
 {
@@ -53,6 +59,7 @@ enum status model_create(const char *name, int classes, int image_size, struct m
 
     struct build build;
     build_begin(&build, name, classes, image_size, 3);
+    TRY(build.status);
     if (family->layers)
         family->layers(&build);
     else

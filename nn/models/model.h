@@ -61,9 +61,9 @@ struct model {
     size_t state;      /* total number of running means and variances in all batch norms */
 };
 
-#define MODEL_NAMES "resnet18|resnet20|resnet34|resnet50|resnet101|resnet152|vgg16|cnn|lenet"
-
-/* image_size must be at least 32, or 8 for "resnet20", "cnn" and "lenet".
+extern char model_choices[];
+#define MODEL_NAMES ((const char *)model_choices) /* all models, as "resnet18|resnet20|..." */
+/* `name` and the least image_size are those of a line in catalogue.def.
  * STATUS_USAGE: invalid argument. Free with model_destroy(). */
 enum status model_create(const char *name, int classes, int image_size, struct model **model) MUST_CHECK;
 void model_destroy(struct model *model); /* accepts NULL */

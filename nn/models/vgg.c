@@ -27,5 +27,5 @@ void vgg16_layers(struct build *build)
     x = build_average_pool_to(build, x, "avgpool", SIDE);
     x = build_relu(build, build_linear_normal(build, x, "classifier.0", WIDTH, 0.01), "classifier.1");
     x = build_relu(build, build_linear_normal(build, x, "classifier.3", WIDTH, 0.01), "classifier.4");
-    build_linear_normal(build, x, "classifier.6", build->model ? build->model->classes : 0, 0.01);
+    build_linear_normal(build, x, "classifier.6", build->model->classes, 0.01);
 }

@@ -177,7 +177,7 @@ Test(model, refuses_invalid_arguments_with_advice)
     cr_expect_eq(model_create("resnet5", 10, 64, &model), STATUS_USAGE);
     cr_expect_not_null(strstr(status_message(), "resnet50"), "%s", status_message());
     cr_expect_eq(model_create("transformer", 10, 64, &model), STATUS_USAGE);
-    char names[] = MODEL_NAMES;
+    char names[] = "resnet18|resnet20|resnet34|resnet50|resnet101|resnet152|vgg16|cnn|lenet";
     for (const char *name = strtok(names, "|"); name != NULL; name = strtok(NULL, "|"))
         cr_expect_not_null(strstr(status_message(), name), "%s", status_message());
     cr_expect_eq(model_create("resnet50", 10, 31, &model), STATUS_USAGE);
