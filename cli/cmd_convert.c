@@ -3,6 +3,7 @@
 
 #include "cli/common/program.h"
 #include "cli/train/init.h"
+#include "nn/train/weights/classes.h"
 
 static const char head[] =
     "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
@@ -20,11 +21,22 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
+static void note_renaming(const struct weights *weights, const struct data *data)
+{
+    char difference[CLASS_DIFFERENCE_BYTES], line[2 * CLASS_DIFFERENCE_BYTES];
+    if (!classes_differ(weights, data, difference))
+        return;
+    (void)snprintf(line, sizeof line, "%s: the new file gets the names of the data", difference);
+    program_note(NULL, line);
+}
+
 static enum status describe(const char *path, struct weights *weights)
 {
     struct data *data;
     TRY(data_open(&(struct data_request){.path = path, .image_size = weights->model->image_size}, &data));
     const enum status status = weights_check_classes(weights, data_classes(data));
+    if (status == STATUS_OK)
+        note_renaming(weights, data);
     weights_describe(weights, data);
     data_close(data);
     return status;

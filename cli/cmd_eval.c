@@ -71,12 +71,16 @@ static enum status print_result(const struct plan *plan, const struct train_test
                 {"test_loss", json_number(accuracy->loss)}, {"images", json_count(test->images)},
                 {"skipped_images", json_count(test->skipped)}, {"init", json_name(text_string(&plan->weights.path))},
                 {"model", json_string(plan->settings.model)}, {"image_size", json_integer(plan->settings.image_size)},
-                {"precision", json_string(precision_name(plan->settings.precision))}),
+                {"precision", json_string(precision_name(plan->settings.precision))},
+                {"unknown_class_images", json_count(test->unknown)}),
             &test->normalisation));
     init_print(&plan->weights);
     printf("%zu image%s of %d x %d pixels: top-1 %.4f, top-5 %.4f, test loss %.4f\n", test->images,
            plural(test->images), plan->settings.image_size, plan->settings.image_size, accuracy->top1, accuracy->top5,
            accuracy->loss);
+    if (test->unknown > 0)
+        printf("the weights lack the class of %zu image%s: counted as wrong, and left out of the loss\n", test->unknown,
+               plural(test->unknown));
     if (test->skipped > 0)
         printf("skipped %zu image%s that could not be decoded; chorale data inspect lists the files\n", test->skipped,
                plural(test->skipped));

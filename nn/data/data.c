@@ -30,6 +30,7 @@ struct data {
     float value[CHANNELS][256]; /* lookup table from an 8-bit pixel value to its normalised value */
     int planes;                 /* the channels to compute; the others are copies of the first */
     uint64_t class_hash, hash;
+    const int32_t *test_labels; /* see data_set_test_labels(); may be NULL */
     _Atomic size_t skipped;
 };
 
@@ -431,10 +432,17 @@ enum status data_train_image(const struct data *data, struct data_scratch *scrat
                         data->path, SUBSTITUTES);
 }
 
+void data_set_test_labels(struct data *data, const int32_t *labels)
+{
+    data->test_labels = labels;
+}
+
 enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
                             const struct data_image *to)
 {
     enum status status = load_image(data, scratch, PART_TEST, 0, index, to);
+    if (status == STATUS_OK && data->test_labels != NULL)
+        *to->label = data->test_labels[*to->label];
     if (status != STATUS_FORMAT || !data->encoded)
         return status;
     count_skipped(data);

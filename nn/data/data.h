@@ -67,6 +67,9 @@ int data_size(const struct data *data); /* side of the output images in pixels *
 struct normalisation data_normalisation(const struct data *data);
 /* NULL selects the data set's own. No loader may be open. */
 void data_set_normalisation(struct data *data, const struct normalisation *normalisation);
+/* Let data_test_image() give class c the label labels[c]; -1 leaves its images out of the batches. The array is
+ * borrowed. No loader may be open. */
+void data_set_test_labels(struct data *data, const int32_t *labels);
 
 /* How a data set's images are treated. A pack stores these bits, so that it trains like its source. */
 enum data_trait {

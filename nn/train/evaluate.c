@@ -87,6 +87,14 @@ static size_t test_images(const struct trainer *trainer)
     return limit > 0 && limit < all ? limit : all;
 }
 
+size_t evaluate_loaded_images(const struct trainer *trainer)
+{
+    const size_t batch = (size_t)steps_loader_request(trainer).batch;
+    const size_t in_batches = (test_images(trainer) + batch - 1) / batch * batch;
+    const size_t all = data_test_count(trainer->data);
+    return in_batches < all ? in_batches : all;
+}
+
 enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part)
 {
     struct loader_request request = steps_loader_request(trainer);

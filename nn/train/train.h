@@ -79,6 +79,7 @@ enum status train_run(const struct train_request *request, json_t **summary, str
 struct train_test {
     struct accuracy accuracy;
     size_t images, skipped; /* images that were tested, and that could not be decoded */
+    size_t unknown; /* tested images of classes that the weights lack; they count as wrong, and not in the loss */
     struct normalisation normalisation;
 };
 /* Collective. Evaluate settings->weights, and write no file. A data set without a test set is tested as a whole. */

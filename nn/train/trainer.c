@@ -19,7 +19,7 @@
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/live.h"
 #include "nn/train/tolerance.h"
-#include "nn/train/weights/weights.h"
+#include "nn/train/weights/classes.h"
 
 enum { EMULATED_SAMPLES = 60000 };
 
@@ -77,6 +77,18 @@ static enum status adopt_weights(struct trainer *trainer)
     return STATUS_OK;
 }
 
+/* The backends' loss reads one output per class. A user's model may have a fixed number instead. */
+static enum status check_outputs(const struct model *model)
+{
+    const struct layer *last = model->layers > 0 ? &model->layer[model->layers - 1] : NULL;
+    if (last != NULL && last->kind == LAYER_LINEAR && last->out_channels == model->classes)
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "model %s does not end in a linear layer with %d outputs: end it with build_linear() "
+                "and build->model->classes",
+                model->name, model->classes);
+}
+
 static enum status make_model(struct trainer *trainer, bool only_tests)
 {
     const struct train_settings *settings = trainer->settings;
@@ -85,10 +97,11 @@ static enum status make_model(struct trainer *trainer, bool only_tests)
         TRY(open_data(trainer, only_tests));
         job_enter(trainer->job, JOB_COMPUTES);
         TRY(adopt_weights(trainer));
-        TRY(model_create(settings->model, data_classes(trainer->data), settings->image_size, &trainer->model));
+        const int classes = only_tests ? settings->weights->model->classes : data_classes(trainer->data);
+        TRY(model_create(settings->model, classes, settings->image_size, &trainer->model));
         if (!settings->zero_gamma)
             model_without_zero_gamma(trainer->model);
-        return STATUS_OK;
+        return check_outputs(trainer->model);
     }
     TRY(emulated_model(settings->profile, &trainer->model));
     if (option_given(settings->options, "model") && strcmp(settings->model, trainer->model->name) != 0)
@@ -236,22 +249,36 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
     return settings->backend->open(&backend, out);
 }
 
+static void note_other_classes(const struct trainer *trainer)
+{
+    const struct weights *weights = trainer->settings->weights;
+    const struct model *model = trainer->model;
+    const char *head = model->layer[model->layers - 1].name;
+    char difference[CLASS_DIFFERENCE_BYTES], line[2 * CLASS_DIFFERENCE_BYTES];
+    if (!weights_fit(weights, model->classes)) {
+        (void)snprintf(line, sizeof line,
+                       "--init: the weights have %d classes and the data has %d: layer %s starts anew",
+                       weights->headless ? 0 : weights->model->classes, model->classes, head);
+        note(trainer, line);
+    } else if (trainer->data != NULL && classes_differ(weights, trainer->data, difference)) {
+        (void)snprintf(line, sizeof line, "--init: %s: layer %s is kept, and has to relearn such classes", difference,
+                       head);
+        note(trainer, line);
+    }
+}
+
 void trainer_initial_values(const struct trainer *trainer, float *parameters, float *state)
 {
     const struct weights *weights = trainer->settings->weights;
     const struct model *model = trainer->model;
-    char line[160];
     model_initialise(model, trainer->settings->seed, parameters, state);
     if (weights == NULL)
         return;
     weights_copy(weights, model, parameters, state);
     if (trainer->first == 0 && job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0)
         weights_warn(weights, trainer->request->note, trainer->request->context);
-    (void)snprintf(line, sizeof line, "--init: the weights have %d classes and the data has %d: layer %s starts anew",
-                   weights->headless ? 0 : weights->model->classes, model->classes,
-                   model->layer[model->layers - 1].name);
-    if (!weights_fit(weights, model->classes) && trainer->first == 0)
-        note(trainer, line);
+    if (trainer->first == 0)
+        note_other_classes(trainer);
 }
 
 /* If --save cannot be written, the run's folder gets the model, and the error names that file. */

@@ -51,7 +51,15 @@ static bool take_mean_statistics(const char *folder, struct weights *weights)
     return found;
 }
 
-/* The summary beside a checkpoint tells where the run ended, and whether its workers ended with equal models. */
+static void take_class_names(const json_t *summary, struct weights *weights)
+{
+    json_t *names = json_object_get(json_object_get(summary, "data"), "class_names");
+    if (json_array_size(names) == (size_t)weights->model->classes)
+        weights->class_names = json_incref(names);
+}
+
+/* The summary beside a checkpoint names the classes. It also tells where the run ended, and whether its workers ended
+ * with equal models. */
 static enum status consult_summary(bool wants_result, struct weights *weights)
 {
     struct text folder = {0}, file = {0};
@@ -68,6 +76,7 @@ static enum status consult_summary(bool wants_result, struct weights *weights)
     else if (weights->of_worker_0 && steps == weights->step && all_equal(json_object_get(summary, "parameter_hash")))
         weights->of_worker_0 =
             !all_equal(json_object_get(summary, "state_hash")) && !take_mean_statistics(text_string(&folder), weights);
+    take_class_names(summary, weights);
     json_decref(summary);
     text_release(&folder);
     text_release(&file);
