@@ -9,6 +9,8 @@
 #include "base/text.h"
 #include "comm/bootstrap/job.h"
 #include "comm/control/control.h"
+#include "comm/machine/host.h"
+#include "comm/machine/shell.h"
 
 enum {
     SECRET_LEAST = 16,      /* characters */
@@ -241,6 +243,51 @@ static enum status find_slurm(struct environment *env)
     return choose_token(env, words);
 }
 
+/* ---- the shell of srun --pty ---- */
+
+/* Returns the pid of the interactive shell that srun has started and that runs this command, or 0. The variables of that
+ * step describe the shell: no other task will run the command. SLURM_PTY_PORT alone does not show this, because
+ * `srun --pty chorale` sets it too, and each srun that is typed in the shell hands it on. */
+static long find_slurm_shell(void)
+{
+    const char *task = environment_variable("SLURM_TASK_PID");
+    if (environment_variable("SLURM_PTY_PORT") == NULL || is_other("SLURM_PROCID", "0"))
+        return 0;
+    return task != NULL ? shell_find_interactive(strtol(task, NULL, 10)) : getppid();
+}
+
+/* True if the shell already had the variable's present value when it started. `shell` may be 0, here and below. */
+static bool is_inherited(long shell, const char *name)
+{
+    char entry[512];
+    const char *value = environment_variable(name);
+    if (shell == 0 || value == NULL)
+        return false;
+    (void)snprintf(entry, sizeof entry, "%s=%s", name, value);
+    return host_process_has(shell, entry);
+}
+
+static bool is_started_by_pmix(long shell)
+{
+    const bool is_set = environment_variable("PMIX_NAMESPACE") != NULL && environment_variable("PMIX_RANK") != NULL;
+    return is_set && !is_inherited(shell, "PMIX_NAMESPACE");
+}
+
+/* The variables of mpiexec's rank 0 can equal those of the shell, but its socket is another one. */
+static bool is_started_by_pmi(long shell)
+{
+    const char *fd = environment_variable("PMI_FD");
+    return fd != NULL && (shell == 0 || shell_lacks_socket(shell, strtol(fd, NULL, 10)));
+}
+
+/* Slurm's plug-ins and container hooks repeat a step's rank and size under the names of other launchers. */
+static bool repeats_step(long shell, const struct names *names)
+{
+    const char *tasks = environment_variable("SLURM_STEP_NUM_TASKS");
+    const bool has_its_size = tasks != NULL && !is_other(names->size, tasks);
+    return has_its_size && is_inherited(shell, names->rank) && is_inherited(shell, names->size);
+}
+
 /* ---- detection ---- */
 
 static enum status invalid(const char *set, const char *missing, const char *cure)
@@ -265,7 +312,7 @@ static const char *find_set_variable(const struct names *names)
     "MASTER_PORT"
 
 /* Fail if a launcher's variables are only partly set. */
-static enum status check_incomplete(void)
+static enum status check_incomplete(long shell)
 {
     static const struct {
         const char *set, *missing, *cure;
@@ -284,10 +331,12 @@ static enum status check_incomplete(void)
     };
     const bool alone =
         environment_variable("PMI_SIZE") != NULL && !is_other("PMI_SIZE", "1"); /* one worker needs no PMI_FD */
-    for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++)
-        if (environment_variable(pairs[i].set) != NULL && environment_variable(pairs[i].missing) == NULL &&
-            !(alone && strcmp(pairs[i].missing, "PMI_FD") == 0))
+    for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
+        const bool is_set = environment_variable(pairs[i].set) != NULL && !is_inherited(shell, pairs[i].set);
+        const bool is_needed = !alone || strcmp(pairs[i].missing, "PMI_FD") != 0;
+        if (is_set && is_needed && environment_variable(pairs[i].missing) == NULL)
             return invalid(pairs[i].set, pairs[i].missing, pairs[i].cure);
+    }
     if (is_other("SLURM_PROCID", "0")) /* ignore 0, which Slurm sets even without srun */
         return invalid("SLURM_PROCID",
                        environment_variable("SLURM_STEP_ID") == NULL ? "SLURM_STEP_ID" : "SLURM_STEP_NUM_TASKS",
@@ -295,7 +344,8 @@ static enum status check_incomplete(void)
     for (size_t i = 0; i < KNOWN; i++) {
         const char *set = find_set_variable(&known[i]);
         const bool has_rank = environment_variable(known[i].rank) != NULL;
-        if (set != NULL && !(has_rank && environment_variable(known[i].size) != NULL))
+        const bool is_complete = has_rank && environment_variable(known[i].size) != NULL;
+        if (set != NULL && !is_complete && !is_inherited(shell, set))
             return invalid(set, has_rank ? known[i].size : known[i].rank, SET_ALL);
     }
     return STATUS_OK;
@@ -306,6 +356,7 @@ enum status environment_read(struct environment *env)
     const bool control = environment_variable("CHORALE_CONTROL") != NULL,
                token = environment_variable("CHORALE_TOKEN") != NULL;
     const struct names *names = find_known();
+    const long shell = find_slurm_shell();
     *env = (struct environment){.kind = LAUNCHER_NONE, .name = "nobody", .local_rank = -1};
     if (control != token)
         return fail(STATUS_USAGE, "environment: %s is not set although %s is; set both or neither",
@@ -314,14 +365,14 @@ enum status environment_read(struct environment *env)
         *env = (struct environment){.kind = LAUNCHER_CHORALE, .name = "chorale"};
     else if (names == &known[0] && environment_variable("TORCHELASTIC_RUN_ID") != NULL)
         return find_variables(env, names);
-    else if (environment_variable("PMIX_NAMESPACE") != NULL && environment_variable("PMIX_RANK") != NULL)
+    else if (is_started_by_pmix(shell))
         *env = (struct environment){.kind = LAUNCHER_PMIX, .name = "PMIx", .local_rank = -1};
-    else if (environment_variable("PMI_FD") != NULL)
+    else if (is_started_by_pmi(shell))
         *env = (struct environment){.kind = LAUNCHER_PMI, .name = "PMI", .local_rank = -1};
-    else if (is_step_of_several())
+    else if (shell == 0 && is_step_of_several())
         return find_slurm(env);
     else
-        return names != NULL ? find_variables(env, names) : check_incomplete();
+        return names != NULL && !repeats_step(shell, names) ? find_variables(env, names) : check_incomplete(shell);
     return STATUS_OK;
 }
 

@@ -46,6 +46,15 @@ same() {
     step --mpi="$1" -n 2 "$program" "${train[@]}" --steps=3 "${@:2}" --out="run-$1-$#" && [[ $(result "run-$1-$#") == "$ours" ]]
 }
 
+# in_shell PLUG-IN: in the shell of srun --pty, both -n 2 and another srun train on two workers.
+in_shell() {
+    local run="'$program' ${train[*]} --steps=3 -n 2"
+    echo "$run --out=typed-$1 && srun --overlap --overcommit --mpi=$1 -n 2 $run --out=nested-$1" >typed
+    HISTFILE=$folder/history timeout -k 5 120 script -qec "srun --overcommit --mpi=$1 -n 2 --pty bash --norc" /dev/null \
+        <<<'. ./typed; exit' >out 2>&1
+    [[ $(result "typed-$1") == "$ours" && $(result "nested-$1") == "$ours" ]]
+}
+
 counts() {
     local n
     for n in 1 3 5 7; do
@@ -120,6 +129,7 @@ for mpi in pmix pmi2 none; do
     fi
     check "$mpi: the same training" same "$mpi"
     ! sampled $row 0 3 || check "$mpi: 1, 3, 5 and 7 workers" counts "$mpi"
+    check "$mpi: an interactive shell" in_shell "$mpi"
     check "$mpi: the library" sums 3 step --mpi="$mpi" -n 3
     for victim in 0 2; do
         ! sampled $row $((victim / 2 + 1)) 3 || check "$mpi: rank $victim killed" death "$mpi" "$victim"
