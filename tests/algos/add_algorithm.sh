@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks that one file and one catalogue line add an algorithm, a training method or a graph to all commands.
-# The test adds two algorithms, DES-LOC, a tree graph and a gathering to a copy of the sources. Wrong entries follow.
+# The test adds the manual's examples, a ring, DES-LOC, a tree graph and a gathering to a copy of the sources. Wrong
+# entries follow.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -72,8 +73,11 @@ const struct algorithm algorithm_reversed_ring = {
 C
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(reversed_ring)/' algos/catalogue.def
 
-awk '/^```/ { code = $0 == "```c"; next } code' docs/tutorial.md >algos/algorithms/mine.c
-sed -i '/^ALGORITHM(ring)/a ALGORITHM(mine)' algos/catalogue.def
+# Each C block of these pages names its file in its first line. Their catalogue lines go in first, to save two builds.
+pages=(docs/tutorial.md docs/extending/algorithm.md docs/extending/model.md)
+awk '/^```/ { code = $0 == "```c"; file = ""; next } code && !file { file = $2 } code { print >file }' "${pages[@]}"
+manual=$(awk '/^<!-- needs: a rebuild/ { code = 1; getline; next } /^```/ { code = 0 } code' "${pages[@]}")
+bash -ec "$(grep -F catalogue.def <<<"$manual")"
 
 cat >algos/methods/des_loc.c <<'C'
 /* des_loc.c - averages the parameters and the optimizer's two moments every K, 3K and 6K steps. */
@@ -165,8 +169,8 @@ sed -i 's/^GATHERING(pair)$/&\nGATHERING(next)/' algos/catalogue.def
 # With the flags of the tree's own build, ccache has most objects already.
 werror=$(sed -n 's/^CHORALE_WERROR:BOOL=//p' "$root/build/release/CMakeCache.txt" 2>/dev/null) || true
 cmake --preset release -DCHORALE_CUDA=OFF -DCHORALE_WERROR="${werror:-OFF}" >/dev/null
-read -ra tutorial_build < <(sed -n 's/^\(cmake --build [^#]*\).*/\1/p' docs/tutorial.md)
-"${tutorial_build[@]}" >/dev/null
+shows "the manual's commands" 'Passing: 2' env PATH="$PWD/build/release:$PATH" bash -ec "$(grep -vF catalogue.def <<<"$manual")"
+shows "the manual's sweep" 'mine.*mynet|mynet.*mine' cat results/mynet/runs.csv
 chorale=build/release/chorale
 shared=(--profile=experiments/profiles/p100-fp32.txt --platform=experiments/platforms/fdr-4gpu.txt)
 
@@ -246,7 +250,23 @@ cp -r tests/released/plugins/codecs comm
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(old_swing)\nGRAPH(old_one_peer_exponential, "old-one-peer-exponential")/' algos/catalogue.def
 printf 'CODEC(f32)\nCODEC(old_top_k)\n' >comm/codec.def
 
+# Plug-ins whose names later became aliases, and a model with a row instead of a catalogue line.
+sed -i 's/\.aliases = ""/.aliases = "two-level"/' algos/methods/des_loc.c
+sed -i 's/\.name = "mine"/.name = "halving-doubling"/' algos/algorithms/mine.c
+sed -i '/^ALGORITHM(mine)/d; /^ALGORITHM(trees)/a ALGORITHM(mine)' algos/catalogue.def
+sed -i '/^static const struct family families/a {"oldnet", 8, .layers = lenet_layers},' nn/models/model.c
+
+# Two mistakes: an op that bypasses emit_op(), and a fixed number of classes.
+sed -i 's/emit_op(sink, /sink->op(sink, \&/' algos/algorithms/collect.c
+sed -i 's/build->model->classes/3/' nn/models/mynet.c
+
 experiments/setup.sh --quiet --target=chorale
+shows "an algorithm named like an alias" '^halving-doubling$' "$chorale" list --canonical=halving-doubling
+shows "a method named like an alias" '^des-loc$' "$chorale" list --canonical=two-level
+one_step=(train --data=synthetic --image-size=8 --batch=2 --steps=1 --eval=never --json)
+shows "an old model" '"model": *"oldnet"' "$chorale" "${one_step[@]}" --model=oldnet --out=build/oldnet
+shows "too few outputs" 'build->model->classes' fails "$chorale" "${one_step[@]}" --model=mynet --out=build/mynet
+shows "an op without a weight" 'weight must be 1.*emit_op' fails "$chorale" verify --allreduce=collect -n 3
 shows "an old algorithm" '9 of 9' "$chorale" verify --allreduce=old-swing -n 1..9
 shows "an old graph" '9 of 9' "$chorale" verify --allreduce=gossip:graph=old-one-peer-exponential -n 1..9
 shows "an old wire format" 'values : 0 OK' "$chorale" bench --allreduce=one-shot --wire=old-top-k -n 3 --sizes=4K --iters=2 --check
