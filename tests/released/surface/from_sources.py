@@ -42,6 +42,7 @@ HEADERS = (
     ),
 )
 INTERNAL = ("experiments/package/*.py", "chorale.py")
+LAB_MODULES = ("experiment", "options", "stats", "tables")  # docs/compatibility.md promises these.
 LAYERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots")
 
 # Each of these prints {table: columns}, or nothing in a release that lacks its function.
@@ -322,6 +323,35 @@ def python_package(root):
             yield from described(f"{module}.{name}", definition(package, path.stem, name))
 
 
+def public_names(body):
+    """Yields each public name that these statements define, with its statement."""
+    for node in body:
+        if isinstance(node, ast.Assign):
+            targets = node.targets
+        else:
+            targets = [node.target] if isinstance(node, ast.AnnAssign) else []
+        parts = [part for target in targets for part in ast.walk(target)]
+        names = [part.id for part in parts if isinstance(part, ast.Name)]
+        if isinstance(node, (ast.FunctionDef, ast.ClassDef)):
+            names.append(node.name)
+        if isinstance(node, ast.ImportFrom):  # `from a import b as b` exports b.
+            names += [alias.name for alias in node.names if alias.asname == alias.name]
+        yield from ((name, node) for name in names if not name.startswith("_"))
+
+
+def lab_modules(root):
+    """These modules have no __all__. An experiment also overrides attributes of their classes."""
+    for module in LAB_MODULES:
+        tree = ast.parse((root / f"python/chorale/lab/{module}.py").read_text())
+        for name, node in public_names(tree.body):
+            whole_name = f"chorale.lab.{module}.{name}"
+            yield from described(whole_name, node)
+            if isinstance(node, ast.ClassDef):
+                yield from (
+                    f"python {whole_name}.{member}" for member, _ in public_names(node.body)
+                )
+
+
 def surface(root, build, released):
     return {
         *scripts(root, released),
@@ -330,4 +360,5 @@ def surface(root, build, released):
         *tables(root, build),
         *c_library(root, build),
         *python_package(root),
+        *lab_modules(root),
     }
