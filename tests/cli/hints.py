@@ -188,7 +188,7 @@ class Hints(unittest.TestCase):
 
     def printers(self, path, text):
         """Return the commands that can print a message, and those that it names."""
-        own = re.match(r"cli/cmd_(\w+)\.c", path)
+        own = re.match(r"cli/(?:\w+/)*cmd_(\w+)\.c", path)
         names = [names for start, names in PRINTERS.items() if path.startswith(start)]
         commands = " ".join(names).split() or ([own[1]] if own else list(self.help))
         named = re.findall(r"(?:chorale |\. )([a-z]+) ", text)

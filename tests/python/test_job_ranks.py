@@ -192,10 +192,10 @@ class Sources(unittest.TestCase):
             r"(?<!local )\b(?:rank|worker|peer|from)s? %l*[du]|\b(?:rank|worker)s? 0"
         )
         found = []
-        paths = sorted((ROOT / "comm").glob("*/*.[ch]"))
+        paths = sorted((ROOT / "comm").rglob("*.[ch]"))
         self.assertTrue(paths)
         for path in paths:
-            name = f"{path.parent.name}/{path.name}"
+            name = str(path.relative_to(ROOT / "comm"))
             if name.startswith(self.WHOLE_JOBS_ONLY):
                 continue
             for text in comments_and_strings.findall(path.read_text()):
