@@ -101,6 +101,22 @@ logged() {
     fi
 }
 
+# with_progress COMMAND...: runs a build. If descriptor 8 is a terminal, one line there shows its latest step.
+with_progress() {
+    local line
+    if $quiet || [[ ! -t 8 ]]; then
+        "$@" 8>&-
+        return
+    fi
+    "$@" 8>&- 2>&1 | {
+        while IFS= read -r line; do
+            printf '%s\n' "$line"
+            [[ $line != '['* ]] || printf '\r\033[K%.79s' "$line" >&8
+        done
+        printf '\r\033[K' >&8
+    }
+}
+
 # ---- what is missing ----
 
 # has_header FILE: the compiler finds it, possibly in a prefix that CMake searches.
@@ -246,6 +262,6 @@ else
 fi
 if $build; then
     note "building $folder"
-    logged "building $folder" cmake --build "$folder" --parallel "$(nproc)" ${targets[@]+--target "${targets[@]}"}
+    logged "building $folder" with_progress cmake --build "$folder" --parallel "$(nproc)" ${targets[@]+--target "${targets[@]}"} 8>&2
 fi
 note "ready after $SECONDS s"

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Tests .ci/run and .ci/layers.py in small made-up trees."""
+"""Tests .ci/run, tests/run.sh and .ci/layers.py in small made-up trees."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 STEPS = ["first", "second", "third"]
-LAST_START_S = 75 * 60
 
 
 class InTree(unittest.TestCase):
@@ -60,15 +60,10 @@ class ExpensiveSteps(InTree):
         calls = (self.root / "calls").read_text().split()
         return done, [call for call in calls if call in STEPS]
 
-    def test_every_run_has_all_steps_and_the_commit_rotates_them(self):
-        for commit, order in (
-            ("00000", ["first", "second", "third"]),
-            ("00000", ["first", "second", "third"]),
-            ("00001", ["second", "third", "first"]),
-            ("0000b", ["third", "first", "second"]),
-        ):
-            done, ran = self.run_ci("rest", commit)
-            self.assertEqual((done.returncode, ran), (0, order), done.stderr)
+    def test_the_steps_depend_neither_on_the_commit_nor_on_the_clock(self):
+        for commit, elapsed_s in ("00000", 0), ("00001", 0), ("0000b", 10**6):
+            done, ran = self.run_ci("rest", commit, elapsed_s=elapsed_s)
+            self.assertEqual((done.returncode, ran), (0, STEPS), done.stderr)
 
     def test_a_failed_step_fails_the_run_and_stops_no_other(self):
         done, ran = self.run_ci("rest", failing="first")
@@ -76,12 +71,14 @@ class ExpensiveSteps(InTree):
         done, ran = self.run_ci("again")
         self.assertEqual((done.returncode, ran), (0, ["first"]))
 
-    def test_a_late_run_names_the_steps_that_it_leaves_out(self):
-        done, ran = self.run_ci("rest", elapsed_s=LAST_START_S)
-        self.assertEqual((done.returncode, ran), (0, []))
-        self.assertIn(".ci/run first second third", done.stdout)
-        self.assertNotIn("all is well", done.stdout)
-        self.assertEqual(self.run_ci("again")[1], STEPS)
+    def test_the_gate_and_full_differ_only_in_their_last_part(self):
+        """`again` skips the checks that have passed, which here are those before that part."""
+        for name in "layers bash setup python format ruff mypy shellcheck plain lint".split():
+            self.write(f"build/ci/{name}.ok", "")
+        for call, checks in ("", ["gate"]), ("full", ["rest", *STEPS]):
+            self.write("build/ci/call", f"0 {call}\n")
+            printed = self.run_ci("again")[0].stdout.partition("\n\n")[0]
+            self.assertEqual(re.findall(r"ci: (\w+): ok", printed), checks)
 
     def test_a_machine_can_allow_more_skips(self):
         self.write("tests/run.sh", '#!/bin/bash\ncat "${1#--skips=}"\n')
@@ -95,6 +92,30 @@ class ExpensiveSteps(InTree):
     def test_a_build_without_expensive_steps_fails(self):
         self.write("bin/ctest", "#!/bin/sh\n")
         self.assertEqual(self.run_ci("rest")[0].returncode, 1)
+
+
+class Names(InTree):
+    """setup.sh and ctest are stand-ins, which print their arguments."""
+
+    def run_tests(self, name):
+        self.write("tests/run.sh", (ROOT / "tests/run.sh").read_text())
+        for stand_in in "experiments/setup.sh", "bin/ctest":
+            self.write(stand_in, '#!/bin/sh\necho "$@"\n')
+        targets = "algos.test_census a\nalgos.test_ring b\ncli.test_ring c product\nplots product\n"
+        self.write("build/release/tests/targets.txt", targets)
+        environment = {**os.environ, "PATH": f"{self.root}/bin:{os.environ['PATH']}"}
+        command = [self.root / "tests/run.sh", name]
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    def test_a_name_builds_only_its_targets(self):
+        for name, wanted in ("algos", "a b"), ("census", "a"), ("experiments", "c product"):
+            printed = self.run_tests(name).stdout
+            self.assertEqual(re.findall(r"--target=(\w+)", printed), wanted.split())
+
+    def test_a_part_of_several_names_lists_them(self):
+        done = self.run_tests("ring")
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("algos.test_ring cli.test_ring", done.stderr)
 
 
 class Layers(InTree):

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Counts the tests of a CTest run for tests/run.sh. Prints a line per suite, then "PASSED FAILED SKIPPED".
 
-    count.py LOG JUNIT STEP ALLOWED PASSED
+    count.py JUNIT STEP ALLOWED PASSED
 
-CTest counts programs, so this reads Criterion's summaries from the log. A program without one (plain_*, fuzz_*) is one
-test. An empty suite fails, and so does a leak, which Criterion would pass. Verdicts come from the JUnit file.
+CTest counts programs, so this reads Criterion's summaries from the output. A program without one (plain_*, fuzz_*) is one
+test. An empty suite fails, and so does a leak, which Criterion would pass. Verdicts and output come from the JUnit file,
+because any other call of ctest overwrites its log.
 Criterion's summary leaves out skipped tests, so they are read from its report, BUILD/tests/SUITE.tap.
 A script reports a skipped part in a line with the word "skipped".
 
@@ -17,31 +18,19 @@ import re
 import sys
 import xml.etree.ElementTree
 
-BEGIN = re.compile(r"^\d+/\d+ Test: (\S+)$")
 ONE_TEST = re.compile(r"^(?!.*\.test_)")  # anything but a Criterion suite
 SYNTHESIS = re.compile(r"Synthesis: Tested: (\d+) \| Passing: (\d+) \| Failing: (\d+) \| Crashing: (\d+)")
 SKIP = re.compile(r"^ok - (\S+) .*# SKIP (?!test was skipped$)(.*)", re.M)  # The excluded reason marks a test outside the filter.
 SKIPPED_PART = re.compile(r"(?<!\d )(?<![\w-])skipped(?=:| ['\"]| [\w -]+:)")
 SKIPPED_TOTAL = re.compile(r"\bskipped=(\d+)|\b(\d+) skipped\b")  # as in unittest's summary
 TOTALS = re.compile(r"^(\d+) passed, (\d+) failed$")
-COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+COLOUR = re.compile(r"\[NON-XML-CHAR-0x1B\]\[[0-9;]*m")  # This is how CTest writes an escape character.
 
 
 def outputs(path):
     """{suite: lines that its program printed}."""
-    bodies, body = {}, []
-    with open(path, encoding="utf-8", errors="replace") as log:
-        printing = False
-        for line in log:
-            line = COLOUR.sub("", line.rstrip("\n"))
-            begin = BEGIN.match(line)
-            if begin:
-                body = bodies.setdefault(begin.group(1), [])
-            elif line in ("Output:", "<end of output>"):
-                printing = line == "Output:"
-            elif printing:
-                body.append(line)
-    return bodies
+    cases = xml.etree.ElementTree.parse(path).getroot().iter("testcase")
+    return {case.get("name"): COLOUR.sub("", case.findtext("system-out", "")).splitlines() for case in cases}
 
 
 def verdicts(path):
@@ -94,8 +83,8 @@ def count(name, body, verdict, reasons):
 
 
 def main():
-    log, junit, step, allowed, record = sys.argv[1:6]
-    bodies = outputs(log)
+    junit, step, allowed, record = sys.argv[1:5]
+    bodies = outputs(junit)
     reports = pathlib.Path(junit).parent.parent / "tests"
     found = []
     for name, verdict in verdicts(junit):

@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # run.sh - sets up, builds the tests and selects some for CTest. docs/testing.md describes the tiers and the steps.
 #
-#   tests/run.sh [--all | --rest] [OPTION...] [NAME...]
+#   tests/run.sh [--all | --rest | --gate] [OPTION...] [NAME...]
 #
 #   (nothing)      the quick tier, with sampled matrices; --quick means the same
 #   --rest         the long tier, asan and tsan, with sampled matrices; also the quick tests that use MPI, torch or CUDA
+#   --gate         the part of --rest that .ci/run has time for
 #   --all          every test, with every combination
-#   NAME           only this step, or the suites whose names begin with it (algos, comm.test_fabric); every combination
+#   NAME           only this step, or the suites whose names begin with it (algos, comm.test_fabric); every combination.
+#                  Builds only what these need. A part of a name runs its only match, or else lists the matches.
 #   --without=LABEL
 #                  leaves out the tests with this label of tests/seconds.txt, such as expensive
 #   --seed=N       samples the matrices with this seed (default: from the commit)
@@ -31,6 +33,7 @@ for argument in "$@"; do
     case $argument in
     --all) tier=all ;;
     --rest) tier=rest ;;
+    --gate) tier=gate ;;
     --quick) tier=quick ;;
     --jobs=[1-9]*) jobs=${argument#*=} ;;
     --seed=[0-9]*) seed=${argument#*=} ;;
@@ -54,13 +57,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # Up to 0.4.0, the names of all these suites began with `experiments`. Those names still select them.
 once_experiments='cli|lab|sweep|package|experiments'
 presets=(release asan tsan)
-selection=()
+selection=() targets=tests part=''
 case $tier in
 quick) presets=(release) selection=(-L '^quick$') ;;
 rest) selection=(-L '^rest$') ;;
+gate) selection=(-L '^gate$') part=_gate ;;
 named)
     experiments/setup.sh --quiet --no-build
-    known=$(ctest --test-dir build/release -N | sed -n 's/^ *Test *#[0-9]*: //p')
+    known=$(cut -d ' ' -f 1 build/release/tests/targets.txt)
     presets=() pattern=''
     for name in "${names[@]}"; do
         case $name in
@@ -71,15 +75,20 @@ named)
         base* | algos* | comm* | nn* | sim* | cli* | lab* | package* | sweep.*) begins=^${name//./[.]} ;;
         *) begins="^${name//./[.]}\$|^${name//./[.]}[.]" ;;
         esac
+        if ! grep -qE "$begins" <<<"$known" && matches=$(grep -F -- "$name" <<<"$known"); then
+            [[ $matches != *$'\n'* ]] || usage "$name is a part of several names: use one of $(xargs <<<"$matches")"
+            begins="^${matches//./[.]}\$"
+        fi
         grep -qE "$begins" <<<"$known" || usage "$name is no step or suite: use suites, asan, tsan, $(
             grep -vF . <<<"$known" | sed 's/$/,/' | xargs) or a suite such as comm.test_fabric"
         pattern+=\|$begins
     done
     [[ -z $pattern ]] || presets=(release ${presets[@]+"${presets[@]}"}) selection=(-R "${pattern#|}")
+    targets=$(awk -v names="${pattern#|}" '$1 ~ names { for (k = 2; k <= NF; k++) print $k }' build/release/tests/targets.txt | sort -u | xargs)
     ;;
 esac
 
-if [[ -z $seed && ($tier == quick || $tier == rest) ]]; then
+if [[ -z $seed && ($tier == quick || $tier == rest || $tier == gate) ]]; then
     commit=$(git -c safe.directory='*' rev-parse HEAD 2>/dev/null) || commit=0
     seed=$((16#${commit:0:5}))
 fi
@@ -92,19 +101,21 @@ note() {
     printf 'tests: %s\n' "$1"
 }
 
-# run_ctest PRESET TARGET OPTION...: builds and runs the selected tests, and sets `counts` to passed, failed and skipped.
+# run_ctest PRESET TARGETS OPTION...: builds and runs the selected tests, and sets `counts` to passed, failed and skipped.
 run_ctest() {
-    local preset=$1 target=$2 folder=build/$1 text
-    local log=$folder/Testing/Temporary/LastTest.log junit=$PWD/$folder/Testing/junit.xml
+    local preset=$1 folder=build/$1 text wanted
+    local junit=$PWD/$folder/Testing/junit.xml whole=100000000 # count.py needs all bytes of a test's output.
+    read -ra wanted <<<"$2"
     shift 2
     counts=(0 1 0)
-    experiments/setup.sh --preset="$preset" --target="$target" || return 0
+    experiments/setup.sh --preset="$preset" "${wanted[@]/#/--target=}" || return 0
     [[ ! -f $record ]] || set -- "$@" -E "^\$$(sed -n "s/^$preset \(.*\)/|^\1\$/p" "$record" | tr -d '\n')"
     [[ -z $without ]] || set -- "$@" -LE "^$without\$"
-    rm -f "$log" "$junit" "$folder"/tests/*.tap
-    ctest --test-dir "$folder" --output-on-failure --no-label-summary --output-junit "$junit" -j $((2 * jobs)) "$@" || true
-    [[ -f $log && -f $junit ]] || return 0
-    text=$("$(experiments/python.sh)" tests/count.py "$log" "$junit" "$preset" "$skips" "$record")
+    rm -f "$junit" "$folder"/tests/*.tap
+    ctest --test-dir "$folder" --output-on-failure --no-label-summary --output-junit "$junit" -j $((2 * jobs)) \
+        --test-output-size-passed $whole --test-output-size-failed $whole "$@" || true
+    [[ -f $junit ]] || return 0
+    text=$("$(experiments/python.sh)" tests/count.py "$junit" "$preset" "$skips" "$record")
     head -n -1 <<<"$text"
     [[ $text != "0 0 0" ]] || grep -qs "^$preset " "$record" || return 0 # An empty selection fails.
     read -ra counts < <(tail -n 1 <<<"$text")
@@ -114,9 +125,9 @@ passed=0 failed=0 skipped=0
 for preset in "${presets[@]}"; do
     began=$SECONDS
     if [[ $preset == release ]]; then
-        run_ctest release tests ${selection[@]+"${selection[@]}"}
+        run_ctest release "$targets" ${selection[@]+"${selection[@]}"}
     else
-        LSAN_OPTIONS=suppressions=$PWD/tests/lsan.supp:print_suppressions=0 run_ctest "$preset" "${preset}_tests" -L "^$preset\$"
+        LSAN_OPTIONS=suppressions=$PWD/tests/lsan.supp:print_suppressions=0 run_ctest "$preset" "$preset${part}_tests" -L "^$preset$part\$"
     fi
     note "$preset: ${counts[0]} passed, ${counts[1]} failed, ${counts[2]} skipped ($((SECONDS - began)) s with the build)"
     passed=$((passed + counts[0])) failed=$((failed + counts[1])) skipped=$((skipped + counts[2]))

@@ -16,6 +16,17 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.kind }}
+    strategy:
+      fail-fast: false
+      matrix: # Together, these jobs run the checks of `.ci/run full`.
+        include:
+          - kind: linters
+            checks: layers bash setup python format ruff mypy shellcheck lint
+          - kind: quick tests
+            checks: setup plain
+          - kind: long tests and sanitizers
+            checks: setup rest
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
@@ -38,11 +49,11 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.checks }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs
+          name: logs of ${{ matrix.kind }}
           path: |
             build/setup-*.log
             build/*/Testing/Temporary/LastTest.log
