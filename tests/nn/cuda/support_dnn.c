@@ -4,6 +4,12 @@
 
 #include "base/file.h"
 #include "nn/cuda/dnn_internal.h"
+#include "tests/nn/cuda/driver_stub.h"
+
+__attribute__((constructor)) static void before_each_process(void)
+{
+    driver_stub_load_if_needed();
+}
 
 char *h200_description(void)
 {

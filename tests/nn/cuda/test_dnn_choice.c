@@ -298,10 +298,10 @@ Test(dnn_choice, skips_engines_that_exceed_the_workspace)
     struct dnn *dnn = open_mock();
     struct dnn_convolution_request request = request_3x3();
     struct dnn_convolution *convolution = create(dnn, &request);
-    const struct plan *plans = convolution->shape->direction[DNN_BACKWARD_FILTER].plan;
+    struct plan *plans = convolution->shape->direction[DNN_BACKWARD_FILTER].plan;
     struct dnn_buffers small = buffers;
-    small.workspace_bytes = plans[0].choice.workspace - 1;
-    cr_assert_gt(plans[0].choice.workspace, 1);
+    small.workspace_bytes = dnn_convolution_workspace(convolution);
+    plans[0].choice.workspace = small.workspace_bytes + 1; /* Which engine needs the most depends on cuDNN's version. */
     set_costs(convolution, DNN_BACKWARD_FILTER, filter);
     OK(dnn_convolution_choose(convolution, &small, true));
     cr_expect_float_eq(plans[0].choice.microseconds, 3, 1e-3);

@@ -1,5 +1,6 @@
 /* Plans every convolution of ResNet-50 and ResNet-18 for the GPU in h200.json, and compares the first choices with
  * h200.plans. CHORALE_WRITE_GOLDEN=1 rewrites that file. The comparison is skipped for other cuDNN versions. */
+#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,6 +9,7 @@
 #include "base/text.h"
 #include "nn/cuda/dnn_internal.h"
 #include "support_dnn.h"
+#include "tests/base/sample.h"
 
 #define GOLDEN CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.plans"
 #define SHAPES_MAX 64
@@ -193,16 +195,22 @@ static void keep_warning(void *context, const char *line)
     text_add(context, line);
 }
 
-/* Plan ResNet-50 for the GPU in `file`. Return the number of passes without tensor cores, and collect the warning. */
-static int without_tensor_cores(const char *file, int batch, enum dtype type, size_t cap, struct text *warning)
+static json_t *read_gpu(const char *file)
+{
+    json_t *gpu = json_load_file(file, 0, NULL);
+    cr_assert_not_null(gpu, "%s", file);
+    return gpu;
+}
+
+/* Plan ResNet-50 for a described GPU. Return the number of passes without tensor cores, and collect the warning. */
+static int without_tensor_cores(const json_t *gpu, int batch, enum dtype type, size_t cap, struct text *warning)
 {
     struct dnn_convolution *convolution[SHAPES_MAX];
     struct model *model = NULL;
     struct dnn *dnn = NULL;
-    char *description = NULL;
-    size_t length = 0, count = 0;
+    char *description = json_dumps(gpu, JSON_COMPACT);
+    size_t count = 0;
     int passes = 0;
-    OK(file_read(file, 1 << 16, &description, &length));
     OK(dnn_open(
         &(struct dnn_request){.planning = true, .description = description, .note = keep_warning, .context = warning},
         &dnn));
@@ -230,7 +238,7 @@ static int without_tensor_cores(const char *file, int batch, enum dtype type, si
 /* The activations take half of the 40 GiB. */
 Test(dnn_golden, tf32_keeps_its_tensor_cores_on_an_a100_or_warns)
 {
-    static const char a100[] = CHORALE_SOURCE_DIR "/tests/nn/cuda/a100.json";
+    json_t *a100 = read_gpu(CHORALE_SOURCE_DIR "/tests/nn/cuda/a100.json");
     struct text warning = {NULL}, expected = {NULL};
     cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, dnn_workspace_cap(20 * 1024 * MIB), &warning), 0);
     cr_expect_str_empty(text_string(&warning));
@@ -241,12 +249,59 @@ Test(dnn_golden, tf32_keeps_its_tensor_cores_on_an_a100_or_warns)
     cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, advised, &warning), 0, "the advice must help");
     text_release(&warning);
     text_release(&expected);
+    json_decref(a100);
 }
 
 Test(dnn_golden, f16_has_tensor_cores_on_a_t4)
 {
     struct text warning = {NULL};
     const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
-    cr_expect_eq(without_tensor_cores(CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json", 64, DTYPE_F16, cap, &warning), 0);
+    json_t *t4 = read_gpu(CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json");
+    cr_expect_eq(without_tensor_cores(t4, 64, DTYPE_F16, cap, &warning), 0);
+    json_decref(t4);
+    text_release(&warning);
+}
+
+/* The properties that decide which engines fit. All others are those of the A100. */
+static const struct other_gpu {
+    const char *name;
+    int capability, multiprocessors;
+    int threads, blocks; /* per multiprocessor */
+    int shared_kib;      /* per block */
+} other_gpus[] = {{"NVIDIA A10", 860, 72, 1536, 16, 99},
+                  {"NVIDIA L40S", 890, 142, 1536, 24, 99},
+                  {"NVIDIA B200", 1000, 148, 2048, 32, 227},
+                  {"NVIDIA GeForce RTX 5090", 1200, 170, 1536, 24, 99}};
+
+static json_t *describe(const struct other_gpu *other)
+{
+    json_t *gpu = read_gpu(CHORALE_SOURCE_DIR "/tests/nn/cuda/a100.json");
+    json_t *own = json_pack("{ss si si si si si}", "deviceName", other->name, "deviceVer", other->capability,
+                            "multiProcessorCount", other->multiprocessors, "maxThreadsPerSM", other->threads,
+                            "maxCtasPerSM", other->blocks, "maxSharedMemoryPerBlockOptin", other->shared_kib * 1024);
+    cr_assert_eq(json_object_update(gpu, own), 0);
+    json_decref(own);
+    return gpu;
+}
+
+/* In tf32, cuDNN 9.29 itself prefers engines without tensor cores for one shape on 8.6. Only the workspace must not be
+ * what rules them out, which would give a warning. */
+Test(dnn_golden, resnet50_has_plans_on_capabilities_8_6_to_12_0)
+{
+    static const enum dtype types[] = {DTYPE_BF16, DTYPE_F16, DTYPE_F32};
+    const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
+    struct text warning = {NULL};
+    for (size_t g = 0; g < COUNT(other_gpus); g++) {
+        json_t *gpu = describe(&other_gpus[g]);
+        for (size_t t = 0; t < COUNT(types); t++) {
+            if (!sampled(g, t, COUNT(types)))
+                continue;
+            const int passes = without_tensor_cores(gpu, 64, types[t], cap, &warning);
+            if (types[t] != DTYPE_F32)
+                cr_expect_eq(passes, 0, "%s, %s: %d passes", other_gpus[g].name, dtype_name(types[t]), passes);
+        }
+        json_decref(gpu);
+    }
+    cr_expect_str_empty(text_string(&warning));
     text_release(&warning);
 }

@@ -1,7 +1,7 @@
 # The cuda module on the fake device. Select it with CHORALE_MODULES=BUILD/fake. Never installed.
 add_library(chorale_device_fake MODULE cublas.c convolution.c cudart.c cudnn.c ${CMAKE_SOURCE_DIR}/nn/cuda/module.c)
 target_link_libraries(chorale_device_fake PRIVATE chorale_flags chorale_cuda chorale_cuda_shim ${CMAKE_DL_LIBS})
-target_compile_definitions(chorale_device_fake PRIVATE CHORALE_SOURCE_DIR="${CMAKE_SOURCE_DIR}")
+target_compile_definitions(chorale_device_fake PRIVATE ${planning_paths})
 target_link_options(chorale_device_fake PRIVATE -Wl,--no-undefined -Wl,--exclude-libs,ALL)
 set_target_properties(chorale_device_fake PROPERTIES PREFIX "" OUTPUT_NAME chorale-device-cuda C_VISIBILITY_PRESET hidden
                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/fake LINKER_LANGUAGE CXX
@@ -11,7 +11,7 @@ set_target_properties(chorale_device_fake PROPERTIES PREFIX "" OUTPUT_NAME chora
 add_executable(nn_test_dnn_gpu_fake ../test_dnn_gpu.c ../support_dnn.c convolution.c cudart.c cudnn.c)
 target_link_libraries(nn_test_dnn_gpu_fake PRIVATE chorale_flags chorale_cuda chorale_cuda_shim chorale_nn
                       PkgConfig::CRITERION ${CMAKE_DL_LIBS})
-target_compile_definitions(nn_test_dnn_gpu_fake PRIVATE CHORALE_SOURCE_DIR="${CMAKE_SOURCE_DIR}")
+target_compile_definitions(nn_test_dnn_gpu_fake PRIVATE ${planning_paths})
 set_target_properties(nn_test_dnn_gpu_fake PROPERTIES LINKER_LANGUAGE CXX)
 chorale_test(nn.cuda.test_dnn_gpu_fake nn_test_dnn_gpu_fake)
 # The NCCL module, linked with the fake NCCL.

@@ -13,6 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "tests/nn/cuda/driver_stub.h"
 #include "tests/nn/cuda/fake/fake.h"
 
 enum { ENGINES_MOST = 2, PACK_MOST = 8, DESCRIPTION_MOST = 4096 };
@@ -64,6 +65,7 @@ static void find_library(void)
     *(void **)&real_set = real("cudnnBackendSetAttribute");
     *(void **)&real_get = real("cudnnBackendGetAttribute");
     *(void **)&real_destroy = real("cudnnBackendDestroyDescriptor");
+    driver_stub_load_if_needed();
     read_description(text, sizeof text);
     if (cudnnBackendCreateDescriptor(CUDNN_BACKEND_DEVICEPROP_DESCRIPTOR, &gpu) != CUDNN_STATUS_SUCCESS ||
         real_set(gpu, CUDNN_ATTR_DEVICEPROP_JSON_REPRESENTATION, CUDNN_TYPE_CHAR, (int64_t)strlen(text) + 1, text) !=
