@@ -187,6 +187,24 @@ Test(released_runs, runs_of_0_5_0_continue_as_in_that_release)
     expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
 }
 
+Test(released_runs, runs_of_0_6_0_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"auto", "auto", false},
+                                               {"trees", "trees:file=slow.trees", false},
+                                               {"local-bf16", "local:period=2", false},
+                                               {"gossip-f16", "gossip", false},
+                                               {"double-buffered", "double-buffered", false}};
+    unpack("0.6.0");
+    drop(shell(0, "head -n 1 rhd/checkpoint-000000003 | grep -q '^chorale checkpoint 6,'"));
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 4);
+    cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
+    expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
+}
+
 /* The run has two nodes, which this platform puts into two sites. */
 Test(released_runs, their_runs_ignore_sites)
 {
@@ -266,6 +284,17 @@ Test(released_runs, those_of_0_5_0_and_its_profile_with_a_kind_give_its_times)
     expect_prints_as_released("unequal");
 }
 
+Test(released_runs, those_of_0_6_0_and_its_work_slow_hosts_and_channels_give_its_times)
+{
+    expect_times_as_in("0.6.0");
+    expect_prints_as_released("invented");
+    expect_prints_as_released("unequal");
+    drop(shell(0,
+               "grep -q ' work=' layers.txt && grep -q '^slow ' faulty.parsed && grep -q '^channels ' faulty.parsed"));
+    expect_prints_as_released("layers");
+    drop(shell(0, "\"$CHORALE\" parse network faulty.txt | cmp - faulty.parsed"));
+}
+
 static void expect_weights_read_whole(const char *release)
 {
     unpack(release);
@@ -288,6 +317,11 @@ Test(released_runs, a_safetensors_file_of_0_4_0_is_read_whole)
 Test(released_runs, a_safetensors_file_of_0_5_0_is_read_whole)
 {
     expect_weights_read_whole("0.5.0");
+}
+
+Test(released_runs, a_safetensors_file_of_0_6_0_is_read_whole)
+{
+    expect_weights_read_whole("0.6.0");
 }
 
 /* The header is the JSON after the first line, which has 62 bytes and states its length. */
@@ -314,6 +348,11 @@ Test(released_runs, headers_of_0_4_0_are_read_whole)
 Test(released_runs, headers_of_0_5_0_are_read_whole)
 {
     expect_headers_read_whole("0.5.0");
+}
+
+Test(released_runs, headers_of_0_6_0_are_read_whole)
+{
+    expect_headers_read_whole("0.6.0");
 }
 
 Test(released_runs, the_former_meaning_is_reported_and_explicit_options_are_compared)
@@ -403,12 +442,14 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("0.4.0");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.5.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.6.0");
 }
 
 /* The meetings of a live run depend on timing, so only the stored ones can be compared. */
-Test(released_runs, a_live_run_of_0_5_0_resumes_and_its_list_repeats_it)
+static void expect_live_run_resumes_and_repeats(const char *release)
 {
-    unpack("0.5.0");
+    unpack(release);
     drop(shell(0, "head -n 1 live.expected/meetings.txt | grep -q '^chorale-meetings-2 '"));
     json_t *theirs = output_of(shell(0, "cat live.expected/summary.json"));
     json_t *repeated = output_of(shell(0, "\"$CHORALE\" train $(cat live/options) --steps=7 --out=new --json "
@@ -424,6 +465,32 @@ Test(released_runs, a_live_run_of_0_5_0_resumes_and_its_list_repeats_it)
     json_decref(theirs);
     json_decref(repeated);
     json_decref(resumed);
+}
+
+Test(released_runs, a_live_run_of_0_5_0_resumes_and_its_list_repeats_it)
+{
+    expect_live_run_resumes_and_repeats("0.5.0");
+}
+
+Test(released_runs, a_live_run_of_0_6_0_resumes_and_its_list_repeats_it)
+{
+    expect_live_run_resumes_and_repeats("0.6.0");
+}
+
+Test(released_runs, a_list_of_0_6_0_repeats_the_death_of_a_worker)
+{
+    unpack("0.6.0");
+    drop(shell(0, "head -n 1 death/meetings.txt | grep -q '^chorale-meetings-3 ' && grep -qw die death/meetings.txt"));
+    json_t *theirs = output_of(shell(0, "cat death/summary.json"));
+    json_t *ours =
+        output_of(shell(0, "\"$CHORALE\" train $(cat death/options) --meetings=death/meetings.txt --out=new --json"));
+    expect_close(ours, theirs, "steps", 0, "death");
+    expect_close(ours, theirs, "bytes_sent", 0, "death");
+    expect_holds(json_object_get(ours, "meetings_hash"), json_object_get(theirs, "meetings_hash"), "meetings_hash");
+    const char *hash_of_dead = json_string_value(json_array_get(json_object_get(ours, "parameter_hash"), 0));
+    cr_expect_str_eq(hash_of_dead, "0000000000000000");
+    json_decref(theirs);
+    json_decref(ours);
 }
 
 Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)

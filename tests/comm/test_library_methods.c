@@ -716,7 +716,8 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     const size_t announced = chorale_method_describe(before)->state_bytes;
     const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
     const bool is_int8 = run->wire != NULL && strstr(run->wire, "int8") != NULL;
-    const bool rounds_weights = is_int8 || (is_half && strcmp(release, "0.4.0") == 0);
+    const bool has_current_defaults = strcmp(release, "0.6.0") == 0;
+    const bool rounds_weights = (is_int8 && !has_current_defaults) || (is_half && strcmp(release, "0.4.0") == 0);
     const bool lacks_reference = rounds_weights && strncmp(run->file, "local", strlen("local")) == 0;
     const bool lacks_its_weights = rounds_weights && chorale_method_describe(before)->push_sum;
     const size_t bytes =
@@ -739,7 +740,7 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     const char *chooses_as = strcmp(release, "0.4.0") == 0 ? "0.5.0" : release;
     const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != NULL;
-    MUST(former_auto == (strstr(run->file, "auto") != NULL));
+    MUST(former_auto == (strstr(run->file, "auto") != NULL && !has_current_defaults));
     MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, "weights=rounded") != NULL));
     chorale_method_close(after);
 }
@@ -751,13 +752,17 @@ static void resume_every_state(chorale_group *group)
         resume_on(group, NULL, "0.3.0", &released_states[k]);
         resume_on(group, NULL, "0.4.0", &released_states[k]);
         resume_on(group, NULL, "0.5.0", &released_states[k]);
+        resume_on(group, NULL, "0.6.0", &released_states[k]);
     }
     for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++) {
         resume_on(group, NULL, "0.4.0", &states_in_16_bits[k]);
         resume_on(group, NULL, "0.5.0", &states_in_16_bits[k]);
+        resume_on(group, NULL, "0.6.0", &states_in_16_bits[k]);
     }
-    for (size_t k = 0; k < sizeof states_in_8_bits / sizeof *states_in_8_bits; k++)
+    for (size_t k = 0; k < sizeof states_in_8_bits / sizeof *states_in_8_bits; k++) {
         resume_on(group, NULL, "0.5.0", &states_in_8_bits[k]);
+        resume_on(group, NULL, "0.6.0", &states_in_8_bits[k]);
+    }
 }
 
 static void resume_all_released(struct player *p)
@@ -783,6 +788,7 @@ Test(released, their_states_resume_on_sites)
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
         resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.6.0/states/sites.txt", "0.6.0", &states_on_sites[k]);
     }
 }
 

@@ -96,7 +96,14 @@ class Int8Weights(unittest.TestCase):
             self.assertLess(max(moves), 1e-6, moves)
 
     def test_a_run_of_0_5_0_in_int8_keeps_its_rounding(self) -> None:
-        folder = RELEASED / "0.5.0/torch-int8"
+        self.assertIn("continues with wire=int8:weights=rounded", self.resume("0.5.0"))
+
+    def test_a_run_of_0_6_0_in_int8_stays_unrounded(self) -> None:
+        self.assertNotIn("weights=rounded", self.resume("0.6.0"))
+
+    def resume(self, release: str) -> str:
+        """Expect the release's final weights, and return what the job has printed."""
+        folder = RELEASED / release / "torch-int8"
 
         def work(rank: int, _: int) -> float:
             script = runpy.run_path(str(RELEASED / "torch_script.py"))
@@ -114,4 +121,4 @@ class Int8Weights(unittest.TestCase):
         job = Job(3, work, CHORALE_METHOD=spec, CHORALE_WIRE="int8")
         finals = [torch.load(folder / f"optimizer-{rank}.pt")["final"] for rank in range(3)]
         self.assertEqual(job.results, finals)
-        self.assertIn("continues with wire=int8:weights=rounded", job.output)
+        return job.output

@@ -60,6 +60,11 @@ class Released(unittest.TestCase):
             entries.append((entry, stored))
         return entries
 
+    def test_optimizer_states_of_0_6_0_resume(self):
+        for entry, stored in self.resume("0.6.0"):
+            self.assertEqual((stored["layout"], stored["steps"]), (4, 7))
+            self.assertEqual({key: entry[key] for key in stored}, stored)
+
     def test_optimizer_states_of_0_4_0_and_0_5_0_resume(self):
         for entry, stored in self.resume("0.4.0") + self.resume("0.5.0"):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 4, 7))
@@ -109,6 +114,9 @@ class Released(unittest.TestCase):
     def test_a_run_of_0_5_0_in_16_bits_keeps_its_reference(self):
         self.assertNotIn("weights=rounded", self.resume_in_16_bits("0.5.0"))
 
+    def test_a_run_of_0_6_0_in_16_bits_keeps_its_reference(self):
+        self.assertNotIn("weights=rounded", self.resume_in_16_bits("0.6.0"))
+
     def test_rows_of_0_3_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.3.0/torch")
 
@@ -117,6 +125,9 @@ class Released(unittest.TestCase):
 
     def test_rows_of_0_5_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.5.0/torch")
+
+    def test_rows_of_0_6_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.6.0/torch")
 
     def compare_rows(self, released):
         def work(*_):

@@ -30,7 +30,7 @@ static const struct released_state states_on_sites[] = {{"sites-hierarchical", "
 /* 0.4.0 rounded the weights of these, and 0.5.0 did not. */
 static const struct released_state states_in_16_bits[] = {{"local-bf16", "local:period=2", "bf16"},
                                                           {"gossip-f16", "gossip", "f16"}};
-/* 0.5.0 rounded the weights of these. */
+/* 0.5.0 rounded the weights of these, and 0.6.0 did not. */
 static const struct released_state states_in_8_bits[] = {{"local-int8", "local:period=2,inner=one-shot", "int8"},
                                                          {"gossip-int8", "gossip", "int8:decay=0.5"},
                                                          {"sgp-int8", "sgp:order=overlapped", "int8"},

@@ -61,9 +61,14 @@ RUNS = {
         "gossip-f16": f"-n 5 --nodes=2+2+1 --allreduce=gossip --wire=f16 {FAST}",
     },
 }
+RUNS["0.6.0"] = {
+    **RUNS["0.5.0"],
+    "double-buffered": f"-n 2 --allreduce=double-buffered {FAST}",
+}
 ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 LIVE_RUN = f"-n 3 --allreduce=ad-psgd {FAST}"
+TOLERANT_RUN = f"{LIVE_RUN} --tolerate=1"
 GRAPH = "# two turns\n1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n\n0.5 0.25 0\n0.5 0.75 0\n0 0 1\n"
 SWEEP = (
     "sweep --results=. --allreduce=ring,rhd,gossip --gpus=3 --model=cnn --image-size=8 "
@@ -267,6 +272,41 @@ def write_times(program, work):
     shutil.rmtree(work / "profiled")
 
 
+def nccl_log(hosts, gb_per_s):
+    """Return a made-up log of nccl-tests on two hosts, whose channel lacks GPUDirect RDMA."""
+    lines = [
+        f"# Rank {rank} Group 0 Pid 5 on {host} device 0 [0x1] GPU"
+        for rank, host in enumerate(hosts)
+    ]
+    lines.append(f"{hosts[0]}:5:5 [0] NCCL INFO Channel 00/0 : 1[0] -> 0[0] [receive] via NET/IB/0")
+    lines.append("# size count type redop root" + " time algbw busbw #wrong" * 2)
+    for size in (1 << power for power in range(10, 31, 2)):
+        time_us = 40 + size / gb_per_s / 1e3
+        rate = size / time_us / 1e3
+        lines.append(
+            f"{size} {size // 4} float sum -1" + f" {time_us:.2f} {rate:.2f} {rate:.2f} 0" * 2
+        )
+    return "\n".join(["NCCL_ALGO=Ring", *lines, ""])
+
+
+def write_faults(program, work):
+    """Write a platform with `slow` and `channels`, a profile with `work`, and their times."""
+    (work / "fast.log").write_text(nccl_log("ab", 8))
+    (work / "slow.log").write_text(nccl_log("cd", 2))
+    run(program, work, "calibrate --from=fast.log,slow.log --node-rate=100Gbit/s --out=faulty.txt")
+    shutil.copy(run(program, work, "parse profile p100-fp32").strip(), work / "layers.txt")
+    (work / "faulty.parsed").write_text(run(program, work, "parse network faulty.txt"))
+    line = "sim train -n 2 --batch=4 --platform=faulty.txt --profile=layers.txt"
+    store_outputs(program, work, {"layers": line})
+
+
+def write_death(program, work):
+    """Write the list of meetings of a live run that loses a worker."""
+    options = f"{TOLERANT_RUN} --steps=12 --checkpoint=never"
+    train(program, work, f"{options} --inject=die=0@2 --out=death")
+    (work / "death/options").write_text(f"{COMMON} {LIVE_RUN} --steps=12\n")
+
+
 def write_sets(program, work, target):
     """Write the caches and packs of the images of 81d4c50."""
     shutil.copytree(HERE / "81d4c50/data", work, ignore=shutil.ignore_patterns("*.index", "*.pack"))
@@ -349,7 +389,8 @@ def main():
         write_data(work / "data")
         if "." in release:
             (work / "graph.txt").write_text(GRAPH)
-        has_sites = release in ("0.4.0", "0.5.0")
+        has_sites = release in ("0.4.0", "0.5.0", "0.6.0")
+        has_live_runs = release in ("0.5.0", "0.6.0")
         if has_sites:
             write_unequal(program, work)
         for name, options in RUNS[release].items():
@@ -363,8 +404,11 @@ def main():
             write_torch(program, Path(folder, "torch"), target / "torch")
         if release == "0.3.0":  # Later releases have the same formats for data sets.
             write_sets(program, Path(folder, "data"), target / "data")
-        if release == "0.5.0":
+        if has_live_runs:
             write_run(program, work, "live", LIVE_RUN)
+        if release == "0.6.0":
+            write_death(program, work)
+            write_faults(program, work)
         if has_sites:
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)
@@ -372,7 +416,7 @@ def main():
             half = "--method=local:period=3 --wire=bf16"
             write_torch(program, Path(folder, "torch-bf16"), target / "torch-bf16", half)
             write_study(program, Path(folder, "study"), target)
-        if release == "0.5.0":
+        if release in ("0.5.0", "0.6.0"):
             int8 = "--method=gossip:graph=[ring:over=workers],period=5,inner=one-shot --wire=int8"
             write_torch(program, Path(folder, "torch-int8"), target / "torch-int8", int8)
         pack(work, target / "runs.tar.gz", "w:gz")
