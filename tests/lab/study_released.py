@@ -54,6 +54,16 @@ class ReleasedStudy(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         return done
 
+    def timing(self, folder):
+        """Return what does not depend on the processor, for each result of the entries."""
+        names = "method", "seed", "spec", "bucket", "steps", "simulated_s", "bytes_per_worker"
+        table = rows(self.folder / folder / "runs.csv")
+        return [[row[name] for name in names] for row in table if row["purpose"] == "result"]
+
+    def trainings(self):
+        calls = (self.folder / "calls").read_text().splitlines()
+        return [line for line in calls if line.startswith("train") and "--help" not in line]
+
 
 def wires_of(release):
     def run(words):
@@ -166,12 +176,6 @@ class StudyOf040(ReleasedStudy):
 class StudyOf050(ReleasedStudy):
     release = "0.5.0"
 
-    def timing(self, folder):
-        """Return what does not depend on the processor, for each result of the entries."""
-        names = "method", "seed", "spec", "bucket", "steps", "simulated_s", "bytes_per_worker"
-        table = rows(self.folder / folder / "runs.csv")
-        return [[row[name] for name in names] for row in table if row["purpose"] == "result"]
-
     def test_a_half_finished_study_keeps_its_files_and_its_times(self):
         stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
 
@@ -184,10 +188,6 @@ class StudyOf050(ReleasedStudy):
             columns = list(rows(self.folder / "whole" / name)[0])
             resumed = list(rows(self.folder / "half" / name)[0])
             self.assertEqual(resumed[: len(columns)], columns)
-
-    def trainings(self):
-        calls = (self.folder / "calls").read_text().splitlines()
-        return [line for line in calls if line.startswith("train") and "--help" not in line]
 
     def test_its_runs_are_reused_unless_an_input_has_changed(self):
         words = (self.folder / "options").read_text().format(out="half").split()
@@ -247,6 +247,46 @@ class StudyOf050(ReleasedStudy):
             ({"f16", "int8:weights=rounded"}, {"f16", "int8"}),
         )
         self.assertEqual(self.wires("f", gossip, untuned, "--wire=int8"), ({"int8"}, {"int8"}))
+
+    def test_its_curves_and_controls_are_drawn(self):
+        self.chorale("plot", "whole", "-o", "figure.svg")
+        figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
+        self.assertIn("gossip", figure)
+        self.assertIn("one worker", figure)
+
+
+class StudyOf060(ReleasedStudy):
+    release = "0.6.0"
+
+    def resume(self, *more):
+        """Return the stored runs that the study has used."""
+        finished = {f"runs/{path.name}" for path in self.folder.glob("half/runs/*")}
+        with open(self.folder / "program", "a") as program:  # An upgrade changes its checksum.
+            program.write("# upgraded\n")
+        command, *words = (self.folder / "options").read_text().format(out="half").split()
+        self.chorale(command, *more, *words)
+        tables = [path for path in self.folder.glob("half/*.csv") if "curves" not in path.name]
+        return finished & {row["folder"] for path in tables for row in rows(path)}
+
+    def test_a_half_finished_study_repeats_no_run_and_keeps_its_times(self):
+        stored = {path: path.read_bytes() for path in self.folder.glob("half/*/*/*")}
+        results = self.folder.glob("half/runs/*/result.json")
+        finished = {training(json.loads(path.read_text())["command"][1:]) for path in results}
+
+        self.assertGreaterEqual(len(self.resume("--defaults=0.6.0")), 3)
+
+        self.assertEqual({training(line.split()) for line in self.trainings()} & finished, set())
+        self.assertEqual({path: path.read_bytes() for path in stored}, stored)
+        self.assertEqual(len(self.timing("whole")), 4)
+        self.assertEqual(self.timing("half"), self.timing("whole"))
+        for name in "runs.csv", "controls.csv", "curves.csv", "control-curves.csv":
+            columns = list(rows(self.folder / "whole" / name)[0])
+            self.assertEqual(list(rows(self.folder / "half" / name)[0])[: len(columns)], columns)
+
+    def test_its_runs_are_not_reused_for_other_data(self):
+        images = self.folder / "data/train-images-idx3-ubyte"
+        images.write_bytes(images.read_bytes()[:-1] + b"\1")
+        self.assertEqual(self.resume("--no-controls"), set())
 
     def test_its_curves_and_controls_are_drawn(self):
         self.chorale("plot", "whole", "-o", "figure.svg")

@@ -18,6 +18,8 @@ MOST_STEPS = 2**31 - 1
 # The values of --defaults. Both releases timed with even profiles and the platform's sums.
 RELEASED = "0.4.0"  # It also tuned and judged in another way.
 EVEN_RELEASE = "0.5.0"
+UNCHANGED_RELEASE = "0.6.0"  # This value selects today's rules.
+_RELEASES = choice(RELEASED, EVEN_RELEASE, UNCHANGED_RELEASE)
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
 WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
@@ -120,6 +122,13 @@ def _repeated(key: str, default: str | None, text: str, convert: Callable[[str],
 
 # List an option that changes no result in PRESENTATION of experiments/study.py. Any other option
 # is part of the default folder's name, so that another value of it starts a new study.
+def _release_with_other_rules(text: str) -> str | None:
+    release = _RELEASES.convert(text)
+    return None if release == UNCHANGED_RELEASE else str(release)
+
+
+DEFAULTS = Type(_RELEASES.name, _release_with_other_rules, _RELEASES.choices)
+
 _OPTIONS = [
     _repeated(
         "allreduce",
@@ -240,7 +249,7 @@ _OPTIONS = [
         "defaults",
         None,
         "use that release's rules for timing, tuning and ranking; 0.4.0 adds no baselines",
-        choice(RELEASED, EVEN_RELEASE),
+        DEFAULTS,
     ),
     Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
     Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),

@@ -8,8 +8,8 @@ from typing import Iterable
 from chorale._common.errors import Failure
 
 from .. import grid, verdicts
-from ..grid.options import EVEN_RELEASE, RELEASED
-from ..options import Command, Option, Values, choice, whole
+from ..grid.options import DEFAULTS
+from ..options import Command, Option, Values, whole
 from ..subjects import Outcome
 from ..tables import Row, Rows
 from .runner import Study
@@ -78,7 +78,7 @@ def options_of(methods: Iterable[str], workers: int, steps: int | None) -> list[
             "defaults",
             None,
             "use the timing, tuning and ranking rules of that release",
-            choice(RELEASED, EVEN_RELEASE),
+            DEFAULTS,
         ),
     ]
 

@@ -1,4 +1,4 @@
-"""Continues a study of release 0.4.0 or 0.5.0.
+"""Continues a study of an earlier release.
 
 A run's folder is named by a hash of the program, so the runs of those releases are found by their
 commands instead. 0.4.0 did not record which files they read. Further runs get the options with
@@ -50,13 +50,16 @@ def former_profile(profile: str) -> str:
     return _even_form(path).stem if is_bundled and _even_form(path).exists() else profile
 
 
-def former_input(path: str) -> str:
-    """Return where an input of a release's run is today. The installation may have moved."""
+def former_input(path: str, had_layers: bool = False) -> str:
+    """Return where an input of a release's run is today. The installation may have moved.
+
+    The bundled profiles `had_layers` from 0.6.0 on.
+    """
     bundled = BUNDLED_FILE.fullmatch(path)
     if not bundled:
         return path
     today = EXPERIMENTS / bundled["folder"] / bundled["name"]
-    if bundled["folder"] == "profiles" and _even_form(today).exists():
+    if bundled["folder"] == "profiles" and not had_layers and _even_form(today).exists():
         return str(_even_form(today))
     return str(today) if today.exists() else path
 
@@ -107,15 +110,20 @@ def _with_former_names(word: str, wires: FormerWires) -> str:
     return f"{option}={former_profile(value)}" if option == "--profile" else word
 
 
-def _comparable(words: Iterable[str], study_folder: str, wires: FormerWires) -> Command:
-    """The study's folder may have been moved since."""
+def _as_up_to_0_5_0(words: Iterable[str], wires: FormerWires) -> list[str]:
     implied = (PLATFORMS_SUMS, SCRIPTS_ALLREDUCE)
     alike = [_with_former_names(word, wires) for word in words if word not in implied]
-    spelt = [_without_reports(word).replace(f"{study_folder}/", "") for word in alike]
+    return [_without_reports(word) for word in alike]
+
+
+def _comparable(words: Iterable[str], study_folder: str, wires: FormerWires | None) -> Command:
+    """The study's folder may have been moved since."""
+    alike = _as_up_to_0_5_0(words, wires) if wires else words
+    spelt = [word.replace(f"{study_folder}/", "") for word in alike]
     return tuple(sorted(word for word in spelt if word and not word.startswith(NEUTRAL)))
 
 
-def _command_in(folder: pathlib.Path, wires: FormerWires) -> Command:
+def _command_in(folder: pathlib.Path, wires: FormerWires | None) -> Command:
     words = json.loads((folder / "result.json").read_text(encoding="utf-8"))["command"][1:]
     output = next(word for word in words if word.startswith(("--out=", "--csv=")))
     before_name, _, _ = output.partition("=")[2].rpartition(folder.name)
@@ -128,8 +136,9 @@ class ReleasedRuns:
     """The finished commands of those releases in a study's folder."""
 
     def __init__(
-        self, study_folder: pathlib.Path, folders: Iterable[pathlib.Path], wires: FormerWires
+        self, study_folder: pathlib.Path, folders: Iterable[pathlib.Path], wires: FormerWires | None
     ) -> None:
+        """`wires` is None for the runs of 0.6.0 or later, whose words mean what they do today."""
         self._wires = wires
         self.study_folder = study_folder
         # A command has several runs if its files were edited in between. The last one counts.

@@ -34,9 +34,10 @@ PLANS = "plans"
 
 INPUTS_FILE = "inputs.json"
 RESULT_FILE = "result.json"
-# In that file, this key tells a run from those of releases up to 0.5.0, which lack it.
+# In that file, this key has the version that made the run. Releases up to 0.5.0 lack it.
 RULES_KEY = "rules"
-RULES = "0.6.0"
+RULES = "0.7.0"
+EQUAL_RULES = ("0.6.0",)  # These releases gave today's results for the same commands.
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
@@ -82,11 +83,20 @@ def is_of_release(folder: pathlib.Path) -> bool:
     return RULES_KEY not in _result_in(folder)
 
 
-def runs_of_releases(study_folder: pathlib.Path) -> list[pathlib.Path]:
-    """Return the folders of those finished commands that release 0.4.0 or 0.5.0 has run."""
+def _finished(study_folder: pathlib.Path) -> list[pathlib.Path]:
     results = [*study_folder.glob(f"{RUNS}/*/{RESULT_FILE}")]
     results += study_folder.glob(f"{PROBES}/*/{RESULT_FILE}")
-    return [path.parent for path in results if is_of_release(path.parent)]
+    return [path.parent for path in results]
+
+
+def runs_of_releases(study_folder: pathlib.Path) -> list[pathlib.Path]:
+    """Return the folders of those finished commands that release 0.4.0 or 0.5.0 has run."""
+    return [folder for folder in _finished(study_folder) if is_of_release(folder)]
+
+
+def _runs_with_equal_rules(study_folder: pathlib.Path) -> list[pathlib.Path]:
+    folders = _finished(study_folder)
+    return [folder for folder in folders if _result_in(folder).get(RULES_KEY) in EQUAL_RULES]
 
 
 def has_inputs(folder: pathlib.Path) -> bool:
@@ -106,6 +116,12 @@ class Store:
         self._released_runs = released.ReleasedRuns(
             study.out, runs_of_releases(study.out), self.wires
         )
+        self._equal_runs = released.ReleasedRuns(study.out, _runs_with_equal_rules(study.out), None)
+        if self._equal_runs.folders:
+            study.note(
+                "warning: this study reuses runs of an earlier release: "
+                "use another --out if you have changed chorale's code"
+            )
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
         self._simulations = Simulations()
 
@@ -170,13 +186,20 @@ class Store:
 
     def _released_run(self, key: Sequence[str]) -> pathlib.Path | None:
         """Return the folder of a release's run of this command, unless an input has changed."""
-        folder = self._released_runs.find(key)
-        if folder is None or not has_inputs(folder):
-            return folder
-        for path, value in self._inputs_of(folder).items():
-            if self._fingerprint(released.former_input(path)) != value:
-                return None
-        return folder
+        for runs in self._released_runs, self._equal_runs:
+            folder = runs.find(key)
+            if folder and self._has_former_inputs(folder):
+                return folder
+        return None
+
+    def _has_former_inputs(self, folder: pathlib.Path) -> bool:
+        if not has_inputs(folder):
+            return True
+        had_layers = not is_of_release(folder)
+        return all(
+            self._fingerprint(released.former_input(path, had_layers)) == value
+            for path, value in self._inputs_of(folder).items()
+        )
 
     def remember(
         self, key: Sequence[object], compute: Callable[[pathlib.Path], Computed], shelf: str
