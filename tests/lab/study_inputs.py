@@ -129,5 +129,21 @@ class Inputs(WithStudies):
             (out / name).write_bytes(ours)
 
 
+class Markup(WithStudies):
+    def test_the_text_of_a_profile_and_a_file_name_are_no_markup(self):
+        (self.folder / "profile.txt").write_text(
+            "model m parameters=1000000\ndevice <b>my GPU</b> at $2 or $3\n"
+            "step fixed=1ms per_image=1ms backward=0.6\n"
+        )
+        (self.folder / "*net*.csv").write_text("from,to,rtt_ms,mbit_s\na,b,1,900\n")
+        words = "--method=ring -n2 --steps=3 --seeds=1 --tune=none --no-controls --out=study"
+        done = self.study(*words.split(), "--profile=profile.txt", "--platform=*net*.csv")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        table = (self.folder / "study/table.md").read_text()
+        self.assertIn(r"\<b\>my GPU\</b\> at \$2 or \$3", table)
+        self.assertIn(r"\*net\*", table)
+        self.assertIn("<b>my GPU</b>", self.rows("study")[0]["subject"])
+
+
 if __name__ == "__main__":
     main("study_inputs")

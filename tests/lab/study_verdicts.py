@@ -5,6 +5,7 @@ import random
 import unittest
 
 from chorale.lab import paired, report, verdicts
+from chorale.lab.markup import literal
 
 STUDIES = 10_000
 SHARED = dict(
@@ -256,6 +257,38 @@ class Verdicts(unittest.TestCase):
         varied = {"note": "a; b=c", "shard": "label"}
         runs = [{**run, "vary": verdicts.vary_text(varied)} for run in runs_of({"a": [1]})]
         self.assertEqual(verdicts.Panel(runs).methods[0]["vary"], varied)
+
+
+class UsersText(unittest.TestCase):
+    def test_only_what_can_be_markup_is_escaped(self):
+        for text, written in (
+            ("<b>my GPU</b> at $2 or $3", r"\<b\>my GPU\</b\> at \$2 or \$3"),
+            ("__main__ *a* `b` ~c~", r"\_\_main\_\_ \*a\* \`b\` \~c\~"),
+            ("![a](b) &lt; c\\", r"![a\](b) \&lt; c\\"),
+            ("    # a\nb", r"\# a b"),
+            ("1. a", r"1\. a"),
+            ("- a", r"\- a"),
+            ("[a]: b", r"\[a]: b"),
+        ):
+            self.assertEqual(literal(text), written)
+        for text in "test_loss", "local:inner=[ring:a=1]", "-", "+0.5 (-1.0..+2.0)", "R&D #1":
+            self.assertEqual(literal(text), text)
+
+    def test_no_column_reaches_the_table_as_markup(self):
+        columns = "subject", "panel", "model", "score", "spec", "wire", "tuned", "tuned_by"
+        methods = {"<a>": [0.5, 0.6, 0.7], "<b>": [0.3, 0.401, 0.5]}
+        controls = {"<x>": [0.6, 0.701, 0.8], "<y>": [0.6, 0.5, 0.8]}
+        for baseline in None, "<b>":
+            runs = runs_of(methods, controls, baseline=baseline)
+            for run in runs:
+                run.update({name: f"<{name}>" for name in columns})
+                run["trials"] = int(run["method"] == "<a>")
+            text = report.table(runs)
+            self.assertNotRegex(text, r"(?<!\\)[<>]")
+            for name in columns:
+                self.assertIn(rf"\<{name}\>", text)
+            self.assertIn("**The tuning effort differs**", text)
+            self.assertIn("<a>", report.conclusion(verdicts.Panel(runs)), "JSON has plain names")
 
 
 if __name__ == "__main__":

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Sequence
+from typing import Any, Callable, Sequence
 
 from chorale._common.text import plural
 from chorale.results import scored_models
 
 from . import paired, stats, verdicts
+from .markup import literal
 from .subjects.runs import SCRIPTS_WIRE
 from .tables import Row, Rows, markdown, where
 from .verdicts import Panel, distinct
@@ -105,25 +106,24 @@ def _about_methods(panel: Panel) -> str:
     return text
 
 
-def _about_control(control: Row) -> str:
+def _about_control(control: Row, shown: Callable[[str], str]) -> str:
     """Return "" unless the control's mean is better than that of the first method."""
     if control["lead"] is None or control["lead"] <= 0:
         return ""
-    name = f'"{control["allreduce"]}"'
+    name = f'"{shown(control["allreduce"])}"'
+    first = shown(control["lead_over"])
     if control["verdict"] == verdicts.AHEAD:
-        return f"**{name} beats {control['lead_over']}** by {lead_text(control)}"
-    return (
-        f"{name} has a better mean than {control['lead_over']} by {lead_text(control)}, "
-        "which may be chance"
-    )
+        return f"**{name} beats {first}** by {lead_text(control)}"
+    return f"{name} has a better mean than {first} by {lead_text(control)}, which may be chance"
 
 
-def conclusion(panel: Panel) -> str:
-    """Say which method wins, and whether a control does better."""
+def conclusion(panel: Panel, shown: Callable[[str], str] = str) -> str:
+    """Say which method wins, and whether a control does better. `shown` formats the names."""
     if panel.baseline is not None:
-        return _about_baseline(panel, panel.baseline)
-    text = _about_methods(panel)
-    about_controls = [phrase for phrase in map(_about_control, panel.controls) if phrase]
+        return shown(_about_baseline(panel, panel.baseline))
+    text = shown(_about_methods(panel))
+    phrases = [_about_control(control, shown) for control in panel.controls]
+    about_controls = [phrase for phrase in phrases if phrase]
     if about_controls:
         text += f"; but {', and '.join(about_controls)}"
     return text
@@ -154,7 +154,7 @@ def _quantity(row: Row) -> str:
 def _about_scores(runs: Rows, baseline: str | None) -> str:
     seeds = len(distinct(runs, "seed"))
     text = (
-        f"Mean (range) of {_quantity(runs[0])} over {plural(seeds, 'seed')}; "
+        f"Mean (range) of {literal(_quantity(runs[0]))} over {plural(seeds, 'seed')}; "
         f"{runs[0]['better']} is better."
     )
     if not verdicts.are_paired(runs):
@@ -166,7 +166,7 @@ def _about_scores(runs: Rows, baseline: str | None) -> str:
         )
     else:
         text += (
-            f"\nA lead is the mean gain over the baseline {baseline} on equal seeds. "
+            f"\nA lead is the mean gain over the baseline {literal(baseline)} on equal seeds. "
             "The other rows are not compared with each other."
         )
     if seeds > 1:
@@ -185,7 +185,7 @@ def _about_scored_models(runs: Rows) -> list[str]:
         return [f"The score describes the {scored_models.words(models[0])}."]
     clauses = []
     for model in models:
-        names = [str(name) for name in distinct(where(runs, scored_model=model), "method")]
+        names = [literal(name) for name in distinct(where(runs, scored_model=model), "method")]
         clauses.append(f"the {scored_models.words(model)} for {joined(names)}")
     return [f"**The scores describe different models**: {'; '.join(clauses)}."]
 
@@ -203,7 +203,7 @@ def _about_conditions(runs: Rows) -> str:
     wires = distinct(runs, "wire")
     if len(wires) == 1:
         sent = _wire_text(wires[0], "a format that the script chooses")
-        text += f" All entries send {sent}."
+        text += f" All entries send {literal(sent)}."
     elif len(wires) > 1:
         text += " Their wire formats differ."
     return text
@@ -213,8 +213,8 @@ def _about_tuning(runs: Rows) -> str:
     tuned_by = distinct(runs, "tuned_by")
     if not tuned_by:
         return "**Nothing is tuned.**"
-    text = f"Tuned by {tuned_by[0]}."
-    untuned = [str(method) for method in distinct(where(runs, trials=0), "method")]
+    text = f"Tuned by {literal(tuned_by[0])}."
+    untuned = [literal(method) for method in distinct(where(runs, trials=0), "method")]
     if untuned:
         text += (
             f" **The tuning effort differs**, because --tune names nothing for {joined(untuned)}."
@@ -227,7 +227,7 @@ def method_of(runs: Rows) -> str:
     results = where(runs, purpose=verdicts.RESULT)
     described = where(results, status=verdicts.OK) or results
     controls = where(runs, purpose=verdicts.CONTROL, status=verdicts.OK)
-    lines = [f"{subject}." for subject in distinct(results, "subject")]
+    lines = [literal(f"{subject}.") for subject in distinct(results, "subject")]
     baseline = verdicts.baseline_name(results)
     lines.append(_about_scores(described, baseline))
     lines += _about_scored_models([*described, *controls])
@@ -287,7 +287,8 @@ def panel_table(panel: Panel) -> str:
     summaries = [*panel.methods, *panel.controls]
     lines = [_cells(summary, panel.is_paired) for summary in summaries]
     head = [_quantity(summaries[0]) if title == "score" else title for title in lines[0]]
-    return markdown(head, [list(line.values()) for line in lines], texts=TEXT_COLUMNS, padded=True)
+    body = [[literal(cell) for cell in line.values()] for line in lines]
+    return markdown([literal(title) for title in head], body, texts=TEXT_COLUMNS, padded=True)
 
 
 def _one_of_each_kind(warnings: Sequence[str]) -> list[str]:
@@ -319,6 +320,6 @@ def table(runs: Rows) -> str:
     """Return the text of table.md."""
     parts = [method_of(runs)]
     for title, panel in verdicts.panels(runs).items():
-        parts.append(f"{title}: {conclusion(panel)}.\n\n{panel_table(panel)}")
-        parts += [f"{sentence}\n" for sentence in remarks(panel)]
-    return "\n".join([*parts, f"{limits(runs)}\n"])
+        parts.append(f"{literal(title)}: {conclusion(panel, literal)}.\n\n{panel_table(panel)}")
+        parts += [f"{literal(sentence)}\n" for sentence in remarks(panel)]
+    return "\n".join([*parts, f"{literal(limits(runs))}\n"])
