@@ -264,7 +264,7 @@ class Runs(unittest.TestCase):
         with open(self.root / page, "a", encoding="utf-8") as file:
             file.write("\n## Squares, summed\n\n<!-- begin counting -->\n<!-- end -->\n")
 
-    def test_record_rejects_uncommitted_code_before_the_work(self):
+    def test_record_warns_of_uncommitted_code_before_the_work(self):
         if not shutil.which("git"):
             self.skipTest("skipped: git is not installed")
         self.add_section("docs/results/allreduce.md")
@@ -273,16 +273,16 @@ class Runs(unittest.TestCase):
             subprocess.run([*git, *words], check=True, timeout=200)
         script = self.root / "experiments/counting.py"
         script.write_text(COUNTING + "# changed\n")
-        published = f"--record={self.root}/docs/published.md"
-        for words in ["counting.py", "--record"], ["clusters.py", self.root, published]:
-            done = self.call(*words)
-            self.assertEqual((done.returncode, done.stderr.count("\n")), (2, 1), done.stderr)
-            self.assertIn("uncommitted changes", done.stderr)
-        self.assertFalse((self.root / "results/counting/calls").exists())
-        self.assertEqual(self.call("counting.py").returncode, 0)
+        rows = self.root / "experiments/recorded/counting.csv"
+        done = self.call("counting.py", "--record")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertIn("uncommitted changes", done.stderr.splitlines()[0])
+        self.assertRegex(rows.read_text(), r"# commit: \w+-dirty\n")
+        self.assertNotIn("uncommitted", self.call("counting.py").stderr)
 
         script.write_text(COUNTING)
         self.assertEqual(self.call("counting.py", "--record").returncode, 0)
+        self.assertNotIn("-dirty", rows.read_text())
         child = (self.root / "docs/results/allreduce.md").read_text(encoding="utf-8")
         self.assertIn("(../../experiments/recorded/counting.csv)", child)
         self.assertIn("The sum is 30.", child)

@@ -467,12 +467,12 @@ class Experiment:
         self.note(f"the rows are in {self.out / self.rows_file}")
 
     def _check_recording(self) -> None:
-        """Fail before the work if the rows could not be recorded, or not be reproduced."""
+        """Before the work, fail if the rows have no section, and warn of uncommitted code."""
         pages.find(self.page, self.section)
         if self.commit.endswith(_DIRTY):
-            self.command.refuse(
-                "--record cites a commit, but the code has uncommitted changes: "
-                "commit them, or leave --record out"
+            self.note(
+                f"warning: the code has uncommitted changes, so --record cites {self.commit}: "
+                "commit them first if others are to reproduce the rows"
             )
 
     def _warn_of_load(self) -> None:
