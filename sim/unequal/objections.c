@@ -14,6 +14,14 @@ void objections_add(struct objections *objections, enum objection_kind kind, siz
     objection->last_line = line;
 }
 
+bool objections_exist(const struct objections *objections)
+{
+    for (int kind = 0; kind < OBJECTION_KINDS; kind++)
+        if (objections->of[kind].lines > 0)
+            return true;
+    return false;
+}
+
 static void add_further_lines(const struct objection *objection, struct text *text)
 {
     if (objection->lines < 2)

@@ -8,6 +8,7 @@
 /* Faults of one kind have one remedy. The message has them in this order. */
 enum objection_kind {
     OBJECTION_SECOND_TABLE,
+    OBJECTION_LABEL,
     OBJECTION_COLUMNS,
     OBJECTION_DECIMAL,
     OBJECTION_WIDTH,
@@ -16,6 +17,7 @@ enum objection_kind {
     OBJECTION_DELAY,
     OBJECTION_RATE,
     OBJECTION_PAIR,
+    OBJECTION_LIMIT,
     OBJECTION_TABLE,
     OBJECTION_KINDS
 };
@@ -34,6 +36,7 @@ struct objections {
 
 /* Keep this thread's latest error. Add the faults of one kind in the order of their lines, which count from 1. */
 void objections_add(struct objections *objections, enum objection_kind kind, size_t line);
+bool objections_exist(const struct objections *objections);
 /* Return STATUS_FORMAT if there is any objection to the file `name`. Releases them all. */
 enum status objections_report(struct objections *objections, const char *name) MUST_CHECK;
 

@@ -115,7 +115,9 @@ static bool is_summary(const struct pairs_reading *reading, const struct entry *
 /* The links within a site or a node have their own lines, so the figures from a place to itself are not in use. */
 static void use_entry(struct pairs_reading *reading, const struct entry *entry)
 {
-    if (is_summary(reading, entry) || site_names_are_same(entry->cell[ROLE_FROM], entry->cell[ROLE_TO]))
+    const bool has_mark =
+        strpbrk(entry->cell[ROLE_DELAY], ".,") != NULL || strpbrk(entry->cell[ROLE_RATE], ".,") != NULL;
+    if (!has_mark || is_summary(reading, entry) || site_names_are_same(entry->cell[ROLE_FROM], entry->cell[ROLE_TO]))
         return;
     table_use(&reading->table, entry->cell[ROLE_DELAY]);
     table_use(&reading->table, entry->cell[ROLE_RATE]);
@@ -127,6 +129,11 @@ static void leave_unread(struct pairs_reading *reading, enum objection_kind kind
     reading->has_unread_rows = true;
 }
 
+static bool is_past_limit(const struct pairs_reading *reading)
+{
+    return reading->objections.of[OBJECTION_LIMIT].lines > 0;
+}
+
 static bool find_ends(struct pairs_reading *reading, const char *from, const char *to, size_t line, int end[static 2])
 {
     if (from[0] == '\0' || to[0] == '\0') {
@@ -135,10 +142,22 @@ static bool find_ends(struct pairs_reading *reading, const char *from, const cha
         return false;
     }
     if (unequal_find_ends(reading->pairs, from, to, !reading->pairs->has_site_lines, end) < 0) {
-        leave_unread(reading, OBJECTION_END, line);
+        const bool is_full = !reading->pairs->has_site_lines && reading->pairs->sites == SITES_MOST;
+        leave_unread(reading, is_full ? OBJECTION_LIMIT : OBJECTION_END, line);
         return false;
     }
     return true;
+}
+
+static void add_pair(struct pairs_reading *reading, const int end[static 2], struct link link, size_t line)
+{
+    if (unequal_add_pair(reading->pairs, end[0], end[1], link) >= 0)
+        return;
+    const bool is_repeated = unequal_pair(reading->pairs, end[0], end[1]) != NULL;
+    if (is_repeated)
+        objections_add(&reading->objections, OBJECTION_PAIR, line);
+    else
+        leave_unread(reading, OBJECTION_LIMIT, line);
 }
 
 static void add_entry(struct pairs_reading *reading, const struct entry *entry)
@@ -162,8 +181,8 @@ static void add_entry(struct pairs_reading *reading, const struct entry *entry)
         return;
     if (end[0] == end[1])
         reading->dropped[DROP_SELF]++;
-    else if (unequal_add_pair(reading->pairs, end[0], end[1], link) < 0)
-        objections_add(&reading->objections, OBJECTION_PAIR, entry->line);
+    else
+        add_pair(reading, end, link, entry->line);
 }
 
 /* ---- rows ---- */
@@ -218,8 +237,8 @@ static void visit_matrix_row(struct pairs_reading *reading, const struct table_r
 static void visit_rows(struct pairs_reading *reading, entry_fn *visit)
 {
     const struct table *table = &reading->table;
-    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++)
-        (reading->columns.is_matrix ? visit_matrix_row : visit_list_row)(reading, row, visit);
+    for (size_t i = 1; i < table->rows && !is_past_limit(reading); i++)
+        (reading->columns.is_matrix ? visit_matrix_row : visit_list_row)(reading, &table->row[i], visit);
 }
 
 /* In a row of another width, the figures may stand under the wrong headings. */
@@ -251,7 +270,7 @@ static void add_matrix_sites(struct pairs_reading *reading)
 {
     const struct table_row *header = reading->table.row;
     int end[2];
-    for (size_t i = reading->columns.index[ROLE_FROM] + 1; i < header->cells; i++)
+    for (size_t i = reading->columns.index[ROLE_FROM] + 1; i < header->cells && !is_past_limit(reading); i++)
         if (header->cell[i][0] != '\0' && !rows_is_summary(header->cell[i]))
             (void)find_ends(reading, header->cell[i], header->cell[i], header->line, end);
 }

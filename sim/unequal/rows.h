@@ -17,7 +17,7 @@ struct pairs_reading {
     bool has_unread_rows; /* An objection has kept some pairs out. */
 };
 
-/* Add the pairs. Each fault becomes an objection, and the reading goes on. */
+/* Add the pairs. Each fault becomes an objection, and the reading goes on until it meets the limit of pairs or sites. */
 void rows_read(struct pairs_reading *reading);
 /* True for a name such as "Average". In a matrix, that is no place. */
 bool rows_is_summary(const char *name);

@@ -102,7 +102,7 @@ static bool heads_matrix(const struct table_row *row, const struct table_row *ne
     const bool is_numbered = next->cell[label][strspn(next->cell[label], "0123456789")] == '\0';
     site_key(next->cell[label], name);
     for (size_t i = label + 1; i < row->cells; i++) {
-        const bool repeats_corner = !shape_is_missing(next->cell[i]) && strcmp(next->cell[i], row->cell[label]) == 0;
+        const bool repeats_corner = strcmp(next->cell[i], row->cell[label]) == 0 && !shape_is_missing(next->cell[i]);
         if (repeats_corner || (is_figure(row->cell[i]) && !is_numbered))
             return false;
         site_key(row->cell[i], key);
@@ -145,6 +145,14 @@ bool shape_may_be_header(const struct table_row *row, const struct table_row *ne
         figures += is_figure(next->cell[i]);
     }
     return looks_like_header(row) && next->cells == row->cells && names >= 2 && figures >= 1;
+}
+
+bool shape_may_head_matrix(const struct table_row *row, const struct table_row *next, const void *options)
+{
+    const size_t label = shape_first_filled(next);
+    (void)options;
+    const bool has_width = row->cells >= label + 3 && next->cells == row->cells;
+    return has_width && !is_figure(row->cell[label]) && !has_second_name(next);
 }
 
 bool shape_begins_again(const struct table_row *row, const struct table_row *next, bool repeats_header)

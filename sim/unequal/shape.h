@@ -26,6 +26,8 @@ size_t shape_named_column(const struct table_row *header, const char *name);
 bool shape_is_header(const struct table_row *row, const struct table_row *next, const void *options);
 /* This one recognises a list by its shape alone: words above two names and a figure. */
 bool shape_may_be_header(const struct table_row *row, const struct table_row *next, const void *options);
+/* This one recognises a matrix by its shape alone: a corner and headings above one name and figures. */
+bool shape_may_head_matrix(const struct table_row *row, const struct table_row *next, const void *options);
 /* True if a row below the header begins another table. A list may repeat its header, but a matrix may not. */
 bool shape_begins_again(const struct table_row *row, const struct table_row *next, bool repeats_header);
 bool shape_is_matrix(const struct table *table, const struct pairs_options *options);

@@ -7,6 +7,7 @@
 
 #include "base/formats/aligned.h"
 #include "sim/unequal/heading.h"
+#include "sim/unequal/labels.h"
 #include "sim/unequal/notes.h"
 
 /* ---- preparing the rows ---- */
@@ -81,6 +82,18 @@ static void cut_off_second_table(struct pairs_reading *reading)
 
 /* ---- the table ---- */
 
+/* A matrix is recognised by the name of its first row. If that is mistyped, fail, and leave the matrix in `table`. */
+static enum status reject_mistyped_matrix(const char *text, const char *name, struct table *table)
+{
+    size_t line = 0;
+    table_release(table);
+    const bool has_shape = table_parse_by(text, name, shape_may_head_matrix, NULL, table) >= 0;
+    if (has_shape && labels_check(table, &line) < 0)
+        return fail_context(STATUS_FORMAT, "%s:%zu", name, line);
+    table_release(table);
+    return STATUS_OK;
+}
+
 static enum status find_table(const char *text, const char *name, const struct pairs_options *options,
                               struct table *table)
 {
@@ -89,6 +102,8 @@ static enum status find_table(const char *text, const char *name, const struct p
         table_release(table);
         status = table_parse_by(text, name, shape_may_be_header, options, table);
     }
+    if (status == STATUS_FORMAT && table->separator == 0)
+        TRY(reject_mistyped_matrix(text, name, table));
     const bool has_header = table->separator != 0 && (status < 0 || table->rows > 0);
     if (!has_header && (status >= 0 || status == STATUS_FORMAT))
         return fail(STATUS_FORMAT,
@@ -121,6 +136,18 @@ static bool read_pairs(struct pairs_reading *reading, const struct pairs_options
     return has_delays ? !reading->has_unread_rows : !has_second_table;
 }
 
+/* A matrix need not be square, so a doubtful name alone rejects nothing. But it can be the cause of other faults. */
+static void check_labels(struct pairs_reading *reading, const char *name, struct pairs_notes *notes)
+{
+    size_t line = 0;
+    if (labels_check(&reading->table, &line) >= 0)
+        return;
+    if (objections_exist(&reading->objections))
+        objections_add(&reading->objections, OBJECTION_LABEL, line);
+    else
+        text_addf(&notes->warnings, "%s:%zu: %s\n", name, line, status_message());
+}
+
 enum status unequal_parse_table(const char *text, const char *name, const struct pairs_options *options,
                                 struct unequal *unequal, struct pairs_notes *notes)
 {
@@ -133,6 +160,7 @@ enum status unequal_parse_table(const char *text, const char *name, const struct
     reading.pairs->pairs = 0;
     TRY_TO(done, find_table(text, name, options, &reading.table));
     has_all_delays = read_pairs(&reading, options, unequal);
+    check_labels(&reading, name, notes);
     TRY_TO(done, objections_report(&reading.objections, name));
     notes_add(&reading, name, notes);
     notes_add_similar_sites(unequal, known_sites, &notes->warnings);

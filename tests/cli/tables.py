@@ -465,6 +465,72 @@ class TableAsPlatform(Case):
         self.assertIn("p:6: unknown word", self.run_program("parse", "network", "p").stderr)
 
 
+class BareTable(Case):
+    def message(self, table, code=2):
+        (self.folder / "t.csv").write_text(table)
+        done = self.run_program("parse", "network", "t.csv")
+        self.assertEqual(done.returncode, code, done.stderr)
+        if code:
+            self.assertEqual(done.stderr.count("\n"), 1, done.stderr)
+        return done.stdout + done.stderr
+
+
+class MistypedNames(BareTable):
+    MATRIX = "RTT (ms),Paris,Tokyo,Ohio\nParis,0,210,90\nTokyo,210,0,130\nOhio,90,130,0\n"
+
+    def test_the_first_row_is_named_with_its_column_in_every_layout(self):
+        for separator, title in itertools.product([",", ";", "\t", " | ", "   "], ["", "Pings\n"]):
+            table = title + self.MATRIX.replace("\nParis", "\nPariss").replace(",", separator)
+            wanted = (
+                f't.csv:{3 if title else 2}: the matrix has a row "Pariss" but a column "Paris"'
+            )
+            self.assertIn(wanted, self.message(table))
+            self.assertIn(wanted, self.parse(table).stderr)
+
+    def test_other_mistyped_names_of_the_first_place(self):
+        for table, row, column in (
+            (self.MATRIX.replace(",Paris", ",Pari"), "Paris", "Pari"),
+            ("rtt_ms,0,1,2\nO,0,2,3\n1,2,0,4\n2,3,4,0\n", "O", "0"),
+            ("rtt_ms,host1,host2\nhots1,0,2\nhost2,2,0\n", "hots1", "host1"),
+        ):
+            self.assertIn(f'a row "{row}" but a column "{column}"', self.message(table))
+
+    def test_a_later_row_is_named_whether_or_not_the_table_can_be_read(self):
+        table = self.MATRIX.replace("\nTokyo", "\nTokio")
+        wanted = 't.csv:3: the matrix has a row "Tokio" but a column "Tokyo"'
+        self.assertIn(wanted, self.message(table, code=0))
+        self.assertIn(wanted, self.message(table.replace(",0", ",-"), code=0))
+        self.assertIn(wanted, self.message(table.replace("RTT (ms)", "Mbit/s")))
+
+    def test_a_triangle_is_no_typing_error(self):
+        self.assertNotIn("alike", self.message("rtt_ms,a,b\nb,2,\nc,3,4\n", code=0))
+        self.assertIn('"a", has no column', self.message("rtt_ms,b,c\na,2,3\nb,,4\n"))
+
+
+class Limits(BareTable):
+    def rows(self, pairs):
+        return "from,to,rtt_ms,mbit_s\n" + "".join(f"s{a},s{b},10,900\n" for a, b in pairs)
+
+    def matrix(self, sites):
+        names = [f"s{site}" for site in range(sites)]
+        return f"rtt_ms,{','.join(names)}\n" + "".join(f"{name}{',10' * sites}\n" for name in names)
+
+    def test_the_reading_ends_at_the_first_limit(self):
+        """The fault in the last cell is never reached."""
+        for table, wanted in (
+            (self.rows(itertools.combinations(range(300), 2)), "257: more than 256 sites"),
+            (self.rows(itertools.combinations(range(100), 2)), "2050: more than 2048 pairs"),
+            (self.matrix(300), "1: more than 256 sites"),
+            (self.matrix(100), "25: more than 2048 pairs"),  # 99 + 98 + ... + 77 = 2024
+        ):
+            message = self.message(table.rstrip() + "oops\n")
+            self.assertRegex(message, rf"t.csv:{wanted}: [a-z ]+\n")
+
+    def test_a_table_at_the_limit_may_give_both_directions(self):
+        pairs = list(itertools.combinations(range(65), 2))[:2048]
+        self.message(self.rows(pairs + [(b, a) for a, b in pairs]), code=0)
+
+
 class Aligned(Case):
     def test_ordinary_layouts(self):
         for table in (
