@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/file.h"
+#include "base/formats/profile.h"
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
@@ -294,6 +295,19 @@ enum status program_platform(const char *text, struct platform *platform)
         note_lines(&notes.warnings);
     pairs_notes_release(&notes);
     return status;
+}
+
+enum status program_profile(const char *path, struct profile *profile)
+{
+    struct text warning = {0};
+    TRY(profile_read(path, profile));
+    if (profile->dropped_layers && !job_is_worker())
+        text_addf(&warning,
+                  "%s: the layers are ignored, because they do not add up to parameters=%zu: correct or remove them\n",
+                  path, profile->parameters);
+    note_lines(&warning);
+    text_release(&warning);
+    return STATUS_OK;
 }
 
 enum status program_platforms(const char *text, struct platform **platforms, size_t *count)

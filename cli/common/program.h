@@ -10,6 +10,7 @@
 #include "base/status.h"
 
 struct pairs_notes;
+struct profile;
 struct platform;
 
 /* argv[0] is the command's name. The result is the exit code: 0 success, 1 failure, 2 usage error. */
@@ -100,6 +101,8 @@ void program_path(char path[4096]);
 /* Find the file that `text` names. `text` is a path, or the name (without ".txt") of a file shipped in `folder`.
  * `folder` is "platforms", "profiles" or "recipes". An unknown name fails with STATUS_IO and a list of valid names. */
 enum status program_find(const char *folder, const char *text, char path[4096]) MUST_CHECK;
+/* Like profile_read(), and warn if the profile's layers are ignored. */
+enum status program_profile(const char *path, struct profile *profile) MUST_CHECK;
 /* If `path` is a bundled profile, replace it with that of its form NAME-even, which it meant up to release 0.5.0. */
 void program_prefer_even(char path[4096]);
 /* Append the names of the files shipped in `folder`, one per line. */

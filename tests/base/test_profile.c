@@ -106,7 +106,6 @@ Test(profile, divides_a_steps_backward_pass_by_the_layers_work)
     expect_refused("divides the time of a step line", MODEL DEVICE WORK);
     expect_refused("divides the time of a step line", MODEL DEVICE LAYERS WORK);
     expect_refused("not both", MODEL DEVICE STEP WORK LAYERS);
-    expect_refused("make them agree", MODEL DEVICE STEP WORK WORK);
     expect_refused("no layer has any work", MODEL DEVICE STEP "layer all parameters=300 work=0\n");
     expect_refused("forward", MODEL DEVICE STEP "layer all parameters=300 work=1 forward=1ms\n");
 }
@@ -261,4 +260,15 @@ Test(profile, reads_the_shipped_files)
                   forward_s, backward_s);
         profile_release(&profile);
     }
+}
+
+Test(profile, ignores_the_work_of_another_models_layers)
+{
+    struct profile profile;
+    EXPECT_OK(profile_parse("model m parameters=1000\n" DEVICE "step fixed=2s per_image=0s backward=0.5\n" WORK,
+                            "p.txt", &profile));
+    cr_expect(profile.dropped_layers);
+    cr_expect_eq(profile.layers, 0);
+    cr_expect_float_eq(profile_backward_until(&profile, 1, 750), 0.25, 1e-12);
+    profile_release(&profile);
 }
