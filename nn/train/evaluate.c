@@ -337,22 +337,30 @@ static enum status reduce_distances(struct trainer *trainer, double own)
     return STATUS_OK;
 }
 
-static enum status measure_consensus(struct trainer *trainer)
+static enum status measure_consensus(struct trainer *trainer, const float *parameters)
 {
     const size_t count = trainer->model->parameters;
     float *mean = NULL, *host = NULL;
     enum status status;
     if (!trainer->results.parameters_differ)
         return reduce_distances(trainer, 0);
-    TRY(average_arena(trainer, "mean of the parameters", acts_vector(trainer->acts, PARAMETERS), count, &mean));
+    TRY(average_arena(trainer, "mean of the parameters", parameters, count, &mean));
     TRY_TO(done, NEW(host, 2 * count));
-    TRY_TO(done, arena_copy(&trainer->space, host, acts_vector(trainer->acts, PARAMETERS), count));
+    TRY_TO(done, arena_copy(&trainer->space, host, parameters, count));
     TRY_TO(done, arena_copy(&trainer->space, host + count, mean, count));
     status = reduce_distances(trainer, evaluate_distance(host, host + count, count));
 done:
     free(host);
     arena_destroy(&trainer->space, mean);
     return status;
+}
+
+enum status evaluate_consensus(struct trainer *trainer, uint64_t step, const float *parameters)
+{
+    struct evaluation_results *results = &trainer->results;
+    TRY(compare_hashes(trainer, step, "parameters", parameters, trainer->model->parameters, results->parameter_hash,
+                       &results->parameters_differ));
+    return trainer->exact ? STATUS_OK : measure_consensus(trainer, parameters);
 }
 
 enum status evaluate_save_model(const struct trainer *trainer)
@@ -380,13 +388,10 @@ enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test)
     struct evaluation_results *results = &trainer->results;
     const struct model *model = trainer->model;
     evaluate_clear(trainer);
-    TRY(compare_hashes(trainer, step, "parameters", acts_vector(trainer->acts, PARAMETERS), model->parameters,
-                       results->parameter_hash, &results->parameters_differ));
+    TRY(evaluate_consensus(trainer, step, acts_vector(trainer->acts, PARAMETERS)));
     if (!trainer->exact || evaluate_statistics_equal(trainer, step))
         TRY(compare_hashes(trainer, step, "running statistics", trainer->state, model->state, results->state_hash,
                            &results->states_differ));
-    if (!trainer->exact)
-        TRY(measure_consensus(trainer));
     if (test && trainer->data != NULL && data_test_count(trainer->data) > 0 &&
         trainer->settings->backend->evaluate != NULL)
         return test_models(trainer, step);

@@ -29,6 +29,9 @@ enum status evaluate_open(struct trainer *trainer) MUST_CHECK;
  * this only between steps. Returns STATUS_INTERNAL if the hashes differ although the method is exact. */
 enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test) MUST_CHECK;
 
+/* Collective. Compute only the hashes and the consensus distance, for an arena with the parameters after `step`. */
+enum status evaluate_consensus(struct trainer *trainer, uint64_t step, const float *parameters) MUST_CHECK;
+
 /* Collective. Write the file of --save, after the last evaluate_model(). Differing models are averaged. */
 enum status evaluate_save_model(const struct trainer *trainer) MUST_CHECK;
 

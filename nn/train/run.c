@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
+#include "nn/train/epoch_copies.h"
 #include "nn/train/live.h"
 #include "nn/train/repeat.h"
 #include "nn/train/resume.h"
@@ -200,6 +201,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     TRY(restore_and_open_metrics(trainer, run));
     TRY(steps_open(trainer));
     TRY(evaluate_open(trainer));
+    TRY(epoch_copies_open(trainer));
     return trainer->space.device != NULL ? describe_device(trainer, trainer->space.device) : STATUS_OK;
 }
 
@@ -269,6 +271,8 @@ static enum status average_and_evaluate(struct trainer *trainer, struct run *run
 
 static enum status save_and_halt(struct trainer *trainer, struct run *run, uint64_t steps, bool saves, bool halts)
 {
+    if (halts)
+        TRY(epoch_copies_compare(trainer));
     if (saves || halts)
         TRY(resume_save(trainer, steps));
     return halts ? halt(trainer, steps, run) : STATUS_OK;
@@ -279,10 +283,11 @@ static bool averages_after(const struct trainer *trainer, uint64_t step)
     return trainer_statistics_due(trainer, step) && has_statistics_to_average(trainer);
 }
 
-/* True if the clock stops after `step`, for an evaluation or a checkpoint. */
+/* True if the clock stops after `step`, for an evaluation, a checkpoint or the consensus distance. */
 static bool pauses_after(const struct trainer *trainer, uint64_t step)
 {
-    return evaluate_due(trainer, step) || checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
+    const bool saves = checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
+    return saves || evaluate_due(trainer, step) || epoch_copies_need_pause(trainer, step);
 }
 
 /* True if the first timed step takes over what the untimed step before it has left in flight. */
@@ -301,7 +306,7 @@ static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
     if (pauses_after(trainer, step))
         return STEP_END_COMPLETE;
     const bool reads_state = averages_after(trainer, step) || tolerance_snapshot_due(trainer, step + 1);
-    return reads_state ? STEP_END_COMPUTED : STEP_END_EARLY;
+    return reads_state || epoch_copies_due(trainer, step) ? STEP_END_COMPUTED : STEP_END_EARLY;
 }
 
 static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
@@ -313,6 +318,10 @@ static enum status run_step(struct trainer *trainer, struct run *run, uint64_t s
     TRY(steps_run(trainer, step, end_of_step(trainer, step)));
     if (last)
         TRY(acts_settle(trainer->acts));
+    if (pauses)
+        TRY(epoch_copies_compare(trainer));
+    else if (epoch_copies_due(trainer, step))
+        TRY(epoch_copies_take(trainer, step));
     /* The mean of the running statistics is left out of the times only where that can hide no other wait. */
     const bool has_no_wait = trainer->exact && acts_are_settled(trainer->acts);
     const bool averages_untimed = averages_after(trainer, step) && has_no_wait;

@@ -77,7 +77,8 @@ struct trainer {
     bool *alive;           /* one flag per rank, and false beyond the job's; NULL unless workers can die in the list */
     struct live *live;     /* private to live.c; NULL unless settings->live is set */
 
-    struct stepper *stepper; /* private to steps.c */
+    struct stepper *stepper;     /* private to steps.c */
+    struct epoch_copies *copies; /* private to epoch_copies.c */
     struct metrics *metrics;
     struct timeline *timeline;    /* NULL without --trace */
     struct run_counters counters; /* use summary_counters() to get the totals over all workers */

@@ -88,14 +88,13 @@ static const char *command_for(const char *options)
     return contains(options, "--allreduce=auto") ? SMALL : TIMED;
 }
 
-/* Only two of the three runs evaluate on the way, which must not change the results. Real workers compare their models
- * at the end of an epoch only if they pause there, and simulated ones always do. */
+/* Only two of the three runs evaluate on the way, which must not change the results. */
 static void compare(const char *options)
 {
     static const char *const keys[] = {"parameter_hash",      "state_hash", "loss_last",         "bytes_sent",
                                        "bytes_sent_per_step", "test_loss",  "test_loss_average", "top1_of_workers",
                                        "top1_worst",          "consensus",  "wire_error",        "workers"};
-    json_t *real = run(SMALL "%s --threads=1 --eval=3 --out=real --checkpoint=epoch", options);
+    json_t *real = run(SMALL "%s --threads=1 --eval=3 --out=real --checkpoint=never", options);
     json_t *one = run("%s%s --threads=1 --eval=3 --out=one --platform=ideal", command_for(options), options);
     json_t *two = run("%s%s --threads=2 --eval=end --out=two --platform=slow,ideal", command_for(options), options);
     for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)

@@ -18,6 +18,7 @@ TRAIN = (
     "--bucket=all --inject=delay=1ms --trace=trace "
 )
 NO_PAUSES = "--eval=never --checkpoint=never"
+LONG_RUN = "-n 2 --batch=3 --steps=1012 --lr=0.001 --inject=delay=0 --out=run"
 LEAVE_EXCHANGES_IN_FLIGHT = ("double-buffered", "gossip:order=overlapped")
 
 
@@ -27,6 +28,16 @@ def end_of(event):
 
 def lies_in(time, step):
     return step["ts"] - ROUNDING_US <= time <= end_of(step) + ROUNDING_US
+
+
+def distances(folder):
+    """Return the mean and the worst consensus distance of each step that has them."""
+    lines = map(json.loads, Path(folder, "metrics.jsonl").read_text().splitlines())
+    return {
+        line["step"]: (line["consensus"], line["consensus_worst"])
+        for line in lines
+        if "consensus" in line
+    }
 
 
 class Trace:
@@ -79,6 +90,31 @@ class TimedExchanges(InFolder):
                 self.assertEqual(trace.pauses(), [], method)
                 self.assertGreater(len(exchanges), 0, method)
                 self.assertEqual(trace.count_ending_in_steps(exchanges), len(exchanges), method)
+
+    def test_an_epoch_without_a_pause_has_the_consensus_of_one_with_a_pause(self):
+        for method in "gossip:order=overlapped", "local:period=8", "gossip --tolerate=1":
+            words = f"{TRAIN}--model=lenet --method={method} --checkpoint=never"
+            name = method.split()[0]
+            self.result(f"{words} --eval=epoch --out=paused-{name}")
+            self.result(f"{words} --eval=never --out={name}")
+            self.assertEqual(list(distances(name)), [3, 7, 9], method)
+            self.assertGreater(min(distances(name)[3]), 0, method)
+            self.assertEqual(distances(name), distances(f"paused-{name}"), method)
+
+    def test_a_resumed_run_keeps_the_lines_whose_consensus_came_later(self):
+        words = f"{TRAIN}--model=lenet --method=gossip --eval=never --checkpoint=end --out=run"
+        words += " --lr-schedule=constant"
+        self.result(words)
+        before = distances("run")
+        self.result(f"{words} --steps=14 --resume")
+        after = distances("run")
+        self.assertEqual(list(after), [3, 7, 11, 13])
+        self.assertEqual((after[3], after[7]), (before[3], before[7]))
+
+    def test_the_copies_of_a_thousand_steps_cause_one_pause(self):
+        self.result(f"{TRAIN}--model=lenet --method=local:period=333 {NO_PAUSES} {LONG_RUN}")
+        self.assertEqual(Trace(0).pauses(), [1003])
+        self.assertEqual(list(distances("run")), list(range(3, 1012, EPOCH_STEPS)))
 
     def test_a_step_before_a_pause_holds_its_exchange(self):
         for method in LEAVE_EXCHANGES_IN_FLIGHT:

@@ -21,6 +21,12 @@ enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
 
 /* ---- rows ---- */
 
+/* Blanks before the closing brace of a step's line, with room for both fields of the consensus distance. */
+enum { GAP_BYTES = 72 };
+struct gap {
+    uint64_t step, offset;
+};
+
 struct metrics {
     struct metrics_request request;       /* the `saved` fields are valid only during metrics_open() */
     FILE *log;                            /* NULL except on rank 0 */
@@ -34,6 +40,8 @@ struct metrics {
     uint64_t lines_bytes; /* length of metrics.jsonl */
     uint32_t lines_crc32;
     bool sigterm;
+    struct gap *gap;
+    size_t gaps, gaps_written, gaps_filled, gap_capacity;
 };
 
 /* ---- resuming ---- */
@@ -238,6 +246,14 @@ static enum status write_line(FILE *log, const struct text *line)
     return status;
 }
 
+static void end_line(struct metrics *metrics, uint64_t step, struct text *line)
+{
+    const bool has_gap = metrics->gaps_written < metrics->gaps && metrics->gap[metrics->gaps_written].step == step;
+    if (has_gap)
+        metrics->gap[metrics->gaps_written++].offset = metrics->lines_bytes + line->length;
+    text_addf(line, "%*s}\n", has_gap ? GAP_BYTES : 0, "");
+}
+
 static enum status write_latest(struct metrics *metrics)
 {
     struct text line = {0};
@@ -251,7 +267,8 @@ static enum status write_latest(struct metrics *metrics)
         object = JSON_EXTEND(object, {"bytes_sent", json_integer(llround(metrics->totals.sent))});
     char *dump = object != NULL ? json_dumps(object, JSON_COMPACT | JSON_REAL_PRECISION(12)) : NULL;
     if (dump != NULL)
-        text_addf(&line, "%s\n", dump);
+        text_addf(&line, "%.*s", (int)strlen(dump) - 1, dump);
+    end_line(metrics, (uint64_t)metrics->totals.steps - 1, &line);
     job_enter(metrics->request.job, JOB_FILES);
     enum status status = dump == NULL || line.failed
                              ? fail(STATUS_NO_MEMORY, "out of memory for a line of metrics.jsonl")
@@ -362,6 +379,49 @@ enum status metrics_add_final(struct metrics *metrics, double bytes)
     TRY(together_sum(metrics->request.job, &bytes, 1));
     metrics->totals.sent += bytes / job_size(metrics->request.job);
     return STATUS_OK;
+}
+
+/* ---- the consensus distance of an earlier step ---- */
+
+enum status metrics_await_consensus(struct metrics *metrics, uint64_t step)
+{
+    TRY(GROW_IN(metrics->request.memory, metrics->gap, metrics->gap_capacity, metrics->gaps + 1));
+    metrics->gap[metrics->gaps++] = (struct gap){.step = step};
+    return STATUS_OK;
+}
+
+/* A CRC is linear, so the log's checksum changes by that of the difference, shifted by the bytes after it. */
+static enum status fill_gap(struct metrics *metrics, struct gap gap, const char *text, size_t length)
+{
+    unsigned char blanks[GAP_BYTES];
+    memset(blanks, ' ', sizeof blanks);
+    if (pwrite(fileno(metrics->log), text, length, (off_t)gap.offset) != (ssize_t)length)
+        return errno == ESPIPE ? STATUS_OK : fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
+    const uLong difference = crc32_z(0, blanks, length) ^ crc32_z(0, (const unsigned char *)text, length);
+    const uint64_t bytes_after = metrics->lines_bytes - gap.offset - length;
+    metrics->lines_crc32 ^= (uint32_t)crc32_combine(difference, 0, (z_off_t)bytes_after);
+    return STATUS_OK;
+}
+
+enum status metrics_add_consensus(struct metrics *metrics, double mean, double worst)
+{
+    const struct gap *gap = &metrics->gap[metrics->gaps_filled++];
+    char text[GAP_BYTES];
+    TRY(metrics_gather(metrics));
+    if (gap->step + 1 == (uint64_t)metrics->totals.steps)
+        TRY(write_latest(metrics));
+    if (metrics->log == NULL || !isfinite(mean) || !isfinite(worst))
+        return STATUS_OK;
+    json_t *fields = json_pack("{sf sf}", "consensus", mean, "consensus_worst", worst);
+    const size_t length = json_dumpb(fields, text, sizeof text, JSON_COMPACT | JSON_REAL_PRECISION(12));
+    json_decref(fields);
+    if (length == 0 || length > sizeof text)
+        return fail(STATUS_NO_MEMORY, "out of memory for a line of metrics.jsonl");
+    text[0] = ','; /* Without their braces, the fields continue the line's object. */
+    job_enter(metrics->request.job, JOB_FILES);
+    const enum status status = fill_gap(metrics, *gap, text, length - 1);
+    job_enter(metrics->request.job, JOB_COMPUTES);
+    return status;
 }
 
 /* ---- totals ---- */

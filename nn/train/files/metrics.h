@@ -100,6 +100,11 @@ enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, do
 enum status metrics_gather(struct metrics *metrics) MUST_CHECK;
 /* Collective. Gather and write all rows. `accuracy` belongs to the last row and may be NULL. */
 enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *accuracy) MUST_CHECK;
+/* Leave blanks for the consensus distance in the line of `step`, which must be the latest row that was added. */
+enum status metrics_await_consensus(struct metrics *metrics, uint64_t step) MUST_CHECK;
+/* Collective. Fill in the oldest such blanks. No line moves, so a program can follow the log meanwhile. Fill in all
+ * before taking a mark. A log that is a pipe keeps its blanks. */
+enum status metrics_add_consensus(struct metrics *metrics, double mean, double worst) MUST_CHECK;
 /* Collective. Count the bytes that this worker sent after the last step. */
 enum status metrics_add_final(struct metrics *metrics, double bytes) MUST_CHECK;
 
