@@ -202,9 +202,11 @@ done
 shows "a live run" '"passes_per_s"' "$chorale" "${train[@]}" --allreduce=gossip:graph=next --out=build/live
 shows "its repeat" "$(grep -A1 parameter_hash build/live/summary.json | grep -oE '"[0-9a-f]{16}"')" \
     "$chorale" "${train[@]}" --allreduce=gossip:graph=next --meetings=build/live/meetings.txt --out=build/repeat
-cmake --build build/release --target algos_test_verify_method algos_test_graphs >/dev/null
+cmake --build build/release --target algos_test_verify_method algos_test_graphs algos_test_verify algos_test_export >/dev/null
 suites=build/release/tests
 shows "the suite of methods" 'checking des-loc' "$suites/algos_test_verify_method" --verbose --filter='*/every_method*'
+shows "the declared traits" 'Passing: 1' "$suites/algos_test_verify" --filter='*/algorithms_declare*'
+shows "export and import" 'Passing: 1' "$suites/algos_test_export" --filter='*/round_trips_every*'
 shows "the suite of graphs" 'Failing: 0' "$suites/algos_test_graphs"
 
 # Three wrong methods, each one edit away from a right one. The wrong graph has weights that sum to more than 1.

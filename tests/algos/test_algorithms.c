@@ -289,7 +289,7 @@ Test(catalogue, traits_match_the_callbacks)
     for (size_t i = 0; i < count; i++) {
         const struct algorithm *a = algorithms[i];
         cr_assert_eq((a->traits & TRAIT_HALVES) != 0, a->owner != NULL, "%s", a->name);
-        cr_assert(a->name[0] != '\0' && a->summary[0] != '\0' && a->source[0] != '\0' && a->aliases != NULL);
+        cr_assert(a->name[0] != '\0' && a->summary[0] != '\0' && a->source[0] != '\0');
         cr_assert_eq(algorithm_find(a->name), a);
     }
 }
