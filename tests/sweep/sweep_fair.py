@@ -173,7 +173,7 @@ class Sweeps(unittest.TestCase):
                 spec = f"db:inner=[{row['schedule']}]" if row["schedule"] else "ring"
                 wanted = query("sim", "train", *common[:2], *size.split(), f"--method={spec}")
                 self.assertAlmostEqual(float(row["step_ms"]) / wanted["step_ms"], 1, 5)
-        self.assertIn("; 70M-parameters, batch 32 per worker, 0.1s-per-pass", done.stdout)
+        self.assertIn(": 70M-parameters, batch 32 per worker, 0.1s-per-pass", done.stdout)
         self.assertNotIn("130M", done.stdout)
         again = self.sweep(*common, "--parameters=7e7", "--pass=0.1s")
         self.assertIn("3 cells, 3 done before", again.stderr)
@@ -287,11 +287,10 @@ class Sweeps(unittest.TestCase):
         with open(os.path.join(self.folder, "slow.txt"), "w", encoding="ascii") as file:
             file.write(emulated.PLATFORM.format(payload=0.125).replace("workers=1", "workers=2"))
         words = ("--modes=simulated", "--platform=slow.txt", "--gpus=4,6", "--bucket=4M")
-        said = " ".join(
-            self.sweep(
-                *words, "--allreduce=db gossip gossip:graph=[ring:over=workers]"
-            ).stdout.split()
-        )
+        done = self.sweep(*words, "--allreduce=db gossip gossip:graph=[ring:over=workers]")
+        self.assertIn("bucket=4M", done.stdout)
+        with open(f"{self.folder}/results/default/ranking.txt", encoding="utf-8") as file:
+            said = " ".join(file.read().split())
         found = [
             (row["schedule"], row["gossip_over"], row["gossip_exact"]) for row in self.rows()[1:]
         ]

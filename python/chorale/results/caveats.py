@@ -64,4 +64,8 @@ def _about_rejections(cells: Sequence[Cell]) -> list[str]:
 
 def sentences(cells: Sequence[Cell]) -> list[str]:
     """Return the sentences. Each begins with the sign that its cells have in tables, if any."""
-    return [*_about_doubts(cells), *_about_host_overhead(cells), *_about_rejections(cells)]
+    found = [*_about_doubts(cells), *_about_host_overhead(cells), *_about_rejections(cells)]
+    asynchronous = [cell for cell in cells if cell.asynchronous]
+    if asynchronous:
+        found.append(f"{names_of(asynchronous)}: {asynchronous[0].exchange_facts[0]}.")
+    return found

@@ -189,9 +189,9 @@ class Network:
 
     @property
     def short_workload(self) -> str:
-        """The workload without the threads."""
+        """The workload without the threads, but with the settings that the user has changed."""
         device = self.field("device").replace("replay:", "")
-        return _listed([self._model_phrase(), self._batch_phrase(), device])
+        return _listed([self._model_phrase(), self._batch_phrase(), device, *self._given_phrases()])
 
     def _model_phrase(self) -> str:
         model = self.field("model")
@@ -245,10 +245,11 @@ class Network:
             phrases.append(self.field("precision"))
         if settings.get("emulate") == "loopback":
             phrases.append("on loopback, without namespaces")
-        for name, value in settings.items():
-            if name not in SETTINGS_WITH_PHRASES:
-                phrases.append(f"{name}={value}")
-        return phrases
+        return [*phrases, *self._given_phrases()]
+
+    def _given_phrases(self) -> list[str]:
+        settings = settings_of(self.cells[0].row).items()
+        return [f"{name}={value}" for name, value in settings if name not in SETTINGS_WITH_PHRASES]
 
     @property
     def forms(self) -> list[str]:
