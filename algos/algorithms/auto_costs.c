@@ -13,7 +13,9 @@
 
 bool auto_is_release(const struct shape_request *request, const char *release)
 {
-    return strcmp(option_text(request->options, "release"), release) == 0;
+    const char *named = option_text(request->options, "release");
+    const bool chose_as_today = strcmp(named, "0.6.0") == 0;
+    return strcmp(chose_as_today ? "current" : named, release) == 0;
 }
 
 bool auto_knows_sites(const struct shape_request *request)
