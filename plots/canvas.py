@@ -135,7 +135,10 @@ def curve_styles(names: Iterable[str]) -> dict[str, Style]:
     """Give each distinct name a style. Those without a fixed one take the free ones in order."""
     distinct = list(dict.fromkeys(names))
     fixed = {name: number for number, name in enumerate(FIXED_STYLES) if name in distinct}
-    free = (number for number in itertools.count() if number not in fixed.values())
+    # Next to a fixed style, the others borrow an absent algorithm's only for lack of colours.
+    first = len(FIXED_STYLES) if fixed else 0
+    numbers = itertools.chain(range(first, len(COLORS)), range(first), itertools.count(len(COLORS)))
+    free = (number for number in numbers if number not in fixed.values())
     return {name: curve_style(fixed[name] if name in fixed else next(free)) for name in distinct}
 
 

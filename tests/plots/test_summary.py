@@ -103,6 +103,12 @@ class Summary(unittest.TestCase):
         self.assertEqual(first, "Fastest exact: ring (67 %).")
         self.assertEqual(second, "Not usable for training: own.")
 
+    def test_bytes_within_nodes_prove_no_lack_of_savings(self):
+        for nodes, is_claimed in ("4x1", True), ("2x2", False):
+            alike = {"workers": 4, "nodes": nodes, "bytes_sent_per_step": 100}
+            (network,) = networks.group([row("ring", 150, **alike), row("naive", 300, **alike)])
+            self.assertEqual("saves no bytes" in conclusion.sentences(network)[0], is_claimed)
+
     def test_a_users_column_survives_a_new_one_of_its_name(self):
         text = "allreduce,workers,mode,batch,images_per_s,status,table_version,host_ms\n"
         table = runs.parse(f"{text}ring,2,measured,8,10,ok,5,mine\n".encode())
@@ -125,6 +131,11 @@ class Figures(Folder):
         }
         self.assertEqual(len(looks), len(SPECS))
         self.assertEqual(len({look[1:] for look in looks}), len(SPECS))
+
+    def test_a_new_algorithm_does_not_look_like_one_of_the_five(self):
+        own = canvas.curve_styles(["own", "ring"])["own"]
+        usual = canvas.curve_styles(networks.PICTURED).values()
+        self.assertNotIn(own["color"], [style["color"] for style in usual])
 
     def test_the_axis_keeps_the_powers_of_two(self):
         for counts, wanted in ([1, 2, 4, 8, 12, 16, 24], 5), (range(1, 129), 8):

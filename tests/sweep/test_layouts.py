@@ -59,7 +59,9 @@ class Layouts(SweepCase):
         found = {row["mode"]: row["nodes"] for row in self.rows()}
         self.assertEqual(found, dict.fromkeys(("measured", "emulated", "replayed"), "3+1"))
         layouts = [heading.split(", ")[-1] for heading in self.headings()]
-        self.assertEqual(layouts, ["3 workers per node"] * 3)
+        self.assertEqual(
+            layouts, ["3 workers per node", *["3 workers per node (all on one host)"] * 2]
+        )
 
     def test_both_default_networks_get_the_layout(self):
         plan = self.chorale("sweep --dry-run --modes=simulated --gpus=3 --gpus-per-node=2").stdout

@@ -13,7 +13,7 @@ from chorale.results.conclusion import names_of
 DOUBTS = {
     "busy": "ran on a busy machine: repeat the command with --retry when it is idle",
     "wide": "ended with a wide interval: add --retry and a higher --cell-seconds",
-    "processors": "ran into the CPUs' limit: use fewer workers, or emulate a slower --link",
+    "processors": "ran into the CPUs' limit: use fewer workers, or a slower emulated network",
     "images": "waited for images: add cores or --loaders, or use --data=synthetic",
     "host": "measured chorale's time for issuing messages, not the network ({names}): "
     "a larger --bucket or --batch reduces its share",
@@ -25,7 +25,7 @@ DOUBTS = {
 def _about_doubts(cells: Sequence[Cell]) -> list[str]:
     by_kind: dict[str, list[Cell]] = {}
     for cell in cells:
-        if cell.mark and not cell.is_copy:
+        if cell.mark:
             by_kind.setdefault(doubts.kind_of(cell), []).append(cell)
     found = []
     for kind, doubted in by_kind.items():

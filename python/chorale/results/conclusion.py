@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import NamedTuple, Sequence
 
-from chorale.results import doubts, networks
+from chorale.results import doubts, layouts, networks
 from chorale.results.cells import Cell
 from chorale.results.networks import Network
 from chorale.results.places import Place, scores_of
@@ -79,7 +79,10 @@ def _reason(winner: Cell, rival: Cell) -> str:
     waiting = (
         f"waits {_amount(waits)} ms per step, against {_amount(rival_waits)} for {rival.spec}."
     )
-    if math.isnan(sent) or math.isnan(rival_sent):
+    # A worker's bytes include those within its node, and so can hide a saving between nodes.
+    layout = layouts.of_cell(winner)
+    has_two_levels = layout.nodes > 1 and layout.size > 1
+    if has_two_levels or math.isnan(sent) or math.isnan(rival_sent):
         return f"It {waiting}"
     return f"It saves no bytes, but {waiting}"
 

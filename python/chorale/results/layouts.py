@@ -56,7 +56,9 @@ def phrase(cells: Sequence[Cell], noun: str) -> str:
     if not sizes:
         return "one node" if known else ""
     *smaller, largest = sizes
-    return " or ".join([*map(str, smaller), plural(largest, noun)]) + " per node"
+    text = " or ".join([*map(str, smaller), plural(largest, noun)]) + " per node"
+    are_only_groups = all(cell.row["launcher"] == "local" for cell in cells)
+    return f"{text} (all on one host)" if are_only_groups else text
 
 
 def requested_size(cell: Cell) -> int | None:

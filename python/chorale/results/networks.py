@@ -286,6 +286,8 @@ class Network:
         """Describe a worker count with its node layout, as in "8 workers on 2 nodes"."""
         text = plural(workers, "worker")
         nodes = max((layouts.of_cell(cell).nodes for cell in self._cells_of(workers)), default=0)
+        if nodes > 1 and self.field("launcher") == "local":
+            return f"{text} in {nodes} groups on one host"
         return f"{text} on {nodes} nodes" if nodes > 1 else text
 
 
