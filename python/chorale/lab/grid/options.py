@@ -120,8 +120,6 @@ def _repeated(key: str, default: str | None, text: str, convert: Callable[[str],
     return Option(key, default, f"{text}; may be repeated", convert, repeats=True, joiner="\n")
 
 
-# List an option that changes no result in PRESENTATION of experiments/study.py. Any other option
-# is part of the default folder's name, so that another value of it starts a new study.
 def _release_with_other_rules(text: str) -> str | None:
     release = _RELEASES.convert(text)
     return None if release == UNCHANGED_RELEASE else str(release)
@@ -129,6 +127,8 @@ def _release_with_other_rules(text: str) -> str | None:
 
 DEFAULTS = Type(_RELEASES.name, _release_with_other_rules, _RELEASES.choices)
 
+# List an option that changes no result in PRESENTATION of experiments/study.py. Any other option
+# is part of the default folder's name, so that another value of it starts a new study.
 _OPTIONS = [
     _repeated(
         "allreduce",
