@@ -198,7 +198,7 @@ class Sweep:
         return [cell for cell in planned if not self.shared(cell) and not self.valid(cell)]
 
     def run(self, planned, show=lambda: None):
-        """Run the missing cells. Call show() between two modes, if there are new rows."""
+        """Run the missing cells. Call show() between the simulations and the real runs."""
         pending = self.missing(planned)
         work = [cell for cell in planned if not self.shared(cell)]
         done = len(work) - len(pending)
@@ -217,7 +217,7 @@ class Sweep:
                     guard.check(cell, pending)
                     self.run_one(cell, pending)
                 self.share(cell)
-                if runs and pending and pending[0].mode != cell.mode:
+                if runs and pending and cell.mode == "simulated" and pending[0].mode != "simulated":
                     progress.clear()
                     show()
 
@@ -382,18 +382,15 @@ def sweep(options, argv):
 def run_and_report(work, planned, batch, argv):
     """Run the missing cells, write the figure and the report, and return the exit code."""
     settings, code = work.settings, 0
-    announced = False
 
     def record():
         found = {cell: work.row(cell) for cell in planned}
         write_provenance(settings, argv, list(filter(None, found.values())), [cell for cell in found if not found[cell]])
 
     def show():
-        nonlocal announced
         record()
         made = [name for name, exists in outputs.draw_figures(settings).items() if exists]
-        if made and not announced:
-            announced = True
+        if made:
             log(f"the figures so far are in {os.path.relpath(settings.folder)}: {', '.join(made)}")
 
     try:
