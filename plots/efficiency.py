@@ -133,9 +133,10 @@ def tiles_of(page: Page, network: Network, specs: dict[str, canvas.Style]) -> tu
 
 def draw_title(page: Page, network: Network, top: float) -> float:
     title = network.title if network.name else network.title[0].upper() + network.title[1:]
-    title = page.wording.with_suffix(title, f", {network.layout}" if network.layout else "")
+    in_title = page.wide and network.layout  # A column has room for the layout only in the smaller type.
+    title = page.wording.with_suffix(title, f", {network.layout}" if in_title else "")
     top = page.paragraph(MARGIN, page.rule(top), page.inner, title, SMALL + 2, "bold")
-    settings = "; ".join(filter(None, [network.setup, exchange_settings(network.cells)]))
+    settings = "; ".join(filter(None, ["" if in_title else network.layout, network.setup, exchange_settings(network.cells)]))
     return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.03
 
 

@@ -35,7 +35,8 @@ def network_named(name: str, found: Sequence[Network]) -> Network:
     if name in numbered:
         return numbered[name]
     matches = [network for network in found if _words_of(name) <= _words_of(network.title)]
-    matches = matches or [each for each in found if _words_of(name) <= _words_of(each.heading)]
+    if not matches and not name.isdecimal():  # Panels with equal titles differ in their layouts.
+        matches = [each for each in found if _words_of(name) <= _words_of(each.heading)]
     if len(matches) == 1:
         return matches[0]
     cause = "several panels match" if matches else "no such panel"
