@@ -189,9 +189,12 @@ class Network:
 
     @property
     def short_workload(self) -> str:
-        """The workload without the threads, but with the settings that the user has changed."""
+        """The workload without the threads, the user's settings, and a real cluster's network."""
         device = self.field("device").replace("replay:", "")
-        return _listed([self._model_phrase(), self._batch_phrase(), device, *self._given_phrases()])
+        phrases = [self._model_phrase(), self._batch_phrase(), device, *self._given_phrases()]
+        if self.field("launcher") in runs.CLUSTER_LAUNCHERS:
+            phrases += [self._transport_phrase(), *self._library_phrases()]
+        return _listed(phrases)
 
     def _model_phrase(self) -> str:
         model = self.field("model")
