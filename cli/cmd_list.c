@@ -353,7 +353,7 @@ static bool add_kind(struct text *text, const json_t *document, const char *word
     if (choice_index("platforms|profiles|recipes", word) >= 0)
         program_add_bundled(word, text);
     if (name_same(word, "models")) {
-        for (const char *c = MODEL_NAMES; *c != '\0'; c++)
+        for (const char *c = model_choices; *c != '\0'; c++)
             text_add_bytes(text, *c == '|' ? "\n" : c, 1);
         text_add(text, "\n");
     }

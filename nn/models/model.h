@@ -61,8 +61,10 @@ struct model {
     size_t state;      /* total number of running means and variances in all batch norms */
 };
 
-extern char model_choices[];
-#define MODEL_NAMES ((const char *)model_choices) /* all models, as "resnet18|resnet20|..." */
+extern char model_choices[]; /* all models, as "resnet18|resnet20|..."; read-only once main() has begun */
+/* The built-in models, for plug-ins that need a string literal. A new model needs no entry here. */
+#define MODEL_NAMES "resnet18|resnet20|resnet34|resnet50|resnet101|resnet152|vgg16|cnn|lenet"
+
 /* `name` and the least image_size are those of a line in catalogue.def.
  * STATUS_USAGE: invalid argument. Free with model_destroy(). */
 enum status model_create(const char *name, int classes, int image_size, struct model **model) MUST_CHECK;

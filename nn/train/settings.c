@@ -141,7 +141,7 @@ struct setting {
 static const struct setting table[] = {
     ROW("allreduce", CUSTOM(describe_spec), RESULT, "basics", VALUE(SPEC, "ring"),
         "allreduce algorithm or training method; see chorale list"),
-    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", MODEL_NAMES), "model to train"),
+    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", model_choices), "model to train"),
     ROW("data", FIELD(data), LOCAL, "basics", STRING(NULL),
         "data set as PATH, FORMAT:PATH or synthetic; see chorale data --help (default Debian's Fashion-MNIST)"),
     ROW("batch", FIELD(batch), RESULT, "basics", INT("16", 1, 65536), "batch size per worker, in images"),

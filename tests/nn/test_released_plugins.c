@@ -74,3 +74,5 @@ Test(released_plugins, a_model_has_the_parameters_of_torchvision)
     cr_expect_eq(model->parameters, 11689512);
     model_destroy(model);
 }
+
+_Static_assert(sizeof(MODEL_NAMES "|mine") > sizeof MODEL_NAMES, "plug-ins may extend this string literal");
