@@ -17,6 +17,9 @@ double rng_uniform(uint64_t key, uint64_t counter);                 /* [0, 1), 5
 double rng_normal(uint64_t key, uint64_t counter);                  /* mean 0, variance 1 (Box-Muller) */
 uint64_t rng_below(uint64_t key, uint64_t counter, uint64_t bound); /* [0, bound), bound > 0; negligible bias */
 
+/* Set values[i] to (float)(deviation * rng_normal(key, i)). This gives the same bits as such a loop, but is faster. */
+void rng_fill_normal(float *values, size_t count, double deviation, uint64_t key);
+
 /* Return element `index` of a random permutation of [0, n). `key` is the seed, and `index` must be below n. */
 uint64_t rng_permute(uint64_t key, uint64_t n, uint64_t index);
 /* The inverse of rng_permute(): return the index of `value`. */

@@ -304,12 +304,6 @@ static void fill(float *values, size_t count, float value)
         values[i] = value;
 }
 
-static void fill_normal(float *values, size_t count, double deviation, uint64_t key)
-{
-    for (size_t i = 0; i < count; i++)
-        values[i] = (float)(deviation * rng_normal(key, i));
-}
-
 static void fill_uniform(float *values, size_t count, double bound, uint64_t key)
 {
     for (size_t i = 0; i < count; i++)
@@ -329,11 +323,11 @@ static void initialise_tensor(const struct model *model, int t, uint64_t seed, f
     const bool first = t == layer->first_tensor;
     uint64_t key = rng_key(seed, "initial values", (uint64_t)t, 0);
     if (layer->kind == LAYER_CONV && first)
-        fill_normal(values, tensor->count, sqrt(2.0 / (layer->kernel * layer->kernel * layer->out_channels)), key);
+        rng_fill_normal(values, tensor->count, sqrt(2.0 / (layer->kernel * layer->kernel * layer->out_channels)), key);
     else if (layer->kind == LAYER_LINEAR && layer->deviation == 0)
         fill_uniform(values, tensor->count, 1.0 / sqrt(layer->in_channels * layer->in_height * layer->in_width), key);
     else if (layer->kind == LAYER_LINEAR && first)
-        fill_normal(values, tensor->count, layer->deviation, key);
+        rng_fill_normal(values, tensor->count, layer->deviation, key);
     else
         fill(values, tensor->count, layer->kind == LAYER_BATCH_NORM && first && !layer->zero_gamma ? 1.0F : 0.0F);
 }

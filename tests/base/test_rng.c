@@ -82,6 +82,23 @@ Test(rng, normal_has_its_moments)
     cr_expect_float_eq(fourth / DRAWS, 3, 0.15);
 }
 
+Test(rng, filling_gives_the_bits_of_single_draws)
+{
+    enum { MOST = 1000003 };
+    static float values[MOST + 1];
+    const size_t counts[] = {0, 1, 63, 64, 65, MOST};
+    for (size_t k = 0; k < sizeof counts / sizeof counts[0]; k++) {
+        const uint64_t key = rng_key(k, "test", 0, 0);
+        const double deviation = sqrt(2.0 / (double)(9 + k));
+        size_t different = 0;
+        rng_fill_normal(values, counts[k], deviation, key);
+        for (size_t i = 0; i < counts[k]; i++)
+            different += values[i] != (float)(deviation * rng_normal(key, i));
+        cr_expect_eq(different, 0);
+        cr_expect_eq(values[counts[k]], 0);
+    }
+}
+
 Test(rng, below_is_the_upper_half_of_a_product)
 {
     const uint64_t bounds[] = {1, 2, 3, 10, 1000003, UINT64_C(1) << 32, UINT64_C(1) << 63, UINT64_MAX};
