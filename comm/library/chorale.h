@@ -16,7 +16,7 @@
  * Errors. Functions return a chorale_status, which is negative on failure. CHORALE_USAGE and CHORALE_REFUSED reject a
  * single call, and the group stays usable. Any other failure of a running collective ends the group on all workers:
  * their pending and later calls fail with the same cause, and the only useful call is then chorale_close(). The library
- * prints nothing, installs no signal handler and never exits the process.
+ * prints nothing and never exits the process. It installs no signal handler itself, but libfabric's shm provider does.
  *
  * Threads. Any thread may call any function, but chorale_close() must be the last call on a group, and only one thread
  * at a time may use a chorale_work. A blocking call on an idle group runs in the caller's thread. Other calls run in

@@ -205,7 +205,7 @@ GROUPS = {
         Option("steps", None, "timed steps per run, rounded up to whole periods of a method such as diloco. The default is 10 steps, but 3 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs. For an asynchronous method, the default is at least 32", whole(2, 1000000)),
         Option("timing-skip", None, "untimed steps at the start of each run (default 2; 1 in the `emulated` mode, 20 on GPUs); training methods skip a few more", whole(0, 1000000)),
         Option("repeats", "1", "minimum number of runs per algorithm and worker count", whole(1, 1000)),
-        Option("cell-seconds", "30", "time limit for repeating a noisy measurement of one algorithm at one worker count", whole(0, 10**6, "time")),
+        Option("cell-seconds", "30", f"time limit for repeating a noisy measurement of one algorithm at one worker count ({LINKED_CELL_SECONDS} in the default sweep)", whole(0, 10**6, "time")),
         Option("scaling", "weak", "weak keeps the batch size per worker fixed; strong makes --batch the global batch size", choice("weak", "strong")),
         Option("seed", "1", "random seed", whole(0, 2**53)),
     ],
