@@ -42,6 +42,12 @@ enum activity { REDUCING, BEGINNING, ACTIVITIES }; /* An op reduces received seg
 enum state { PARKED, READY, WAITING };
 enum access { READS, WRITES, ACCESSES };
 
+/* Marks for 64 consecutive segments of an op. Segment k has bit k % 64, which is cleared when `done` passes it. */
+struct marks {
+    uint64_t complete, arrived;
+};
+#define WIDE_MARKS (PROGRESSION_WINDOW_MOST / 64)
+
 struct live {
     struct op op;
     uint64_t serial;   /* increases with every loaded op; progression_restart() does not reset it */
@@ -60,10 +66,9 @@ struct live {
     uint32_t begun;                   /* number of segments started or posted */
     uint32_t reducing;                /* RECV_REDUCE: reductions started */
     uint32_t done;                    /* All segments below this number are complete. */
-    /* Bit i describes segment `done + i`. done_mask marks complete segments; arrived_mask marks received ones. */
-    uint64_t done_mask, arrived_mask;
-    uint32_t next, previous; /* links in the list of live ops */
-    uint32_t waiter;         /* head of the list of activities that wait for this op */
+    struct marks marks;               /* unused with a wide window */
+    uint32_t next, previous;          /* links in the list of live ops */
+    uint32_t waiter;                  /* head of the list of activities that wait for this op */
     uint32_t next_waiter[ACTIVITIES];
     struct dependency *dependencies;
     size_t dependency_count, dependency_capacity;
@@ -107,6 +112,8 @@ struct progression {
     size_t slots, slot_capacity;
     uint32_t first, last, free; /* head and tail of the list of pending ops; head of the list of free slots */
     uint32_t alive;
+    struct marks *wide; /* WIDE_MARKS for each slot, if the window exceeds PROGRESSION_OUTSTANDING */
+    size_t wide_capacity;
 
     uint32_t *ready; /* min-heap of runnable tasks, oldest first; a plain array if params.disorder is set */
     size_t readies, ready_capacity;
@@ -373,6 +380,10 @@ static enum status slot_alloc(struct progression *p, uint32_t *index)
         TRY(GROW(p->ready, p->ready_capacity, p->slots * ACTIVITIES)); /* so that make_ready() can't fail */
     }
     const uint32_t s = p->free;
+    if (p->params.window > PROGRESSION_OUTSTANDING) {
+        TRY(GROW(p->wide, p->wide_capacity, p->slots * WIDE_MARKS));
+        memset(&p->wide[(size_t)s * WIDE_MARKS], 0, WIDE_MARKS * sizeof *p->wide);
+    }
     struct live *live = &p->slot[s];
     p->free = live->next;
     struct dependency *kept = live->dependencies;
@@ -794,14 +805,25 @@ static void window_moved(struct progression *p, struct channel *channel)
     channel->window_waiter = NONE;
 }
 
+static struct marks *marks_of(const struct progression *p, uint32_t s, uint32_t segment)
+{
+    return p->wide != NULL ? &p->wide[(size_t)s * WIDE_MARKS + segment / 64 % WIDE_MARKS] : &p->slot[s].marks;
+}
+
+static uint64_t bit_of(uint32_t segment)
+{
+    return (uint64_t)1 << segment % 64;
+}
+
 static void segment_done(struct progression *p, uint32_t s, uint32_t segment)
 {
     struct live *live = &p->slot[s];
     const uint32_t before = live->done;
-    live->done_mask |= (uint64_t)1 << (segment - live->done);
-    while (live->done_mask & 1) {
-        live->done_mask >>= 1;
-        live->arrived_mask >>= 1;
+    marks_of(p, s, segment)->complete |= bit_of(segment);
+    while (marks_of(p, s, live->done)->complete & bit_of(live->done)) {
+        struct marks *marks = marks_of(p, s, live->done);
+        marks->complete &= ~bit_of(live->done);
+        marks->arrived &= ~bit_of(live->done);
         live->done++;
     }
     if (live->op.kind == OP_RECV || live->op.kind == OP_RECV_REDUCE)
@@ -846,23 +868,24 @@ static enum state wait_for(struct progression *p, uint32_t s, enum activity whic
     return WAITING;
 }
 
-static bool may_reduce(const struct live *live)
+static bool may_reduce(const struct progression *p, uint32_t s)
 {
-    return live->reducing < live->begun && ((live->arrived_mask >> (live->reducing - live->done)) & 1);
+    const struct live *live = &p->slot[s];
+    return live->reducing < live->begun && (marks_of(p, s, live->reducing)->arrived & bit_of(live->reducing));
 }
 
 static enum outcome reduce_one(struct progression *p, uint32_t s, struct action *action, enum state *state)
 {
     struct live *live = &p->slot[s];
     uint32_t blocker = NONE;
-    if (!may_reduce(live))
+    if (!may_reduce(p, s))
         return HELD_BACK;
     if (!clear(p, live, live->reducing, &blocker)) {
         *state = wait_for(p, s, REDUCING, blocker);
         return HELD_BACK;
     }
     fill_action(p, s, ACTION_REDUCE, live->reducing++, action);
-    return may_reduce(live) ? STARTED_AND_READY : STARTED;
+    return may_reduce(p, s) ? STARTED_AND_READY : STARTED;
 }
 
 /* True if the op is next in its channel's queue, and would not exceed the limit on posted receives. */
@@ -886,7 +909,8 @@ static enum outcome begin_one(struct progression *p, uint32_t s, struct action *
     struct live *live = &p->slot[s];
     const bool message = op_is_message(&live->op), sends = live->op.kind == OP_SEND;
     uint32_t blocker = NONE;
-    if (live->begun - live->done >= PROGRESSION_OUTSTANDING)
+    const bool is_wide = p->wide != NULL && message && !sends;
+    if (live->begun - live->done >= (is_wide ? PROGRESSION_WINDOW_MOST : PROGRESSION_OUTSTANDING))
         return HELD_BACK;
     if (message && !channel_allows(p, s))
         return HELD_BACK;
@@ -932,8 +956,8 @@ void progression_complete(struct progression *p, const struct action *action)
         segment_done(p, action->slot, action->segment);
         return;
     }
-    live->arrived_mask |= (uint64_t)1 << (action->segment - live->done);
-    if (live->state[REDUCING] == PARKED && may_reduce(live))
+    marks_of(p, action->slot, action->segment)->arrived |= bit_of(action->segment);
+    if (live->state[REDUCING] == PARKED && may_reduce(p, action->slot))
         make_ready(p, action->slot, REDUCING);
 }
 
@@ -968,8 +992,8 @@ enum status progression_create(const struct shape *shape, int rank, const struct
 {
     enum status status = STATUS_OK;
     struct progression *p;
-    if (rank < 0 || rank >= shape->workers || params->segment == 0 || params->window == 0 || params->window > 64 ||
-        params->lookahead == 0)
+    if (rank < 0 || rank >= shape->workers || params->segment == 0 || params->window == 0 ||
+        params->window > PROGRESSION_WINDOW_MOST || params->lookahead == 0)
         return fail(STATUS_INTERNAL, "progression: rank, segment, window or lookahead out of range");
     TRY(NEW(p, 1));
     *p = (struct progression){.shape = shape,
@@ -999,6 +1023,7 @@ void progression_destroy(struct progression *p)
     for (size_t s = 0; s < p->slots; s++)
         free(p->slot[s].dependencies);
     free(p->slot);
+    free(p->wide);
     free(p->ready);
     free(p->channel);
     free(p->index.head[READS]);

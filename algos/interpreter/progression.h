@@ -24,11 +24,12 @@ struct progression;
 /* The lookahead of real and simulated workers. It must be the same for both, because it changes the times of schedules
  * whose workers have many peers. */
 #define PROGRESSION_LOOKAHEAD 64
+#define PROGRESSION_WINDOW_MOST 1024
 
 struct progression_params {
     size_t count;       /* elements of the vector */
     size_t segment;     /* maximum elements per segment (the unit of pipelining), >= 1 */
-    uint32_t window;    /* maximum outstanding receives per (peer, lane), 1 to 64 */
+    uint32_t window;    /* maximum outstanding receives per (peer, lane), 1 to PROGRESSION_WINDOW_MOST */
     uint32_t lookahead; /* minimum number of pending ops to keep queued, by reading ahead into later rounds */
     bool aliased;       /* in place: input and output are the same buffer */
     uint64_t disorder;  /* seed for starting ready segments in random order; 0 starts the oldest first */
@@ -89,7 +90,7 @@ void progression_complete(struct progression *progression, const struct action *
 /* True if all ops of all rounds are complete. */
 bool progression_finished(const struct progression *progression);
 
-/* The maximum number of segments that one op can have in flight. */
+/* The maximum number of segments that one op can have in flight. A larger window raises this for receives. */
 #define PROGRESSION_OUTSTANDING 64
 
 /* Append a description of up to `limit` incomplete ops, for timeout messages. */

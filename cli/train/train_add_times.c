@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/progression.h"
 #include "algos/plan/bucket.h"
 #include "cli/common/program.h"
 #include "cli/train/times.h"
@@ -38,7 +39,7 @@ static enum status read_settings(struct finished_run *run)
                     &request->accumulate, "seed", &seed, "bucket_bytes", &bucket, "segment", &segment, "window",
                     &window) != 0 ||
         run->steps < 1 || request->workers < 1 || request->batch < 1 || request->accumulate < 1 || segment < 64 ||
-        window < 1 || window > 64 ||
+        window < 1 || window > PROGRESSION_WINDOW_MOST ||
         !(json_is_string(bucket) || (json_is_integer(bucket) && json_integer_value(bucket) >= 0)))
         return fail(STATUS_FORMAT, "%s/summary.json: a setting is missing or invalid: train again",
                     text_string(&run->folder));

@@ -167,6 +167,26 @@ Test(progression, limits_outstanding_actions_per_op)
     progression_destroy(d.progression);
 }
 
+TOY(only_receives, TOY_RECV(0, 0, 0, 1, 0, 1));
+
+/* The op has more segments than its marks have places. */
+Test(progression, a_wide_window_stays_full_while_segments_overtake_each_other)
+{
+    enum { WINDOW = 301, SEGMENTS = 2500 };
+    const struct shape shape = toy_shape(&only_receives, 2, 1, 1);
+    const struct progression_params params = {
+        .count = SEGMENTS, .segment = 1, .window = WINDOW, .lookahead = UINT32_MAX, .aliased = true};
+    struct driver d = drive(&shape, &params);
+    cr_expect_eq(run(&d), WINDOW);
+    for (size_t i = 0; i < SEGMENTS - WINDOW; i++)
+        cr_assert_eq(finish(&d, i % 2 == 0 ? 0 : i * 7 % WINDOW), 1);
+    while (d.count > 1)
+        cr_assert_eq(finish(&d, 1), 0);
+    cr_expect_not(progression_finished(d.progression));
+    finish_all(&d);
+    progression_destroy(d.progression);
+}
+
 /* ---- hazards, rule 2 ---- */
 
 TOY(relay, TOY_RECV(0, 0, 0, 1, 0, 1), TOY_SEND(0, 1, 0, 2, 0, 1));
@@ -762,7 +782,7 @@ Test(progression, refuses_parameters_out_of_range)
     struct progression *progression = NULL;
     struct progression_params params = simple;
     cr_expect_eq(progression_create(&shape, 3, &params, &progression), STATUS_INTERNAL);
-    params.window = 65;
+    params.window = PROGRESSION_WINDOW_MOST + 1;
     cr_expect_eq(progression_create(&shape, 0, &params, &progression), STATUS_INTERNAL);
     params = simple;
     params.segment = 0;
