@@ -312,6 +312,7 @@ static struct bench_row row_for(const struct subject *s)
                             .transport = comm_transport(s->worker->comm),
                             .provider = comm_network(s->worker->comm).provider,
                             .adapter = comm_network(s->worker->comm).adapters,
+                            .connections = comm_network(s->worker->comm).connections,
                             .library_network = external_network(s->library.external),
                             .bytes = bytes_of(s),
                             .count = s->count,

@@ -58,6 +58,7 @@ struct bench_row {
     const char *name; /* canonical spec */
     int workers;
     const char *transport, *provider, *adapter; /* the last two are NULL without libfabric */
+    unsigned connections;                       /* per peer */
     const char *library_network;                /* NCCL's own network between nodes, or NULL */
     size_t bytes, count;
     const struct bench_settings *settings;

@@ -63,7 +63,7 @@ static const char *const csv_columns[] = {
     "busbw",        "wrong",        "wire_bytes",    "messages", "schedule_bytes", "schedule_messages",
     "predicted_us", "wire",         "repeats",       "least_us", "most_us",        "ci95_us",
     "refused",      "equal_bits",   "deterministic", "decided",  "files_hash",     "wire_infinite",
-    "wire_nan",     "wire_flushed", "wire_error",    "provider", "adapter"};
+    "wire_nan",     "wire_flushed", "wire_error",    "provider", "adapter",        "connections"};
 
 enum { CSV_COLUMNS = sizeof csv_columns / sizeof *csv_columns };
 
@@ -268,6 +268,7 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"transport", json_name(row->transport)},
         {"provider", json_name(row->provider)},
         {"adapter", json_name(row->adapter)},
+        {"connections", json_count(row->connections)},
         {"library_network", json_name(row->library_network)},
         {"bytes", json_count(row->bytes)},
         {"count", json_count(row->count)},

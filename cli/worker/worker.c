@@ -7,6 +7,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "algos/interpreter/progression.h"
 #include "algos/plan/traffic.h"
 #include "base/clock.h"
 #include "base/memory.h"
@@ -55,6 +56,11 @@ const struct option worker_options[] = {
      .help = "network interfaces or RDMA adapters, such as eth0 or mlx5_0,mlx5_1 (default: the fastest adapters; with "
              "--transport=tcp, the interface that reaches rank 0, or the loopback interface if all workers are on one "
              "host)"},
+    {.key = "connections",
+     .group = "network",
+     .type = OPTION_STRING,
+     .help = "TCP connections to each peer, 1 to 16, for networks that limit each connection; `auto` measures how many "
+             "fill the link (default: CHORALE_CONNECTIONS, or 1)"},
     {.key = "segment",
      .group = "network",
      .type = OPTION_SIZE,
@@ -68,10 +74,10 @@ const struct option worker_options[] = {
      .group = "network",
      .type = OPTION_INT,
      .min = 1,
-     .max = 64,
+     .max = PROGRESSION_WINDOW_MOST,
      .help = "maximum number of message segments (see --segment) that can be in flight from one peer on one channel; "
              "channels are parallel streams, as in NCCL (default 4). With --transport=tcp or net and no GPU, the "
-             "default is 8, or 32 if a round trip to rank 0 takes over 0.1 ms"},
+             "default is 8. Over TCP it grows with the round-trip time and with --connections"},
     {.key = "nodes",
      .group = "network",
      .type = OPTION_STRING,
@@ -117,6 +123,12 @@ static enum status worker_deadline(const struct option_values *options, double *
     return STATUS_OK;
 }
 
+static enum status check_connections(const struct option_values *options)
+{
+    const bool has_option = option_find(options->table, "connections") != NULL;
+    return fabric_parse_connections(has_option ? option_text(options, "connections") : NULL, &(unsigned){0});
+}
+
 int worker_launch_request(const struct option_values *options, struct launch_request request)
 {
     struct launch_result result;
@@ -124,6 +136,8 @@ int worker_launch_request(const struct option_values *options, struct launch_req
     request.tolerate = optional_int(options, "tolerate");
     request.restarts = optional_int(options, "max-restarts");
     enum status status = worker_deadline(options, &request.deadline);
+    if (status >= 0)
+        status = check_connections(options);
     if (status >= 0)
         status = launch_local(&request, &result);
     if (status < 0)
@@ -226,6 +240,7 @@ static enum status open_transport(const struct option_values *options, struct wo
     const char *provider = option_text(options, "provider");
     int size = job_size(job);
     bool alone = size == 1 && provider == NULL && strcmp(name, "auto") == 0;
+    TRY(check_connections(options));
     if (alone || strcmp(name, "loopback") == 0) {
         if (size > 1)
             return fail(
@@ -239,7 +254,9 @@ static enum status open_transport(const struct option_values *options, struct wo
                                      .provider = provider,
                                      .interface = option_text(options, "interface"),
                                      .gpu = worker->device != NULL ? &worker->device->pci : NULL,
-                                     .bypasses_node = impaired};
+                                     .bypasses_node = impaired,
+                                     .connections = option_text(options, "connections"),
+                                     .measured = &worker->measured_connections};
     TRY(fabric_open(&request, transport));
     keep_fallback(*transport, &worker->fallbacks);
     return STATUS_OK;

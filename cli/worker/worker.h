@@ -40,9 +40,10 @@ struct worker {
     struct layout layout;              /* the real node layout, or the one from --nodes */
     struct placement placement;
     struct fallbacks fallbacks;
-    struct inject *inject; /* NULL without --inject */
-    bool restarted;        /* the process joined a running job */
-    bool reported;         /* joining failed and the launcher prints the error, so do not print it again */
+    atomic_uint measured_connections; /* see struct fabric_request */
+    struct inject *inject;            /* NULL without --inject */
+    bool restarted;                   /* the process joined a running job */
+    bool reported;                    /* joining failed and the launcher prints the error, so do not print it again */
 };
 
 /* Return the value of -n, or the count that --nodes implies, or else 0. */

@@ -146,6 +146,7 @@ static enum status connect_until(const struct channel_request *request, int *fd,
         clock_sleep_ns(pause);
         pause = pause < RETRY_LAST_NS ? pause * 2 : pause;
     }
+    address_tune(*fd, request->deadline);
     return STATUS_OK;
 }
 

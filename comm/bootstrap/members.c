@@ -360,7 +360,7 @@ static void accept_connections(struct launcher *launcher)
                             strerror(errno));
             return; /* EAGAIN, or the client has already closed */
         }
-        address_tune(fd);
+        address_tune(fd, launcher->deadline);
         challenge(launcher, &launcher->clients[client_slot(launcher)], fd);
     }
 }

@@ -78,8 +78,11 @@ void collective_link(struct collective *c)
 {
     struct team *team = c->team;
     const uint32_t epoch = team->next_epoch++;
-    c->owner = (struct task_owner){
-        .team = team->id, .epoch = epoch, .hash = c->signature, .oldest = TAILQ_EMPTY(&team->running)};
+    c->owner = (struct task_owner){.connections = c->owner.connections,
+                                   .team = team->id,
+                                   .epoch = epoch,
+                                   .hash = c->signature,
+                                   .oldest = TAILQ_EMPTY(&team->running)};
     TAILQ_INSERT_TAIL(&team->running, c, entry);
     c->calls->active++;
 }

@@ -42,7 +42,7 @@ struct calls {
     struct job *job; /* may be NULL */
     struct mail mail;
     struct device_link *link; /* NULL without a device */
-    unsigned window;
+    unsigned window;          /* of shared memory; a long network path can have a larger one */
     struct copy_costs copy_costs;
     struct team *teams;
     int active;                 /* number of running collectives */

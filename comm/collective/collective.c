@@ -16,6 +16,9 @@
 
 #define FIRST_TABLE_SIZE 16 /* initial size of the task table */
 
+/* A collective opens at most this many connections, or one per peer. A worker with many peers fills its link anyway. */
+#define CONNECTIONS_IN_ALL 128
+
 /* ---- scanning the schedule ---- */
 
 struct peers {
@@ -72,6 +75,17 @@ static bool may_exchange(const struct collective *c)
     return c->count > 0 && bytes <= most && is_one_segment && !c->mixes && !c->on_device && c->wire == NULL;
 }
 
+static unsigned connections_per_peer(const struct collective *c, const struct peers *peers)
+{
+    unsigned remote = 0;
+    for (int r = 0; r < c->shape->workers; r++)
+        remote += peers->sent[r] + peers->received[r] > 0 && !is_near(c->mail, c->team->ranks[r]);
+    unsigned connections = comm_network(c->team->comm).connections;
+    while (connections > 1 && connections * remote > CONNECTIONS_IN_ALL)
+        connections--;
+    return connections;
+}
+
 /* Find the peers with which this worker would exchange only empty messages. Such pairs send a WIRE_HELLO message
  * instead, to check that both called the same collective. */
 static enum status find_greetings(struct collective *c)
@@ -92,6 +106,7 @@ static enum status find_greetings(struct collective *c)
         c->greets[r] = c->greets[r] && peers.sent[r] == 0;
         c->awaits[r] = c->awaits[r] && peers.received[r] == 0;
     }
+    c->owner.connections = connections_per_peer(c, &peers);
     c->exchanges = peers.swaps && peers.ops == 2 && n == 2 && may_exchange(c);
     if (c->exchanges)
         c->exchange_piece = eager_most(c->mail, c->team->ranks[1 - c->team->rank]);
@@ -277,7 +292,7 @@ static enum status prepare_slices(struct collective *c, bool aliased)
     const size_t segment = c->wire != NULL ? c->wire->segment : c->mail->segment / c->size;
     const struct progression_params params = {.count = c->count,
                                               .segment = segment > 0 ? segment : 1,
-                                              .window = c->calls->window,
+                                              .window = comm_window(c->team->comm),
                                               .lookahead = PROGRESSION_LOOKAHEAD,
                                               .aliased = aliased,
                                               .job_ranks = c->team->job_ranks};

@@ -13,6 +13,7 @@
 #include "comm/collective/scratch.h"
 #include "comm/machine/host.h"
 #include "comm/machine/idle.h"
+#include "comm/transport/sockets.h"
 
 #define DEFAULT_WINDOW 4
 #define DEFAULT_DEADLINE 30.0
@@ -214,6 +215,12 @@ static enum status check_deadline(struct comm *comm)
                     comm->calls.mismatch);
     if (comm->waiters == 0 || (double)(now - comm->progressed_ns) / 1e9 <= comm->request.deadline)
         return STATUS_OK; /* the deadline applies only while a caller is waiting */
+    /* On a slow link, a segment or the contents of a socket's buffer can take longer than the deadline. */
+    const double quiet_s = sockets_quiet_seconds(comm->request.transport->sockets);
+    if (quiet_s < comm->request.deadline) {
+        comm->progressed_ns = now - (uint64_t)(quiet_s * 1e9);
+        return STATUS_OK;
+    }
     struct text text = {0};
     if (job != NULL)
         report_pending(comm);
@@ -491,16 +498,24 @@ static enum status world_create(struct comm *comm)
     return STATUS_OK;
 }
 
+/* A device's segments are long, so a few of them cover the transport's window and its connections. */
+static unsigned device_window(const struct transport *transport)
+{
+    const size_t for_bytes = transport->window * transport->segment / DEVICE_SEGMENT;
+    const size_t for_connections = 2 * (size_t)transport->connections;
+    const size_t needed = for_bytes > for_connections ? for_bytes : for_connections;
+    return needed > DEFAULT_WINDOW ? (unsigned)needed : DEFAULT_WINDOW;
+}
+
 static struct comm_request with_defaults(struct comm_request request)
 {
-    /* A transport's window suits its own segments. A device's are long enough for the default window. */
     const bool by_device = request.segment == 0 && request.device != NULL;
     if (request.segment == 0)
         request.segment = by_device ? DEVICE_SEGMENT : request.transport->segment;
     if (request.segment == 0)
         request.segment = DEFAULT_SEGMENT;
-    if (request.window == 0 && !by_device)
-        request.window = request.transport->window;
+    if (request.window == 0)
+        request.window = by_device ? device_window(request.transport) : request.transport->window;
     if (request.window == 0)
         request.window = DEFAULT_WINDOW;
     request.scratch = request.scratch > 0 ? request.scratch : SLICES_SCRATCH;
@@ -529,13 +544,15 @@ enum status comm_open(const struct comm_request *request, struct comm **out)
     comm->request = with_defaults(*request);
     comm->calls.mail.transport = request->transport;
     comm->calls.job = request->job;
-    comm->calls.window = comm->request.window;
+    comm->calls.window =
+        comm->request.window < PROGRESSION_OUTSTANDING ? comm->request.window : PROGRESSION_OUTSTANDING;
     TAILQ_INIT(&comm->calls.transient);
     pthread_mutex_init(&comm->lock, NULL);
     pthread_cond_init(&comm->work, NULL);
-    if (comm->request.window > 64 || comm->request.segment < 8)
+    if (comm->request.window > PROGRESSION_WINDOW_MOST || comm->request.segment < 8)
         TRY_TO(done, fail(STATUS_USAGE,
-                          "comm: the segment size must be at least 8 bytes, and the receive window from 1 to 64"));
+                          "comm: the segment size must be at least 8 bytes, and the receive window from 1 to %d",
+                          PROGRESSION_WINDOW_MOST));
     TRY_TO(done, world_create(comm));
     TRY_TO(done, mail_open(&comm->calls.mail, comm->request.segment));
     if (request->device != NULL)
@@ -606,7 +623,8 @@ bool comm_lacks_shared_memory(const struct comm *comm)
 struct comm_network comm_network(const struct comm *comm)
 {
     const struct transport *transport = comm->request.transport;
-    return (struct comm_network){transport->provider, transport->adapters, transport->passed_over};
+    return (struct comm_network){transport->provider, transport->adapters, transport->passed_over,
+                                 transport->connections > 1 ? transport->connections : 1};
 }
 
 void comm_describe(const struct comm *comm, struct text *text)

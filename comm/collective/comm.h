@@ -75,6 +75,7 @@ bool comm_lacks_shared_memory(const struct comm *comm);
 /* These texts are NULL if they do not apply (transport.h). The comm owns them. */
 struct comm_network {
     const char *provider, *adapters, *passed_over;
+    unsigned connections; /* per peer; at least 1 */
 };
 struct comm_network comm_network(const struct comm *comm);
 /* Append a description of the transport and its settings to `text`, for use in result files. */

@@ -483,7 +483,7 @@ static enum status keep_early(struct collective *c, const struct wire_header *he
                     peer_name(c->mail, header->source).text);
     TRY(task_take(c->mail, TASK_EARLY, &task));
     if (header->class == WIRE_GRANT) {
-        TRY(wire_decode_grant(payload, header->bytes, &task->tag));
+        TRY(wire_decode_grant(payload, header->bytes, &task->grant));
     } else if (header->bytes > 0) {
         TRY(small_take(c->mail, &task->buffer));
         memcpy(task->buffer, payload, header->bytes);
@@ -679,7 +679,7 @@ static enum status dispatch(struct collective *c, const struct wire_header *head
     if (task == NULL)
         return keep_early(c, header, payload);
     if (header->class == WIRE_GRANT) {
-        TRY(wire_decode_grant(payload, header->bytes, &task->tag));
+        TRY(wire_decode_grant(payload, header->bytes, &task->grant));
         return granted(c, task);
     }
     return sending ? offer_acknowledged(c, task) : received(c, task, header->class, payload, header->bytes);
@@ -738,7 +738,7 @@ enum status await_grant(struct collective *c, struct task *task)
         table_add(c, task);
         return STATUS_OK;
     }
-    task->tag = early->tag;
+    task->grant = early->grant;
     task_give(c->mail, early);
     return granted(c, task);
 }

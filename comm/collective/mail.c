@@ -102,16 +102,36 @@ enum status bounce_take(struct mail *mail, void **buffer)
 
 /* ---- posting ---- */
 
+static unsigned own_connections(const struct task *task)
+{
+    return task->owner != NULL ? task->owner->connections : 1;
+}
+
+/* A send uses no more connections than either end allows. */
+static unsigned agreed_connections(const struct task *send)
+{
+    const unsigned granted = send->grant.connections > 0 ? send->grant.connections : 1;
+    return granted < own_connections(send) ? granted : own_connections(send);
+}
+
 static enum status transport_post(struct mail *mail, struct task *task)
 {
     struct transport *transport = mail->transport;
     void *into = (void *)(uintptr_t)task->data; /* used only for receive buffers, which are writable */
     if (task->kind == TASK_POOL)
         return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, 0, into, task->bytes, &task->transfer);
-    if (task->kind != TASK_RECEIVE)
-        return transport->ops->send(transport, task->peer, task->tag, task->data, task->bytes, &task->transfer);
-    task->tag = mail->tags = mail->tags % LAST_TAG + 1; /* never WIRE_TAG_SMALL */
-    return transport->ops->receive(transport, task->peer, task->tag, 0, into, task->bytes, &task->transfer);
+    if (task->kind == TASK_SMALL) {
+        task->transfer.connections = 1; /* Small messages must stay in order. */
+        return transport->ops->send(transport, task->peer, WIRE_TAG_SMALL, task->data, task->bytes, &task->transfer);
+    }
+    if (task->kind == TASK_SEND) {
+        task->transfer.connections = agreed_connections(task);
+        return transport->ops->send(transport, task->peer, task->grant.tag, task->data, task->bytes, &task->transfer);
+    }
+    mail->tags = mail->tags % LAST_TAG + 1; /* never WIRE_TAG_SMALL */
+    task->grant = (struct wire_grant){mail->tags, own_connections(task)};
+    const int source = task->grant.connections > 1 ? TRANSPORT_ANY : task->peer; /* The tag alone is unique. */
+    return transport->ops->receive(transport, source, task->grant.tag, 0, into, task->bytes, &task->transfer);
 }
 
 /* Post a task that is queued in `list`. Returns STATUS_AGAIN if the transport is full. */
@@ -159,7 +179,8 @@ static enum status send_first(struct mail *mail, struct task_list *list)
 
 static bool may_post_payload(const struct mail *mail, const struct outbox *outbox)
 {
-    return !TAILQ_EMPTY(&outbox->payload) && outbox->posted < mail->ahead && mail->sending < mail->send_limit;
+    const struct task *next = TAILQ_FIRST(&outbox->payload);
+    return next != NULL && outbox->posted < mail->ahead * agreed_connections(next) && mail->sending < mail->send_limit;
 }
 
 static enum status flush_outbox(struct mail *mail, struct outbox *outbox, bool *moved)
@@ -282,7 +303,6 @@ static enum status small_task(struct mail *mail, struct task_owner *owner, int p
     TRY(small_take(mail, &task->buffer));
     task->owner = owner;
     task->peer = peer;
-    task->tag = WIRE_TAG_SMALL;
     task->data = task->buffer;
     task->bytes = 0;
     if (owner != NULL)
@@ -353,11 +373,12 @@ enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, str
 
 enum status mail_grant(struct mail *mail, const struct task *receive)
 {
-    unsigned char tag[WIRE_GRANT_BYTES];
+    const struct wire_grant for_neighbour = {0};
+    unsigned char bytes[WIRE_GRANT_BYTES];
     if (receive->owner == NULL)
         return STATUS_OK;
-    wire_encode_grant(receive->kind == TASK_RECEIVE ? receive->tag : 0, tag); /* A neighbour's grant needs no tag. */
-    return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, tag, sizeof tag);
+    wire_encode_grant(receive->kind == TASK_RECEIVE ? receive->grant : for_neighbour, bytes);
+    return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, bytes, sizeof bytes);
 }
 
 /* ---- open, close ---- */

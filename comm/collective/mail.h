@@ -29,6 +29,7 @@ struct task_owner {
     bool oldest;     /* no earlier collective of its team is still running */
     size_t outgoing; /* unsent small messages plus pending device tasks; must be 0 for the collective to finish */
     size_t control_messages;
+    unsigned connections; /* per peer, over which its payloads may be spread */
 };
 
 /* The state of one pending send or receive operation. */
@@ -37,9 +38,9 @@ struct task {
     enum task_kind kind;
     struct task_owner *owner; /* NULL if it belongs to no collective */
     struct action action;
-    int peer;         /* rank in the comm */
-    uint64_t tag;     /* of a network transfer; the receiver picks it */
-    const void *data; /* the memory to send from, receive into or reduce from */
+    int peer;                /* rank in the comm */
+    struct wire_grant grant; /* of a large network transfer; the receiver picks it */
+    const void *data;        /* the memory to send from, receive into or reduce from */
     size_t bytes;
     void *buffer;    /* from small_take() or bounce_take(); released with the task */
     uint8_t class;   /* the wire_class of a TASK_EARLY */
@@ -69,7 +70,7 @@ struct mail {
     bool mixed;                      /* the job uses both shared memory and the network */
     size_t segment;                  /* bytes per segment and per bounce buffer */
     size_t network_bytes;            /* size limit of a small network message, equal on all workers */
-    size_t ahead;                    /* limit on the bytes in flight to one peer */
+    size_t ahead;                    /* limit on the bytes in flight on one connection */
     int sending, send_limit;         /* posted TASK_SEND tasks */
     int receiving, receive_limit;    /* number of posted TASK_RECEIVE tasks, and its limit (see next_receive()) */
     size_t outgoing;                 /* number of unsent small messages that belong to no collective */

@@ -3,6 +3,7 @@
 #include "comm/control/address.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <math.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -15,7 +16,7 @@
 #include "base/text.h"
 
 /* A host that loses power or network access sends no FIN. TCP keepalive detects such a host. */
-enum { SILENT_SECONDS = 2, PROBE_SECONDS = 1, PROBES = 2, UNANSWERED_MS = 5000 };
+enum { PROBE_SECONDS = 2, PATIENCE_LEAST_S = 5 };
 enum { LISTEN_TRIES = 8, LISTEN_PAUSE_MOST_NS = 1000000 };
 
 enum status address_print(const char *host, int port, char *address)
@@ -127,17 +128,22 @@ int address_listen(const struct addrinfo *address, int *out)
     }
 }
 
-void address_tune(int fd)
+/* Errors are ignored, because a connection also works without these options. TCP_USER_TIMEOUT overrides the number of
+ * probes (tcp(7)). */
+void address_keep_alive(int fd, int probe_s, double patience_s)
 {
-    const int on = 1, silent = SILENT_SECONDS, probe = PROBE_SECONDS, probes = PROBES;
-    const unsigned unanswered = UNANSWERED_MS;
-    /* Ignore errors. These options only reduce latency and detect a dead peer sooner. */
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    const int on = 1, patience_ms = (int)fmin(patience_s * 1e3, INT_MAX);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &probe_s, sizeof probe_s);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &probe_s, sizeof probe_s);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &patience_ms, sizeof patience_ms);
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &silent, sizeof silent);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &probe, sizeof probe);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unanswered, sizeof unanswered);
+}
+
+void address_tune(int fd, double deadline_s)
+{
+    const int on = 1;
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    address_keep_alive(fd, PROBE_SECONDS, fmax(deadline_s, PATIENCE_LEAST_S));
 }
 
 double address_round_trip(int fd)
@@ -217,7 +223,7 @@ int address_connect(const struct addrinfo *list, uint64_t deadline, int *out)
             error = errno;
             continue;
         }
-        address_tune(fd);
+        address_tune(fd, 0); /* An address that does not answer must leave time for the next. */
         error = connect_socket(fd, list, deadline);
         if (error == 0 && connected_to_itself(fd))
             error = ECONNREFUSED;

@@ -46,6 +46,7 @@ static struct {
     pthread_mutex_t lock;
     LIST_HEAD(, chorale_group) groups;
     atomic_bool joined_launcher;
+    atomic_uint measured_connections; /* PyTorch opens many groups on one network. */
 } process = {.once = PTHREAD_ONCE_INIT, .lock = PTHREAD_MUTEX_INITIALIZER};
 
 const char *chorale_version(void)
@@ -387,7 +388,8 @@ static enum status open_comm(chorale_group *group, const chorale_options *option
 {
     const struct fabric_request fabric = {.job = group->job,
                                           .name = options->transport != NULL ? options->transport : "auto",
-                                          .interface = options->interface};
+                                          .interface = options->interface,
+                                          .measured = &process.measured_connections};
     struct comm_request request = {.job = group->job, .deadline = job_deadline(group->job)};
     const bool solo = job_size(group->job) == 1 && strcmp(fabric.name, "auto") == 0;
     TRY(layout_copy(job_layout(group->job), &group->layout));

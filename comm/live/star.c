@@ -130,7 +130,7 @@ static enum status greet(struct reception *reception, int listener)
     drop(reception, slot);
     reception->watch[slot].fd = socket;
     caller->have = 0;
-    address_tune(socket);
+    address_tune(socket, reception->key->deadline);
     TRY(auth_random(caller->challenge, sizeof caller->challenge));
     if (star_send(socket, caller->challenge, sizeof caller->challenge, reception->key->deadline) < 0)
         drop(reception, slot);
@@ -226,6 +226,7 @@ enum status star_connect(const char *host, int port, const struct star_key *key,
     if (error != 0)
         return fail(STATUS_IO, "connect to port %d of %s: %s: let the workers reach all ports of rank 0", port, host,
                     strerror(error));
+    address_tune(*socket, key->deadline);
     TRY(star_receive(*socket, challenge, sizeof challenge, key->deadline));
     TRY(auth_random(hello.nonce, sizeof hello.nonce));
     control_put_u32(hello.rank, (uint32_t)rank);

@@ -1,18 +1,20 @@
 /* transport.h - the interface for tagged point-to-point messages. fabric.c implements it on libfabric.
  *
  * A transport is not thread-safe. Only wait() blocks. A posted receive matches by peer and by the tag bits outside
- * its `ignore` mask. Messages with the same peer and tag arrive in order. Post receives early, because providers
- * buffer only a limited number of unexpected messages.
+ * its `ignore` mask. Messages with the same peer and tag arrive in order, unless they use several connections. Post
+ * receives early, because providers buffer only a limited number of unexpected messages.
  *
  * A message must not be longer than the receive buffer. A longer message causes STATUS_FORMAT, a hang or the loss of
  * the connection. */
 #ifndef CHORALE_COMM_TRANSPORT_H
 #define CHORALE_COMM_TRANSPORT_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
+#include "algos/plan/connections.h"
 #include "base/status.h"
 #include "base/text.h"
 #include "comm/control/rank_names.h"
@@ -29,6 +31,9 @@ struct transfer {
     void *context;      /* free for the caller's use */
     size_t bytes;       /* set when done: bytes moved */
     enum status status; /* set when done: STATUS_OK, PEER_LOST, INTERRUPTED (cancelled), ... */
+    /* Set by the caller: a send may take any of this many connections to its peer; 0 counts as 1. With more than one,
+     * it can overtake other messages, and its receive must accept TRANSPORT_ANY. */
+    unsigned connections;
 };
 
 struct transport;
@@ -54,6 +59,7 @@ struct transport_ops {
 };
 
 struct node;
+struct sockets;
 
 struct transport {
     const struct transport_ops *ops;
@@ -75,8 +81,10 @@ struct transport {
     int rank, size;
     size_t eager_limit;     /* largest message to send without a rendezvous, in bytes including our header */
     size_t segment;         /* preferred size in bytes of the pieces of a long message; 0 = no preference */
-    unsigned window, ahead; /* preferred number of pending receives and sends per peer, respectively; 0 = any */
-    int sends, receives;    /* maximum payload transfers in flight, summed over all peers; 0 = no preference */
+    unsigned window, ahead; /* preferred number of pending receives per peer, and of sends per connection; 0 = any */
+    unsigned connections;   /* the most that sends to one peer can use, equal on all workers; 0 counts as 1 */
+    const struct sockets *sockets; /* see sockets.h; NULL unless the provider uses TCP */
+    int sends, receives;           /* maximum payload transfers in flight, summed over all peers; 0 = no preference */
 };
 
 struct job;
@@ -96,7 +104,14 @@ struct fabric_request {
     const struct topology_pci *gpu; /* the worker prefers the adapters near this device; may be NULL */
     bool bypasses_node; /* The caller needs send() and receive() even within a node, as inject_open() does. */
     bool skips_probe;   /* The caller tests the connections itself. */
+    /* TCP connections per peer, as fabric_parse_connections() reads them. If the workers differ, the largest number
+     * applies. Other providers ignore this. */
+    const char *connections;
+    atomic_uint *measured; /* keeps the result of "auto" for the job's later transports; begins as 0; may be NULL */
 };
+
+/* Read a number or "auto". NULL stands for CHORALE_CONNECTIONS, whose default is 1. Returns STATUS_USAGE otherwise. */
+enum status fabric_parse_connections(const char *option, unsigned *connections) MUST_CHECK;
 
 /* Open a transport. All workers must call this. "auto", "shm" and "shm+..." first try chorale's own shared memory
  * (node.h), unless `request->provider` is set. If that reaches all workers, libfabric is not loaded. Loading changes no

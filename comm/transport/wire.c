@@ -48,16 +48,20 @@ enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_he
     return STATUS_OK;
 }
 
-void wire_encode_grant(uint64_t tag, unsigned char bytes[WIRE_GRANT_BYTES])
+enum { TAG_BYTES = 6 };
+
+void wire_encode_grant(struct wire_grant grant, unsigned char bytes[WIRE_GRANT_BYTES])
 {
-    store_le(bytes, tag, WIRE_GRANT_BYTES);
+    store_le(bytes, grant.tag, TAG_BYTES);
+    store_le(bytes + TAG_BYTES, grant.connections, WIRE_GRANT_BYTES - TAG_BYTES);
 }
 
-enum status wire_decode_grant(const void *payload, size_t bytes, uint64_t *tag)
+enum status wire_decode_grant(const void *payload, size_t bytes, struct wire_grant *grant)
 {
     if (bytes != WIRE_GRANT_BYTES)
         return fail(STATUS_FORMAT, "wire: a clear-to-send message has %zu bytes instead of %d", bytes,
                     WIRE_GRANT_BYTES);
-    *tag = load_le(payload, WIRE_GRANT_BYTES);
+    grant->tag = load_le(payload, TAG_BYTES);
+    grant->connections = (unsigned)load_le((const unsigned char *)payload + TAG_BYTES, WIRE_GRANT_BYTES - TAG_BYTES);
     return STATUS_OK;
 }

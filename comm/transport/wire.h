@@ -44,9 +44,13 @@ enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_he
 /* Long vectors are processed in slices (slices.h). `sequence >> WIRE_SLICE_SHIFT` is the slice number. */
 #define WIRE_SLICE_SHIFT 40
 
-/* The payload of a WIRE_GRANT is the tag. Decoding returns STATUS_FORMAT for another length. */
+/* The payload of a WIRE_GRANT. Decoding returns STATUS_FORMAT for another length. */
+struct wire_grant {
+    uint64_t tag;         /* of 48 bits */
+    unsigned connections; /* the sender may choose among this many */
+};
 #define WIRE_GRANT_BYTES 8
-void wire_encode_grant(uint64_t tag, unsigned char bytes[WIRE_GRANT_BYTES]);
-enum status wire_decode_grant(const void *payload, size_t bytes, uint64_t *tag) MUST_CHECK;
+void wire_encode_grant(struct wire_grant grant, unsigned char bytes[WIRE_GRANT_BYTES]);
+enum status wire_decode_grant(const void *payload, size_t bytes, struct wire_grant *grant) MUST_CHECK;
 
 #endif

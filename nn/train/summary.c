@@ -135,6 +135,7 @@ static json_t *add_exchange(json_t *object, const struct trainer *trainer, const
         {"decided", json_name(trainer->decided.length > 0 ? trainer->decided.data : NULL)},
         {"transport", json_string(comm_transport(comm))}, {"provider", json_name(comm_network(comm).provider)},
         {"adapter", json_name(comm_network(comm).adapters)},
+        {"connections", json_count(comm_network(comm).connections)},
         {"library_network", json_name(external_network(trainer->request->library))},
         {"segment", json_count(comm_segment(comm))}, {"window", json_count(comm_window(comm))},
         {"progress", json_string(comm_has_thread(comm) ? "thread" : "between-layers")},

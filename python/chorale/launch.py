@@ -54,6 +54,13 @@ def _parser() -> _command.Parser:
         metavar="FILE",
         help="replay an asynchronous run from the list of exchanges that chorale.simulate stored",
     )
+    parser.add_argument(
+        "--connections",
+        choices=["auto", *map(str, range(1, 17))],
+        metavar="N",
+        help="number of chorale's TCP connections to each peer or site: 1 to 16, or `auto` to "
+        "measure how many fill the link (default: CHORALE_CONNECTIONS, or 1)",
+    )
     parser.add_shared_options()
     _add_site_options(parser)
     return parser
@@ -144,6 +151,8 @@ def _prepare(options: argparse.Namespace) -> Callable[[], None]:
     sites = _sites_of(options)
     if sites:
         os.environ.pop("CHORALE_METHOD", None)  # It must not apply within the site.
+    if options.connections:
+        os.environ["CHORALE_CONNECTIONS"] = options.connections
     _command.require("torch")
     # These modules import torch, which --help must not need.
     from ._training import _launcher

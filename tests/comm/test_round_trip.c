@@ -22,12 +22,24 @@ Test(round_trip, only_a_connection_has_one)
     (void)close(server);
 }
 
+static size_t window_bytes(double round_trip_s, int workers)
+{
+    struct fabric_choice choice = *fabric_named("net");
+    fabric_tune_for_links(&choice, round_trip_s, workers);
+    cr_expect_eq(choice.segment, 128u << 10, "compressed results depend on the segment size");
+    return choice.window * choice.segment;
+}
+
 Test(round_trip, a_long_or_unknown_one_keeps_the_large_window)
 {
-    const double seconds[] = {20e-6, 1e-3, 0.1, (double)INFINITY};
-    for (size_t i = 0; i < sizeof seconds / sizeof seconds[0]; i++) {
-        struct fabric_choice choice = *fabric_named("net");
-        fabric_tune_for_links(&choice, seconds[i]);
-        cr_expect_eq(choice.window * choice.segment, i == 0 ? 1u << 20 : 4u << 20);
-    }
+    cr_expect_eq(window_bytes(20e-6, 3), 1u << 20);
+    cr_expect_eq(window_bytes(1e-3, 3), 4u << 20);
+    cr_expect_eq(window_bytes((double)INFINITY, 3), 4u << 20);
+}
+
+Test(round_trip, a_long_path_gets_a_window_for_10_gigabits_within_a_limit_on_memory)
+{
+    cr_expect_geq(window_bytes(0.01, 3), 12500000);
+    cr_expect_geq(window_bytes(0.1, 3), 125000000);
+    cr_expect_leq(127 * window_bytes(0.1, 128), 1u << 30);
 }

@@ -20,6 +20,7 @@
 #include "comm/collective/comm.h"
 #include "comm/library/chorale.h"
 #include "comm/live/ledger.h"
+#include "comm/transport/sockets.h"
 
 enum { SITE_MESSAGE_BYTES = 1024 };
 
@@ -74,7 +75,8 @@ struct chorale_site {
     bool has_thread;
     pid_t pid; /* of the process that has opened it */
     LIST_ENTRY(chorale_site) link;
-    atomic_int leaders_port; /* the first port of the present generation's leader, or 0 */
+    atomic_int leaders_port;       /* the first port of the present generation's leader, or 0 */
+    const struct sockets *sockets; /* of its transport, or NULL; only site_forks.c uses this */
 };
 
 /* ---- site_options.c ---- */
@@ -106,6 +108,7 @@ void *site_run(void *site);
 /* ---- site_forks.c ---- */
 
 void site_watch_forks(chorale_site *site);
+void site_set_sockets(chorale_site *site, const struct sockets *sockets); /* borrowed until the next call */
 void site_ignore_forks(chorale_site *site);
 
 #endif

@@ -42,7 +42,8 @@ static bool belongs_to_a_site(int fd)
 {
     for (chorale_site *site = LIST_FIRST(&process.sites); site != NULL; site = LIST_NEXT(site, link))
         if (is_among(port_of(fd, false), site->job.port) ||
-            is_among(port_of(fd, true), atomic_load(&site->leaders_port)))
+            is_among(port_of(fd, true), atomic_load(&site->leaders_port)) ||
+            (site->sockets != NULL && sockets_include(site->sockets, fd)))
             return true;
     return false;
 }
@@ -82,6 +83,13 @@ void site_watch_forks(chorale_site *site)
     pthread_once(&process.once, install_handlers);
     lock_sites();
     LIST_INSERT_HEAD(&process.sites, site, link);
+    unlock_sites();
+}
+
+void site_set_sockets(chorale_site *site, const struct sockets *sockets)
+{
+    lock_sites();
+    site->sockets = sockets;
     unlock_sites();
 }
 

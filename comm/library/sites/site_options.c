@@ -168,6 +168,7 @@ enum status site_read_options(const chorale_site_options *options, chorale_site 
     if (site->has_start_note)
         memcpy(site->start_note, options->start_note, sizeof site->start_note);
     TRY(read_times(options, site));
+    TRY(fabric_parse_connections(NULL, &(unsigned){0}));
     TRY(read_secret(options->token, site));
     TRY(read_peers(options->peers != NULL ? options->peers : "", site));
     TRY(read_own_address(options->listen != NULL ? options->listen : "", site));

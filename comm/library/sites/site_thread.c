@@ -24,6 +24,7 @@ struct runner {
     bool caller_hangs;
     int donor; /* of a join that the caller has not been told of, or -1 */
     uint64_t bytes_sent;
+    atomic_uint measured_connections;
     uint64_t members, progress; /* when the latest generation began */
     int fruitless;              /* the generations in a row that had those values */
 };
@@ -191,12 +192,15 @@ static enum status found_if_new(struct runner *runner)
     return STATUS_OK;
 }
 
-static enum status open_comm(struct job *job, struct comm **comm)
+static enum status open_comm(struct runner *runner, struct comm **comm)
 {
+    struct job *job = runner->job;
     struct comm_request request = {.job = job, .deadline = job_deadline(job)};
-    const struct fabric_request fabric = {.job = job, .name = "tcp"};
+    const struct fabric_request fabric = {.job = job, .name = "tcp", .measured = &runner->measured_connections};
     TRY(job_size(job) == 1 ? solo_open(&request.transport) : fabric_open(&fabric, &request.transport));
-    return comm_open(&request, comm);
+    TRY(comm_open(&request, comm));
+    site_set_sockets(runner->site, request.transport->sockets);
+    return STATUS_OK;
 }
 
 static enum status open_generation(struct runner *runner, struct generation *generation)
@@ -206,7 +210,7 @@ static enum status open_generation(struct runner *runner, struct generation *gen
     bool undoes = false;
     atomic_store(&site->leaders_port, job_leaders_port(job));
     note_wait(site, "the sites to connect");
-    TRY(open_comm(job, &generation->comm));
+    TRY(open_comm(runner, &generation->comm));
     TRY(found_if_new(runner));
     const enum status status = ledger_regroup(site->ledger, job, site->method.plan, &undoes);
     if (undoes)
@@ -236,6 +240,7 @@ static void close_generation(chorale_site *site, struct generation *generation)
     matchmaker_destroy(generation->matchmaker);
     ledger_disconnect(site->ledger);
     star_close(&generation->star);
+    site_set_sockets(site, NULL);
     comm_close(generation->comm);
 }
 

@@ -1,6 +1,6 @@
 /* fabric.c - the transport on libfabric: reliable datagram endpoints with tagged messages.
  *
- * It uses one endpoint, one completion queue, manual progress and FI_THREAD_DOMAIN. libfabric does not detect dead
+ * It uses one endpoint per connection, one completion queue, manual progress and FI_THREAD_DOMAIN. libfabric does not detect dead
  * peers; posts to them return FI_EAGAIN forever. */
 #include <assert.h>
 #include <errno.h>
@@ -117,7 +117,7 @@ static enum status send_a_copy(struct fabric *fabric, int peer, uint64_t tag, co
     struct send_copy *copy = NULL;
     TRY(copy_take(fabric, transfer->bytes, &copy));
     memcpy(copy->data, data, transfer->bytes);
-    const ssize_t rc = fi_tsend(fabric->endpoint, copy->data, transfer->bytes, NULL, fabric->peers[peer], tag, copy);
+    const ssize_t rc = fi_tsend(fabric->endpoint[0], copy->data, transfer->bytes, NULL, fabric->peers[peer], tag, copy);
     if (rc == 0)
         copy->original = transfer;
     return posted(fabric, rc, "send to", peer);
@@ -135,6 +135,33 @@ static struct transfer *transfer_of(const struct fabric *fabric, void *context)
     return transfer;
 }
 
+/* Take the connection that has carried the fewest bytes. A post fails with FI_EAGAIN until its connection is
+ * established, so trying all such connections opens them at the same time. */
+static ssize_t send_over_tcp(struct fabric *fabric, int peer, uint64_t tag, const void *data, struct transfer *transfer)
+{
+    struct fabric_link *link = &fabric->links[peer];
+    const bool spreads = fabric->transport.connections > 1 && transfer->connections > 1;
+    const unsigned count = spreads ? transfer->connections : 1;
+    uint64_t least = UINT64_MAX;
+    ssize_t rc = -FI_EAGAIN;
+    assert(count <= fabric->transport.connections);
+    for (unsigned k = 0; k < count; k++)
+        least = link->lead[k] < least ? link->lead[k] : least;
+    for (unsigned k = 0; spreads && k < count; k++)
+        link->lead[k] -= least;
+    for (unsigned k = 0; k < count && rc == -FI_EAGAIN; k++) {
+        if (spreads && link->lead[k] > 0)
+            continue;
+        rc = fi_tsend(fabric->endpoint[k], data, transfer->bytes, NULL, fabric->peers[peer], tag, transfer);
+        if (rc != 0)
+            continue;
+        link->lead[k] += spreads ? transfer->bytes : 0;
+        fabric->has_new_connection |= (link->used >> k & 1) == 0;
+        link->used |= UINT32_C(1) << k;
+    }
+    return rc;
+}
+
 static enum status fabric_send(struct transport *transport, int peer, uint64_t tag, const void *data, size_t bytes,
                                struct transfer *transfer)
 {
@@ -143,7 +170,9 @@ static enum status fabric_send(struct transport *transport, int peer, uint64_t t
     if (peer == TRANSPORT_ANY)
         return fail(STATUS_USAGE, "%s: a send needs one peer as its destination, not TRANSPORT_ANY", fabric->name);
     transfer->bytes = bytes; /* libfabric does not report the length when a send completes */
-    const ssize_t rc = fi_tsend(fabric->endpoint, data, bytes, NULL, fabric->peers[peer], tag, transfer);
+    if (fabric->links != NULL)
+        return posted(fabric, send_over_tcp(fabric, peer, tag, data, transfer), "send to", peer);
+    const ssize_t rc = fi_tsend(fabric->endpoint[0], data, bytes, NULL, fabric->peers[peer], tag, transfer);
     if (rc == -EFAULT && fabric->family == FAMILY_DEVICE)
         return send_a_copy(fabric, peer, tag, data, transfer);
     return posted(fabric, rc, "send to", peer);
@@ -155,7 +184,7 @@ static enum status fabric_receive(struct transport *transport, int peer, uint64_
     struct fabric *fabric = (struct fabric *)transport;
     TRY(check_post(fabric, peer, tag | ignore, bytes));
     fi_addr_t from = peer == TRANSPORT_ANY ? FI_ADDR_UNSPEC : fabric->peers[peer];
-    return posted(fabric, fi_trecv(fabric->endpoint, data, bytes, NULL, from, tag, ignore, transfer), "receive from",
+    return posted(fabric, fi_trecv(fabric->endpoint[0], data, bytes, NULL, from, tag, ignore, transfer), "receive from",
                   peer);
 }
 
@@ -209,6 +238,9 @@ static enum status fabric_progress(struct transport *transport, struct transfer 
 {
     struct fabric *fabric = (struct fabric *)transport;
     *count = 0;
+    if (fabric->has_new_connection && fabric->keepalive_s > 0)
+        sockets_keep_alive(&fabric->sockets, fabric->keepalive_s);
+    fabric->has_new_connection = false;
     if (fabric->stash_full && limit > 0) {
         fabric->stash_full = false;
         done[(*count)++] = completed(fabric, &fabric->stashed);
@@ -259,7 +291,7 @@ static void fabric_cancel(struct transport *transport, struct transfer *transfer
 {
     struct fabric *fabric = (struct fabric *)transport;
     const uint64_t due = deadline_after(CANCEL_SECONDS);
-    while (fi_cancel(&fabric->endpoint->fid, transfer) == -FI_EAGAIN && !deadline_passed(due))
+    while (fi_cancel(&fabric->endpoint[0]->fid, transfer) == -FI_EAGAIN && !deadline_passed(due))
         (void)fi_cq_read(fabric->cq, NULL, 0);
 }
 
@@ -281,6 +313,8 @@ static void fabric_describe(const struct transport *transport, struct text *text
         text_addf(text, ", %s%s%s", end->address, end->adapter[0] != '\0' ? " on " : "", end->adapter);
     if (transport->adapters != NULL && (end->address[0] == '\0' || strcmp(transport->adapters, end->adapter) != 0))
         text_addf(text, ", adapters %s", transport->adapters);
+    if (transport->connections > 1)
+        text_addf(text, ", %u connections per peer", transport->connections);
     if (fabric->without[0] != '\0')
         text_addf(text, " (no %s)", fabric->without);
     if (transport->passed_over != NULL)
@@ -295,13 +329,23 @@ static void fid_close(struct fid *fid)
 
 #define FID(object) ((object) != NULL ? &(object)->fid : NULL)
 
+void fabric_close_endpoints(struct fabric *fabric, unsigned kept)
+{
+    while (fabric->transport.connections > kept) {
+        const unsigned last = --fabric->transport.connections;
+        fid_close(FID(fabric->endpoint[last]));
+        fabric->endpoint[last] = NULL;
+        memset(&fabric->sockets.own[last], 0, sizeof fabric->sockets.own[last]);
+    }
+}
+
 static void fabric_close(struct transport *transport)
 {
     if (transport == NULL)
         return;
     struct fabric *fabric = (struct fabric *)transport;
     node_close(transport->node);
-    fid_close(FID(fabric->endpoint));
+    fabric_close_endpoints(fabric, 0);
     fid_close(FID(fabric->cq));
     fid_close(FID(fabric->av));
     fid_close(FID(fabric->domain));
@@ -314,6 +358,7 @@ static void fabric_close(struct transport *transport)
     }
     text_release(&fabric->adapters);
     text_release(&fabric->passed_over);
+    region_release(&fabric->memory);
     free(fabric->probe);
     free(fabric->ends);
     free(fabric->peers);

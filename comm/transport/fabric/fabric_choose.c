@@ -13,10 +13,11 @@
 /* Facts about one worker's host that are known before libfabric's first query. */
 struct host_facts {
     struct host_identity identity;
-    uint64_t shared_memory; /* free bytes in /dev/shm */
-    uint64_t may_write;     /* `ulimit -f` allows a file of TRANSPORT_SHM_BYTES */
-    uint64_t has_key;       /* `key` is in use in this process, not just a proposal */
-    double round_trip_s;    /* to the control server */
+    uint64_t shared_memory;         /* free bytes in /dev/shm */
+    uint64_t may_write;             /* `ulimit -f` allows a file of TRANSPORT_SHM_BYTES */
+    uint64_t has_key;               /* `key` is in use in this process, not just a proposal */
+    double round_trip_s;            /* to the control server */
+    unsigned connections, measured; /* see struct fabric_request */
     char key[FABRIC_KEY_BYTES];
     char unloaded[224]; /* why libfabric could not be loaded, or "" */
 };
@@ -35,6 +36,7 @@ struct survey {
     bool all_net;     /* all workers have the `net` provider; false if the request rules out TCP */
     uint64_t shared_memory;
     double round_trip_s; /* the longest */
+    int workers;
     struct rank_names names;
 };
 
@@ -50,8 +52,12 @@ static void agree_on_key(const struct job *job, const struct host_facts *all)
 
 static void survey_read(const struct host_facts *all, int size, struct survey *result)
 {
-    *result = (struct survey){
-        .without_shm = -1, .limited = -1, .elsewhere = -1, .one_network = true, .shared_memory = all[0].shared_memory};
+    *result = (struct survey){.workers = size,
+                              .without_shm = -1,
+                              .limited = -1,
+                              .elsewhere = -1,
+                              .one_network = true,
+                              .shared_memory = all[0].shared_memory};
     for (int i = size - 1; i >= 0; i--) {
         if (!all[i].may_write)
             result->limited = i;
@@ -66,12 +72,31 @@ static void survey_read(const struct host_facts *all, int size, struct survey *r
     }
 }
 
-static enum status survey_hosts(struct job *job, struct libfabric *fi, struct survey *result)
+static void plan_connections(const struct host_facts *all, int size, struct fabric_plan *plan)
 {
+    bool is_measured = false;
+    plan->connections = 1;
+    for (const struct host_facts *host = all; host < all + size; host++) {
+        plan->measures |= host->connections == CONNECTIONS_AUTO;
+        is_measured |= host->measured > 0;
+    }
+    for (const struct host_facts *host = all; host < all + size; host++) {
+        const unsigned wanted = plan->measures && host->measured > 0 ? host->measured : host->connections;
+        if (wanted > plan->connections)
+            plan->connections = wanted;
+    }
+    plan->measures = plan->measures && !is_measured;
+}
+
+static enum status survey_hosts(const struct fabric_request *request, struct fabric_plan *plan, struct survey *result)
+{
+    struct job *job = request->job;
     const int size = job_size(job);
     struct host_facts mine = {.shared_memory = host_shared_memory(), .may_write = host_may_write(TRANSPORT_SHM_BYTES)};
     struct host_facts *all;
-    if (fabric_load(job, fi) < 0)
+    TRY(fabric_parse_connections(request->connections, &mine.connections));
+    mine.measured = request->measured != NULL ? atomic_load(request->measured) : 0;
+    if (fabric_load(job, &plan->fi) < 0)
         (void)snprintf(mine.unloaded, sizeof mine.unloaded, "%s", status_message());
     mine.has_key = fabric_propose_key(mine.key);
     mine.round_trip_s = job_round_trip(job);
@@ -85,6 +110,7 @@ static enum status survey_hosts(struct job *job, struct libfabric *fi, struct su
     if (status == STATUS_OK) {
         agree_on_key(job, all);
         survey_read(all, size, result);
+        plan_connections(all, size, plan);
         result->names = job_names(job);
     }
     free(all);
@@ -167,7 +193,7 @@ static void plan_add(struct fabric_plan *plan, const struct survey *survey, cons
         choice.name = name;
     }
     if (!survey->one_network)
-        fabric_tune_for_links(&choice, survey->round_trip_s);
+        fabric_tune_for_links(&choice, survey->round_trip_s, survey->workers);
     choice.with_node = choice.with_node || with_node;
     plan->choice[plan->choices++] = choice;
 }
@@ -197,7 +223,7 @@ enum status fabric_choose(const struct fabric_request *request, struct fabric_pl
     if (name[0] == '\0' && (with_node || !raw))
         return fabric_unknown(name);
     const bool shm = choice_of(name, raw).family == FAMILY_SHARED_MEMORY;
-    TRY(survey_hosts(request->job, &plan->fi, &survey));
+    TRY(survey_hosts(request, plan, &survey));
     TRY(survey_offers(request->job, &plan->fi, shm || (plan->automatic && survey.elsewhere < 0),
                       plan->automatic || (!raw && strcmp(name, "tcp") == 0), &survey));
     plan->one_network = survey.one_network;

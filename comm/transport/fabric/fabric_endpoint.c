@@ -86,7 +86,7 @@ static enum status provider_find(struct fabric *fabric, const char *source)
 static void use_port(struct fi_info *info, int port)
 {
     const struct sockaddr *address = info->src_addr;
-    if (port == 0 || address == NULL)
+    if (address == NULL)
         return;
     if (address->sa_family == AF_INET)
         ((struct sockaddr_in *)info->src_addr)->sin_port = htons((uint16_t)port);
@@ -129,6 +129,22 @@ static enum status queue_open(struct fabric *fabric)
     return opened(fabric, fi_cq_open(fabric->domain, &attr, &fabric->cq, NULL), "completion queue");
 }
 
+enum status fabric_add_endpoint(struct fabric *fabric)
+{
+    const unsigned k = fabric->transport.connections++;
+    struct fid_ep **endpoint = &fabric->endpoint[k];
+    size_t bytes = sizeof fabric->sockets.own[k];
+    if (k > 0)
+        use_port(fabric->info, 0); /* Nobody connects to this one. */
+    TRY(opened(fabric, fi_endpoint(fabric->domain, fabric->info, endpoint, NULL), "endpoint"));
+    TRY(opened(fabric, fi_ep_bind(*endpoint, &fabric->av->fid, 0), "endpoint's address table"));
+    TRY(opened(fabric, fi_ep_bind(*endpoint, &fabric->cq->fid, FI_TRANSMIT | FI_RECV), "endpoint's queue"));
+    TRY(opened(fabric, fi_enable(*endpoint), "endpoint for use"));
+    if (fabric->links == NULL)
+        return STATUS_OK;
+    return opened(fabric, fi_getname(&(*endpoint)->fid, &fabric->sockets.own[k], &bytes), "endpoint's address");
+}
+
 static enum status endpoint_open(struct fabric *fabric)
 {
     const enum fi_av_type type = fabric->info->domain_attr->av_type;
@@ -138,10 +154,7 @@ static enum status endpoint_open(struct fabric *fabric)
     TRY(opened(fabric, fi_domain(fabric->fabric, fabric->info, &fabric->domain, NULL), "domain"));
     TRY(opened(fabric, fi_av_open(fabric->domain, &attr, &fabric->av, NULL), "address table"));
     TRY(queue_open(fabric));
-    TRY(opened(fabric, fi_endpoint(fabric->domain, fabric->info, &fabric->endpoint, NULL), "endpoint"));
-    TRY(opened(fabric, fi_ep_bind(fabric->endpoint, &fabric->av->fid, 0), "endpoint's address table"));
-    TRY(opened(fabric, fi_ep_bind(fabric->endpoint, &fabric->cq->fid, FI_TRANSMIT | FI_RECV), "endpoint's queue"));
-    return opened(fabric, fi_enable(fabric->endpoint), "endpoint for use");
+    return fabric_add_endpoint(fabric);
 }
 
 static enum status address_read(struct fabric *fabric, const char *source, struct address_record *record)
@@ -149,7 +162,7 @@ static enum status address_read(struct fabric *fabric, const char *source, struc
     struct fabric_end *end = &record->end;
     const char *domain = fabric->info->domain_attr->name;
     size_t length = sizeof record->name;
-    TRY(opened(fabric, fi_getname(&fabric->endpoint->fid, record->name, &length), "endpoint's address"));
+    TRY(opened(fabric, fi_getname(&fabric->endpoint[0]->fid, record->name, &length), "endpoint's address"));
     if (length > sizeof record->name)
         return fail(STATUS_INTERNAL, "%s: the endpoint address of %zu bytes is too long", fabric->name, length);
     record->length = length;
@@ -184,7 +197,7 @@ static enum status open_local(struct fabric *fabric, const struct fabric_request
         fabric_raise_memlock();
     else
         TRY(provider_find(fabric, source));
-    if (fabric->family == FAMILY_IP)
+    if (fabric->family == FAMILY_IP && job_port(request->job, JOB_DATA_PORT) != 0)
         use_port(fabric->info, job_port(request->job, JOB_DATA_PORT));
     TRY(check_tag_width(fabric));
     queue_limits(fabric);
@@ -247,11 +260,23 @@ static enum status exchange_addresses(struct fabric *fabric, struct job *job, co
     TRY(NEW(records, (size_t)size));
     TRY_TO(done, job_allgather(job, mine, sizeof *mine, records));
     ends_keep(fabric, records);
+    for (int peer = 0; peer < fabric->sockets.peers; peer++)
+        memcpy(&fabric->sockets.peer[peer], records[peer].name, sizeof(union socket_address));
     fabric->cma = fabric->family == FAMILY_SHARED_MEMORY && memory_readable(&records[(rank + 1) % size]);
     status = fabric_agree(job, peers_insert(fabric, records), verdict);
 done:
     free(records);
     return status;
+}
+
+static enum status prepare_tcp(struct fabric *fabric, struct job *job, const struct fabric_plan *plan)
+{
+    TRY(NEW_IN(&fabric->memory, fabric->links, (size_t)job_size(job)));
+    TRY(NEW_IN(&fabric->memory, fabric->sockets.peer, (size_t)job_size(job)));
+    fabric->sockets.peers = job_size(job);
+    fabric->transport.sockets = &fabric->sockets;
+    fabric->keepalive_s = plan->one_network ? 0 : job_deadline(job);
+    return STATUS_OK;
 }
 
 static enum status fabric_create(struct job *job, const struct fabric_plan *plan, const struct fabric_choice *choice,
@@ -278,6 +303,9 @@ static enum status fabric_create(struct job *job, const struct fabric_plan *plan
                                            .segment = choice->segment,
                                            .window = choice->window,
                                            .ahead = choice->ahead};
+    const bool is_tcp = choice->family == FAMILY_IP && (choice->traits & FABRIC_IN_KERNEL);
+    if (is_tcp)
+        TRY(prepare_tcp(fabric, job, plan));
     TRY(NEW(fabric->ends, (size_t)job_size(job)));
     return NEW(fabric->peers, (size_t)job_size(job));
 }

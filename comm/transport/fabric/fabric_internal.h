@@ -2,6 +2,7 @@
  *
  *   fabric_open.c                   tries the candidates in turn
  *   fabric_choose.c                 lists the candidates for a request
+ *   fabric_connections.c            adds TCP connections, and measures how many are needed
  *   fabric_endpoint.c               opens one candidate on all workers
  *   fabric_adapter.c, _reach.c      choose each worker's RDMA adapter or IP address
  *   fabric_idle.c                   finds the unused adapters that would make the job faster
@@ -22,6 +23,7 @@
 #include "base/memory.h"
 #include "comm/machine/host.h"
 #include "comm/transport/node.h"
+#include "comm/transport/sockets.h"
 #include "comm/transport/transport.h"
 
 #define FABRIC_NAME_BYTES 64
@@ -76,8 +78,10 @@ struct fabric_plan {
     struct fabric_choice choice[FABRIC_CANDIDATES];
     size_t choices;
     bool automatic;
-    bool one_network;  /* all workers reach each other on the loopback interface */
-    char without[200]; /* why --transport=auto did not choose shm for a single-host job, or "" */
+    unsigned connections; /* per peer, over TCP */
+    bool measures;        /* whether more are needed */
+    bool one_network;     /* all workers reach each other on the loopback interface */
+    char without[200];    /* why --transport=auto did not choose shm for a single-host job, or "" */
 };
 
 /* The outcome of a step, equal on all workers. Functions that fill a verdict return an error only if the job itself has
@@ -138,6 +142,12 @@ struct fabric_end {
     char address[HOST_ADDRESS_BYTES]; /* "" if the provider has no IP address */
 };
 
+/* The TCP connections to one peer. */
+struct fabric_link {
+    uint64_t lead[CONNECTIONS_MOST]; /* the bytes by which each is ahead of the least used one */
+    uint32_t used;                   /* a bit for each that has taken a message */
+};
+
 struct fabric {
     struct transport transport; /* must be first */
     struct libfabric fi;
@@ -157,7 +167,12 @@ struct fabric {
     struct fid_domain *domain;
     struct fid_av *av;
     struct fid_cq *cq;
-    struct fid_ep *endpoint;
+    struct fid_ep *endpoint[CONNECTIONS_MOST]; /* only the first one receives */
+    struct region memory;                      /* outlives the endpoints */
+    struct sockets sockets;
+    struct fabric_link *links;         /* by rank; NULL without TCP */
+    double keepalive_s;                /* the job's deadline, or 0 if all connections stay within this host */
+    bool has_new_connection;           /* which has no keepalive yet */
     fi_addr_t *peers;                  /* by rank */
     struct fi_cq_tagged_entry stashed; /* a completion that wait() read, kept for progress() */
     bool stash_full;
@@ -166,6 +181,9 @@ struct fabric {
 };
 
 extern const struct transport_ops fabric_ops;
+/* Open one more endpoint for sending, or close all but the first `kept`. Both update transport.connections. */
+enum status fabric_add_endpoint(struct fabric *fabric) MUST_CHECK;
+void fabric_close_endpoints(struct fabric *fabric, unsigned kept);
 
 /* ---- fabric_load.c ---- */
 
@@ -189,7 +207,7 @@ struct fabric_choice fabric_raw(const char *provider);
 /* Return the settings of libfabric's plain TCP provider, which is `net` before version 1.18. */
 struct fabric_choice fabric_plain_tcp(const struct libfabric *fi);
 /* Adapt a choice to sockets between hosts, whose longest round trip to the control server takes `round_trip_s`. */
-void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s);
+void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s, int workers);
 enum status fabric_unknown(const char *name); /* returns STATUS_USAGE and suggests a name */
 /* Call fi_getinfo() for a provider and an optional source address. If nothing matches, this succeeds with an empty list.
  * Release the list with fi_freeinfo(). */
@@ -222,6 +240,9 @@ enum status fabric_choose(const struct fabric_request *request, struct fabric_pl
 enum status fabric_connect(const struct fabric_request *request, const struct fabric_plan *plan,
                            const struct fabric_choice *choice, struct fabric_trial *trial, struct fabric **fabric,
                            struct fabric_verdict *verdict) MUST_CHECK;
+/* Give a connected TCP transport the connections of the plan, and a window that suits them. */
+enum status fabric_add_connections(struct fabric *fabric, const struct fabric_request *request,
+                                   const struct fabric_plan *plan) MUST_CHECK;
 /* Set fabric->info to this worker's adapter. If `strict` is false, an interface without an adapter is ignored. */
 enum status fabric_take_adapter(struct fabric *fabric, const struct fabric_request *request, bool strict,
                                 struct fabric_trial *trial, struct fabric_verdict *verdict) MUST_CHECK;

@@ -67,6 +67,7 @@ static void node_settle(struct fabric *fabric, const struct layout *layout, cons
         (void)snprintf(fabric->name, sizeof fabric->name, "shm");
         fabric->transport.segment = 0;
         fabric->transport.window = fabric->transport.ahead = 0;
+        fabric_close_endpoints(fabric, 1);
     }
 }
 

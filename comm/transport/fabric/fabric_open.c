@@ -157,6 +157,7 @@ static enum status try_all(const struct fabric_request *request, const struct fa
         TRY(try_candidate(request, plan, i, passed, fabric, &verdict));
         if (*fabric != NULL) {
             passed->slows |= adapter_failed && plan->choice[i].family == FAMILY_IP;
+            TRY(fabric_add_connections(*fabric, request, plan));
             return plan->choice[i].with_node ? fabric_add_node(*fabric, request->job) : STATUS_OK;
         }
         if (last)
@@ -204,6 +205,7 @@ static bool may_skip_libfabric(const struct fabric_request *request)
 
 enum status fabric_open(const struct fabric_request *request, struct transport **transport)
 {
+    TRY(fabric_parse_connections(request->connections, &(unsigned){0}));
     const enum status status = may_skip_libfabric(request) ? fabric_open_node(request, transport) : STATUS_AGAIN;
     return status == STATUS_AGAIN ? open_libfabric(request, transport) : status;
 }

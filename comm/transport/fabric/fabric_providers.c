@@ -1,9 +1,11 @@
 /* fabric_providers.c - what we know about each provider, and the query that asks libfabric for one. */
 #include <arpa/inet.h>
+#include <math.h>
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/progression.h"
 #include "base/memory.h"
 #include "comm/transport/fabric/fabric_internal.h"
 #include "comm/transport/wire.h"
@@ -25,12 +27,16 @@
  * final segment of 1 MiB (experiments/bench/link.sh). */
 #define LINK_SEGMENT ((size_t)128 << 10)
 #define LINK_WINDOW 32
-#define LINK_AHEAD 2 /* limit on sends in flight per peer, so that control messages don't queue behind much data */
+#define LINK_AHEAD 2 /* sends in flight per connection; control messages would queue behind more */
 
 /* Data beyond what a round trip needs only waits in queues, where it delays the acknowledgements of the other direction.
  * This window of 1 MiB lasts for this round trip at 80 Gbit/s, which is more than one TCP connection carries. */
 #define NEAR_WINDOW 8
 #define NEAR_SECONDS 100e-6
+
+/* A long path gets a window for this rate. Two workers can be twice as far from each other as from the control server. */
+#define FAR_BYTES_PER_S (2 * 1.25e9)
+#define FAR_SEGMENTS 8192 /* Each posted segment can need a buffer, so the windows for all peers share 1 GiB. */
 
 /* Up to this size an eager copy is cheaper than a rendezvous, which costs a round trip and wakes both ends. */
 #define NET_EAGER (((size_t)64 << 10) + WIRE_HEADER_BYTES)
@@ -107,12 +113,23 @@ struct fabric_choice fabric_plain_tcp(const struct libfabric *fi)
     return choice;
 }
 
-void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s)
+static unsigned link_window(double round_trip_s, int workers)
+{
+    if (round_trip_s <= NEAR_SECONDS)
+        return NEAR_WINDOW;
+    if (!isfinite(round_trip_s))
+        return LINK_WINDOW;
+    const double needed = ceil(round_trip_s * FAR_BYTES_PER_S / LINK_SEGMENT);
+    const double most = fmin(PROGRESSION_WINDOW_MOST, (double)FAR_SEGMENTS / workers);
+    return (unsigned)fmax(LINK_WINDOW, fmin(needed, most));
+}
+
+void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s, int workers)
 {
     if (choice->family != FAMILY_IP || choice->segment == 0)
         return;
     choice->segment = LINK_SEGMENT;
-    choice->window = round_trip_s <= NEAR_SECONDS ? NEAR_WINDOW : LINK_WINDOW;
+    choice->window = link_window(round_trip_s, workers);
     choice->ahead = LINK_AHEAD;
 }
 
