@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/progression.h"
 #include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/formats/csv.h"
@@ -17,6 +18,7 @@
 #include "cli/common/workload.h"
 #include "cli/train/times.h"
 #include "sim/advice/advice.h"
+#include "sim/advice/estimate.h"
 #include "sim/platform/nccl_mpi.h"
 #include "sim/work.h"
 
@@ -109,7 +111,7 @@ static const struct option options_table[] = {
      .type = OPTION_INT,
      .default_text = "4",
      .min = 1,
-     .max = 64,
+     .max = PROGRESSION_WINDOW_MOST,
      .help = "pre-posted receives per peer and lane (a lane is like an NCCL channel)"},
     {.key = "wire",
      .group = "exchange",
@@ -137,6 +139,7 @@ static const struct option options_table[] = {
 
 enum { TARGETS_MOST = 32 };
 #define MUCH_BETTER 0.9
+enum { ESTIMATED_FROM = 512 }; /* workers; simulating a hint would take far longer than the user's own rows */
 
 struct run {
     const struct option_values *options;
@@ -219,20 +222,48 @@ static void note_drift(struct run *run, const char *name)
     text_release(&line);
 }
 
+static void note_if_better(struct run *run, const struct candidate *way, const char *verb, double step_s,
+                           double efficiency)
+{
+    if (step_s >= MUCH_BETTER * run->hinted_s)
+        return;
+    text_addf(&run->notes, "# on %d workers, --method=%s --bucket=", run->hinted, way->spec);
+    bucket_describe(way->bucket, &run->notes);
+    text_addf(&run->notes, " is exact too and %s %.2f ms (efficiency %.2f): chorale plan ranks all choices\n", verb,
+              step_s * 1e3, efficiency);
+}
+
+static enum status note_best_estimate(struct run *run, const struct advice_request *request)
+{
+    struct candidates list = {0};
+    const enum status status = candidates_list(request, &list);
+    const struct candidate *best = NULL;
+    for (size_t i = 0; status >= 0 && i < list.count; i++)
+        if (list.row[i].baseline && (best == NULL || list.row[i].estimate_s < best->estimate_s))
+            best = &list.row[i];
+    if (best != NULL)
+        note_if_better(run, best, "by its closed form takes", best->estimate_s, run->compute_s / best->estimate_s);
+    free(list.row);
+    return status;
+}
+
+static enum status note_best_simulated(struct run *run, const struct advice_request *request)
+{
+    struct advice advice;
+    const enum status status = advice_exact(request, true, &advice);
+    const struct candidate *best = advice.exact.row;
+    if (status >= 0)
+        note_if_better(run, best, "takes", best->result.step_s, best->result.efficiency);
+    advice_release(&advice);
+    return status;
+}
+
 /* Name a much faster way of exact training than the fastest row on the most workers. */
 static enum status note_better(struct run *run, const struct sim_train_request *request)
 {
-    struct advice advice;
     const struct advice_request wanted = {.train = *request, .from_gpu = workload_is_on_gpu(&run->model)};
-    const enum status status = advice_exact(&wanted, true, &advice);
-    const struct candidate *best = advice.exact.row;
-    if (status >= 0 && best->result.step_s < MUCH_BETTER * run->hinted_s) {
-        text_addf(&run->notes, "# on %d workers, --method=%s --bucket=", request->workers, best->spec);
-        bucket_describe(best->bucket, &run->notes);
-        text_addf(&run->notes, " is exact too and takes %.2f ms (efficiency %.2f): chorale plan ranks all choices\n",
-                  best->result.step_s * 1e3, best->result.efficiency);
-    }
-    advice_release(&advice);
+    const enum status status =
+        request->workers >= ESTIMATED_FROM ? note_best_estimate(run, &wanted) : note_best_simulated(run, &wanted);
     return status == STATUS_REFUSED ? STATUS_OK : status;
 }
 
@@ -551,7 +582,7 @@ static enum status adjust_costs(const struct option_values *options, struct plat
     platform->measured.charges |= option_flag(options, "library-overhead");
     platform->send_overhead_s = fmax(platform->send_overhead_s, overhead_s);
     platform->receive_overhead_s = fmax(platform->receive_overhead_s, overhead_s);
-    return prediction_set_intra_rate(options, platform);
+    return prediction_set_links(options, platform);
 }
 
 static enum status read_files(struct run *run)

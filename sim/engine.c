@@ -17,6 +17,7 @@
 #include "algos/interpreter/routes.h"
 #include "base/event_queue.h"
 #include "base/memory.h"
+#include "sim/flows.h"
 
 #define NONE UINT32_MAX
 #define DESCRIBED_OPS 4
@@ -42,6 +43,7 @@ struct flight {
     uint32_t channel; /* sends and receives only: index into engine->channel */
     uint32_t next;    /* link in a channel's queue or in the free list */
     double ready_s;   /* SEND: time when the send overhead ends */
+    double passed_s;  /* SEND: the end that flows.h allows, or 0 */
     uint32_t number;  /* SEND: sequence number within its worker */
     uint32_t post;    /* SEND in rendezvous mode: the matching receive, or NONE */
 };
@@ -53,7 +55,8 @@ struct message {
     uint32_t next; /* link in the free list */
     int hop;       /* the one that the head reaches next */
     size_t segment, elements;
-    double tail_s; /* how long after its head the segment's end arrives at that hop */
+    double tail_s;     /* how long after its head the segment's end arrives at that hop */
+    double earliest_s; /* the arrival that flows.h allows */
 };
 
 struct channel {
@@ -75,6 +78,7 @@ struct engine {
     struct region region; /* owns all arrays except those of `routes` and `events` */
     struct worker *worker;
     double *free_s; /* when each resource becomes free; route.h numbers them */
+    struct flows flows;
     struct event_queue events;
 
     struct flight *flight;
@@ -221,14 +225,16 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
     engine->free_s[route.hop[0].resource] = begin_s + occupies_s;
     uint32_t index;
     TRY(message_new(engine, &index));
-    engine->message[index] = (struct message){.channel = flight->channel,
-                                              .round = flight->action.op.round,
-                                              .post = post,
-                                              .next = NONE,
-                                              .hop = 1,
-                                              .segment = flight->action.segment,
-                                              .elements = flight->action.src.count,
-                                              .tail_s = occupies_s};
+    engine->message[index] =
+        (struct message){.channel = flight->channel,
+                         .round = flight->action.op.round,
+                         .post = post,
+                         .next = NONE,
+                         .hop = 1,
+                         .segment = flight->action.segment,
+                         .elements = flight->action.src.count,
+                         .tail_s = occupies_s,
+                         .earliest_s = flight->passed_s > 0 ? flight->passed_s + route.latency_s : 0};
     TRY(event_queue_push(&engine->events, begin_s + route.latency_s, flight->action.op.round, EVENT_HEAD, index));
     if (engine->rendezvous || takes_turns(engine, flight) || !ends_unnoticed(engine, &flight->action))
         return push(engine, begin_s + occupies_s, EVENT_COMPLETE, send);
@@ -247,6 +253,17 @@ static double handling_s(const struct engine *engine, const struct action *actio
 {
     const double bytes = bytes_of(engine, action->kind == ACTION_SEND ? &action->src : &action->dst);
     return (begins_message(action) ? overhead_s : 0) + bytes * engine->exchange->encode_s_per_byte;
+}
+
+static enum status book_flow(struct engine *engine, uint32_t send, double from_s)
+{
+    struct flight *flight = &engine->flight[send];
+    const int *node_of = engine->exchange->layout->node_of;
+    flight->passed_s = 0;
+    if (!engine->flows.are_limited || node_of[flight->worker] == node_of[flight->action.op.peer])
+        return STATUS_OK;
+    const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
+    return flows_book(&engine->flows, flight->worker, flight->action.op.peer, bytes, from_s, &flight->passed_s);
 }
 
 static enum status leave(struct engine *engine, uint32_t send, uint32_t post, double from_s)
@@ -280,6 +297,8 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     const double busy_s = handling_s(engine, action, engine->platform->send_overhead_s);
     const double ready_s = busy_s > 0 ? use_processor(engine, worker, now_s, busy_s) : now_s;
     engine->flight[send].ready_s = ready_s;
+    if (!engine->rendezvous)
+        TRY(book_flow(engine, send, ready_s));
     if (takes_turns(engine, &engine->flight[send])) {
         queue_append(engine, &engine->worker[worker].turns, send);
         if (engine->worker[worker].turns.first != send)
@@ -356,11 +375,15 @@ static void worker_done(struct engine *engine, int worker, double now_s)
     struct sim_result *result = engine->result;
     progression_destroy(at->progression);
     at->progression = NULL;
-    result->first_s = engine->unfinished == engine->shape->workers ? now_s : result->first_s;
-    result->time_s = now_s; /* Events are in time order, so this is the latest finish so far. */
+    const double end_s = later(now_s, flows_drained_s(&engine->flows, worker));
+    const bool is_first = engine->unfinished == engine->shape->workers;
+    if (is_first || end_s < result->first_s)
+        result->first_s = end_s;
+    if (is_first || end_s > result->time_s)
+        result->time_s = end_s;
     engine->unfinished--;
     if (engine->exchange->done_s != NULL)
-        engine->exchange->done_s[worker] = now_s;
+        engine->exchange->done_s[worker] = end_s;
 }
 
 /* Start all of this worker's operations that are ready to run. */
@@ -417,7 +440,8 @@ static enum status on_head(struct engine *engine, const struct event *event)
     message->tail_s = later(occupies_s, message->tail_s - (begin_s - event->time_s));
     if (message->hop < route.hops)
         return event_queue_push(&engine->events, begin_s, message->round, EVENT_HEAD, event->record);
-    return event_queue_push(&engine->events, begin_s + message->tail_s, message->round, EVENT_DELIVERED, event->record);
+    const double arrival_s = later(begin_s + message->tail_s, message->earliest_s);
+    return event_queue_push(&engine->events, arrival_s, message->round, EVENT_DELIVERED, event->record);
 }
 
 static enum status on_delivered(struct engine *engine, const struct event *event)
@@ -448,6 +472,7 @@ static enum status handle(struct engine *engine, const struct event *event)
     case EVENT_COMPLETE:
         return on_complete(engine, event);
     case EVENT_LEAVE:
+        TRY(book_flow(engine, event->record, event->time_s));
         return transfer(engine, event->record, engine->flight[event->record].post, event->time_s);
     case EVENT_HEAD:
         return on_head(engine, event);
@@ -477,6 +502,7 @@ static enum status fail_deadlock(const struct engine *engine)
 static enum status engine_create(struct engine *engine)
 {
     TRY(NEW_IN(&engine->region, engine->worker, (size_t)engine->shape->workers));
+    TRY(flows_init(&engine->flows, &engine->exchange->limits, engine->shape->workers));
     engine->free_s = engine->request->port_free_s;
     if (engine->free_s == NULL)
         TRY(NEW_IN(&engine->region, engine->free_s, sim_resources(engine->platform, engine->exchange->layout)));
@@ -489,6 +515,7 @@ static void engine_release(struct engine *engine)
         progression_destroy(engine->worker[r].progression);
     event_queue_release(&engine->events);
     region_release(&engine->region);
+    flows_release(&engine->flows);
     routes_release(&engine->routes);
 }
 

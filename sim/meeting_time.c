@@ -132,6 +132,8 @@ static void add_copies(const struct training *training, const struct meetings_en
         struct sim_route route;
         double wire_s = 0;
         route_find(exchange.request, exchange.layout, entry->source, to->rank, &route);
+        if (route.leaves_node)
+            wire_s = (double)bytes * limits_s_per_byte(&platform->limits);
         for (int h = 0; h < route.hops; h++)
             wire_s = fmax(wire_s, hop_occupies_s(&exchange, &route.hop[h], 0, (double)bytes));
         cost->time_s += platform->send_overhead_s + route.latency_s + wire_s + platform->receive_overhead_s;

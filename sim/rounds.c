@@ -10,6 +10,7 @@
 #include <math.h>
 
 #include "base/memory.h"
+#include "sim/flows.h"
 
 enum {
     PAST = 128,      /* ops of a worker that are kept; twice the lookahead */
@@ -42,6 +43,7 @@ struct item {
 
 struct transit {
     double head_s, occupies_s;
+    double earliest_s; /* the arrival that flows.h allows, or 0 */
 };
 
 /* An op whose times are known. */
@@ -78,7 +80,8 @@ struct worker {
     size_t pasts, first_item;
     double loaded_s, end_s;
     struct server processor;
-    bool held; /* A conflicting op may have decided when the latest reduction began. */
+    struct server adapter; /* only checks the order of the segments that are sent to this worker */
+    bool held;             /* A conflicting op may have decided when the latest reduction began. */
 };
 
 struct sweep {
@@ -90,6 +93,7 @@ struct sweep {
     struct worker *worker;         /* period + 1; the last one only ends the items */
     struct past *past[PAST];       /* a row of workers each, allocated on first use */
     struct server *port;
+    struct flows flows;
     bool *written; /* out of place: workers x chunks */
     struct item *item;
     size_t items, item_capacity;
@@ -274,6 +278,16 @@ static bool in_order(struct server *server, int64_t channel, double asked_s)
     return ordered;
 }
 
+/* The sending port has certified the order of the sender's own segments. */
+static enum status book_flow(struct sweep *sweep, int rank, const struct peer *peer, double bytes, double *end_s)
+{
+    if (sweep->exchange->limits.adapter_s_per_byte > 0) {
+        struct server *adapter = &sweep->worker[peer->rank % sweep->period].adapter;
+        CERTIFY(in_order(adapter, channel_of(sweep, rank, peer->rank), peer->sent_s));
+    }
+    return flows_book(&sweep->flows, rank, peer->rank, bytes, peer->sent_s, end_s);
+}
+
 static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
 {
     const struct exchange *exchange = sweep->exchange;
@@ -306,7 +320,12 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
         port->free_s = begin_s + occupies_s;
         if (sweep->transits == sweep->transit_capacity)
             TRY(GROW_IN(&sweep->region, sweep->transit, sweep->transit_capacity, sweep->transits + 1));
-        sweep->transit[sweep->transits++] = (struct transit){begin_s + route.latency_s, occupies_s};
+        struct transit *transit = &sweep->transit[sweep->transits++];
+        *transit = (struct transit){.head_s = begin_s + route.latency_s, .occupies_s = occupies_s};
+        if (sweep->flows.are_limited && route.leaves_node) {
+            STEP(book_flow(sweep, rank, peer, bytes, &transit->earliest_s));
+            transit->earliest_s += route.latency_s;
+        }
         sweep->result.bytes += (size_t)bytes;
         begin += count;
         if (begin < end)
@@ -377,7 +396,7 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
         peer->posted_s = later(peer->posted_s, latest_least(&peer->received));
         if (item->kind == OP_RECV)
             peer->posted_s = later(peer->posted_s, clear_s);
-        done_s = later(port->free_s, peer->posted_s);
+        done_s = later(later(port->free_s, transit->earliest_s), peer->posted_s);
         if (item->kind == OP_RECV_REDUCE)
             STEP(reduce(sweep, worker, channel, k, count, clear_s, &done_s));
         latest_add(&peer->received, done_s);
@@ -419,6 +438,7 @@ static enum status sweep_rounds(struct sweep *sweep)
     const size_t marks = exchange->params.aliased ? 0 : period * exchange->shape->chunks;
     TRY(NEW_IN(&sweep->region, sweep->worker, period + 1));
     TRY(NEW_IN(&sweep->region, sweep->port, ports));
+    TRY(flows_init(&sweep->flows, &exchange->limits, sweep->period));
     if (marks > 0)
         TRY(NEW_IN(&sweep->region, sweep->written, marks));
     for (size_t i = 0; exchange->request->port_free_s != NULL && i < ports; i++)
@@ -447,7 +467,8 @@ static void store(const struct sweep *sweep, struct sim_result *result)
                                   .bytes = sweep->result.bytes * copies,
                                   .engines = copies > 1 ? SIM_FOLDED : SIM_SWEEP};
     for (int r = 0; r < workers; r++) {
-        const double end_s = sweep->worker[r % sweep->period].end_s;
+        const int followed = r % sweep->period;
+        const double end_s = later(sweep->worker[followed].end_s, flows_drained_s(&sweep->flows, followed));
         result->time_s = fmax(result->time_s, end_s);
         result->first_s = fmin(result->first_s, end_s);
         if (exchange->done_s != NULL)
@@ -479,6 +500,7 @@ enum status rounds_run(const struct exchange *exchange, struct sim_result *resul
     const enum status status = sweep_rounds(&sweep);
     if (status == STATUS_OK)
         store(&sweep, result);
+    flows_release(&sweep.flows);
     region_release(&sweep.region);
     return status;
 }

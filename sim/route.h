@@ -15,6 +15,7 @@ static inline double later(double a, double b)
 struct exchange {
     const struct sim_request *request;
     const struct platform *platform;
+    struct limits limits; /* those of the platform that apply */
     const struct layout *layout;
     const struct shape *shape;
     struct progression_params params;

@@ -119,6 +119,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     struct exchange exchange = {
         .request = request,
         .platform = platform,
+        .limits = platform->limits,
         .layout = request->layout != NULL ? request->layout : &own,
         .shape = shape,
         .params = params_of(request, count, size),
@@ -129,6 +130,8 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         .start_s = start_s,
         .done_s = done_s,
     };
+    if (request->all_adapters)
+        exchange.limits.adapter_s_per_byte = 0;
     if (exchange.wire != NULL)
         exchange.encode_s_per_byte = platform->encode_s_per_byte;
     if (exchange.wire != NULL && sim_segment(request) > 0)

@@ -40,6 +40,7 @@ struct sim_request {
     bool overlap_reduction;         /* see above                                         */
     const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
+    bool all_adapters;              /* A worker can use all adapters of its node, as NCCL's channels do. */
     bool events_only;               /* never use the fast engine */
     uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
     const int *site_of;     /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */

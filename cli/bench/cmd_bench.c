@@ -237,6 +237,7 @@ static enum status read_settings(struct plan *plan)
     TRY(read_wire(plan, s));
     if (option_given(options, "platform")) {
         TRY(program_platform(option_text(options, "platform"), &plan->platform));
+        TRY(platform_set_connections(&plan->platform, option_text(options, "connections")));
         s->platform = &plan->platform;
     }
     return STATUS_OK;

@@ -47,6 +47,21 @@ enum status stopwatch_sample(const struct stopwatch *watch, struct group group, 
 /* Of two middle values the smaller counts, because disturbances only add time. */
 double samples_median(const struct samples *samples);
 
+/* ---- limits.c ---- */
+
+/* Bytes per second from one node to another. They are 0 on one node, and with --inject. */
+struct flow_rates {
+    double connection, worker, node;
+    bool over_tcp;
+    unsigned connections; /* per peer, in the job's own transport */
+};
+
+enum status limits_measure(const struct stopwatch *watch, const struct option_values *options,
+                           struct flow_rates *rates) MUST_CHECK;
+/* Enter the limits that the rates show into the platform. With a limit, also enter the rate of the whole link. */
+void limits_enter(const struct flow_rates *rates, struct platform *platform);
+void limits_report(const struct flow_rates *rates, struct text *report);
+
 /* ---- pairs.c ---- */
 
 /* Time all pairs of nodes with vectors of `bytes`, in rounds of disjoint pairs. Rank 0 then calls slow_describe(). */

@@ -41,7 +41,8 @@ struct calibration {
     struct samples samples[SERIES][SIZES_MOST];
     int sizes[SERIES];                      /* how many the latest pass has timed */
     double predicted_s[SERIES][SIZES_MOST]; /* by the latest fit, or 0 */
-    struct text slow;                       /* the report on nodes and pairs */
+    struct flow_rates rates;
+    struct text slow; /* the report on nodes and pairs */
 };
 
 /* The smallest vectors all show the same latency, so few of them suffice. */
@@ -111,6 +112,7 @@ static enum status fit(struct calibration *c, const struct measurements *list, c
     const struct sim_request network = stopwatch_network(&c->watch, platform);
     double sum = 0, count = 0;
     *platform = *known;
+    limits_enter(&c->rates, platform);
     TRY(calibrate_platform(list, c->options, platform, report));
     for (int s = 0; s < SERIES && !series[s].alone; s++)
         for (int k = 0; k < c->sizes[s]; k++, count++) {
@@ -133,6 +135,9 @@ static enum status measure(struct calibration *c, struct measurements *list, str
     struct platform known = {0};
     double change = 0;
     int passes = 0;
+    if (streams)
+        TRY(limits_measure(&c->watch, c->options, &c->rates));
+    limits_report(&c->rates, &c->slow);
     for (bool done = false; !done;) {
         list->count = 0;
         text_clear(report);

@@ -9,7 +9,9 @@
  * 3. From three nodes on, every pair of nodes is timed, to find slow nodes and pairs (calibrate/pairs.c).
  * 4. The schedules within 25 % of the best one are timed in turns, with one large vector. Over TCP, the simulator can
  *    misjudge them by that much (calibrate/race.c). Calls below 10 ms are too short for this, because the workers'
- *    unequal starts would decide. */
+ *    unequal starts would decide.
+ *
+ * Before all this, one connection, one worker and one node are timed alone (calibrate/limits.c). */
 #ifndef CHORALE_CLI_CALIBRATE_JOB_H
 #define CHORALE_CLI_CALIBRATE_JOB_H
 

@@ -96,7 +96,8 @@ enum status race_run(const struct stopwatch *watch, size_t bytes, struct platfor
     struct race race = {.count = 0};
     double seconds[TIMED_MOST] = {0};
     job_enter(job, JOB_COMPUTES_ALONE); /* The others wait without a deadline. */
-    if (job_rank(job) == 0)
+    /* The extra costs are charged to the link, so they cannot explain a time that another limit sets. */
+    if (job_rank(job) == 0 && !platform_limits_bind(platform))
         TRY(choose(&network, bytes, &race));
     job_enter(job, JOB_COMPUTES);
     TRY(job_broadcast(job, 0, &race, sizeof race));

@@ -54,6 +54,11 @@ const struct option simulator_options[] = {
      .type = OPTION_STRING,
      .help = "bandwidth within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node (default: from "
              "--platform)"},
+    {.key = "connections",
+     .group = "costs",
+     .type = OPTION_STRING,
+     .help = "TCP connections to each peer, if the platform limits each one: 1 to 16, or `auto` for as many as fill "
+             "the link (default: from --platform)"},
     {.key = "batch",
      .type = OPTION_INT,
      .default_text = "32",
@@ -83,10 +88,11 @@ const struct option simulator_options[] = {
     {.key = NULL},
 };
 
-enum status prediction_set_intra_rate(const struct option_values *options, struct platform *platform)
+enum status prediction_set_links(const struct option_values *options, struct platform *platform)
 {
     const char *text = option_text(options, "intra-rate");
     double rate = 0;
+    TRY(platform_set_connections(platform, option_text(options, "connections")));
     if (text == NULL)
         return STATUS_OK;
     if (parse_quantity(text, "B/s", &rate) < 0 || !(rate >= 1 && rate <= FASTEST_RATE))

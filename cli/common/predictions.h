@@ -9,8 +9,8 @@
 extern const struct option prediction_options[]; /* of chorale sim, plan and explain */
 extern const struct option simulator_options[];  /* of chorale sim and plan */
 
-/* Apply --intra-rate of simulator_options, if it is given. */
-enum status prediction_set_intra_rate(const struct option_values *options, struct platform *platform) MUST_CHECK;
+/* Apply --intra-rate and --connections of simulator_options, if they are given. */
+enum status prediction_set_links(const struct option_values *options, struct platform *platform) MUST_CHECK;
 
 /* Return the fields of any simulation of `count` floats. Each function returns a new reference, or NULL. */
 json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,

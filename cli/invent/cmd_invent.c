@@ -137,7 +137,8 @@ static enum status check_options(const struct option_values *options, struct pla
     if (stat(option_text(options, "platform"), &input) == 0 && stat(out, &output) == 0 &&
         input.st_dev == output.st_dev && input.st_ino == output.st_ino)
         return fail(STATUS_USAGE, "--out=%s would replace the platform: name another file", out);
-    return program_platform(option_text(options, "platform"), platform);
+    TRY(program_platform(option_text(options, "platform"), platform));
+    return platform_set_connections(platform, option_text(options, "connections"));
 }
 
 static const struct need needs[] = {

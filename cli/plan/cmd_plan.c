@@ -100,7 +100,7 @@ static enum status read_inputs(struct planning *planning)
     const struct option_values *options = planning->options;
     TRY(program_check_needs(options));
     TRY(program_platform(option_text(options, "platform"), &planning->platform));
-    TRY(prediction_set_intra_rate(options, &planning->platform));
+    TRY(prediction_set_links(options, &planning->platform));
     planning->platform.measured.charges = true;
     TRY(workload_read(options, false, &planning->model));
     TRY(program_layout(options, &planning->platform, (int)option_int(options, "workers"), &planning->layout));

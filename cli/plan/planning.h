@@ -88,6 +88,12 @@ void planning_today(const struct planning *planning, struct text *text);
 /* Append what limits the best exact way, or how little the network explains. */
 void planning_limit(const struct planning *planning, struct text *text);
 
+/* ---- flow_limits.c ---- */
+
+/* Append a paragraph for each limit per connection or adapter that slows today or the best exact way. */
+void planning_flow_limits(const struct planning *planning, struct text *text);
+json_t *planning_flow_limits_json(const struct planning *planning); /* a new reference, or NULL */
+
 /* ---- report.c ---- */
 
 /* Print the whole report on stdout. Returns the status of program_print(). */

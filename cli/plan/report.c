@@ -136,6 +136,7 @@ enum status planning_print(const struct planning *planning)
     planning_today(planning, &text);
     const struct shown_rows shown = planning_changes(planning, &text);
     planning_limit(planning, &text);
+    planning_flow_limits(planning, &text);
     add_bound(planning, &text);
     add_left_out(planning, &text);
     add_inputs(planning, &text);

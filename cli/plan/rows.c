@@ -78,12 +78,19 @@ static void add_ddp_command(const struct planning *planning, const struct candid
         text_add(text, planning->model.shards > 1 ? " with reduce_dtype=torch.bfloat16" : " with bf16_compress_hook");
 }
 
+static void add_connections(const struct planning *planning, struct text *text)
+{
+    if (planning->platform.limits.connections > 1)
+        text_addf(text, " --connections=%d", planning->platform.limits.connections);
+}
+
 static void add_train_command(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     text_addf(text, "chorale train -n %d --model=%s", planning->layout.workers, planning->model.profile.model);
     if (planning->model.gpu)
         text_add(text, " --device=cuda");
     text_addf(text, " --batch=%d", planning->request.train.batch);
+    add_connections(planning, text);
     add_exchange(planning, row, text);
 }
 
@@ -99,6 +106,7 @@ static void add_launch_command(const struct planning *planning, const struct can
     shell_add_option(text, "method", method);
     if (candidate_sends_bf16(row))
         text_add(text, " --wire=bf16");
+    add_connections(planning, text);
     text_add(text, " train.py");
     const bool needs_other_bucket = !row->method && row->bucket != ADVICE_DDP_BUCKET;
     if (needs_other_bucket) {
@@ -127,8 +135,8 @@ double planning_gain(const struct planning *planning, const struct candidate *ro
 
 static void add_simulation(const struct planning *planning, const struct candidate *row, struct text *text)
 {
-    static const char *const kept[] = {"platform", "workers", "nodes", "profile",    "parameters",
-                                       "step",     "shards",  "batch", "intra-rate", NULL};
+    static const char *const kept[] = {"platform", "workers", "nodes",      "profile",     "parameters", "step",
+                                       "shards",   "batch",   "intra-rate", "connections", NULL};
     static const char *const stagings[] = {[STAGING_VECTOR] = "vector", [STAGING_SEGMENTS] = "segments"};
     const struct path *path = candidate_is_own(row) ? &planning->own : &planning->backend;
     text_add(text, "chorale sim train");
@@ -299,7 +307,8 @@ json_t *planning_json(const struct planning *planning)
         {"untried", json_string(text_string(&advice->untried))}, {"memory", json_name(memory.data)},
         {"bound_us", json_number(advice->bound.time_s * 1e6)}, {"bound_link", json_string(advice->bound.link)},
         {"invent", json_boolean(advice->invent)}, {"assumed", assumed}, {"faults", faults_json(advice)},
-        {"measured", measured_step_json(planning)}, {"spanning_shards", spanning_shards_json(planning)});
+        {"measured", measured_step_json(planning)}, {"spanning_shards", spanning_shards_json(planning)},
+        {"flow_gains", planning_flow_limits_json(planning)});
     text_release(&changes);
     text_release(&memory);
     return made;

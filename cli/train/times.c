@@ -25,6 +25,7 @@ static enum status add_column(struct times *times, const struct option_values *o
     struct time_column *column = &times->column[times->columns++];
     struct text inject = {0};
     TRY(program_platform(name, &column->platform));
+    TRY(platform_set_connections(&column->platform, option_text(options, "connections")));
     for (const struct time_column *other = times->column; other < column; other++)
         if (strcmp(other->platform.name, column->platform.name) == 0)
             return fail(STATUS_USAGE, "--platform: two platforms are called %s: rename or remove one",

@@ -33,6 +33,13 @@
 #define ADVICE_NEAR_IDEAL 0.95 /* from this efficiency on, nothing limits training */
 #define ADVICE_LEAST_GAIN 0.01 /* step times that differ by less than this fraction always tie */
 
+enum flow_limit { LIMIT_CONNECTION, LIMIT_ADAPTER, FLOW_LIMITS };
+
+/* A step divided by the step without a limit, minus 1. It is 0 for a library's times, and NaN if too long to simulate. */
+struct flow_gain {
+    double today, winner;
+};
+
 struct advice {
     struct candidate today;   /* DDP's defaults; not `simulated` if that takes too long */
     struct candidate serial;  /* the same without overlap; `simulated` only if nothing limits the winner */
@@ -46,6 +53,7 @@ struct advice {
     double gain[COSTS];  /* the winner's step divided by that without the cost, minus 1; NaN if too long to simulate */
     enum cost limit;     /* the cost with the largest gain, or COSTS if nothing limits the winner */
     bool assumed[COSTS]; /* the winner's costs that rest on assumed figures; such a `limit` proves nothing */
+    struct flow_gain flow_gain[FLOW_LIMITS];
     struct fault fault[FAULT_KINDS];   /* in the measurements behind today's step */
     double mended_step_s[FAULT_KINDS]; /* today's step without each fault; NaN if that is unknown */
     double slowed_step_s;              /* today's step with the slow hosts of a fault; NaN if that is unknown */

@@ -141,6 +141,8 @@ void costs_staged(enum staging staging, const struct layout *layout, struct plat
     }
     if (staging == STAGING_SEGMENTS && !is_fitted) {
         platform->inter.seconds_per_byte = fmax(platform->inter.seconds_per_byte, staged_s_per_byte(layout));
+        if (platform->inter.seconds_per_byte < 1 / STAGING_COPY_RATE) /* A worker cannot use the others' copies. */
+            platform->limits.adapter_s_per_byte = fmax(platform->limits.adapter_s_per_byte, 1 / STAGING_COPY_RATE);
         platform->send_overhead_s = fmax(platform->send_overhead_s, GPU_MESSAGE_S);
         platform->receive_overhead_s = fmax(platform->receive_overhead_s, GPU_MESSAGE_S);
     }
@@ -182,7 +184,9 @@ enum status costs_of_shard(int shards, struct layout *layout, struct platform *p
         return fail(STATUS_USAGE,
                     "--shards=%d spreads a replica over unequal nodes or over sites: use at most a node's %d workers",
                     shards, per_node);
+    const struct limits own_limits = platform->limits; /* The groups share a node's link, but no worker. */
     platform_scale_network(platform, 1, groups_per_node);
+    platform->limits = own_limits;
     platform->far.seconds_per_byte *= replica_nodes;
     platform->site_nodes /= replica_nodes;
     const bool group_spans_nodes = replicas > members_per_node;

@@ -144,6 +144,8 @@ static enum status add_load(struct sink *sink, const struct op *op)
         loads->s_per_byte[hop->resource] += op->src.chunks * fmax(hop->seconds_per_byte, hop->least_s_per_byte);
         loads->busiest = fmax(loads->busiest, loads->s_per_byte[hop->resource]);
     }
+    if (route.leaves_node)
+        loads->busiest = fmax(loads->busiest, op->src.chunks * limits_s_per_byte(&loads->network->platform->limits));
     loads->latency_s += route.latency_s;
     loads->longest_s = fmax(loads->longest_s, route.latency_s);
     loads->sends++;
@@ -164,15 +166,16 @@ static enum status load_round(const struct shape *shape, uint32_t round, size_t 
     return STATUS_OK;
 }
 
-/* On sites or unequal nodes, each round lasts as long as its busiest resource, plus the mean latency of its messages.
- * Long schedules are pipelines, in which one chunk crosses between sites only a few times. */
+/* On sites, unequal nodes or limited flows, each round lasts as long as its busiest resource, plus the mean latency of
+ * its messages. Long schedules are pipelines, in which one chunk crosses between sites only a few times. */
 static enum status raise_to_routes(const struct sim_request *network, const struct shape *shape, struct form *form)
 {
     const size_t resources = sim_resources(network->platform, network->layout);
     struct loads loads = {.network = network};
     struct form routed = {0};
     enum status status = STATUS_OK;
-    if (network->layout->sites == 0 && !unequal_any(&network->platform->unequal))
+    const struct platform *platform = network->platform;
+    if (network->layout->sites == 0 && !unequal_any(&platform->unequal) && !platform_limits_bind(platform))
         return STATUS_OK;
     TRY(NEW(loads.s_per_byte, resources));
     for (uint32_t round = 0; round < shape->rounds; round++) {

@@ -96,6 +96,36 @@ bool advice_assumes(const struct advice_request *request, const struct candidate
     return cost_is_assumed(cost, train.network.layout, train.network.platform, train.profile, row->result.library);
 }
 
+static enum status gain_without_limit(const struct advice_request *request, enum flow_limit limit,
+                                      const struct candidate *row, double *gain)
+{
+    struct candidate without = *row;
+    struct sim_train_request train = candidate_request(request, &without);
+    struct platform platform = *train.network.platform;
+    double *s_per_byte =
+        limit == LIMIT_CONNECTION ? &platform.limits.connection_s_per_byte : &platform.limits.adapter_s_per_byte;
+    const bool is_from_staging = limit == LIMIT_ADAPTER && *s_per_byte == 1 / STAGING_COPY_RATE;
+    double events_left = EVENTS_TODAY;
+    *gain = 0;
+    if (*s_per_byte == 0 || is_from_staging)
+        return STATUS_OK;
+    *s_per_byte = 0;
+    train.network.platform = &platform;
+    if (row->simulated)
+        TRY(candidate_simulate_in(train, &without, &events_left));
+    *gain = without.simulated ? row->result.step_s / without.result.step_s - 1 : (double)NAN;
+    return STATUS_OK;
+}
+
+static enum status find_flow_gains(const struct advice_request *request, struct advice *advice)
+{
+    for (enum flow_limit limit = 0; limit < FLOW_LIMITS; limit++) {
+        TRY(gain_without_limit(request, limit, &advice->today, &advice->flow_gain[limit].today));
+        TRY(gain_without_limit(request, limit, advice_winner(advice), &advice->flow_gain[limit].winner));
+    }
+    return STATUS_OK;
+}
+
 enum status advice_find_limit(const struct advice_request *request, struct advice *advice)
 {
     static const enum cost order[COSTS] = {COST_BANDWIDTH, COST_INTRA, COST_LATENCY, COST_REDUCTION, COST_LATENESS};
@@ -128,6 +158,7 @@ enum status advice_find_limit(const struct advice_request *request, struct advic
         if (budgeted && saves_over_half(request, best, &without))
             decided = true;
     }
+    TRY(find_flow_gains(request, advice));
     TRY(simulate_serial(request, advice));
     return text_check(&advice->untried);
 }

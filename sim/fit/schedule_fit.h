@@ -44,6 +44,7 @@ struct schedule_fit {
     double tolerance;
     bool inter_slope_is_given; /* The bandwidth between nodes is not fitted. */
     double given_s_per_byte;
+    bool hides_fanout; /* Limited flows leave the link partly idle, so the rows cannot show that cost. */
 };
 
 static inline bool fit_row_uses_intra(const struct fit_row *row)

@@ -145,7 +145,7 @@ struct figures fit_guess_parameters(const struct schedule_fit *fit)
     }
 
     /* Only rows of both kinds can tell the cost of fanning out from the link's slope. */
-    const bool shows_fanout = survey.has_fanout && survey.has_no_fanout;
+    const bool shows_fanout = survey.has_fanout && survey.has_no_fanout && !fit->hides_fanout;
     if (fit->platform.fair && shows_fanout)
         guess.value[FIGURE_FANOUT] = MINOR_GUESS * inter.seconds_per_byte;
     return guess;

@@ -56,7 +56,7 @@ static size_t gather_equations(struct schedule_fit *fit)
 /* Set the parameters that are given. The solver leaves them alone, because their guess is 0. */
 static void fix_given_parameters(const struct schedule_fit *fit, struct figures *parameters, struct figures *guess)
 {
-    if (unequal_any(&fit->platform.unequal))
+    if (unequal_any(&fit->platform.unequal) || limits_any(&fit->platform.limits))
         parameters->value[FIGURE_GIVEN] = 1;
     if (fit->inter_slope_is_given) {
         const int last_inter_slope = FIGURE_INTER + SLOPES;
@@ -278,9 +278,10 @@ enum status schedules_fit(const struct measurement *rows, size_t count, size_t s
     struct schedule_fit fit = {.platform = *platform, .segment = segment};
     fit.platform.measured.schedules.nodes = 1; /* Fitted links carry no overhead of a library. */
 
-    /* A slow node hides the others' bandwidth, which therefore stays as it is given. */
-    const bool has_unequal_nodes = platform->unequal.nodes > 0;
-    fit.inter_slope_is_given = has_unequal_nodes && platform->inter.seconds_per_byte > 0;
+    /* A slow node or a limited flow hides the link's bandwidth, which therefore stays as it is given. */
+    const bool is_hidden = platform->unequal.nodes > 0 || platform_limits_bind(platform);
+    fit.inter_slope_is_given = is_hidden && platform->inter.seconds_per_byte > 0;
+    fit.hides_fanout = platform_limits_bind(platform);
     fit.given_s_per_byte = platform->inter.seconds_per_byte;
 
     struct region memory = {0};

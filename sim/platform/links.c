@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "algos/plan/connections.h"
 #include "base/memory.h"
 #include "sim/platform/platform.h"
 
@@ -53,6 +54,8 @@ void platform_scale_network(struct platform *platform, double latency, double pe
     scale_link(&platform->inter, latency, per_byte);
     scale_link(&platform->far, latency, per_byte);
     platform->fanout_s_per_byte *= per_byte;
+    platform->limits.connection_s_per_byte *= per_byte;
+    platform->limits.adapter_s_per_byte *= per_byte;
     for (int k = 0; k < platform->inter_pieces.count; k++)
         platform->inter_pieces.seconds_per_byte[k] *= per_byte;
     for (int n = 0; n < unequal->nodes; n++)
@@ -72,6 +75,37 @@ double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, doub
         begin = until;
     }
     return seconds + (end - begin) * seconds_per_byte;
+}
+
+bool limits_any(const struct limits *limits)
+{
+    return limits->connection_s_per_byte > 0 || limits->adapter_s_per_byte > 0;
+}
+
+double limits_s_per_byte(const struct limits *limits)
+{
+    return fmax(limits->connection_s_per_byte / fmax(1, limits->connections), limits->adapter_s_per_byte);
+}
+
+bool platform_limits_bind(const struct platform *platform)
+{
+    return limits_s_per_byte(&platform->limits) > platform->inter.seconds_per_byte;
+}
+
+int platform_connections_needed(const struct platform *platform)
+{
+    const double worker_s_per_byte = fmax(platform->inter.seconds_per_byte, platform->limits.adapter_s_per_byte);
+    return (int)connections_needed(1 / platform->limits.connection_s_per_byte, 1 / worker_s_per_byte);
+}
+
+enum status platform_set_connections(struct platform *platform, const char *text)
+{
+    unsigned given;
+    if (text == NULL)
+        return STATUS_OK;
+    TRY(connections_parse("--connections", text, &given));
+    platform->limits.connections = given == CONNECTIONS_AUTO ? platform_connections_needed(platform) : (int)given;
+    return STATUS_OK;
 }
 
 bool platform_beyond_cache(const struct platform *platform, double bytes)
@@ -111,6 +145,8 @@ void platform_cost_model(const struct platform *platform, int workers, struct co
     struct link link = nodes == 1 ? platform->intra : platform->inter;
     if (nodes > 1 && unequal_any(&platform->unequal))
         link = worst_link(platform, nodes);
+    if (nodes > 1)
+        link.seconds_per_byte = fmax(link.seconds_per_byte, limits_s_per_byte(&platform->limits));
     model->latency_s = link.latency_s;
     model->seconds_per_byte = link.seconds_per_byte;
     model->reduce_s_per_byte = platform->reduce_s_per_byte;

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plan/connections.h"
 #include "base/file.h"
 #include "base/lines.h"
 #include "base/names.h"
@@ -24,7 +25,7 @@ struct reading {
     struct pairs_notes *notes; /* NULL unless the text is a file */
     struct text refusals;      /* One message names the faults of all tables, and all missing lines. */
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
-    int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line;
+    int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line, connection_line, adapter_line;
     bool has_table;
 };
 
@@ -126,6 +127,28 @@ static enum status read_beyond(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_connection(struct reading *reading)
+{
+    struct field fields[] = {
+        {.key = "bandwidth", .dimension = "B/s", .min = 1, .max = INFINITY},
+        {.key = "count", .dimension = "", .min = 1, .max = CONNECTIONS_MOST, .whole = true, .optional = true},
+    };
+    TRY(lines_once(&reading->lines, &reading->connection_line, "connection"));
+    TRY(lines_fields(&reading->lines, 1, fields, 2));
+    reading->platform->limits.connection_s_per_byte = 1 / fields[0].value;
+    reading->platform->limits.connections = (int)fmax(1, fields[1].value);
+    return STATUS_OK;
+}
+
+static enum status read_adapter(struct reading *reading)
+{
+    struct field field = {.key = "bandwidth", .dimension = "B/s", .min = 1, .max = INFINITY};
+    TRY(lines_once(&reading->lines, &reading->adapter_line, "adapter"));
+    TRY(lines_fields(&reading->lines, 1, &field, 1));
+    reading->platform->limits.adapter_s_per_byte = 1 / field.value;
+    return STATUS_OK;
+}
+
 static enum status read_messages(struct reading *reading)
 {
     const char *rule = lines_rest(&reading->lines, 1);
@@ -189,10 +212,11 @@ static enum status read_table(struct reading *reading)
 
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"platform", "node",  "link",   "overhead",
-                                        "sharing",  "piece", "beyond", "messages"};
-    static enum status (*const readers[])(struct reading *) = {read_name,    read_node,  read_link,   read_overhead,
-                                                               read_sharing, read_piece, read_beyond, read_messages};
+    static const char *const words[] = {"platform", "node",   "link",     "overhead",   "sharing",
+                                        "piece",    "beyond", "messages", "connection", "adapter"};
+    static enum status (*const readers[])(struct reading *) = {read_name,       read_node,   read_link,   read_overhead,
+                                                               read_sharing,    read_piece,  read_beyond, read_messages,
+                                                               read_connection, read_adapter};
     struct platform *platform = reading->platform;
     const char *word = reading->lines.word[0];
     enum status status = unequal_read(&reading->lines, &platform->unequal);
@@ -217,8 +241,8 @@ static enum status read_line(struct reading *reading)
     const bool may_mean_table = reading->notes != NULL && !reading->has_table && count_required_lines(reading) == 0;
     return lines_fail(&reading->lines,
                       "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
-                      "site, table, sharing, piece, beyond, encode, mix, fanout and messages, and those that chorale "
-                      "calibrate writes%s",
+                      "site, table, sharing, piece, beyond, encode, mix, fanout, connection, adapter and messages, and "
+                      "those that chorale calibrate writes%s",
                       word, may_mean_table ? NO_TABLE_EITHER : "");
 }
 
@@ -448,11 +472,25 @@ static void add_optional_costs(const struct platform *platform, struct text *tex
         text_add(text, "messages whole\n");
 }
 
+static void add_limits(const struct limits *limits, struct text *text)
+{
+    if (limits->connection_s_per_byte > 0) {
+        text_add(text, "connection");
+        add_value(text, "bandwidth", 1e-9 / limits->connection_s_per_byte, "GB/s");
+        text_addf(text, " count=%d\n", limits->connections);
+    }
+    if (limits->adapter_s_per_byte > 0) {
+        text_add(text, "adapter");
+        add_value(text, "bandwidth", 1e-9 / limits->adapter_s_per_byte, "GB/s\n");
+    }
+}
+
 void platform_text(const struct platform *platform, struct text *text)
 {
     text_addf(text, "platform %s\nnode workers=%d\n", platform->name, platform->node_workers);
     add_link(text, "intra", &platform->intra);
     add_link(text, "inter", &platform->inter);
+    add_limits(&platform->limits, text);
     add_cost(text, "reduce", platform->reduce_s_per_byte);
     if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0) {
         text_add(text, "overhead");

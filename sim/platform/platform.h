@@ -38,6 +38,13 @@ struct beyond {
     double stage_s_per_byte; /* once per exchange, for its largest message */
 };
 
+/* Limits on a part of a node's traffic to other nodes (sim/flows.h). A time of 0 means no limit. */
+struct limits {
+    double connection_s_per_byte;
+    int connections;           /* per pair of workers; at least 1 if they are limited */
+    double adapter_s_per_byte; /* of all that one worker sends, and of all that it receives */
+};
+
 /* What the reader has supplied for a file that describes only pairs. All is false for any other platform. */
 struct assumed {
     bool nodes;
@@ -67,6 +74,7 @@ struct platform {
     /* Bytes between nodes cost this much more in an exchange in which a node sends to several nodes. TCP connections
      * that share an interface, or take turns on it, do not keep it busy. */
     double fanout_s_per_byte;
+    struct limits limits;
     struct measured measured;
     struct unequal unequal;
     /* No file sets the remaining fields. */
@@ -78,6 +86,15 @@ struct platform {
 
 /* Return the time of the bytes [begin, end) of a message. Those after the last piece cost `seconds_per_byte`. */
 double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end);
+bool limits_any(const struct limits *limits);
+/* Return the time per byte that the limits allow a long message between two nodes, or 0. */
+double limits_s_per_byte(const struct limits *limits);
+/* True if a limit keeps a single message from filling the link between nodes. */
+bool platform_limits_bind(const struct platform *platform);
+/* Return the number of connections that --connections=auto would measure. */
+int platform_connections_needed(const struct platform *platform);
+/* Apply a value of --connections, which may be NULL. It has no effect unless the platform limits each connection. */
+enum status platform_set_connections(struct platform *platform, const char *text) MUST_CHECK;
 bool platform_beyond_cache(const struct platform *platform, double bytes);
 /* Return a node's site. It is at most the node's number. */
 int platform_site(const struct platform *platform, int node);

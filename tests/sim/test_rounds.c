@@ -83,6 +83,24 @@ Test(rounds, agrees_with_the_event_engine_over_the_catalogue)
     cr_expect_gt(certified, 500);
 }
 
+Test(rounds, agrees_on_limited_connections_and_adapters)
+{
+    static const char *const names[] = {"ring", "rhd", "hierarchical", "binomial", "naive"};
+    const struct times before = {0};
+    int certified = 0;
+    for (uint64_t key = 0; key < 200; key++) {
+        struct platform platform = *platforms[rng_below(key, 0, PLATFORMS - 1)];
+        platform.limits = (struct limits){.connection_s_per_byte = (double)rng_below(key, 1, 3) * 7e-10,
+                                          .connections = 1 + (int)rng_below(key, 2, 3),
+                                          .adapter_s_per_byte = (double)rng_below(key, 3, 2) * 3e-10};
+        const struct sim_request request = {.platform = &platform, .segment = 100000, .overlap_reduction = true};
+        struct shape *shape = shape_of(names[key % 5], &platform, 3 + (int)rng_below(key, 4, 10), 720720);
+        certified += compare(request, shape, 720720, &before) != SIM_EVENT;
+        shape_destroy(shape);
+    }
+    cr_expect_gt(certified, 40);
+}
+
 /* Beyond 32 workers, a ring has more ops than the lookahead. Behind a slow link they queue up. */
 Test(rounds, certifies_long_rings)
 {
