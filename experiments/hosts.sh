@@ -11,6 +11,10 @@
 #   --rate=1gbit     rate of each host's link in each direction, with bursts of 128 KB (default: unlimited)
 #                    A list gives each host its own, as in --rate=1gbit,500mbit,1gbit.
 #                    Other spellings, such as 10Gbps or 100MB/s, need the program (see docs/values.md).
+#   --connection-rate=250mbit
+#                    limit on the payload of each TCP connection, for any dynamically linked program
+#   --round-trip=80ms
+#                    round-trip time between any two hosts. These two options need a built chorale.
 #   --mtu=1500       MTU of the links
 #   --workers=2,0,2  workers on each host, or one number for all (default 1)
 #   --label          prefix each output line with [rank]
@@ -28,6 +32,8 @@ PATH=$PATH:/usr/sbin:/sbin
 set_name=hosts
 workers=
 rate=
+connection_rate=
+round_trip=
 mtu=1500
 label=false
 folder=
@@ -56,6 +62,9 @@ enter=()
 on() {
     # shellcheck disable=SC2016 # the inner shell expands these
     enter=(nsenter "--net=/run/netns/$(space "$1")" "--uts=$folder/h$1.uts" "--mount=$folder/h$1.mnt" sh -c 'cd "$0" && exec "$@"' "$PWD")
+    if [[ -f $folder/pacing ]]; then
+        enter+=(env "CHORALE_HOSTS_PACING=$(<"$folder/pacing")" "LD_PRELOAD=${LD_PRELOAD:+$LD_PRELOAD:}$folder/pacing.so")
+    fi
 }
 
 need_system() {
@@ -72,19 +81,44 @@ need_set() {
     read -r hosts layout <"$folder/hosts"
 }
 
-# Turn `rate` into tc's syntax. The program knows the other spellings; it may be built, installed or on the PATH.
-read_rate() {
-    local here program bits
-    [[ ! $rate =~ ^[1-9][0-9]*[kmgt]?bit$ ]] || return 0
+# Set `program` to chorale, which may be built, installed or on the PATH.
+program=
+find_program() {
+    local here path
     here=$(dirname "${BASH_SOURCE[0]}")
-    for program in "${CHORALE:-}" "$here/../build/release/chorale" "$here/../../bin/chorale" "$(command -v chorale)"; do
-        [[ -f $program && -x $program ]] || continue
-        bits=$("$program" parse rate "$rate" 2>&1) || usage "--rate=$rate: ${bits#chorale: }"
-        [[ $bits =~ ^[1-9][0-9]*(\.[0-9]+)?$ ]] || usage "--rate=$rate: expected 1 bit/s to 100 Tbit/s"
-        rate=${bits%.*}bit
-        return 0
+    for path in "${CHORALE:-${CHORALE_PROGRAM:-}}" "$here/../build/release/chorale" "$here/../../lib/chorale/chorale" "$(command -v chorale)"; do
+        [[ -f $path && -x $path ]] && program=$(realpath "$path") && return 0
     done
-    usage "--rate=$rate: without a built chorale, expected a rate in tc syntax, as in --rate=1gbit"
+    return 1
+}
+
+# Turn `rate` into tc's syntax. The program knows the other spellings.
+read_rate() {
+    local bits
+    [[ ! $rate =~ ^[1-9][0-9]*[kmgt]?bit$ ]] || return 0
+    find_program || usage "--rate=$rate: without a built chorale, expected a rate in tc syntax, as in --rate=1gbit"
+    bits=$("$program" parse rate "$rate" 2>&1) || usage "--rate=$rate: ${bits#chorale: }"
+    [[ $bits =~ ^[1-9][0-9]*(\.[0-9]+)?$ ]] || usage "--rate=$rate: expected 1 bit/s to 100 Tbit/s"
+    rate=${bits%.*}bit
+}
+
+# Parse --connection-rate into `pacing`, in bytes per second, and --round-trip into the one-way `delay`, in seconds.
+pacing='' delay=''
+read_limits() {
+    local value
+    [[ -n $connection_rate$round_trip ]] || return 0
+    [[ $action =~ ^(up|once)$ ]] || usage "--connection-rate and --round-trip belong to up or once"
+    find_program || die "--connection-rate and --round-trip need a built chorale: run experiments/setup.sh" 77
+    if [[ -n $connection_rate ]]; then
+        value=$("$program" parse rate "$connection_rate" 2>&1) || usage "--connection-rate: ${value#chorale: }"
+        [[ $value =~ ^[1-9][0-9]{3,}(\.[0-9]+)?$ ]] || usage "--connection-rate=$connection_rate: expected 1 kbit/s to 100 Tbit/s"
+        pacing=$((${value%.*} / 8))
+    fi
+    if [[ -n $round_trip ]]; then
+        value=$("$program" parse time "$round_trip" 2>&1) || usage "--round-trip: ${value#chorale: }"
+        delay=$(LC_ALL=C awk -v seconds="$value" 'BEGIN { if (seconds > 0) print seconds / 2; exit seconds < 0 || seconds >= 1 }') ||
+            usage "--round-trip=$round_trip: expected less than a second, with its unit, as in 80ms"
+    fi
 }
 
 # Parse --rate into the array `rates`, with one entry for all hosts or one for each.
@@ -124,13 +158,26 @@ make_space() {
     ip netns add "$1" 2>"$folder/error" || die "network namespace $1: $(<"$folder/error")" 77
 }
 
+# Connect eth0 of host N with the port hN of the switch. `down` ends a delay line, and so does the end of `once`.
+make_cable() {
+    local n=$1 answer line=("${program%/*}/chorale-delay-line" "$delay" eth0 "h$1")
+    if [[ -z $delay ]]; then
+        ip link add eth0 mtu "$mtu" netns "$(space "$n")" type veth peer name "h$n" netns "$(switch)"
+        return
+    fi
+    [[ $action != once ]] || line=(setpriv --pdeathsig=TERM "${line[@]}")
+    read -r -t 60 answer < <(exec setsid nsenter "--net=/run/netns/$(switch)" "${line[@]}" </dev/null 2>&1)
+    [[ $answer == ready ]] || { echo "$answer" >&2 && return 1; }
+    ip -n "$(switch)" link set eth0 mtu "$mtu" netns "$(space "$n")"
+}
+
 # Give a host its own name, /dev/shm and /etc/hosts. Bind mounts keep the namespaces alive without a process.
 make_host() {
     local n=$1 name rate=${rates[$1 - 1]:-${rates[0]:-}}
     name=$(space "$n")
     make_space "$name"
     ip -n "$name" link set lo up &&
-        ip link add eth0 mtu "$mtu" netns "$name" type veth peer name "h$n" netns "$(switch)" &&
+        make_cable "$n" &&
         ip -n "$(switch)" link set "h$n" mtu "$mtu" master switch up &&
         ip -n "$name" address add "10.77.0.$n/24" dev eth0 &&
         ip -n "$name" link set eth0 up || return 1
@@ -167,6 +214,11 @@ up() {
     trap 'exit 129' HUP
     mount --bind "$folder" "$folder" && mount --make-private "$folder" || die "mount: mount namespaces are unavailable" 77
     write_names >"$folder/names"
+    if [[ -n $pacing ]]; then # LD_PRELOAD cannot hold a path with spaces.
+        ln -s "${program%/*}/chorale-connection-rate.so" "$folder/pacing.so"
+        [[ -f $folder/pacing.so ]] || die "no chorale-connection-rate.so beside $program: run experiments/setup.sh" 77
+        echo "$pacing" >"$folder/pacing"
+    fi
     make_space "$(switch)"
     ip -n "$(switch)" link add switch mtu "$mtu" type bridge && ip -n "$(switch)" link set switch up ||
         die "cannot create a bridge (kernel module bridge)" 77
@@ -381,6 +433,8 @@ while [[ $# -gt 0 ]]; do
     --set=*) set_name=${1#*=} ;;
     --workers=*) workers=${1#*=} ;;
     --rate=*) rate=${1#*=} ;;
+    --connection-rate=*) connection_rate=${1#*=} ;;
+    --round-trip=*) round_trip=${1#*=} ;;
     --mtu=*) mtu=${1#*=} ;;
     --label) label=true ;;
     --)
@@ -399,6 +453,7 @@ done
 [[ $set_name =~ ^[A-Za-z0-9_-]{1,32}$ ]] || usage "--set=$set_name: use only letters, digits, - and _"
 [[ $mtu =~ ^[1-9][0-9]{1,4}$ && $mtu -ge 68 && $mtu -le 65535 ]] || usage "--mtu=$mtu: expected 68 to 65535 bytes"
 read_rates
+read_limits
 folder=/run/chorale-hosts/$set_name
 case $action in
 up) up ;;

@@ -12,7 +12,7 @@ endif()
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
 # The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
 set(program_targets chorale chorale_device_cuda chorale_external_mpich chorale_external_nccl chorale_external_openmpi
-    chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric)
+    chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric chorale_delay_line chorale_connection_rate)
 foreach(target ${program_targets})
     if(TARGET ${target})
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale)
