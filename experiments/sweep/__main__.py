@@ -23,6 +23,7 @@ if not __package__:  # `python3 experiments/sweep` runs this file outside its pa
 from chorale._common.errors import Failure, Interrupted
 from chorale._common.text import duration
 from . import cells
+from . import connections
 from . import defaults
 from . import dry_run
 from . import forms
@@ -300,6 +301,8 @@ def emulation(options):
     hosts, why = emulated.choose(options["emulate"])
     if hosts is emulated.Loopback and any(isinstance(link, tuple) for link in [*options["link"], options["measured-link"]]):
         sys.exit(f"sweep: hosts with different bandwidths need network namespaces: {why or 'leave out --emulate'}")
+    if hosts is emulated.Loopback and any(options[name] for name in cells.LINK_LIMITS):
+        sys.exit(f"sweep: --connection-rate and --round-trip need network namespaces: {why or 'leave out --emulate'}")
     if why:
         log(f"emulated hosts use libfabric on loopback, with a bandwidth limit per node, instead of network namespaces ({why})")
     return hosts
@@ -375,6 +378,8 @@ def sweep(options, argv):
             scratch, table = folder, stack.enter_context(contextlib.closing(Rows(folder)))
         stack.callback(shutil.rmtree, os.path.join(scratch, "program"), ignore_errors=True)
         work = Sweep(Settings(options, specs, threads, scratch, hosts, cluster), table)
+        if cluster:
+            work.settings.default_connections = connections.choose_default(options, bool(table.by_key))
         if job:
             return in_job.run_job(work, planned, job)
         for text in unused.warnings(work.settings, planned, options_of.is_by_script(argv)):

@@ -14,6 +14,7 @@ import sys
 from dataclasses import dataclass, replace
 
 from chorale._common.errors import Failure, Refused
+from . import connections
 from . import dataset
 from . import defaults
 from . import forms
@@ -37,6 +38,7 @@ SIMULATED_PIPELINE = {"segment": 262144, "window": 4}  # the defaults of chorale
 SLEEPING_MODES = ("emulated", "replayed")
 CLUSTER_NETWORK = ("interface", "provider")  # options of chorale train that only a cluster's runs get
 MEASURED_OPTIONS = ("precision", "loss-scaling", "loaders")  # options of chorale train that only measured cells get
+LINK_LIMITS = ("connection-rate", "round-trip")  # options for emulated hosts
 IN_MEMORY = ("synthetic", "idx", "cifar")  # These formats of data sets are not read image by image.
 CAPTURE_ROUNDS = 3  # A GPU captures a graph at its third use, and the step after an exchange has a graph of its own.
 FALLBACK = "fallback"  # a value of the column limited_by
@@ -60,6 +62,7 @@ class Settings:
     `specs` maps each spec to True if the sweep may choose its schedule."""
 
     cluster = None
+    default_connections = "1"
 
     def __init__(self, options, specs, threads, folder, hosts=emulated.Namespaces, cluster=None):
         self.options, self.threads, self.folder, self.hosts = options, threads, folder, hosts
@@ -121,16 +124,19 @@ class Settings:
         platform = self.platform_files[cell.platform]
         if cell.link:
             os.makedirs(self.cell_folder(cell), exist_ok=True)
-            platform = self.hosts(cell.link, None).write_platform(self.cell_folder(cell))
+            platform = self.emulated_hosts(cell).write_platform(self.cell_folder(cell))
         nodes = [f"--nodes={self.nodes(cell)}"] if self.nodes(cell) else []
         return ["-n", str(cell.workers), *nodes, f"--platform={platform}"]
 
-    def model_words(self, cell):
-        """Return all options of `chorale sim train` for the cell, except the spec and the gradient options."""
+    def model_words(self, cell, count=None):
+        """Return all options of `chorale sim train` for the cell, except the spec and the gradient options.
+
+        `count` replaces the value of --connections."""
         by_size = [f"--{word}" for word in model_size.settings(self.options) if cell.mode == "simulated"]
         words = [*(by_size or [f"--profile={self.files['profile']}"]), *defaults.sum_words(self, cell)]
         words += [f"--seed={self.options['seed']}", f"--batch={self.batch_of(cell)}"]
-        return [*self.layout_words(cell), *words]
+        count = count or self.options["connections"]
+        return [*self.layout_words(cell), *([f"--connections={count}"] if count else []), *words]
 
     def full_spec(self, cell):
         """Return the spec that runs for the cell."""
@@ -147,10 +153,18 @@ class Settings:
         on_cpu = cell.mode == "measured" and self.options["device"] == "cpu" and isinstance(self.launcher(cell), Local)
         return self.options["transport"] or ("tcp" if on_cpu and cell.workers > 1 else "auto")
 
+    def emulated_hosts(self, cell):
+        limits = [0.0 if cell.link == emulated.UNLIMITED else self.options[name] or 0.0 for name in LINK_LIMITS]
+        return self.hosts(cell.link, self.options["gpus-per-node"], *limits)
+
+    def path_of(self, cell):
+        """Return the node count and the link's name of a real cell."""
+        return len(self.launcher(cell).nodes(cell.workers)), emulated.link_name(cell.link) if cell.link else ""
+
     def launcher(self, cell):
         """Return the launcher that starts the cell's workers."""
         if cell.link and cell.workers > 1:
-            return self.hosts(cell.link, self.options["gpus-per-node"])
+            return self.emulated_hosts(cell)
         return self.cluster if self.on_cluster(cell) else Local(self.options["gpus-per-node"])
 
     def nodes(self, cell):
@@ -169,6 +183,7 @@ class Settings:
         options, parts = self.options, [self.identity.get(cell.spec, cell.spec), cell.mode, f"workers={cell.workers}"]
         network = [f"{name}={options[name] or 'auto'}" for name in ("bucket", "overlap", "segment", "window")]
         network += [f"wire={options['wire']}"] if options["wire"] else []
+        network += [f"connections={options['connections']}"] if options["connections"] else []
         network += [f"defaults={defaults.release_of(options)}"] if defaults.are_in_key(self, cell) else []
         network += ["scaling=strong"] if options["scaling"] == "strong" else []
         network += [f"{name}={options[name]}" for name in CLUSTER_NETWORK if options[name] and self.on_cluster(cell)]
@@ -181,6 +196,8 @@ class Settings:
             network += [f"chosen-for={self.prints['platform']},{self.prints['profile']}"] if cell.mode in ("measured", "replayed") else []
         if cell.link:
             parts += [f"link={emulated.link_name(cell.link)}", f"nodes={self.nodes(cell)}", f"emulate={self.hosts.name}"]
+            parts += [f"connection-rate={emulated.link_name(options['connection-rate'])}"] if options["connection-rate"] else []
+            parts += [f"round-trip={1e3 * options['round-trip']:.12g}ms"] if options["round-trip"] else []
         elif self.has_local_groups(cell):
             parts += [f"nodes={self.nodes(cell)}"]
         if cell.mode == "measured":
@@ -298,6 +315,7 @@ def train_words(settings, cell, out, skip, timed):
     words += [f"--steps={skip + timed}", f"--timing-skip={skip}"]
     words += [f"--threads={settings.threads}", f"--seed={options['seed']}", f"--transport={settings.transport(cell)}"]
     words += ["--checkpoint=never", *(f"--{name}={options[name]}" for name in CLUSTER_NETWORK if options[name])]
+    words += connections.words(settings, *settings.path_of(cell))
     words += [f"--inject={options['inject']}"] if settings.impaired(cell) else []
     if cell.mode == "measured":
         words += [f"--device={options['device']}", f"--model={options['model']}"]
@@ -321,7 +339,7 @@ def predict(settings, cell, summary):
     if settings.impaired(cell) or settings.kind(cell) == "external":
         return None
     folder = settings.cell_folder(cell)
-    words = ["sim", "train", f"--allreduce={settings.full_spec(cell)}", *settings.model_words(cell), "--whole-tensors"]
+    words = ["sim", "train", f"--allreduce={settings.full_spec(cell)}", *settings.model_words(cell, summary.get("connections")), "--whole-tensors"]
     pipeline = {name: summary[name] for name in SIMULATED_PIPELINE}
     words += [*network_words(settings, cell, **pipeline), *defaults.former_words(settings, cell)]
     try:
@@ -406,6 +424,7 @@ def train(settings, cell, out, skip, timed):
         watch, summary = None, settings.cluster.run(command, out, cell.workers)
     else:
         watch, summary = turns.Watch(), result_of(command, f"{out}.log")
+    connections.remember(settings, summary, *settings.path_of(cell))
     return turns.run_of(step_times(out, skip), summary, watch, cycle_of(settings, cell)[1])
 
 
@@ -551,7 +570,7 @@ def result_fields(settings, cell, result):
         **{f"cores_{name}": sum(getattr(run, name) for run in runs) / len(runs) for name in turns.CORES},
         "doubt": result.doubts(cell.spec == BASELINE_SPEC and settings.options["scaling"] == "weak", crowd(settings, cell)),
         "limited_by": "processors" if crowd(settings, cell) else "",
-        **{name: "" if by_library else first.get(name) for name in ("transport", "provider", "adapter")},
+        **{name: "" if by_library else first.get(name) for name in ("transport", "provider", "adapter", "connections")},
         "library_network": first.get("library_network"),
         # The load of other programs is known only on this host.
         **({"hosts": " ".join(first["hosts"]), "cores_others": "", "cores_stolen": ""} if settings.on_cluster(cell) else {}),

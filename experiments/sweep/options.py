@@ -133,6 +133,27 @@ def pass_time(text):
     return seconds
 
 
+def round_trip(text):
+    seconds = float(plain("time", text)[0])
+    if not 0 <= seconds < 1:
+        raise ValueError("use less than a second, as in 20ms")
+    return seconds
+
+
+def connection_rate(text):
+    rate = one_link(text)
+    if isinstance(rate, tuple):
+        raise ValueError("use one bandwidth for all hosts")
+    return rate
+
+
+def connection_count(text):
+    count = text.strip().lower()
+    if count not in ("auto", *map(str, range(1, 17))):
+        raise ValueError("use auto, or a number from 1 to 16")
+    return count
+
+
 def located(text):
     """Return the absolute path of a file in the current folder or else in the checkout, or None."""
     paths = (os.path.expanduser(text), os.path.join(ROOT, text))
@@ -223,12 +244,15 @@ GROUPS = {
         Option("overlap", None, "whether communication overlaps with the backward pass, as in chorale train"),
         Option("wire", None, "wire format, which compresses the messages (see chorale list; default: the method's own, normally f32)"),
         Option("transport", None, "how workers exchange data, as in chorale train (default: tcp for training on this host's CPU, otherwise auto)"),
+        Option("connections", None, "TCP connections to each peer: 1 to 16, or `auto` to measure once how many fill the link (default: CHORALE_CONNECTIONS, or `auto` on a cluster, or 1)", connection_count),
         Option("segment", None, "size of the segments into which messages are split for pipelining (default: set by the transport, or 262144 in simulations)", whole(64, 2**30, "size")),
-        Option("window", None, "receive operations posted in advance per peer (default: set by the transport, or 4 in simulations)", whole(1, 64)),
+        Option("window", None, "receive operations posted in advance per peer (default: set by the transport, or 4 in simulations)", whole(1, 1024)),
         Option("inject", None, "network faults and stragglers to inject in all modes except `simulated`, as in chorale train"),
     ],
     "hosts": [
         Option("measured-link", None, "bandwidth between the emulated hosts on which the `measured` mode trains, or `none` to train on one host (default: 1Gbit/s on the CPU, unless --modes or --transport is given)", one_link),
+        Option("connection-rate", None, "bandwidth of each TCP connection between emulated hosts, such as 250Mbit/s (default: unlimited)", connection_rate),
+        Option("round-trip", None, "round-trip time between emulated hosts, such as 20ms (default: no delay)", Type("seconds", round_trip)),
         Option("emulate", "auto", "how hosts are emulated: in network namespaces, or on the loopback interface; auto uses the first that works", choice("auto", "namespaces", "loopback")),
         Option("launcher", "local", "how workers are started: local, slurm, mpirun, or your own command with the placeholders {workers} and {nodes}", launchers.parse),
         Option("launcher-options", None, "extra arguments for srun or mpirun, e.g. '--mpi=pmix'", shlex.split),
@@ -341,6 +365,11 @@ def parse(argv):
     apply_launcher(options, given)
     if "parameters" in given or "pass" in given:
         apply_model_size(options, given)
+    if not options["connections"] and os.environ.get("CHORALE_CONNECTIONS"):
+        try:
+            options["connections"] = connection_count(os.environ["CHORALE_CONNECTIONS"])
+        except ValueError as error:
+            usage_error(f"CHORALE_CONNECTIONS={os.environ['CHORALE_CONNECTIONS']}: {error}")
     size = given.get("bucket", "")
     if re.fullmatch("[0-9]+", size) and 0 < int(size) < 1024 and "check-options" not in given:
         print(f"sweep: warning: --bucket={size} means {size} bytes, but PyTorch counts MB: did you mean {size}M?", file=sys.stderr)

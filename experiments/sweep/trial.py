@@ -11,6 +11,7 @@ from typing import Any
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
+from . import connections
 from .cells import BASELINE_SPEC
 
 STEP = (
@@ -28,8 +29,12 @@ def _train(settings: Any, spec: str, workers: int, folder_name: str) -> Any:
     words = ["train", f"--allreduce={spec}", *STEP, f"--out={out}", "--json"]
     names = (*GPU_OPTIONS, *NETWORK_OPTIONS) if settings.cluster.cuda else NETWORK_OPTIONS
     words += [f"--{name}={settings.options[name]}" for name in names if settings.options[name]]
+    nodes = len(settings.cluster.nodes(workers))
+    words += connections.words(settings, nodes)
     command = settings.cluster.command(settings.program.path, words, workers)
-    return settings.cluster.run(command, out, workers)
+    summary = settings.cluster.run(command, out, workers)
+    connections.remember(settings, summary, nodes)
+    return summary
 
 
 def of_gpus(settings: Any, workers: int) -> Any:

@@ -13,6 +13,7 @@ from .options import SCRIPT_RESULTS
 OF_TRAINING = ("model", "data", "image-size", "precision", "loss-scaling", "loaders", "bn")
 OF_TIMING = ("steps", "timing-skip", "repeats", "cell-seconds", "retry")
 OF_REAL_WORKERS = (*OF_TIMING, "threads", "transport", "inject")
+OF_HOSTS = ("emulate", "connection-rate", "round-trip")
 OF_CLUSTERS = ("launcher-options", "hostfile", "interface", "provider", "allow-fallbacks")
 OF_BATCH_JOBS = ("partition", "account", "time", "sbatch-options", "wait")
 
@@ -44,7 +45,7 @@ def _scopes(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[
         Scope(OF_REAL_WORKERS, is_real, "in the mode simulated, which starts no workers"),
         Scope(["platform"], uses_platform, "without the mode simulated"),
         Scope(["profile"], uses_profile, "in the mode measured, which trains --model"),
-        Scope(["emulate"], any(cell.link for cell in planned), "without emulated hosts"),
+        Scope(OF_HOSTS, any(cell.link for cell in planned), "without emulated hosts"),
         Scope(["launcher"], is_real or is_local, without_cluster),
         Scope(OF_CLUSTERS, cluster is not None, without_cluster),
         Scope(["share-gpus"], cluster is not None and cluster.cuda, "without training on GPUs"),

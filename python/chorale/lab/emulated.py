@@ -39,6 +39,7 @@ link inter latency=40us bandwidth={payload:.9f}GB/s
 reduce cost=0.15ns/B
 sharing fair
 """
+LATENCY_US = 40  # between the hosts of PLATFORM
 
 # A shell script that runs one worker. $1 lists the host of each rank, as in h1,h1,h2, and the
 # further arguments are the worker's command.
@@ -90,6 +91,8 @@ class Hosts:
 
     bits_per_s: Link
     per_host: int | None  # workers; None selects the default
+    connection_bits_per_s: float = 0.0  # of each TCP connection's payload; 0 means no limit
+    round_trip_s: float = 0.0
 
     name = ""  # the value of --emulate
     payload_share = 1.0  # of the link's rate
@@ -124,7 +127,11 @@ class Hosts:
         path = os.path.join(folder, "platform.txt")
         payloads = [rate / BITS_PER_GIGABYTE * self.payload_share for rate in self.given_rates()]
         with open(path, "w", encoding="ascii") as file:
-            file.write(PLATFORM.format(payload=payloads[-1]))
+            text = PLATFORM.format(payload=payloads[-1])
+            latency_us = LATENCY_US + 1e6 * self.round_trip_s / 2
+            file.write(text.replace(f"latency={LATENCY_US}us", f"latency={latency_us:.12g}us"))
+            if self.connection_bits_per_s:
+                file.write(f"connection bandwidth={self.connection_bits_per_s:.0f}bit/s\n")
             for node, payload in enumerate(payloads[:-1]):
                 file.write(f"link inter node={node} bandwidth={payload:.9f}GB/s\n")
         return path
@@ -150,6 +157,10 @@ class Namespaces(Hosts):
             "--rate=" + ",".join(f"{rate:.0f}bit" for rate in rates),
             "--workers=" + ",".join(map(str, nodes)),
         ]
+        if self.connection_bits_per_s:
+            launcher.append(f"--connection-rate={self.connection_bits_per_s:.0f}bit/s")
+        if self.round_trip_s:
+            launcher.append(f"--round-trip={self.round_trip_s:.9f}s")
         # Without --interface, chorale would take an RDMA adapter, which has no rate limit.
         return [*launcher, "--", program, *words, "--interface=eth0"]
 
@@ -164,6 +175,8 @@ class Loopback(Hosts):
     name = "loopback"
 
     def __post_init__(self) -> None:
+        if self.connection_bits_per_s or self.round_trip_s:
+            raise Failure("a rate per connection and a round-trip time need network namespaces")
         if self.has_rate_per_host():
             raise Failure(
                 f"{link_name(self.bits_per_s)}: hosts with their own rates need network "

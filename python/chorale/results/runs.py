@@ -20,9 +20,9 @@ COLUMNS = (
     "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
     "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
     "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
-    "host_ms,efficiency_with_host,trainable"
+    "host_ms,efficiency_with_host,trainable,connections"
 ).split(",")
-ADDED_IN_LAYOUT_6 = COLUMNS[-3:]
+ADDED_IN_LAYOUT_6 = COLUMNS[-4:]
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
 STATES = ("ok", "refused", "failed")

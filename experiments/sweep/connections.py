@@ -1,0 +1,75 @@
+"""The number of TCP connections per peer, which all algorithms of a sweep share.
+
+With `auto`, the first run between nodes measures it. On a cluster that is the run on two nodes. The
+number is stored in the sweep's folder, where later batch jobs and a resumed sweep find it.
+
+`settings` is always a cells.Settings.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Mapping
+
+from chorale.results.runs import json_object
+
+from . import defaults, json_files
+
+AUTO = "auto"
+FILE = "connections.json"
+DEFAULT = "default"  # the file's entry that applies without --connections
+FIRST_VERSION = (0, 7)  # A batch job of an earlier release runs a program without the option.
+
+
+def _path(options: Mapping[str, Any]) -> str:
+    job = options["job"]  # FOLDER/jobs/NAME
+    folder = os.path.dirname(os.path.dirname(os.path.abspath(job))) if job else options["out"]
+    return os.path.join(folder, FILE)
+
+
+def _stored(options: Mapping[str, Any]) -> dict[str, Any]:
+    return json_object(_path(options)) if os.path.exists(_path(options)) else {}
+
+
+def _store(options: Mapping[str, Any], name: str, value: str) -> None:
+    json_files.store(_path(options), {**_stored(options), name: value})
+
+
+def choose_default(options: Mapping[str, Any], has_rows: bool) -> str:
+    """Return a cluster's default, and store it. A sweep that an earlier release began keeps 1."""
+    has_begun = has_rows or os.path.isdir(os.path.join(options["out"], "jobs"))
+    if options["job"] or (options["keep"] and has_begun):
+        return str(_stored(options).get(DEFAULT, "1"))
+    default = "1" if defaults.are_earlier(options) else AUTO
+    if not options["dry-run"]:
+        _store(options, DEFAULT, default)
+    return default
+
+
+def _wanted(settings: Any) -> str:
+    return str(settings.options["connections"] or settings.default_connections)
+
+
+def _network(settings: Any, link: str) -> str:
+    names = ("launcher", "partition", "transport", "provider", "interface")
+    names_of_links = ("connection-rate", "round-trip")
+    given = [name for name in (*names, *names_of_links) if settings.options[name]]
+    return " ".join([*(f"{name}={settings.options[name]}" for name in given), link]).strip()
+
+
+def words(settings: Any, nodes: int, link: str = "") -> list[str]:
+    """Return the options of a real run. `link` names the rate between emulated hosts."""
+    wanted = _wanted(settings)
+    is_plain = not settings.options["connections"] and (wanted == "1" or nodes == 1)
+    if is_plain or settings.program_version < FIRST_VERSION:
+        return []
+    if wanted == AUTO and nodes > 1:
+        wanted = _stored(settings.options).get(_network(settings, link), AUTO)
+    return [f"--connections={wanted}"]
+
+
+def remember(settings: Any, summary: Mapping[str, Any], nodes: int, link: str = "") -> None:
+    """Store the number of a run that has measured it."""
+    has_measured = nodes > 1 and words(settings, nodes, link) == [f"--connections={AUTO}"]
+    if has_measured and summary.get("connections"):
+        _store(settings.options, _network(settings, link), str(summary["connections"]))
