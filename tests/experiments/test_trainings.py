@@ -1,0 +1,85 @@
+"""Checks the fit, the predictions and the tables of experiments/trainings.py against formulas."""
+
+import sys
+import tempfile
+import unittest
+
+from chorale._common.errors import Failure
+from chorale.lab import recorded
+from chorale.lab.tables import where
+from tests.running import PROGRAM
+
+Trainings = recorded.experiment("trainings")
+trainings = sys.modules[Trainings.__module__]
+
+
+def ring_ms(workers, gb_s):
+    """A ring sends 2 (n - 1) / n of the vector, here 20 MB, through its slowest link."""
+    return 2 * (workers - 1) / workers * 20 / gb_s
+
+
+def ring_run(cluster, nodes, published_ms):
+    run = {"cluster": cluster, "method": "allreduce", "parameters": 5_000_000, "compute_ms": 0.001}
+    return {**run, "nodes": nodes, "workers": 2 * nodes, "published_ms": published_ms}
+
+
+def predict(runs):
+    with tempfile.TemporaryDirectory() as out:
+        return list(Trainings([f"--program={PROGRAM}", f"--out={out}"]).predict(runs))
+
+
+class Fit(unittest.TestCase):
+    def test_the_smallest_run_alone_gives_the_rate_of_the_formula(self):
+        for cluster in "bluefog", "horovod":  # a limit per connection, and one per worker
+            with self.subTest(cluster):
+                runs = [ring_run(cluster, 4, 9999), ring_run(cluster, 2, ring_ms(4, 0.5))]
+                large, small = predict(runs)
+                self.assertEqual((small["role"], large["role"]), ("fitted", "predicted"))
+                self.assertEqual(large["limit_gbit_s"], 4.0)
+                self.assertAlmostEqual(large["after_ms"] / ring_ms(8, 0.5), 1, delta=0.02)
+                self.assertAlmostEqual(large["before_ms"] / ring_ms(8, 2.94), 1, delta=0.02)
+
+    def test_a_run_that_beats_the_nominal_link_gets_no_limit(self):
+        (row,) = predict([ring_run("bluefog", 2, ring_ms(4, 5))])
+        self.assertEqual((row["limit_gbit_s"], row["after_ms"]), ("none", row["before_ms"]))
+
+    def test_a_run_that_no_rate_explains_is_refused(self):
+        with self.assertRaisesRegex(Failure, "no rate explains"):
+            predict([ring_run("bluefog", 2, 1e9)])
+
+    def test_one_worker_per_node_leaves_it_in_the_inner_outer_graph(self):
+        lines = trainings.inner_outer_text(4, 8).splitlines()
+        for step in range(8):
+            sources = []
+            for rank, line in enumerate(lines[32 * step : 32 * (step + 1)]):
+                peers = {peer for peer, weight in enumerate(line.split()) if weight == "1/2"}
+                (source,) = peers - {rank}
+                self.assertEqual(source // 8 != rank // 8, rank % 8 == step)
+                sources.append(source)
+            self.assertCountEqual(sources, range(32))
+
+
+class Results(unittest.TestCase):
+    def test_the_tables_leave_out_the_fitted_run_and_use_the_most_nodes(self):
+        keys = ("method", "nodes", "role", "published_ms", "before_ms", "after_ms")
+        runs = [
+            ("allreduce", 2, "fitted", 100, 10, 100),
+            ("allreduce", 4, "predicted", 200, 120, 190),
+            ("push-sum", 2, "predicted", 100, 90, 102),
+            ("push-sum", 4, "predicted", 100, 80, 125),
+        ]
+        series = {"series": "S", "cluster": "bluefog", "limit_gbit_s": 8}
+        table = Trainings.table([{**series, **dict(zip(keys, run))} for run in runs])
+        self.assertIn("| S | 8 | 3 | 20.0 % (-40 %) | 5.0 % (+25 %) |", table)
+        self.assertIn("| S, push-sum | 4 | 2.00 | 1.50 | 1.52 |", table)
+
+    def test_every_published_run_is_recorded(self):
+        rows = recorded.rows_of("trainings")
+        for run in trainings.published_runs():
+            self.assertEqual(len(where(rows, **run)), 1, run)
+
+    def test_the_simulator_still_gives_the_recorded_times(self):
+        rows = where(recorded.rows_of("trainings"), series="BlueFog batch 32", nodes=2)
+        for old, new in zip(rows, predict(rows)):
+            for key in "limit_gbit_s", "before_ms", "after_ms":
+                self.assertAlmostEqual(new[key] / old[key], 1, delta=0.01, msg="record them again")
