@@ -31,8 +31,9 @@ struct bench_settings {
     bool ordinary;               /* allocate vectors with malloc() instead of comm_alloc() */
     bool writes_input;           /* rewrite the input before each call */
     bool check, extended;
-    bool head;           /* print the CSV header */
-    const char *columns; /* CSV columns, separated by commas; NULL = the default ones */
+    bool head;             /* print the CSV header */
+    bool sets_connections; /* by the option or the variable */
+    const char *columns;   /* CSV columns, separated by commas; NULL = the default ones */
     enum bench_format format;
     const struct platform *platform; /* the simulated cluster used to predict times, or NULL */
 };

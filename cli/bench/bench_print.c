@@ -55,7 +55,7 @@ static bool is_table(const struct bench_settings *settings)
 }
 
 /* The CSV columns are keys of the JSON rows. The columns from CSV_EXTENDED_FIRST up to CSV_EXTENDED_END are printed
- * only with --extended. */
+ * only with --extended. The last one needs --connections, so that other runs keep the columns of release 0.6.0. */
 enum { CSV_EXTENDED_FIRST = 25, CSV_EXTENDED_END = 33 };
 static const char *const csv_columns[] = {
     "allreduce",    "workers",      "transport",     "bytes",    "count",          "dtype",
@@ -125,7 +125,8 @@ static void print_csv(const struct bench_settings *settings, const json_t *objec
     struct text line = {0};
     for (const char *list = settings->columns; list != NULL;)
         add_field(&line, object, next_column(&list));
-    for (int i = 0; settings->columns == NULL && i < CSV_COLUMNS; i++)
+    const int count = settings->sets_connections ? CSV_COLUMNS : CSV_COLUMNS - 1;
+    for (int i = 0; settings->columns == NULL && i < count; i++)
         if (settings->extended || i < CSV_EXTENDED_FIRST || i >= CSV_EXTENDED_END)
             add_field(&line, object, csv_columns[i]);
     csv_end(&line);

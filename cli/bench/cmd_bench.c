@@ -222,6 +222,7 @@ static enum status read_settings(struct plan *plan)
                                  .head = strcmp(option_text(options, "head"), "yes") == 0,
                                  .columns = option_text(options, "columns"),
                                  .format = format_of(options)};
+    s->sets_connections = option_given(options, "connections") || getenv("CHORALE_CONNECTIONS") != NULL;
     TRY(read_sizes(options, s));
     if (option_given(options, "rows") && s->format != BENCH_JSON)
         return fail(STATUS_USAGE, "--rows=%s: this option needs --format=json", option_text(options, "rows"));

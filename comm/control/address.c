@@ -16,7 +16,7 @@
 #include "base/text.h"
 
 /* A host that loses power or network access sends no FIN. TCP keepalive detects such a host. */
-enum { PROBE_SECONDS = 2, PATIENCE_LEAST_S = 5 };
+enum { PROBE_SECONDS = 1, PROBES_MOST = 127, PATIENCE_LEAST_S = 5 };
 enum { LISTEN_TRIES = 8, LISTEN_PAUSE_MOST_NS = 1000000 };
 
 enum status address_print(const char *host, int port, char *address)
@@ -128,22 +128,24 @@ int address_listen(const struct addrinfo *address, int *out)
     }
 }
 
-/* Errors are ignored, because a connection also works without these options. TCP_USER_TIMEOUT overrides the number of
- * probes (tcp(7)). */
-void address_keep_alive(int fd, int probe_s, double patience_s)
+/* Errors are ignored, because a connection also works without these options. */
+void address_keep_alive(int fd, int probe_s)
 {
-    const int on = 1, patience_ms = (int)fmin(patience_s * 1e3, INT_MAX);
+    const int on = 1, probes = PROBES_MOST;
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &probe_s, sizeof probe_s);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &probe_s, sizeof probe_s);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &patience_ms, sizeof patience_ms);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
 }
 
+/* TCP_USER_TIMEOUT overrides the number of probes (tcp(7)). */
 void address_tune(int fd, double deadline_s)
 {
     const int on = 1;
+    const int patience_ms = (int)fmin(1e3 * fmax(deadline_s, PATIENCE_LEAST_S), INT_MAX);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    address_keep_alive(fd, PROBE_SECONDS, fmax(deadline_s, PATIENCE_LEAST_S));
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &patience_ms, sizeof patience_ms);
+    address_keep_alive(fd, PROBE_SECONDS);
 }
 
 double address_round_trip(int fd)

@@ -33,8 +33,8 @@ int address_begin_connect(const struct addrinfo *address, int *fd);
 /* Write the numeric address of this host from which it would reach `address`. Nothing is sent. `host` must hold
  * ADDRESS_HOST_BYTES. Returns false if there is no route. */
 bool address_towards(const struct addrinfo *address, char *host);
-/* Probe an idle connection at this interval, and let it fail once the other host has not answered for `patience_s`. */
-void address_keep_alive(int fd, int probe_s, double patience_s);
+/* Probe an idle connection at this interval, as often as Linux allows. */
+void address_keep_alive(int fd, int probe_s);
 /* Enable TCP_NODELAY and keepalive. Reads fail once the peer has been unreachable for the deadline, or for 5 seconds if
  * that is longer. A socket of address_connect() begins with those 5 seconds. */
 void address_tune(int fd, double deadline_s);

@@ -11,9 +11,6 @@
 #include "comm/control/address.h"
 
 #define PROBE_SECONDS 20 /* Some NAT routers forget a connection after a minute. */
-/* Linux gives up after about this time by default. A shorter limit would also end a connection whose receiver is busy
- * with something else. */
-#define PATIENCE_LEAST_S 900.0
 
 static bool is_among(const union socket_address *address, const union socket_address *list, int count)
 {
@@ -60,16 +57,16 @@ static void visit_connections(const struct sockets *sockets, visit_fn *visit, vo
     (void)closedir(folder);
 }
 
-static void keep_alive(int fd, const struct tcp_info *info, void *patience_s)
+static void keep_alive(int fd, const struct tcp_info *info, void *context)
 {
     (void)info;
-    address_keep_alive(fd, PROBE_SECONDS, *(const double *)patience_s);
+    (void)context;
+    address_keep_alive(fd, PROBE_SECONDS);
 }
 
-void sockets_keep_alive(const struct sockets *sockets, double deadline_s)
+void sockets_keep_alive(const struct sockets *sockets)
 {
-    double patience_s = fmax(deadline_s, PATIENCE_LEAST_S);
-    visit_connections(sockets, keep_alive, &patience_s);
+    visit_connections(sockets, keep_alive, NULL);
 }
 
 /* Data sent into an outage gets no acknowledgements, and a keepalive probe gets one without any data. */

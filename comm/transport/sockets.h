@@ -24,9 +24,9 @@ struct sockets {
 };
 
 bool sockets_include(const struct sockets *sockets, int fd);
-/* Let the present connections send keepalive probes, so that firewalls remember them. TCP will not give up on them
- * within `deadline_s`. */
-void sockets_keep_alive(const struct sockets *sockets, double deadline_s);
+/* Let the present connections send keepalive probes, so that firewalls remember them. They keep Linux's limit of
+ * about 15 minutes on retransmissions, because TCP_USER_TIMEOUT would also end the full sockets of a suspended job. */
+void sockets_keep_alive(const struct sockets *sockets);
 /* Return the seconds since any connection last received or delivered data, or INFINITY. Accepts NULL. */
 double sockets_quiet_seconds(const struct sockets *sockets);
 

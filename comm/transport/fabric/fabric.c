@@ -238,8 +238,8 @@ static enum status fabric_progress(struct transport *transport, struct transfer 
 {
     struct fabric *fabric = (struct fabric *)transport;
     *count = 0;
-    if (fabric->has_new_connection && fabric->keepalive_s > 0)
-        sockets_keep_alive(&fabric->sockets, fabric->keepalive_s);
+    if (fabric->has_new_connection && fabric->leaves_host)
+        sockets_keep_alive(&fabric->sockets);
     fabric->has_new_connection = false;
     if (fabric->stash_full && limit > 0) {
         fabric->stash_full = false;

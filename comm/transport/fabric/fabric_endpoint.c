@@ -275,7 +275,7 @@ static enum status prepare_tcp(struct fabric *fabric, struct job *job, const str
     TRY(NEW_IN(&fabric->memory, fabric->sockets.peer, (size_t)job_size(job)));
     fabric->sockets.peers = job_size(job);
     fabric->transport.sockets = &fabric->sockets;
-    fabric->keepalive_s = plan->one_network ? 0 : job_deadline(job);
+    fabric->leaves_host = !plan->one_network;
     return STATUS_OK;
 }
 

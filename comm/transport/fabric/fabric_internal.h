@@ -171,7 +171,7 @@ struct fabric {
     struct region memory;                      /* outlives the endpoints */
     struct sockets sockets;
     struct fabric_link *links;         /* by rank; NULL without TCP */
-    double keepalive_s;                /* the job's deadline, or 0 if all connections stay within this host */
+    bool leaves_host;                  /* a firewall may lie between the workers */
     bool has_new_connection;           /* which has no keepalive yet */
     fi_addr_t *peers;                  /* by rank */
     struct fi_cq_tagged_entry stashed; /* a completion that wait() read, kept for progress() */
