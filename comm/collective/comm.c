@@ -16,6 +16,7 @@
 #include "comm/transport/sockets.h"
 
 #define DEFAULT_WINDOW 4
+#define UNSCALED_WINDOW 32
 #define DEFAULT_DEADLINE 30.0
 #define NAMED_OPS 4     /* a timeout message lists at most this many pending ops per collective */
 #define REPORTED_OPS 64 /* the timeout report file lists at most this many pending ops per collective */
@@ -507,6 +508,15 @@ static unsigned device_window(const struct transport *transport)
     return needed > DEFAULT_WINDOW ? (unsigned)needed : DEFAULT_WINDOW;
 }
 
+/* The wide window of a long path stands for a number of bytes. Longer segments must not multiply its buffers. */
+static unsigned host_window(const struct transport *transport, size_t segment)
+{
+    if (transport->window <= UNSCALED_WINDOW || segment <= transport->segment)
+        return transport->window;
+    const size_t for_bytes = transport->window * transport->segment / segment;
+    return for_bytes > UNSCALED_WINDOW ? (unsigned)for_bytes : UNSCALED_WINDOW;
+}
+
 static struct comm_request with_defaults(struct comm_request request)
 {
     const bool by_device = request.segment == 0 && request.device != NULL;
@@ -515,7 +525,7 @@ static struct comm_request with_defaults(struct comm_request request)
     if (request.segment == 0)
         request.segment = DEFAULT_SEGMENT;
     if (request.window == 0)
-        request.window = by_device ? device_window(request.transport) : request.transport->window;
+        request.window = by_device ? device_window(request.transport) : host_window(request.transport, request.segment);
     if (request.window == 0)
         request.window = DEFAULT_WINDOW;
     request.scratch = request.scratch > 0 ? request.scratch : SLICES_SCRATCH;

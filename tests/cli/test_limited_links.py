@@ -56,6 +56,10 @@ class Links(unittest.TestCase):
         self.assertGreater(summary["step_ms_p50"], 50)
         self.assertGreater(summary["window"], 500)
 
+    def test_longer_segments_do_not_multiply_the_windows_bytes(self):
+        summary = json.loads(on_hosts("2 --round-trip=60ms", [*self.train, "--segment=2M"]).stdout)
+        self.assertEqual(summary["window"] * summary["segment"], 128 << 20)
+
     def test_auto_finds_a_limit_far_below_what_the_machine_carries(self):
         words = [*BENCH, "--bytes=8", "--connections=auto"]
         self.assertGreater(
