@@ -38,51 +38,58 @@ bool sockets_include(const struct sockets *sockets, int fd)
     return getpeername(fd, &address.any, &bytes) == 0 && is_among(&address, sockets->peer, sockets->peers);
 }
 
-typedef void visit_fn(int fd, const struct tcp_info *info, void *context);
+static bool read_connection(const struct sockets *sockets, int fd, struct tcp_info *info)
+{
+    socklen_t bytes = sizeof *info;
+    const bool is_ours = sockets_include(sockets, fd) && getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, &bytes) == 0;
+    return is_ours && info->tcpi_state == TCP_ESTABLISHED;
+}
 
-static void visit_connections(const struct sockets *sockets, visit_fn *visit, void *context)
+typedef void visit_fn(const struct sockets *sockets, int fd, void *context);
+
+static void visit_descriptors(const struct sockets *sockets, visit_fn *visit, void *context)
 {
     DIR *folder = opendir("/proc/self/fd");
     if (folder == NULL)
         return;
     /* NOLINTNEXTLINE(concurrency-mt-unsafe): no other thread has this stream */
-    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
-        const int fd = (int)strtol(entry->d_name, NULL, 10);
-        struct tcp_info info;
-        socklen_t bytes = sizeof info;
-        const bool is_ours = sockets_include(sockets, fd) && getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &bytes) == 0;
-        if (is_ours && info.tcpi_state == TCP_ESTABLISHED)
-            visit(fd, &info, context);
-    }
+    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;)
+        visit(sockets, (int)strtol(entry->d_name, NULL, 10), context);
     (void)closedir(folder);
 }
 
-static void keep_alive(int fd, const struct tcp_info *info, void *context)
+/* Each new connection can cause a scan, so a socket of an earlier scan must cost only one system call. */
+static void keep_alive(const struct sockets *sockets, int fd, void *context)
 {
-    (void)info;
+    struct tcp_info info;
+    int is_on;
+    socklen_t bytes = sizeof is_on;
     (void)context;
-    address_keep_alive(fd, PROBE_SECONDS);
+    if (getsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &is_on, &bytes) == 0 && !is_on && read_connection(sockets, fd, &info))
+        address_keep_alive(fd, PROBE_SECONDS);
 }
 
 void sockets_keep_alive(const struct sockets *sockets)
 {
-    visit_connections(sockets, keep_alive, NULL);
+    visit_descriptors(sockets, keep_alive, NULL);
 }
 
 /* Data sent into an outage gets no acknowledgements, and a keepalive probe gets one without any data. */
-static void note_traffic(int fd, const struct tcp_info *info, void *context)
+static void note_traffic(const struct sockets *sockets, int fd, void *context)
 {
     double *quiet_ms = context;
-    (void)fd;
-    *quiet_ms = fmin(*quiet_ms, info->tcpi_last_data_recv);
-    if (info->tcpi_retransmits == 0)
-        *quiet_ms = fmin(*quiet_ms, fmax(info->tcpi_last_data_sent, info->tcpi_last_ack_recv));
+    struct tcp_info info;
+    if (!read_connection(sockets, fd, &info))
+        return;
+    *quiet_ms = fmin(*quiet_ms, info.tcpi_last_data_recv);
+    if (info.tcpi_retransmits == 0)
+        *quiet_ms = fmin(*quiet_ms, fmax(info.tcpi_last_data_sent, info.tcpi_last_ack_recv));
 }
 
 double sockets_quiet_seconds(const struct sockets *sockets)
 {
     double quiet_ms = INFINITY;
     if (sockets != NULL)
-        visit_connections(sockets, note_traffic, &quiet_ms);
+        visit_descriptors(sockets, note_traffic, &quiet_ms);
     return quiet_ms / 1e3;
 }

@@ -6,6 +6,8 @@ import functools
 import importlib.util
 import io
 import os
+import pathlib
+import re
 import signal
 import time
 import types
@@ -408,6 +410,31 @@ class Restarts(Case):
             job.start(0)
             job.await_output(0, JOINED)
             self.assert_has_learnt(job.finish())
+
+    def test_a_forked_process_keeps_no_socket_of_further_connections(self):
+        def exit_with_the_number_of_sockets():
+            os._exit(sum(path.is_socket() for path in pathlib.Path("/proc/self/fd").iterdir()))
+
+        def counts_in_each_step(place):
+            pace = place.pace
+
+            def pace_and_count():
+                child = os.fork() or exit_with_the_number_of_sockets()
+                print(f"sockets: {os.WEXITSTATUS(os.waitpid(child, 0)[1])}", flush=True)
+                pace()
+
+            place.pace = pace_and_count
+            return train(place)
+
+        fewest = []
+        for connections in "1", "5":
+            with Sites(3, counts_in_each_step, LOCAL, STEPS) as job:
+                job.variables["CHORALE_CONNECTIONS"] = connections
+                job.begin_held()
+                self.assert_has_learnt(job.finish())
+                counts = re.findall(r"sockets: (\d+)", job.output(1))
+                fewest.append(min(map(int, counts[1:])))  # The first step opens the site.
+        self.assertEqual(fewest[0], fewest[1])
 
 
 class Hangs(Case):

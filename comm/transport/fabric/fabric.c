@@ -1,7 +1,7 @@
 /* fabric.c - the transport on libfabric: reliable datagram endpoints with tagged messages.
  *
- * It uses one endpoint per connection, one completion queue, manual progress and FI_THREAD_DOMAIN. libfabric does not detect dead
- * peers; posts to them return FI_EAGAIN forever. */
+ * It uses one endpoint per connection, one completion queue, manual progress and FI_THREAD_DOMAIN. libfabric does not
+ * detect dead peers; posts to them return FI_EAGAIN forever. */
 #include <assert.h>
 #include <errno.h>
 #include <rdma/fi_errno.h>
@@ -135,29 +135,39 @@ static struct transfer *transfer_of(const struct fabric *fabric, void *context)
     return transfer;
 }
 
+static ssize_t send_on(struct fabric *fabric, unsigned connection, int peer, uint64_t tag, const void *data,
+                       struct transfer *transfer)
+{
+    const uint32_t bit = UINT32_C(1) << connection;
+    const ssize_t rc =
+        fi_tsend(fabric->endpoint[connection], data, transfer->bytes, NULL, fabric->peers[peer], tag, transfer);
+    if (rc == 0 && fabric->links != NULL && (fabric->links[peer].used & bit) == 0) {
+        fabric->links[peer].used |= bit;
+        fabric->has_new_connection = true;
+    }
+    return rc;
+}
+
 /* Take the connection that has carried the fewest bytes. A post fails with FI_EAGAIN until its connection is
  * established, so trying all such connections opens them at the same time. */
-static ssize_t send_over_tcp(struct fabric *fabric, int peer, uint64_t tag, const void *data, struct transfer *transfer)
+static ssize_t send_on_least_used(struct fabric *fabric, int peer, uint64_t tag, const void *data,
+                                  struct transfer *transfer)
 {
-    struct fabric_link *link = &fabric->links[peer];
-    const bool spreads = fabric->transport.connections > 1 && transfer->connections > 1;
-    const unsigned count = spreads ? transfer->connections : 1;
+    uint64_t *lead = fabric->links[peer].lead;
+    const unsigned count = transfer->connections;
     uint64_t least = UINT64_MAX;
     ssize_t rc = -FI_EAGAIN;
     assert(count <= fabric->transport.connections);
     for (unsigned k = 0; k < count; k++)
-        least = link->lead[k] < least ? link->lead[k] : least;
-    for (unsigned k = 0; spreads && k < count; k++)
-        link->lead[k] -= least;
+        least = lead[k] < least ? lead[k] : least;
+    for (unsigned k = 0; k < count; k++)
+        lead[k] -= least;
     for (unsigned k = 0; k < count && rc == -FI_EAGAIN; k++) {
-        if (spreads && link->lead[k] > 0)
+        if (lead[k] > 0)
             continue;
-        rc = fi_tsend(fabric->endpoint[k], data, transfer->bytes, NULL, fabric->peers[peer], tag, transfer);
-        if (rc != 0)
-            continue;
-        link->lead[k] += spreads ? transfer->bytes : 0;
-        fabric->has_new_connection |= (link->used >> k & 1) == 0;
-        link->used |= UINT32_C(1) << k;
+        rc = send_on(fabric, k, peer, tag, data, transfer);
+        if (rc == 0)
+            lead[k] = transfer->bytes;
     }
     return rc;
 }
@@ -170,9 +180,9 @@ static enum status fabric_send(struct transport *transport, int peer, uint64_t t
     if (peer == TRANSPORT_ANY)
         return fail(STATUS_USAGE, "%s: a send needs one peer as its destination, not TRANSPORT_ANY", fabric->name);
     transfer->bytes = bytes; /* libfabric does not report the length when a send completes */
-    if (fabric->links != NULL)
-        return posted(fabric, send_over_tcp(fabric, peer, tag, data, transfer), "send to", peer);
-    const ssize_t rc = fi_tsend(fabric->endpoint[0], data, bytes, NULL, fabric->peers[peer], tag, transfer);
+    if (transport->connections > 1 && transfer->connections > 1)
+        return posted(fabric, send_on_least_used(fabric, peer, tag, data, transfer), "send to", peer);
+    const ssize_t rc = send_on(fabric, 0, peer, tag, data, transfer);
     if (rc == -EFAULT && fabric->family == FAMILY_DEVICE)
         return send_a_copy(fabric, peer, tag, data, transfer);
     return posted(fabric, rc, "send to", peer);
