@@ -25,9 +25,11 @@ void planning_flow_limits(const struct planning *planning, struct text *text)
         const bool by_connection = limit == LIMIT_CONNECTION;
         text_add(text, by_connection ? "A TCP connection carries only " : "A worker's adapter carries only ");
         text_add_real(text, 8e-9 / (by_connection ? limits->connection_s_per_byte : limits->adapter_s_per_byte), 3);
-        text_addf(text, " Gbit/s. Without that limit, %s would gain %.0f %%.\n",
-                  slows_winner ? "the fastest exact row" : "DDP's defaults",
-                  100 * (slows_winner ? gain->winner : gain->today));
+        text_add(text, " Gbit/s.\n");
+        if (slows_today)
+            text_addf(text, "Without that limit, DDP's defaults would gain %.0f %%.\n", 100 * gain->today);
+        if (slows_winner)
+            text_addf(text, "Without that limit, the fastest exact row would gain %.0f %%.\n", 100 * gain->winner);
         if (by_connection)
             add_connection_cure(planning, text);
         else
