@@ -113,7 +113,10 @@ json_t *prediction_json(const struct sim_request *request, const char *name, int
                             "time_us", json_number(result->time_s * 1e6), "engine", sim_engine_name(result), "events",
                             (json_int_t)result->events, "wall_s", json_number(result->wall_s), "refused");
     text_release(&wire);
-    return JSON_EXTEND(row, {"platform", json_name(request->platform->name)});
+    const struct limits *limits = &request->platform->limits;
+    return JSON_EXTEND(
+        row, {"platform", json_name(request->platform->name)},
+        {"connections", limits->connection_s_per_byte > 0 ? json_integer(limits->connections) : json_null()});
 }
 
 json_t *trust_json(const struct trust *trust)

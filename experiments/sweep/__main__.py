@@ -435,6 +435,9 @@ def run_and_report(work, planned, batch, argv):
             failed.setdefault(row["reason"], []).append(row)
     for alike in failed.values():
         log(failure_line(alike))
+    if settings.cluster:
+        for text in unused.warnings_of_cluster(settings.options, rows):
+            log(text)
     record()
     complete = outputs.write_all(settings)
     return code or int(bool(failed) or not complete)

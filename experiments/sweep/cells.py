@@ -628,7 +628,7 @@ def sim_fields(settings, cell, rate):
         "baseline_images_per_s": rate,
         "prediction_error": result["trust"]["error"],
         **{name: result[name] for name in ("compute_ms", "exposed_ms", "bytes_sent_per_step")},
-        **{name: result[name] for name in ("bucket_bytes", "overlap")},
+        **{name: result[name] for name in ("bucket_bytes", "overlap", "connections")},
         "wire": defaults.wire_to_store(settings, result["wire"]),
     }
 

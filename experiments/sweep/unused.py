@@ -5,7 +5,9 @@ Releases have accepted them, so they are never rejected. `settings` is a cells.S
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Sequence
+from typing import Any, Mapping, NamedTuple, Sequence
+
+from chorale._common.errors import Failure, Refused
 
 from .cells import Cell
 from .options import SCRIPT_RESULTS
@@ -24,6 +26,23 @@ class Scope(NamedTuple):
     lack: str  # completes "has no effect"
 
 
+def _limits_connections(settings: Any, platform: str) -> bool:
+    words = ["sim", "train", "-n", "1", f"--platform={platform}", "--parameters=1", "--pass=1s"]
+    try:
+        return settings.forms.query(words)["connections"] is not None
+    except (Failure, Refused):
+        return True  # The cells report what is wrong with the platform.
+
+
+def _uses_connections(settings: Any, cell: Cell) -> bool:
+    if cell.workers == 1:
+        return False
+    if cell.mode == "simulated":
+        return _limits_connections(settings, settings.platform_files[cell.platform])
+    has_hosts = bool(cell.link) or settings.on_cluster(cell)
+    return has_hosts or settings.transport(cell) not in ("auto", "shm")
+
+
 def _scopes(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[Scope]:
     options, cluster = settings.options, settings.cluster
     modes = set(options["modes"])
@@ -36,6 +55,10 @@ def _scopes(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[
     uses_profile = modes != {"measured"} or bool(choosing)
     is_local = options["launcher"] == "local"
     has_own_results = "out" in options["given"] and options["results"] != SCRIPT_RESULTS
+    uses_connections = "connections" in options["given"] and any(
+        _uses_connections(settings, cell) for cell in planned
+    )
+    without_tcp = "without TCP, or a simulated platform that limits each connection"
     without_training = "without the mode measured (the other modes use --profile)"
     without_cluster = "without real runs on a cluster (see --launcher and --modes)"
     return [
@@ -46,6 +69,7 @@ def _scopes(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[
         Scope(["platform"], uses_platform, "without the mode simulated"),
         Scope(["profile"], uses_profile, "in the mode measured, which trains --model"),
         Scope(OF_HOSTS, any(cell.link for cell in planned), "without emulated hosts"),
+        Scope(["connections"], uses_connections, without_tcp),
         Scope(["launcher"], is_real or is_local, without_cluster),
         Scope(OF_CLUSTERS, cluster is not None, without_cluster),
         Scope(["share-gpus"], cluster is not None and cluster.cuda, "without training on GPUs"),
@@ -70,3 +94,11 @@ def warnings(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list
     if len(options["platforms"]) > len(settings.platforms):
         lines.append("warning: only the mode simulated uses more than the first --platform")
     return lines
+
+
+def warnings_of_cluster(options: Mapping[str, Any], rows: Sequence[Mapping[str, str]]) -> list[str]:
+    """Return the warnings that only results can give, because the workers choose their network."""
+    counts = {str(row["connections"]) for row in rows if row["mode"] != "simulated"} - {""}
+    if counts != {"1"} or options["connections"] in (None, "1", "auto"):
+        return []
+    return ["warning: --connections had no effect on the real runs, because they did not use TCP"]

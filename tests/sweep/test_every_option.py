@@ -15,7 +15,7 @@ import unittest
 from unittest import mock
 
 from chorale.lab import emulated
-from experiments.sweep import cells, options, origin, rows
+from experiments.sweep import cells, options, origin, rows, unused
 
 main = importlib.import_module("experiments.sweep.__main__")
 
@@ -84,6 +84,8 @@ VALUES = {
     "check-options": None,
 }
 COMPANIONS = {"parameters": "pass", "pass": "parameters"}
+# These change a command, but neither the default platform nor shared memory has connections.
+PASSED_IN_VAIN = {("simulated", "connections"), ("replayed", "connections")}
 # Release 0.6.0 rejects exactly these.
 NEED_A_LAUNCHER = {"launcher-options", "hostfile", "share-gpus", "interface", "provider"}
 NEED_A_LAUNCHER |= {"partition", "account", "time", "sbatch-options", "wait", "job"}
@@ -168,6 +170,7 @@ class EveryOption(unittest.TestCase):
                     code, plan, warned = dry_run([*words_of(mode, name), *folder])
                     self.assertEqual(code, 2 if name in REJECTED[mode] else 0)
                     acts = plan != (plain if needs_rows else empty)
+                    acts = acts and (mode, name) not in PASSED_IN_VAIN
                     own_name = options.COMMAND.options[name].same_as or name
                     self.assertEqual(warned, set() if acts else {own_name})
 
@@ -181,6 +184,17 @@ class EveryOption(unittest.TestCase):
     def test_the_simulators_files_count_if_they_choose_an_allreduce(self):
         words = [*words_of("measured", "platform", "profile"), "--allreduce=double-buffered"]
         self.assertEqual(dry_run(words)[2], set())
+
+    def test_connections_count_with_a_limited_platform_or_with_tcp(self):
+        for mode, word in ("simulated", "--platform=aws-p3"), ("replayed", "--transport=tcp"):
+            code, _, warned = dry_run([*words_of(mode, "connections", "gpus-per-node"), word])
+            self.assertEqual((code, warned), (0, set()))
+
+    def test_a_cluster_that_has_ignored_the_connections_gets_a_warning(self):
+        for used, count in ("1", 1), ("3", 0):
+            results = [{"mode": "measured", "connections": each} for each in ("1", "", used)]
+            self.assertEqual(len(unused.warnings_of_cluster({"connections": "3"}, results)), count)
+            self.assertEqual(unused.warnings_of_cluster({"connections": None}, results), [])
 
     def test_out_overrides_results(self):
         self.assertEqual(dry_run(words_of("simulated", "out", "results"))[2], {"results"})
