@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# torch.sh BUILD [suite|Torch|Hub]: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
+# torch.sh BUILD [methods|suite|Torch|Hub]: installs the newest torch and three trainers from PyPI, and tests what depends on torch's version.
+# `methods` runs the second half of those tests.
 # With `suite` it runs PyTorch's own tests on the backend instead. Torch and Hub name the classes of test_weights_torch.py.
 # The environment takes 6 GB. It stays in the user's cache, and is brought up to date in each run.
 # shellcheck source=tests/base/scratch.sh
@@ -29,6 +30,12 @@ if [[ ${2-} == suite ]]; then
     "$newest" "$root/tests/python/torch_suite.py" "$build"
     exit
 fi
+if [[ ${2-} == methods ]]; then
+    "$newest" "$root/tests/python/run.py" "$build" test_carrier.Checks test_schedules test_routes test_readings \
+        test_late_weights test_wire_report test_int8_weights test_programs test_matrix test_precision test_views \
+        test_job_ranks test_papers test_average_model test_sites.WithoutFaults scheduler_catches_up loss_of_all_sites
+    exit
+fi
 if [[ -n ${2-} ]]; then
     CHORALE_PROGRAM=$build/chorale CHORALE_TEST_CASE=$2 "$newest" "$root/tests/run_file.py" "$root/tests/cli/test_weights_torch.py"
     exit
@@ -36,7 +43,5 @@ fi
 shows '^5 passed, 0 failed, 0 skipped' \
     "$root/tests/system/card.sh" --small --program="$build/chorale" --torch="$newest" --out="$PWD/card" pytorch
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState \
-    test_optimizers test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_carrier.Checks test_fake_cuda \
-    test_memory test_patches test_schedules test_sessions test_routes test_readings test_late_weights \
-    test_views test_job_ranks test_wire_report test_int8_weights test_programs test_phases test_matrix test_precision \
-    test_papers test_average_model test_sites.WithoutFaults test_sites.Refusals scheduler_catches_up loss_of_all_sites
+    test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_fake_cuda test_memory test_patches \
+    test_sessions test_optimizers test_phases test_sites.Refusals
