@@ -435,7 +435,8 @@ def run_and_report(work, planned, batch, argv):
             failed.setdefault(row["reason"], []).append(row)
     for alike in failed.values():
         log(failure_line(alike))
-    if settings.cluster:
+    has_all_results = not failed and all(work.row(cell) for cell in planned)
+    if settings.cluster and has_all_results:
         for text in unused.warnings_of_cluster(settings.options, rows):
             log(text)
     record()
