@@ -40,6 +40,7 @@ ALLREDUCE = "chorale sim allreduce --platform=ideal"
 MODEL = "--parameters=1M --pass=0.1s"
 SIM = f"chorale sim train --platform=ideal {MODEL}"
 PLAN = f"chorale plan --platform=ideal -n 2 {MODEL}"
+LIMITED = "--nodes=3x2 --parameters=10M --pass=1ms --reduce-on=platform"
 TOY = 'CHORALE_MODULES="$BUILD/toy"'  # a mock of the GPU
 MPI = "mpiexec.mpich -n 2"
 TINY_SET = f"chorale train {SMALL} --data=digits --eval=never --steps=1"
@@ -48,6 +49,7 @@ INVENT = "chorale invent --bytes=1K"
 
 # A case gets those of these files that its command names.
 FIXTURES = [
+    'sed s/^connection/adapter/ "$SOURCE/experiments/platforms/aws-p3.txt" >adapters.txt',
     "printf 'model lenet classes=1000 image_size=16 parameters=84216\\ndevice emulated\\n"
     "step fixed=1ms per_image=0ms backward=0.5\\n' >quick.txt",
     f"{START} --lr-schedule=constant --steps=2 -n 2 --out=saved",
@@ -212,6 +214,12 @@ EXCHANGES = [
 ]
 
 PREDICTIONS = [
+    (f"chorale plan --platform=aws-p3 {LIMITED}", r"pass (--connections=\d+) or"),
+    (
+        f"chorale plan --platform=adapters.txt {LIMITED}",
+        r"a worker for each, with (--allreduce=\w+)",
+        f"chorale sim train --platform=adapters.txt {LIMITED} {{}}",
+    ),
     (
         f"{ALLREDUCE} --efficiency=50",
         r"use (chorale sim train)",
