@@ -17,7 +17,7 @@ from tests.python import launchers  # noqa: F401 (It imports what every run need
 from tests.python.support import DEADLINE, Job, execute
 
 from chorale.results import _curves
-from chorale._simulate import _memory, _processes, _queue, _units
+from chorale._simulate import _memory, _processes, _queue, _run, _units
 from chorale import simulate
 from chorale.plots.curves import simulation_figure
 
@@ -256,6 +256,16 @@ dist.recv(torch.ones(1), 0)"""
             with mock.patch.object(tempfile, "tempdir", str(self.folder)):
                 self.launch("-n 3 --method=local --pass=1 s.py", SCRIPT.replace("pass", fault), 128 + number)
             self.assertEqual(os.listdir(self.folder), ["s.py"])
+
+    def test_a_signal_may_arrive_while_an_event_is_handled(self):
+        def interrupt_once_later_events_exist(*_):
+            end = time.monotonic() + DEADLINE
+            while not (self.folder / "stepped").exists() and time.monotonic() < end:
+                time.sleep(0.01)
+            raise KeyboardInterrupt(signal.SIGTERM)
+        script = SCRIPT.replace("pass", "open('stepped', 'w').close(); time.sleep(200)")
+        with mock.patch.object(_run.Run, "_on_opened", interrupt_once_later_events_exist):
+            self.launch("-n 3 --method=local --pass=1 s.py", script, 128 + signal.SIGTERM)
 
     def test_stopped_worker_is_named(self):
         def work(*_):

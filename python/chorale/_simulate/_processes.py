@@ -275,12 +275,20 @@ class Job:
         codes = self._exit_codes()  # After the kill, all workers would seem to have died.
         self._kill()
         with self._resources:
-            if not self.processes:
-                return
             self._read_output(show, is_last=True)
             self._read_all_events()
             if self.failure is None and not self.run.has_enough:
                 self.failure = self._find_cause(codes)
+
+    def abandon(self, show: Show) -> None:
+        """End a job whose result is not wanted, even a half-started one.
+
+        This reads no events, because an interruption may have lost those that they build on.
+        """
+        self._kill()
+        with self._resources:
+            if self.processes:
+                self._read_output(show, is_last=True)
 
     def _kill(self) -> None:
         for process in self.processes:

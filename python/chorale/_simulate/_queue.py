@@ -104,7 +104,7 @@ class Queue:
             with _uninterrupted():
                 self._console.erase_status()
                 while self.running:
-                    self.running.pop().stop(self._console.show_output)
+                    self.running.pop().abandon(self._console.show_output)
 
     def has_room(self) -> bool:
         return len(self.running) < self._most and all(map(_leaves_room, self.running))
