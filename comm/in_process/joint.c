@@ -1,4 +1,8 @@
-/* joint.c - the workers take turns, and each one runs until it needs a message. A send copies its data and never waits. */
+/* joint.c - the workers take turns, and each one runs until it needs a message.
+ *
+ * A small or compressed send copies its data and completes at once. A large send lends its data instead: the receiver
+ * reads the sender's vector, and the send completes then. If such sends wait for each other, as in an exchange in place,
+ * their data is copied one segment at a time. */
 #include "comm/in_process/joint.h"
 
 #include <stdlib.h>
@@ -11,6 +15,7 @@
 #include "comm/kernels/kernels.h"
 
 enum { WINDOW = 4, LOOKAHEAD = 4 }; /* These affect only the order of independent operations. */
+enum { SMALL_PART = 4 };            /* Less than this part of a full segment is cheaper to copy than to wait for. */
 
 /* A sent segment, as its receivers decode it. Sends of the same data share it, so a broadcast needs only one copy. */
 struct payload {
@@ -26,8 +31,12 @@ struct payload {
 /* A segment whose send or receive has started. */
 struct message {
     struct message *next;
-    struct action action;    /* the receive once it is posted, and the send before that */
-    struct payload *payload; /* NULL until it is sent */
+    TAILQ_ENTRY(message) loan;
+    uint64_t sequence;
+    unsigned lane;
+    bool sent, posted;
+    struct action send, receive;
+    struct payload *payload; /* NULL until it is sent, and while its data is lent */
 };
 
 struct party {
@@ -36,6 +45,7 @@ struct party {
     float *vector, *scratch;
     uint64_t writes;               /* counts the operations that changed `vector` or `scratch` */
     LIST_HEAD(, payload) payloads; /* sent and still unread, newest first */
+    TAILQ_HEAD(, message) loans;   /* its sends that have lent their data, oldest first */
     struct message **inbox;        /* one list for each sender */
 };
 
@@ -44,6 +54,7 @@ struct joint {
     int workers;
     struct wire_state *wire; /* shared by all parties; NULL without compression */
     bool mixes, scales;
+    size_t least_lent; /* elements */
     struct party *party;
     struct region memory;
 };
@@ -150,9 +161,42 @@ static enum status make_payload(const struct joint *joint, struct party *party, 
 static struct message **find_message(const struct party *receiver, int sender, const struct action *action)
 {
     struct message **at = &receiver->inbox[sender];
-    while (*at != NULL && ((*at)->action.sequence != action->sequence || (*at)->action.op.lane != action->op.lane))
+    while (*at != NULL && ((*at)->sequence != action->sequence || (*at)->lane != action->op.lane))
         at = &(*at)->next;
     return at;
+}
+
+/* Find the action's message. The first of a send and its receive creates it. */
+static enum status open_message(const struct party *receiver, int sender, const struct action *action,
+                                struct message **message)
+{
+    struct message **at = find_message(receiver, sender, action);
+    if (*at == NULL) {
+        TRY(NEW(*at, 1));
+        (*at)->sequence = action->sequence;
+        (*at)->lane = action->op.lane;
+    }
+    *message = *at;
+    return STATUS_OK;
+}
+
+/* The message no longer needs the sender's data. `bytes` is its size on the wire. */
+static void complete_send(struct party *sender, struct message *message, size_t bytes)
+{
+    TAILQ_REMOVE(&sender->loans, message, loan);
+    sender->member->bytes_sent += bytes;
+    slices_complete(sender->slices, &message->send);
+}
+
+static enum status copy_message(const struct joint *joint, struct party *sender, struct message *message)
+{
+    message->payload = find_payload(sender, &message->send.src);
+    if (message->payload == NULL)
+        TRY(make_payload(joint, sender, &message->send, &message->payload));
+    message->payload->readers++;
+    codec_statistics_add(&sender->member->wire, &message->payload->losses);
+    complete_send(sender, message, message->payload->bytes);
+    return STATUS_OK;
 }
 
 /* Store or reduce a message that has arrived, and free it. */
@@ -161,16 +205,21 @@ static enum status consume(const struct joint *joint, struct party *party, const
     struct message **at = find_message(party, action->op.peer, action), *message = *at;
     if (message == NULL)
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
+    struct party *sender = &joint->party[action->op.peer];
     struct payload *payload = message->payload;
+    const float *value = payload != NULL ? payload->value : place(sender, &message->send.src);
+    const size_t bytes = action->dst.count * sizeof *value;
     if (keeps_error(joint, action))
         TRY(keep_error(joint, party, action));
     if (action->kind == ACTION_REDUCE)
-        reduce(joint, party, action, payload->value);
+        reduce(joint, party, action, value);
     else
-        memcpy(place(party, &action->dst), payload->value, action->dst.count * sizeof(float));
+        memcpy(place(party, &action->dst), value, bytes);
     party->writes++;
     slices_complete(party->slices, action);
-    if (--payload->readers == 0) {
+    if (payload == NULL) {
+        complete_send(sender, message, bytes);
+    } else if (--payload->readers == 0) {
         LIST_REMOVE(payload, entry);
         free(payload);
     }
@@ -179,39 +228,39 @@ static enum status consume(const struct joint *joint, struct party *party, const
     return STATUS_OK;
 }
 
-/* Record a send with its payload, or a receive without one. The second of the two completes the receive. */
-static enum status match(const struct joint *joint, struct party *receiver, int sender, const struct action *action,
-                         struct payload *payload)
+/* Complete the receive of a message that is both sent and posted. */
+static enum status deliver(const struct joint *joint, const struct message *message)
 {
-    struct message **at = find_message(receiver, sender, action), *message = *at;
-    if (message == NULL) {
-        TRY(NEW(*at, 1));
-        **at = (struct message){.action = *action, .payload = payload};
-        return STATUS_OK;
-    }
-    if (payload != NULL)
-        message->payload = payload;
-    else
-        message->action = *action;
-    if (message->payload->source.count != message->action.dst.count)
-        return fail(STATUS_FORMAT, "rank %d sends %zu elements, but its peer expects %zu: run chorale verify", sender,
-                    message->payload->source.count, message->action.dst.count);
-    if (message->action.op.kind == OP_RECV)
-        return consume(joint, receiver, &message->action);
-    slices_complete(receiver->slices, &message->action);
+    const struct action *send = &message->send, *receive = &message->receive;
+    struct party *receiver = &joint->party[send->op.peer];
+    if (send->src.count != receive->dst.count)
+        return fail(STATUS_FORMAT, "rank %d sends %zu elements, but its peer expects %zu: run chorale verify",
+                    receive->op.peer, send->src.count, receive->dst.count);
+    if (receive->op.kind == OP_RECV)
+        return consume(joint, receiver, receive);
+    slices_complete(receiver->slices, receive);
     return STATUS_OK;
 }
 
 static enum status run_send(const struct joint *joint, struct party *party, const struct action *action)
 {
-    struct payload *payload = find_payload(party, &action->src);
-    if (payload == NULL)
-        TRY(make_payload(joint, party, action, &payload));
-    payload->readers++;
-    party->member->bytes_sent += payload->bytes;
-    codec_statistics_add(&party->member->wire, &payload->losses);
-    slices_complete(party->slices, action);
-    return match(joint, &joint->party[action->op.peer], (int)(party - joint->party), action, payload);
+    struct message *message;
+    TRY(open_message(&joint->party[action->op.peer], (int)(party - joint->party), action, &message));
+    message->send = *action;
+    message->sent = true;
+    TAILQ_INSERT_TAIL(&party->loans, message, loan);
+    if (joint->wire != NULL || action->src.count < joint->least_lent)
+        TRY(copy_message(joint, party, message));
+    return message->posted ? deliver(joint, message) : STATUS_OK;
+}
+
+static enum status run_post(const struct joint *joint, struct party *party, const struct action *action)
+{
+    struct message *message;
+    TRY(open_message(party, action->op.peer, action, &message));
+    message->receive = *action;
+    message->posted = true;
+    return message->sent ? deliver(joint, message) : STATUS_OK;
 }
 
 /* ---- running ---- */
@@ -225,11 +274,28 @@ static enum status advance(const struct joint *joint, struct party *party, bool 
         if (action.kind == ACTION_SEND)
             TRY(run_send(joint, party, &action));
         else if (action.kind == ACTION_POST)
-            TRY(match(joint, party, action.op.peer, &action, NULL));
+            TRY(run_post(joint, party, &action));
         else
             TRY(action.kind == ACTION_REDUCE ? consume(joint, party, &action) : run_local(joint, party, &action));
     }
     return status < 0 ? status : STATUS_OK;
+}
+
+/* Let each party that cannot move copy the data of its oldest loan. */
+static enum status recall_loans(const struct joint *joint, bool *moved)
+{
+    for (struct party *party = joint->party; party < joint->party + joint->workers; party++) {
+        bool freed = false; /* by the copy of an earlier party */
+        if (TAILQ_EMPTY(&party->loans))
+            continue;
+        *moved = true;
+        TRY(advance(joint, party, &freed));
+        if (freed)
+            continue;
+        TRY(copy_message(joint, party, TAILQ_FIRST(&party->loans)));
+        TRY(advance(joint, party, moved));
+    }
+    return STATUS_OK;
 }
 
 static enum status run_all(const struct joint *joint)
@@ -238,6 +304,8 @@ static enum status run_all(const struct joint *joint)
         moved = false;
         for (int r = 0; r < joint->workers; r++)
             TRY(advance(joint, &joint->party[r], &moved));
+        if (!moved)
+            TRY(recall_loans(joint, &moved));
     }
     for (int r = 0; r < joint->workers; r++)
         if (!slices_finished(joint->party[r].slices) || !LIST_EMPTY(&joint->party[r].payloads))
@@ -268,10 +336,12 @@ static enum status open_parties(struct joint *joint, const struct shape *shape, 
     const size_t slice =
         slice_elements(shape, request->count, sizeof(float), request->scratch > 0 ? request->scratch : SLICES_SCRATCH);
     size_t scratch;
+    joint->least_lent = segment / SMALL_PART;
     TRY(slices_scratch(shape, request->count, sizeof(float), slice, &scratch));
     TRY(NEW_IN(&joint->memory, joint->party, (size_t)joint->workers));
     for (int r = 0; r < joint->workers; r++) {
         struct party *party = &joint->party[r];
+        TAILQ_INIT(&party->loans);
         party->member = &request->member[r];
         party->vector = party->member->vector + request->offset;
         TRY(NEW_IN(&joint->memory, party->inbox, (size_t)joint->workers));
