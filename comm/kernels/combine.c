@@ -13,6 +13,12 @@ struct terms {
     const float *from[MAX_TERMS];
 };
 
+/* Unlike isfinite(), this test vectorises with every compiler. */
+static inline int not_finite(float value)
+{
+    return !(fabsf(value) <= FLT_MAX);
+}
+
 /* `terms` is a constant in each call, so the compiler generates a loop for it. */
 static inline __attribute__((always_inline)) bool combine_all(float *to, int terms, const struct terms *sum,
                                                               size_t begin, size_t end)
@@ -28,7 +34,7 @@ static inline __attribute__((always_inline)) bool combine_all(float *to, int ter
         if (terms > 3)
             value += sum->factor[3] * sum->from[3][i];
         to[i] = value;
-        bad |= !(fabsf(value) <= FLT_MAX); /* Unlike isfinite(), this test vectorises with every compiler. */
+        bad |= not_finite(value);
     }
     return bad == 0;
 }
@@ -52,11 +58,19 @@ bool combine_range(float *to, int terms, const float *factor, const float *const
     }
 }
 
+/* Reading four quarters side by side keeps more cache misses in flight than one stream does. */
 bool all_finite(const float *values, size_t count)
 {
+    const size_t quarter = count / 4;
     int bad = 0;
 #pragma omp simd reduction(| : bad)
-    for (size_t i = 0; i < count; i++)
-        bad |= !(fabsf(values[i]) <= FLT_MAX);
+    for (size_t i = 0; i < quarter; i++) {
+        bad |= not_finite(values[i]);
+        bad |= not_finite(values[i + quarter]);
+        bad |= not_finite(values[i + 2 * quarter]);
+        bad |= not_finite(values[i + 3 * quarter]);
+    }
+    for (size_t i = 4 * quarter; i < count; i++)
+        bad |= not_finite(values[i]);
     return bad == 0;
 }

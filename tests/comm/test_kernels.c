@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/half.h"
+#include "comm/kernels/combine.h"
 #include "comm/kernels/kernels.h"
 
 #define LARGEST 1000
@@ -384,4 +385,19 @@ Test(kernels, the_mean_of_halves_does_not_overflow_on_the_way)
             for (int i = 0; i < 9; i++)
                 cr_assert_eq(f16_to_f32(sum[i]), 16384, "%d workers: %g", p, (double)f16_to_f32(sum[i]));
         }
+}
+
+Test(kernels, all_finite_finds_a_bad_value_at_every_position)
+{
+    enum { LENGTH = 71 };
+    const float bad[] = {NAN, INFINITY, -INFINITY};
+    size_t wrong = 0;
+    for (size_t count = 0; count < LENGTH; count++) {
+        for (size_t position = 0; position < LENGTH; position++) {
+            float values[LENGTH] = {0};
+            values[position] = bad[position % 3];
+            wrong += all_finite(values, count) != (position >= count);
+        }
+    }
+    cr_expect_eq(wrong, 0);
 }
