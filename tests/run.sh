@@ -105,8 +105,10 @@ run_ctest() {
     experiments/setup.sh --preset="$preset" "${wanted[@]/#/--target=}" || return 0
     [[ ! -f $record ]] || set -- "$@" -E "^\$$(sed -n "s/^$preset \(.*\)/|^\1\$/p" "$record" | tr -d '\n')"
     [[ -z $without ]] || set -- "$@" -LE "^$without\$"
+    # A test takes two slots, or one if it mostly waits. Without the spare slot, such a test would leave a core idle.
+    local slots=$((2 * jobs + 1))
     rm -f "$junit" "$folder"/tests/*.tap
-    ctest --test-dir "$folder" --output-on-failure --no-label-summary --output-junit "$junit" -j $((2 * jobs)) \
+    ctest --test-dir "$folder" --output-on-failure --no-label-summary --output-junit "$junit" -j "$slots" \
         --test-output-size-passed $whole --test-output-size-failed $whole "$@" || true
     [[ -f $junit ]] || return 0
     text=$("$(experiments/python.sh)" tests/count.py "$junit" "$preset" "$skips" "$record")

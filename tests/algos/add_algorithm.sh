@@ -168,7 +168,9 @@ sed -i 's/^GATHERING(pair)$/&\nGATHERING(next)/' algos/catalogue.def
 
 # With the flags of the tree's own build, ccache has most objects already.
 werror=$(sed -n 's/^CHORALE_WERROR:BOOL=//p' "$root/build/release/CMakeCache.txt" 2>/dev/null) || true
-cmake --preset release -DCHORALE_CUDA=OFF -DCHORALE_WERROR="${werror:-OFF}" >/dev/null
+export CCACHE_BASEDIR=$copy
+cmake --preset release -DCHORALE_CUDA=OFF -DCHORALE_WERROR="${werror:-OFF}" \
+    -DCMAKE_C_COMPILER_LAUNCHER="$(type -P ccache || true)" >/dev/null
 shows "the manual's commands" 'Passing: 2' env PATH="$PWD/build/release:$PATH" bash -ec "$(grep -vF catalogue.def <<<"$manual")"
 shows "the manual's sweep" 'mine.*mynet|mynet.*mine' cat results/mynet/runs.csv
 chorale=build/release/chorale
