@@ -54,7 +54,13 @@ RIVALS = {
     "gossip, overlapped, int8": "gossip:order=overlapped --wire=int8",
 }
 RIVAL_STARTS = ("lr=0.008",)
+
+# These separate SparseLoCo's update rule from what it gains from the other workers.
+ALONE = "SparseLoCo on one worker"
+ALONE_STARTS = ("lr=0.008", "period=2", "rate=1.4", "top=64")
+FREE = "DDP with free communication"
 ALL_ENTRIES = {**ENTRIES, **RIVALS}
+ORDER = [*ALL_ENTRIES, ALONE, FREE]
 
 OPTION_OF_KEY = {"top": "k"}  # DeMo's k needs another first value, so SparseLoCo's has its own key.
 
@@ -116,21 +122,34 @@ class GptStudy(Described):
         king_james.OPTION,
         Option("untuned", None, "keep the values at which tuning would start", FLAG),
         Option("rivals", None, "run three variants of the methods, without the controls", FLAG),
+        Option("bounds", None, f"run {ALONE}, and {FREE}", FLAG),
     ]
 
     @property
     def section(self) -> str:
+        if self.args.bounds:
+            return "gpt-bounds"
         return "gpt-rivals" if self.args.rivals else "gpt-study"
 
     def text(self) -> pathlib.Path:
         return king_james.text_of(self)
 
     def commands(self) -> Iterable[tuple[str, Values]]:
-        entries, starts = (RIVALS, RIVAL_STARTS) if self.args.rivals else (ENTRIES, STARTS)
-        words = [f"--entry={entry}" for entry in entries.values()]
-        if self.args.rivals:
-            words.append("--no-controls")
-        words += [f"-n{WORKERS}", f"--platform={LINK}", f"--pass={PASS}"]
+        slow = [f"-n{WORKERS}", f"--platform={LINK}"]
+        free = ["--platform=ideal", "--no-controls"]
+        if self.args.rivals and self.args.bounds:
+            self.command.refuse("--rivals and --bounds are separate studies: pass one of them")
+        if self.args.bounds:
+            yield ALONE, self.study([ENTRIES["SparseLoCo"]], ALONE_STARTS, ["-n1", *free])
+            yield FREE, self.study([ENTRIES["DDP"]], RIVAL_STARTS, [f"-n{WORKERS}", *free])
+        elif self.args.rivals:
+            yield "", self.study(RIVALS.values(), RIVAL_STARTS, [*slow, "--no-controls"])
+        else:
+            yield "", self.study(ENTRIES.values(), STARTS, slow)
+
+    def study(self, entries: Iterable[str], starts: Iterable[str], options: list[str]) -> Values:
+        words = [f"--entry={entry}" for entry in entries]
+        words += [*options, f"--pass={PASS}"]
         words += [f"--budget={self.args.budget}", f"--seeds={self.args.seeds}"]
         words += ["--average-model", f"--score={SCORE}", "--tune-by=tuning_loss"]
         # The workers of one training wait for each other, so a second one uses the idle time.
@@ -141,7 +160,7 @@ class GptStudy(Described):
             words.append(f"--tune={','.join(starts)}")
         words += ["--", str(SCRIPT), str(self.text())]
         words += ["--lr={lr}", "--seed={seed}", "--max_iters={steps}"]
-        yield "", Command("chorale study", "", grid.OPTIONS, words=True).parse(words)
+        return Command("chorale study", "", grid.OPTIONS, words=True).parse(words)
 
     def columns(self, cell: Cell, setting: Setting, outcome: Outcome) -> Row:
         """Keep each run's curve, and drop the text's folder, which belongs to this machine."""
@@ -154,21 +173,26 @@ class GptStudy(Described):
         }
 
     def finish(self, rows: Rows) -> None:
-        canvas.save(figure_of(rows), str(self.out / "gpt-study.png"))
+        if not self.args.bounds:
+            canvas.save(figure_of(rows), str(self.out / "gpt-study.png"))
 
     def record(self, rows: Rows) -> None:
-        if self.args.rivals:
+        if self.args.rivals or self.args.bounds:
             self.pictures = {}  # The manual's figure shows the main entries.
         super().record(rows)
 
     @staticmethod
     def table(rows: Rows) -> str:
-        (panel,) = verdicts.panels(rows).values()
-        in_order = sorted(panel.methods, key=lambda row: list(ALL_ENTRIES).index(row["allreduce"]))
-        summaries = [row for row in [*in_order, *panel.controls] if row["mean"] is not None]
+        summaries = []
+        for panel in verdicts.panels(rows).values():
+            in_order = sorted(panel.methods, key=lambda row: ORDER.index(row["allreduce"]))
+            summaries += [row for row in [*in_order, *panel.controls] if row["mean"] is not None]
+        budget = f"{rows[0]['budget_s']:g} simulated seconds"
+        setting = f"{WORKERS} workers train for {budget}, on links of {LINK} and"
+        if rows[0]["method"] in (ALONE, FREE):
+            setting = f"Each training lasts {budget},"
         legend = (
-            f"{WORKERS} workers train for {rows[0]['budget_s']:g} simulated seconds, on links of "
-            f"{LINK} and with {PASS} of compute per step. Each method had up to "
+            f"{setting} with {PASS} of compute per step. Each method had up to "
             f"{max(row['trials'] for row in summaries)} tuning runs. The validation loss is that "
             f"of the average model in nats per character, as the mean of "
             f"{len(verdicts.distinct(verdicts.reported(rows), 'seed'))} seeds with the smallest "
