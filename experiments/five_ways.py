@@ -1,0 +1,275 @@
+#!/usr/bin/env python3
+"""Trains ResNet-50 with ring, halving-doubling, hierarchical, double-buffered and gossip.
+
+The stage `tuning` shows when the accuracy levels off, and tunes each method on held-out images.
+The stage `final` also trains each method with several seeds, and PyTorch as the reference.
+This takes about a day of one core, and 7 GB of memory per job. After an interruption, the same
+command continues each training from its checkpoint. A rebuilt chorale starts anew, so pass a copy
+as --program."""
+
+from __future__ import annotations
+
+import functools
+import json
+import math
+import pathlib
+import subprocess
+import time
+from multiprocessing.pool import ThreadPool
+from typing import Any, Callable, Dict, Iterator, NamedTuple
+
+from chorale._common import program
+from chorale._common.errors import Failure
+from chorale._places import EXPERIMENTS
+from chorale._study import five_ways_report as report
+from chorale.lab import machine, peers, recorded, tables
+from chorale.lab.experiment import Experiment, digest
+from chorale.lab.options import FLAG, REAL, Option, choice, whole
+from chorale.lab.tables import Row, Rows, where
+from chorale.plots import canvas
+
+Settings = Dict[str, Any]  # options of chorale train
+
+RECIPE = EXPERIMENTS / "recipes/fashion-resnet50.txt"
+TORCH_WORKERS = EXPERIMENTS / "bench/torch_workers.py"
+TORCH_KEYS = (
+    *("model", "image-size", "batch", "epochs", "warmup-epochs"),
+    *("lr", "momentum", "weight-decay", "eval", "seed"),
+)
+CLOCK_KEYS = ("nodes", "profile", "batch", "bucket", "tiny-buckets")
+FIGURE = "five-ways.png"
+
+HOLDOUT = 5000  # images
+TUNING_SEED = 100  # No reported run uses it.
+TUNING_WARMUP = 0.25  # as a share of a tuning run
+MOMENTA = (0.2, 0.6, 0.8, 0.9, 0.95)
+
+
+class Choice(NamedTuple):
+    lr: float
+    momentum: float
+
+
+# Stale gradients act like additional momentum, so double buffering starts with less.
+FIRST_CHOICES = {
+    "ring": Choice(0.05, 0.9),
+    "double-buffered": Choice(0.05, 0.6),
+    "gossip": Choice(0.05, 0.9),
+}
+
+
+def next_choice(losses: dict[Choice, float]) -> Choice:
+    """Return an untried neighbour of the best choice that has one.
+
+    Two runs that vary the learning rate alternate with one that varies the momentum."""
+    if all(map(math.isinf, losses.values())):
+        lowest = min(losses)
+        return lowest._replace(lr=lowest.lr / 2)
+    candidates = []
+    for known in sorted(losses, key=losses.__getitem__):
+        index = MOMENTA.index(known.momentum)
+        rates = [known._replace(lr=known.lr * factor) for factor in (2, 0.5)]
+        momenta = [known._replace(momentum=each) for each in MOMENTA[max(index - 1, 0) : index + 2]]
+        candidates += momenta + rates if len(losses) % 3 == 0 else rates + momenta
+    return next(candidate for candidate in candidates if candidate not in losses)
+
+
+def read_recipe(path: pathlib.Path) -> Settings:
+    lines = path.read_text(encoding="utf-8").splitlines()
+    return dict(line.split("=", 1) for line in lines if not line.startswith("#"))
+
+
+def words_of(settings: Settings) -> list[str]:
+    return [f"--{key}={value}" for key, value in settings.items()]
+
+
+def results_of(curve: dict[int, float], loss: float) -> Row:
+    """`curve` has the accuracy after each number of steps."""
+    steps = max(curve)
+    points = " ".join(f"{step}:{top1:.4f}" for step, top1 in curve.items())
+    return {"steps": steps, "top1": curve[steps], "loss": round(loss, 5), "curve": points}
+
+
+def read_results(folder: pathlib.Path) -> Row:
+    """Return the results of the workers' average model in a finished run of chorale train."""
+    summary = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+    suffix = "" if summary["top1_average"] is None else "_average"
+    curve = {}
+    for line in (folder / "metrics.jsonl").read_text(encoding="utf-8").splitlines():
+        metrics = json.loads(line)
+        if f"top1{suffix}" in metrics:
+            curve[metrics["step"] + 1] = metrics[f"top1{suffix}"]
+    results = results_of(curve, summary[f"test_loss{suffix}"])
+    return {**results, "top1_worst": summary["top1_worst"]}
+
+
+class FiveWays(Experiment):
+    kind = "Simulated"
+    timed = False
+    options = (
+        Option("stage", "final", "the last stage to run", choice("tuning", "final")),
+        Option("trials", "6", "tuning runs of each method", whole(1)),
+        Option("tuning-epochs", "2", "length of a tuning run", REAL),
+        Option("plateau-epochs", "8", "length of the run with a constant learning rate", REAL),
+        Option("seeds", "3", "reported trainings of each method", whole(1, TUNING_SEED - 1)),
+        Option("torch-seeds", "2", "trainings with PyTorch", whole(0, TUNING_SEED - 1)),
+        Option("jobs", "2", "trainings at a time, each on one core", whole(1)),
+        Option("reuse", None, "take finished trainings from experiments/recorded too", FLAG),
+        Option("report", None, "report the finished trainings, and start none", FLAG),
+        peers.PYTHON,
+    )
+    table = staticmethod(report.table)
+
+    # prepare() sets these.
+    recipe: Settings
+    earlier: Rows
+    torch: str  # the interpreter
+    versions: dict[str, str]  # what identifies each trainer
+    origin: Row
+
+    def prepare(self) -> None:
+        self.recipe = read_recipe(RECIPE)
+        self.earlier = recorded.rows_of(self.section) if self.args.reuse else []
+        self.origin = {"commit": self._commit_of_program(), "machine": machine.describe()}
+        self.versions = {"chorale": self.build[:16]}
+        if self.args.stage == "final" and self.args.torch_seeds > 0:
+            self.torch = self.python("torch", "torchvision")
+            version = self.output(self.torch, "-c", "import torch; print(torch.__version__)")
+            self.versions["pytorch"] = version.strip()
+
+    # ---- one training ----
+
+    def attempt_training(
+        self, words: list[Any], folder: pathlib.Path, **variables: Any
+    ) -> subprocess.CompletedProcess[str]:
+        """However this script ends, the trainer gets only SIGTERM, on which chorale saves."""
+        run = functools.partial(program.run, log=folder / "errors.log", own_session=True)
+        return self._attempt_by(run, words, variables)
+
+    def train_chorale(self, settings: Settings, folder: pathlib.Path) -> Row:
+        words = [self.program, "train", *words_of(settings), "--threads=1", "--json"]
+        done = self.attempt_training([*words, f"--out={folder}", "--resume"], folder)
+        has_diverged = (folder / "failure.json").exists()
+        if has_diverged:
+            return {"top1": None, "loss": None}
+        program.check(done)
+        return read_results(folder)
+
+    def train_pytorch(self, settings: Settings, folder: pathlib.Path) -> Row:
+        nodes, per_node = map(int, settings["nodes"].split("x"))
+        own = {key: settings[key] for key in TORCH_KEYS}
+        own.update(workers=nodes * per_node, checkpoint=folder / "checkpoint-torch")
+        words = [self.torch, TORCH_WORKERS, *words_of(own)]
+        evaluations = program.json_of(
+            self.attempt_training(words, folder, **peers.KEEP_FREED_MEMORY)
+        )
+        curve = {each["step"]: each["top1"] for each in evaluations}
+        return results_of(curve, evaluations[-1]["loss"])
+
+    def training(self, purpose: str, changes: Settings, trainer: str = "chorale") -> Rows:
+        """Return the row of the recipe with these changes. With --report, there may be none."""
+        settings = {**self.recipe, **changes}
+        case = {"purpose": purpose, "trainer": trainer, "options": " ".join(words_of(settings))}
+        reused = where(self.earlier, **case)
+        if reused:
+            return reused
+        folder = self.out / "runs" / digest(self.versions[trainer], case)
+        result = folder / "result.json"
+        if result.exists():
+            return [json.loads(result.read_text(encoding="utf-8"))]
+        if self.args.report:
+            return []
+
+        self.note(f"{purpose} run of {trainer} in {folder}: {' '.join(words_of(changes))}")
+        folder.mkdir(parents=True, exist_ok=True)
+        train = self.train_chorale if trainer == "chorale" else self.train_pytorch
+        row = {
+            **case,
+            **{key: settings[key] for key in ("allreduce", "epochs", "lr", "momentum", "seed")},
+            **train(settings, folder),
+            **self.origin,
+            "date": time.strftime("%Y-%m-%d"),
+            "version": self.versions[trainer],
+        }
+        tables.write(result, json.dumps(row))
+        for checkpoint in folder.glob("checkpoint-*"):  # That of gossip has 3 GB.
+            checkpoint.unlink()
+        return [row]
+
+    # ---- the stages ----
+
+    def on_held_out_images(self, method: str, chosen: Choice) -> Settings:
+        return {
+            "allreduce": method,
+            **chosen._asdict(),
+            "seed": TUNING_SEED,
+            "holdout": HOLDOUT,
+            "warmup-epochs": TUNING_WARMUP * self.args.tuning_epochs,
+        }
+
+    def plateau(self) -> Rows:
+        """A decaying learning rate would flatten the curve at any length, so it stays constant."""
+        changes = self.on_held_out_images("ring", FIRST_CHOICES["ring"])
+        changes.update({"epochs": self.args.plateau_epochs, "lr-schedule": "constant"})
+        return self.training("plateau", changes)
+
+    def tune(self, method: str) -> Rows:
+        losses: dict[Choice, float] = {}
+        rows: Rows = []
+        while len(rows) < self.args.trials:
+            chosen = next_choice(losses) if losses else FIRST_CHOICES[method]
+            changes = self.on_held_out_images(method, chosen)
+            changes.update({"epochs": self.args.tuning_epochs, "eval": "end", "eval-workers": 1})
+            finished = self.training("tuning", changes)
+            if not finished:
+                break
+            rows += finished
+            losses[chosen] = report.loss_of(finished[0])
+        return rows
+
+    def final_trainings(self, rows: Rows) -> Iterator[Callable[[], Rows]]:
+        systems = [("pytorch", "ring", self.args.torch_seeds)]
+        systems += [("chorale", method, self.args.seeds) for method in FIRST_CHOICES]
+        for trainer, method, seeds in systems:
+            trials = where(rows, purpose="tuning", allreduce=method)
+            if len(trials) < self.args.trials:
+                continue
+            best = min(trials, key=report.loss_of)
+            if best["loss"] is None:
+                raise Failure(f"every tuning run of {method} has diverged: allow more --trials")
+            changes = {"allreduce": method, "lr": best["lr"], "momentum": best["momentum"]}
+            for seed in range(1, seeds + 1):
+                yield functools.partial(self.training, "final", {**changes, "seed": seed}, trainer)
+
+    def clocks(self) -> Iterator[Row]:
+        """Yield the simulated step times. They need no run's folder, unlike --add-times."""
+        shared = words_of({key: self.recipe[key] for key in CLOCK_KEYS})
+        for platform in report.NETWORKS:
+            for wire in ("f32", "f16"):
+                for method in report.TRAINED_AS:
+                    case = {"allreduce": method, "platform": platform, "wire": wire}
+                    row = self.chorale("sim", "train", *shared, *words_of(case))
+                    yield {"purpose": "clock", **case, "step_ms": round(row["step_ms"], 3)}
+
+    def side_by_side(self, tasks: list[Callable[[], Rows]]) -> Rows:
+        # Unlike ThreadPoolExecutor, this pool does not wait for its tasks after Ctrl-C.
+        with ThreadPool(self.args.jobs) as pool:
+            return [row for rows in pool.imap(lambda task: task(), tasks) for row in rows]
+
+    def measure_all(self) -> Rows:
+        tunings = [functools.partial(self.tune, method) for method in FIRST_CHOICES]
+        rows = self.side_by_side([self.plateau, *tunings])
+        if self.args.stage == "final":
+            rows += self.side_by_side(list(self.final_trainings(rows)))
+        if where(rows, purpose="final"):
+            rows += self.clocks()
+        return rows
+
+    def finish(self, rows: Rows) -> None:
+        if report.finals(rows):
+            canvas.save(report.figure(rows), str(self.out / FIGURE))
+            self.pictures = {FIGURE: f"plots/{FIGURE}"}
+
+
+if __name__ == "__main__":
+    FiveWays.main()

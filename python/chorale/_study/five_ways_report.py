@@ -1,0 +1,193 @@
+"""The tables and the figure of experiments/five_ways.py. They depend on nothing but its rows.
+
+A row's `purpose` is plateau, tuning or final for a training, and clock for a simulated step time.
+A training that has diverged has no `top1` and no `loss`. Accuracies are stored as fractions.
+"""
+
+from __future__ import annotations
+
+import math
+from statistics import fmean, stdev
+from typing import Any
+
+from chorale._study import paired
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
+from chorale.plots import curves
+from chorale.results.traces import Point, Trace
+
+# The synchronous algorithms differ only in their rounding, so they share the trainings of ring.
+TRAINED_AS = {
+    "ring": "ring",
+    "halving-doubling": "ring",
+    "hierarchical": "ring",
+    "double-buffered": "double-buffered",
+    "gossip": "gossip",
+}
+COMPARISONS = 2  # Two methods are compared with ring.
+NETWORKS = {"fdr-4gpu": "InfiniBand FDR", "ethernet-10g": "10 Gbit/s Ethernet"}
+TARGET = 0.88  # test accuracy
+
+
+def loss_of(run: Row) -> float:
+    return math.inf if run["loss"] is None else float(run["loss"])
+
+
+def finals(rows: Rows, **wanted: Any) -> Rows:
+    return where(rows, purpose="final", trainer="chorale", **wanted)
+
+
+def _curve(run: Row) -> dict[int, float]:
+    pairs = [pair.split(":") for pair in (run.get("curve") or "").split()]
+    return {int(step): float(top1) for step, top1 in pairs}
+
+
+def _step_s(rows: Rows, method: str, platform: str, wire: str = "f32") -> float:
+    (step_ms,) = column(rows, "step_ms", allreduce=method, platform=platform, wire=wire)
+    return float(step_ms) / 1000
+
+
+def steps_to_target(run: Row) -> float | None:
+    """Return when the accuracy first reaches TARGET, interpolated between two evaluations."""
+    step_before, top1_before = 0, 0.0
+    for step, top1 in _curve(run).items():
+        if top1 >= TARGET:
+            share = (TARGET - top1_before) / (top1 - top1_before)
+            return step_before + share * (step - step_before)
+        step_before, top1_before = step, top1
+    return None
+
+
+def _accuracy_cell(runs: Rows) -> str:
+    percents = [100 * run["top1"] for run in runs if run["top1"] is not None]
+    if len(percents) < len(runs):
+        return f"{len(runs) - len(percents)} of {len(runs)} diverged"
+    if len(percents) == 1:
+        return f"{percents[0]:.2f}"
+    error = stdev(percents) / math.sqrt(len(percents))
+    margin = paired.critical_t(paired.RISK, len(percents) - 1) * error
+    return f"{fmean(percents):.2f} ± {margin:.2f}"
+
+
+def _lead_cell(runs: Rows, baseline: Rows) -> str:
+    pairs = [(run, other) for run in runs for other in where(baseline, seed=run["seed"])]
+    if not pairs or None in column([*runs, *baseline], "top1"):
+        return ""
+    lead = paired.lead([100 * (run["top1"] - other["top1"]) for run, other in pairs], COMPARISONS)
+    if lead.interval is None:
+        return f"{lead.mean:+.2f}"
+    return f"{lead.mean:+.2f} ({lead.interval[0]:+.2f}..{lead.interval[1]:+.2f})"
+
+
+def _time_cell(runs: Rows, step_s: float) -> str:
+    seconds = [steps * step_s for steps in map(steps_to_target, runs) if steps is not None]
+    if len(seconds) < len(runs):
+        return f"reached by {len(seconds)} of {len(runs)} seeds"
+    return f"{fmean(seconds):.0f} ({min(seconds):.0f}..{max(seconds):.0f})"
+
+
+def _accuracy_table(rows: Rows) -> str:
+    lines = []
+    for method, runs in groups(finals(rows), "allreduce").items():
+        names = ", ".join(f"`{name}`" for name, own in TRAINED_AS.items() if own == method)
+        lead = "" if method == "ring" else _lead_cell(runs, finals(rows, allreduce="ring"))
+        lines.append([names, len(runs), _accuracy_cell(runs), lead])
+    for version, runs in groups(where(rows, trainer="pytorch"), "version").items():
+        lines.append([f"PyTorch {version}, synchronous", len(runs), _accuracy_cell(runs), ""])
+    legend = (
+        "The next table shows the test accuracy of the workers' average model after "
+        f"{where(rows, purpose='final')[0]['epochs']:g} epochs, as the mean over the seeds with "
+        "its 95 % confidence interval. The differences from `ring` are paired by seed, and their "
+        "intervals hold together with 95 % confidence."
+    )
+    head = ["method", "seeds", "top-1 accuracy, %", "difference from `ring`"]
+    return f"{legend}\n\n{markdown(head, lines)}"
+
+
+def _time_table(rows: Rows) -> str:
+    lines = []
+    for platform, network in NETWORKS.items():
+        for method, trained_as in TRAINED_AS.items():
+            runs = finals(rows, allreduce=trained_as)
+            if not runs:
+                continue
+            step_s = _step_s(rows, method, platform)
+            half_s = _step_s(rows, method, platform, wire="f16")
+            cells = [_time_cell(runs, step_s), f"{1000 * step_s:.0f}", f"{1000 * half_s:.0f}"]
+            lines.append([network, f"`{method}`", *cells])
+    legend = (
+        f"The next table shows the simulated time until the test accuracy first reaches "
+        f"{100 * TARGET:g} %, as the mean over the seeds with the smallest and largest in "
+        "parentheses. The last column shows the step with 16-bit messages, with which nothing "
+        "was trained."
+    )
+    head = ["network", "method", "time to target, s", "step, ms", "step with `--wire=f16`, ms"]
+    return f"{legend}\n\n{markdown(head, lines, texts=2)}"
+
+
+def _tuning_table(trials: Rows) -> str:
+    lines = []
+    for method, runs in groups(trials, "allreduce").items():
+        for run in sorted(runs, key=loss_of):
+            scores = ["diverged", ""]
+            if run["loss"] is not None:
+                scores = [f"{run['loss']:.4f}", f"{100 * run['top1']:.1f}"]
+            lines.append([f"`{method}`", run["lr"], run["momentum"], *scores])
+    legend = (
+        f"Each tuning run lasts {trials[0]['epochs']:g} epochs, has one seed, and is scored on "
+        "held-out training images. A method's run with the lowest loss comes first."
+    )
+    head = ["method", "`--lr`", "`--momentum`", "loss", "top-1 accuracy, %"]
+    return f"{legend}\n\n{markdown(head, lines)}"
+
+
+def _plateau_table(run: Row) -> str:
+    if run["top1"] is None:
+        return "Synchronous training with a constant learning rate has diverged.\n"
+    lines = [
+        [f"{run['epochs'] * step / run['steps']:.1f}", f"{100 * top1:.1f}"]
+        for step, top1 in _curve(run).items()
+    ]
+    legend = "One synchronous run with a constant learning rate is scored on held-out images."
+    return f"{legend}\n\n{markdown(['epochs', 'top-1 accuracy, %'], lines, texts=0)}"
+
+
+def table(rows: Rows) -> str:
+    """Return a table for each kind of training that has finished."""
+    parts = []
+    if where(rows, purpose="final"):
+        parts.append(_accuracy_table(rows))
+    if finals(rows):
+        parts.append(_time_table(rows))
+    if where(rows, purpose="tuning"):
+        parts.append(_tuning_table(where(rows, purpose="tuning")))
+    parts += [_plateau_table(run) for run in where(rows, purpose="plateau")]
+    return "\n".join(parts)
+
+
+def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
+    points = [Point(step, step * step_s, math.nan, top1) for step, top1 in _curve(run).items()]
+    return Trace(
+        source="",
+        panel=network,
+        quantity="top1",
+        method=method,
+        settings=(
+            "16 workers on 8 nodes train ResNet-50 on Fashion-MNIST at 32 pixels, not on ImageNet",
+            "The clock uses the compute times of a Tesla P100 at 224 pixels",
+            "The three synchronous algorithms share their trainings",
+        ),
+        seed=str(run["seed"]),
+        status="ok" if points else "diverged",
+        points=tuple(points),
+    )
+
+
+def figure(rows: Rows) -> Any:
+    """Draw the test accuracy against the simulated time, with one chart for each network."""
+    traces = []
+    for platform, network in NETWORKS.items():
+        for method, trained_as in TRAINED_AS.items():
+            step_s = _step_s(rows, method, platform)
+            for run in finals(rows, allreduce=trained_as):
+                traces.append(_trace(run, method, network, step_s))
+    return curves.figure(traces, y_range=curves.LATE)

@@ -1,0 +1,135 @@
+"""Checks experiments/five_ways.py, with a tiny model instead of ResNet-50."""
+
+import json
+import math
+import pathlib
+import shutil
+import sys
+import tempfile
+import unittest
+from unittest import mock
+
+from chorale._study import five_ways_report as report
+from chorale.lab import recorded, tables
+from chorale.lab.tables import column, where
+from tests.running import PROGRAM, run_chorale
+
+FiveWays = recorded.experiment("five_ways")
+script = sys.modules[FiveWays.__module__]
+TINY = {"model": "lenet", "image-size": 16, "nodes": "3x2", "eval": 2, "eval-images": 64}
+SHORT = {"epochs": 0.015, "warmup-epochs": 0.003}  # 5 steps
+
+
+class Search(unittest.TestCase):
+    def search(self, loss_of, runs=6):
+        first = script.Choice(0.05, 0.9)
+        losses = {first: loss_of(*first)}
+        for _ in range(runs - 1):
+            chosen = script.next_choice(losses)
+            self.assertNotIn(chosen, losses)
+            losses[chosen] = loss_of(*chosen)
+        return min(losses, key=losses.get)
+
+    def test_it_moves_both_values_to_the_optimum(self):
+        best = self.search(lambda lr, momentum: math.log(lr / 0.2) ** 2 + (momentum - 0.8) ** 2)
+        self.assertEqual(best, (0.2, 0.8))
+
+    def test_it_leaves_a_region_that_diverges(self):
+        best = self.search(lambda lr, momentum: math.inf if lr > 0.02 else 1)
+        self.assertLess(best.lr, 0.02)
+
+
+class Tables(unittest.TestCase):
+    def rows(self, **accuracies):
+        rows = []
+        for method, values in accuracies.items():
+            for seed, top1 in enumerate(values):
+                curve = f"100:0.86 200:{top1}" if top1 else None
+                run = {"allreduce": method, "seed": seed, "top1": top1, "curve": curve}
+                rows.append({"purpose": "final", "trainer": "chorale", "epochs": 2, **run})
+        for platform in report.NETWORKS:
+            for method in report.TRAINED_AS:
+                clock = {"purpose": "clock", "platform": platform, "allreduce": method}
+                rows.append({**clock, "wire": "f32", "step_ms": 2000})
+                rows.append({**clock, "wire": "f16", "step_ms": 1500})
+        return rows
+
+    def test_intervals_and_times(self):
+        text = report.table(self.rows(ring=[0.89, 0.90, 0.91], gossip=[0.87, 0.89, 0.91]))
+        # Student's t for 2 degrees of freedom is 4.303 at 95 %, and 6.205 at 97.5 %.
+        self.assertIn("| 3 | 90.00 ± 2.48 |", text)
+        self.assertIn("-1.00 (-4.58..+2.58)", text)
+        # The curves cross 88 % after 166.7, 150 and 140 steps.
+        self.assertIn("`hierarchical` | 304 (280..333) | 2000 | 1500 |", text)
+        self.assertIn("`gossip` | reached by 2 of 3 seeds |", text)
+
+    def test_a_diverged_seed_is_not_averaged_away(self):
+        text = report.table(self.rows(ring=[0.89, 0.90], gossip=[None, 0.95]))
+        self.assertIn("1 of 2 diverged", text)
+        self.assertNotIn("95.00", text)
+
+
+class Trainings(unittest.TestCase):
+    @classmethod
+    def experiment(cls, folder, *words):
+        sizes = ["--trials=2", "--seeds=2", "--tuning-epochs=0.01", "--plateau-epochs=0.01"]
+        places = [f"--program={PROGRAM}", f"--out={cls.out / folder}"]
+        experiment = FiveWays([*places, *sizes, "--torch-seeds=0", *words])
+        experiment.note = mock.Mock()
+        experiment.prepare()
+        experiment.recipe.update({**TINY, **SHORT})
+        return experiment
+
+    @classmethod
+    def setUpClass(cls):
+        cls.out = pathlib.Path(tempfile.mkdtemp())
+        cls.addClassCleanup(shutil.rmtree, cls.out)
+        cls.rows = cls.stored_rows(cls.experiment("first"))
+
+    @staticmethod
+    def stored_rows(experiment):
+        return tables.from_csv(tables.to_csv(experiment.measure_all()))
+
+    def test_each_method_uses_its_best_run_on_held_out_images(self):
+        for method in ("ring", "double-buffered", "gossip"):
+            trials = where(self.rows, purpose="tuning", allreduce=method)
+            self.assertEqual(["--holdout=5000" in run["options"] for run in trials], [True] * 2)
+            best = min(trials, key=lambda run: run["loss"])
+            finals = report.finals(self.rows, allreduce=method)
+            self.assertEqual(column(finals, "lr"), [best["lr"]] * 2)
+            self.assertEqual(column(finals, "seed"), [1, 2])
+
+    def test_a_rows_options_repeat_its_accuracy_and_its_time(self):
+        (run,) = report.finals(self.rows, allreduce="gossip", seed=2)
+        words = ["train", *run["options"].split(), "--json", f"--out={self.out / 'alone'}"]
+        summary = json.loads(run_chorale(words).stdout)
+        self.assertAlmostEqual(run["top1"], summary["top1_average"], places=5)
+        self.assertEqual([point.split(":")[0] for point in run["curve"].split()], ["2", "4", "5"])
+        for platform, seconds in summary["simulated_s"].items():
+            (clock,) = where(self.rows, allreduce="gossip", platform=platform, wire="f32")
+            self.assertAlmostEqual(5 * clock["step_ms"] / 1000, seconds, places=3)
+
+    def test_only_the_same_build_and_options_reuse_a_folder(self):
+        self.assertEqual(self.stored_rows(self.experiment("first", "--report")), self.rows)
+        rebuilt = self.experiment("first", "--report")
+        rebuilt.versions["chorale"] = "another"
+        self.assertEqual(rebuilt.measure_all(), [])
+        longer = self.experiment("first", "--report")
+        longer.recipe["epochs"] = 1
+        self.assertEqual(set(column(longer.measure_all(), "purpose")), {"plateau", "tuning"})
+
+    def test_recorded_rows_replace_the_folders(self):
+        with mock.patch.object(recorded, "rows_of", return_value=self.rows):
+            elsewhere = self.experiment("second", "--reuse")
+        self.assertEqual(self.stored_rows(elsewhere), self.rows)
+        self.assertFalse((self.out / "second/runs").exists())
+
+    def test_a_divergence_is_a_result(self):
+        (run,) = self.experiment("third").training(
+            "tuning", {"allreduce": "ring", "lr": 1000, "seed": 1, "epochs": 0.1}
+        )
+        self.assertEqual(report.loss_of(run), math.inf)
+
+    def test_each_network_has_five_curves(self):
+        charts = [axes for axes in report.figure(self.rows).axes if axes.collections]
+        self.assertEqual([len(axes.lines) for axes in charts], [5, 5])
