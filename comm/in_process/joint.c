@@ -190,12 +190,13 @@ static void complete_send(struct party *sender, struct message *message, size_t 
 
 static enum status copy_message(const struct joint *joint, struct party *sender, struct message *message)
 {
-    message->payload = find_payload(sender, &message->send.src);
-    if (message->payload == NULL)
-        TRY(make_payload(joint, sender, &message->send, &message->payload));
-    message->payload->readers++;
-    codec_statistics_add(&sender->member->wire, &message->payload->losses);
-    complete_send(sender, message, message->payload->bytes);
+    struct payload *payload = find_payload(sender, &message->send.src);
+    if (payload == NULL)
+        TRY(make_payload(joint, sender, &message->send, &payload));
+    payload->readers++;
+    message->payload = payload;
+    codec_statistics_add(&sender->member->wire, &payload->losses);
+    complete_send(sender, message, payload->bytes);
     return STATUS_OK;
 }
 
