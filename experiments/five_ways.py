@@ -3,9 +3,8 @@
 
 The stage `tuning` shows when the accuracy levels off, and tunes each method on held-out images.
 The stage `final` also trains each method with several seeds, and PyTorch as the reference.
-This takes about a day of one core, and 7 GB of memory per job. After an interruption, the same
-command continues each training from its checkpoint. A rebuilt chorale starts anew, so pass a copy
-as --program."""
+This takes many hours. After an interruption, the same command continues each training from its
+checkpoint. A rebuilt chorale starts anew, so pass a copy as --program."""
 
 from __future__ import annotations
 
@@ -32,6 +31,7 @@ Settings = Dict[str, Any]  # options of chorale train
 
 RECIPE = EXPERIMENTS / "recipes/fashion-resnet50.txt"
 TORCH_WORKERS = EXPERIMENTS / "bench/torch_workers.py"
+TORCH_SCRIPTS = (TORCH_WORKERS, EXPERIMENTS / "bench/torch_train.py")
 TORCH_KEYS = (
     *("model", "image-size", "batch", "epochs", "warmup-epochs"),
     *("lr", "momentum", "weight-decay", "eval", "seed"),
@@ -65,12 +65,13 @@ def next_choice(losses: dict[Choice, float]) -> Choice:
     if all(map(math.isinf, losses.values())):
         lowest = min(losses)
         return lowest._replace(lr=lowest.lr / 2)
+    varies_momentum = len(losses) % 3 == 0
     candidates = []
     for known in sorted(losses, key=losses.__getitem__):
         index = MOMENTA.index(known.momentum)
         rates = [known._replace(lr=known.lr * factor) for factor in (2, 0.5)]
         momenta = [known._replace(momentum=each) for each in MOMENTA[max(index - 1, 0) : index + 2]]
-        candidates += momenta + rates if len(losses) % 3 == 0 else rates + momenta
+        candidates += momenta + rates if varies_momentum else rates + momenta
     return next(candidate for candidate in candidates if candidate not in losses)
 
 
@@ -130,7 +131,7 @@ class FiveWays(Experiment):
     def prepare(self) -> None:
         self.recipe = read_recipe(RECIPE)
         self.earlier = recorded.rows_of(self.section) if self.args.reuse else []
-        self.origin = {"commit": self._commit_of_program(), "machine": machine.describe()}
+        self.origin = {"commit": self.commit, "machine": machine.describe()}
         self.versions = {"chorale": self.build[:16]}
         if self.args.stage == "final" and self.args.torch_seeds > 0:
             self.torch = self.python("torch", "torchvision")
@@ -173,7 +174,9 @@ class FiveWays(Experiment):
         reused = where(self.earlier, **case)
         if reused:
             return reused
-        folder = self.out / "runs" / digest(self.versions[trainer], case)
+        scripts = TORCH_SCRIPTS if trainer == "pytorch" else ()
+        sources = [script.read_bytes() for script in scripts]
+        folder = self.out / "runs" / digest(self.versions[trainer], sources, case)
         result = folder / "result.json"
         if result.exists():
             return [json.loads(result.read_text(encoding="utf-8"))]
@@ -192,7 +195,7 @@ class FiveWays(Experiment):
             "version": self.versions[trainer],
         }
         tables.write(result, json.dumps(row))
-        for checkpoint in folder.glob("checkpoint-*"):  # That of gossip has 3 GB.
+        for checkpoint in folder.glob("checkpoint-*"):  # That of gossip has every worker's model.
             checkpoint.unlink()
         return [row]
 
