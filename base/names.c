@@ -138,16 +138,32 @@ static bool has_word(const char *list, const char *separator, struct span wanted
 
 enum likeness { UNLIKE, SYNONYM, SPELLING, EQUAL };
 
-static enum likeness compare(struct span a, struct span b)
+/* A word to look up, and the rows of `synonyms` that hold it. */
+struct query {
+    struct span word;
+    bool rows_are_known; /* Many searches end before they need the rows. */
+    bool is_in_row[COUNT(synonyms)];
+};
+
+static bool is_synonym(struct query *query, struct span name)
 {
+    for (size_t i = 0; !query->rows_are_known && i < COUNT(synonyms); i++)
+        query->is_in_row[i] = has_word(synonyms[i], "|", query->word);
+    query->rows_are_known = true;
+    for (size_t i = 0; i < COUNT(synonyms); i++)
+        if (query->is_in_row[i] && has_word(synonyms[i], "|", name))
+            return true;
+    return false;
+}
+
+static enum likeness compare(struct query *query, struct span b)
+{
+    const struct span a = query->word;
     if (a.end - a.begin == b.end - b.begin && memcmp(a.begin, b.begin, (size_t)(a.end - a.begin)) == 0)
         return EQUAL;
     if (is_spelling(a, b))
         return SPELLING;
-    for (size_t i = 0; i < COUNT(synonyms); i++)
-        if (has_word(synonyms[i], "|", a) && has_word(synonyms[i], "|", b))
-            return SYNONYM;
-    return UNLIKE;
+    return is_synonym(query, b) ? SYNONYM : UNLIKE;
 }
 
 bool name_same(const char *a, const char *b)
@@ -158,9 +174,10 @@ bool name_same(const char *a, const char *b)
 int name_find(const char *word, const char *const *names, size_t count)
 {
     enum likeness best = UNLIKE;
+    struct query query = {.word = span_of(word)};
     int found = -1;
     for (size_t i = 0; i < count && best != EQUAL; i++) {
-        const enum likeness likeness = compare(span_of(word), span_of(names[i]));
+        const enum likeness likeness = compare(&query, span_of(names[i]));
         found = likeness > best ? (int)i : found;
         best = likeness > best ? likeness : best;
     }
@@ -170,10 +187,11 @@ int name_find(const char *word, const char *const *names, size_t count)
 int name_choose(const char *word, const char *choices, struct text *canonical)
 {
     enum likeness best = UNLIKE;
+    struct query query = {.word = span_of(word)};
     struct span choice, chosen = {choices, choices};
     int found = -1;
     for (int i = 0; best != EQUAL && next_word(&choices, "|", &choice); i++) {
-        const enum likeness likeness = compare(span_of(word), choice);
+        const enum likeness likeness = compare(&query, choice);
         if (likeness > best) {
             best = likeness;
             chosen = choice;
