@@ -26,9 +26,9 @@ REPORT = "report.html"
 def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
     """Run scripts of plots/ side by side. Both mappings have the names of the results as keys."""
     environment = {
-        **os.environ,
-        # matplotlib gets a scratch folder, because HOME may be read-only.
+        # By default, matplotlib gets a scratch folder, because HOME may be read-only.
         "MPLCONFIGDIR": os.path.join(os.path.dirname(settings.program.path), "matplotlib"),
+        **os.environ,
         "MPLBACKEND": "Agg",
         "PYTHONDONTWRITEBYTECODE": "1",
         "CHORALE_PROGRAM": settings.program.path,
