@@ -36,8 +36,11 @@ TORCH_KEYS = (
     *("model", "image-size", "batch", "epochs", "warmup-epochs"),
     *("lr", "momentum", "weight-decay", "eval", "seed"),
 )
+TORCH_FIXED = {"allreduce": "ring", "augment": "none", "lr-schedule": "cosine"}
 CLOCK_KEYS = ("nodes", "profile", "batch", "bucket", "tiny-buckets")
+REPORT_KEYS = ("platform", "eval-workers")  # These change no weight.
 FIGURE = "five-ways.png"
+DIVERGED = {"top1": None, "loss": None}
 
 HOLDOUT = 5000  # images
 TUNING_SEED = 100  # No reported run uses it.
@@ -77,15 +80,25 @@ def next_choice(losses: dict[Choice, float]) -> Choice:
 
 def read_recipe(path: pathlib.Path) -> Settings:
     lines = path.read_text(encoding="utf-8").splitlines()
-    return dict(line.split("=", 1) for line in lines if not line.startswith("#"))
+    return dict(line.split("=", 1) for line in lines if line and not line.startswith("#"))
 
 
 def words_of(settings: Settings) -> list[str]:
     return [f"--{key}={value}" for key, value in settings.items()]
 
 
-def results_of(curve: dict[int, float], loss: float) -> Row:
-    """`curve` has the accuracy after each number of steps."""
+def check_torch_follows(settings: Settings) -> None:
+    """Raise Failure if the reference would train with another recipe than chorale."""
+    for key, value in settings.items():
+        is_followed = key in (*TORCH_KEYS, *CLOCK_KEYS, *REPORT_KEYS)
+        if not is_followed and TORCH_FIXED.get(key) != value:
+            raise Failure(f"{TORCH_WORKERS.name} has no {key}={value}: pass --torch-seeds=0")
+
+
+def results_of(curve: dict[int, float], loss: float | None) -> Row:
+    """`curve` has the accuracy after each number of steps. JSON may have null for a NaN."""
+    if loss is None or not math.isfinite(loss):
+        return dict(DIVERGED)
     steps = max(curve)
     points = " ".join(f"{step}:{top1:.4f}" for step, top1 in curve.items())
     return {"steps": steps, "top1": curve[steps], "loss": round(loss, 5), "curve": points}
@@ -134,6 +147,7 @@ class FiveWays(Experiment):
         self.origin = {"commit": self.commit, "machine": machine.describe()}
         self.versions = {"chorale": self.build[:16]}
         if self.args.stage == "final" and self.args.torch_seeds > 0:
+            check_torch_follows(self.recipe)
             self.torch = self.python("torch", "torchvision")
             version = self.output(self.torch, "-c", "import torch; print(torch.__version__)")
             self.versions["pytorch"] = version.strip()
@@ -152,7 +166,7 @@ class FiveWays(Experiment):
         done = self.attempt_training([*words, f"--out={folder}", "--resume"], folder)
         has_diverged = (folder / "failure.json").exists()
         if has_diverged:
-            return {"top1": None, "loss": None}
+            return dict(DIVERGED)
         program.check(done)
         return read_results(folder)
 

@@ -9,6 +9,7 @@ import tempfile
 import unittest
 from unittest import mock
 
+from chorale._common.errors import Failure
 from chorale._study import five_ways_report as report
 from chorale.lab import recorded, tables
 from chorale.lab.tables import column, where
@@ -37,6 +38,19 @@ class Search(unittest.TestCase):
     def test_it_leaves_a_region_that_diverges(self):
         best = self.search(lambda lr, momentum: math.inf if lr > 0.02 else 1)
         self.assertLess(best.lr, 0.02)
+
+
+class Guards(unittest.TestCase):
+    def test_a_recipe_that_pytorch_would_not_follow_is_refused(self):
+        recipe = script.read_recipe(script.RECIPE)
+        script.check_torch_follows(recipe)
+        for key, value in ("augment", "flip"), ("label-smoothing", "0.1"):
+            with self.assertRaisesRegex(Failure, f"has no {key}={value}"):
+                script.check_torch_follows({**recipe, key: value})
+
+    def test_a_test_loss_that_is_not_finite_counts_as_a_divergence(self):
+        for loss in None, math.nan, math.inf:
+            self.assertEqual(script.results_of({5: 0.1}, loss), {"top1": None, "loss": None})
 
 
 class Tables(unittest.TestCase):
