@@ -63,6 +63,12 @@ endfunction()
 set(python_modules "numpy matplotlib")
 set(python_path PYTHONPATH=${CMAKE_SOURCE_DIR}/python:${CMAKE_SOURCE_DIR})
 
+# These tests start many tiny trainings, which take twice as long if oneDNN generates its kernels for AVX-512.
+set(limited_to_avx2 "^(cli|lab|sweep|experiments)[.]|^(cluster|hosts|slurm|kills|tolerate)$")
+set(uses_the_whole_processor "^cli[.]test_(train|resume)")
+# These tests share matplotlib's list of fonts, which each command would otherwise make again.
+set(shares_font_list "^(lab|sweep|experiments|python)[.]|^cluster$")
+
 # register_test(NAME COMMAND...) adds one test with the seconds and labels of its row in seconds.txt.
 function(register_test name program)
     set(seconds 2)
@@ -92,6 +98,12 @@ function(register_test name program)
     endif()
     set(command ${program} ${ARGN})
     set(environment OMP_WAIT_POLICY=passive) # Spinning threads would take the cores from other tests.
+    if(name MATCHES "${limited_to_avx2}" AND NOT name MATCHES "${uses_the_whole_processor}")
+        list(APPEND environment ONEDNN_MAX_CPU_ISA=AVX2)
+    endif()
+    if(name MATCHES "${shares_font_list}")
+        list(APPEND environment MPLCONFIGDIR=${CMAKE_BINARY_DIR}/tests/matplotlib)
+    endif()
     if(program MATCHES "[.]py$|/surface$")
         set(command sh -c "exec \"`\"$0\" ${python_modules}`\" \"$@\"" ${CMAKE_SOURCE_DIR}/experiments/python.sh ${command})
         list(APPEND environment ${python_path} CHORALE_PROGRAM=${CMAKE_BINARY_DIR}/chorale)

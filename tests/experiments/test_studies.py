@@ -1,15 +1,18 @@
 """Runs the training studies at a tiny size, and checks their tables against their runs."""
 
 import csv
+import gzip
 import json
 import math
 import pathlib
+import struct
 import subprocess
 import sys
 import tempfile
 import unittest
 
 from chorale._study.study import TUNING_SEED
+from chorale._study.study.published import FASHION_MNIST
 from tests.running import PROGRAM, ROOT, run_command
 
 SCRATCH = tempfile.TemporaryDirectory()
@@ -30,17 +33,32 @@ def run_study(command, out):
     run_command(words, cwd=ROOT / "experiments")
 
 
+def pack_a_tenth(path):
+    """Pack a tenth of Fashion-MNIST, because these short runs spend their time on evaluations."""
+    folder = FOLDER / "tenth"
+    folder.mkdir()
+    for part, count in ("train", 6000), ("t10k", 1000):
+        for kind, header, item in ("images-idx3", 16, 28 * 28), ("labels-idx1", 8, 1):
+            name = f"{part}-{kind}-ubyte"
+            with gzip.open(f"{FASHION_MNIST}/{name}.gz") as file:
+                data = bytearray(file.read(header + count * item))
+            struct.pack_into(">I", data, 4, count)
+            (folder / name).write_bytes(data)
+    run_command([PROGRAM, "data", "pack", folder, f"--out={path}"])
+
+
 class Runs(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         run_study("studies/methods.sh --workers=2 --steps=40 --only=local", FOLDER)
+        pack_a_tenth(FOLDER / "tenth.pack")
         for name, command in (
             ("time", "studies/time.sh --workers=2 --steps=2 --only=synchronous,quorum-diloco"),
             ("asynchronous", "studies/asynchronous.sh --workers=5 --steps=30"),
             ("links", "./run.sh three_links --budget=0.08s --tune=none"),
         ):
             (FOLDER / name).mkdir()
-            (FOLDER / name / "fashion-mnist.pack").symlink_to("../fashion-mnist.pack")
+            (FOLDER / name / "fashion-mnist.pack").symlink_to("../tenth.pack")
             run_study(command, FOLDER / name)
 
     def test_methods_repeats_the_best_trial(self):

@@ -11,6 +11,7 @@ device named "cpu" in text, from a buffer, or from other tensors of the host. Th
 """
 
 import contextlib
+import functools
 import unittest
 import weakref
 from unittest import mock
@@ -18,7 +19,6 @@ from unittest import mock
 import torch
 from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_flatten
 
 from chorale import _patches
 from chorale._bindings import _turns
@@ -30,13 +30,30 @@ needs_strict_device = unittest.skipUnless(
 )
 HOST = torch.device("cpu", 0)  # the `device` of the host's tensors; the others have no index
 aten = torch.ops.aten
+_PLAIN = (torch.Tensor, torch.nn.Parameter)
 _READS_NO_VALUES = ("empty", "_like", "new_", "view", "detach", "as_strided", "set_", "split")
 
 
 def _plain_tensors(value):
-    return [
-        each for each in tree_flatten(value)[0] if type(each) in (torch.Tensor, torch.nn.Parameter)
-    ]
+    """This runs several times for each operation, and torch's tree_flatten() is much slower."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    elif not isinstance(value, (list, tuple)):
+        value = [value]
+    found = []
+    for each in value:
+        if type(each) in _PLAIN:
+            found.append(each)
+        elif issubclass(type(each), (list, tuple, dict)):
+            found += _plain_tensors(each)
+    return found
+
+
+@functools.lru_cache(maxsize=None)
+def _describe(function):
+    """Return the operation's name, and whether it reads the values of its inputs."""
+    name = str(function)
+    return name, not any(word in name for word in _READS_NO_VALUES)
 
 
 class Device:
@@ -50,7 +67,7 @@ class Device:
         return tensor.untyped_storage() in self._on_host
 
     def now(self):
-        return sum(storage.nbytes() for storage in self._on_device)
+        return sum(map(torch.UntypedStorage.nbytes, self._on_device))
 
     def take_peak(self):
         """Return the most bytes since the last call."""
@@ -73,9 +90,9 @@ class Device:
         return None
 
     def check(self, function, tensors):
-        name = str(function)
+        name, reads_values = _describe(function)
         with_values = [each for each in tensors if each.numel() > 0 and not each.is_meta]
-        if not any(word in name for word in _READS_NO_VALUES):
+        if reads_values:
             freed = [each for each in with_values if each.untyped_storage().nbytes() == 0]
             assert not freed, f"{name} reads a freed tensor of shape {tuple(freed[0].shape)}"
         sides = {self.is_host(each) for each in with_values if each.dim() > 0}
@@ -83,16 +100,20 @@ class Device:
         assert True not in sides or not name.startswith("c10d"), f"{name} gets the host's memory"
 
     def place(self, results, inputs):
+        for result in results:
+            storage = result.untyped_storage()
+            if storage not in self._on_device and storage not in self._on_host:
+                self._place_unknown(storage, inputs)
+
+    def _place_unknown(self, storage, inputs):
         for_host = self._makes_for_host
         if for_host is None:
             for_host = bool(inputs) and all(map(self.is_host, inputs))
-        older = [each.untyped_storage() for each in inputs if each.numel() > 0]
-        for storage in (result.untyped_storage() for result in results):
-            is_known = storage in self._on_host or storage in self._on_device
-            is_of_earlier_run = not for_host and any(storage is each for each in older)
-            if not is_known and not is_of_earlier_run:
-                (self._on_host if for_host else self._on_device).add(storage)
-                self.peak = max(self.peak, self.now())
+        older = (each.untyped_storage() for each in inputs if each.numel() > 0)
+        is_of_earlier_run = not for_host and any(storage is each for each in older)
+        if not is_of_earlier_run:
+            (self._on_host if for_host else self._on_device).add(storage)
+            self.peak = max(self.peak, self.now())
 
 
 class _Calls(TorchFunctionMode):
@@ -105,7 +126,7 @@ class _Calls(TorchFunctionMode):
     def __torch_function__(self, function, _, arguments=(), named=None):
         named = named or {}
         device = self._device
-        is_plain = bool(_plain_tensors(arguments[:1])) and torch.is_tensor(arguments[0])
+        is_plain = bool(arguments) and type(arguments[0]) in _PLAIN
         if is_plain and function == torch.Tensor.device.__get__ and device.is_host(arguments[0]):
             return HOST
         if is_plain and function in (torch.Tensor.cpu, torch.Tensor.to):
@@ -136,6 +157,11 @@ class _Operations(TorchDispatchMode):
     def __init__(self, device):
         super().__init__()
         self._device = device
+
+    @classmethod
+    def _should_skip_dynamo(cls):
+        """Nothing is compiled here, so torch need not wrap each operation."""
+        return False
 
     def __torch_dispatch__(self, function, kinds, arguments=(), named=None):
         if any(hasattr(kind, "_local_tensor") for kind in kinds):

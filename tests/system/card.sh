@@ -249,7 +249,7 @@ speed() {
 # NCCL needs one GPU per worker. Two workers that share a GPU use gloo, and libchorale sends for them too.
 pytorch() { # NAME WRAPPER LAUNCH_OPTION...
     local folder=$out/pytorch-$1 wrapper=$2 workers=2 carrier=torch backend=nccl
-    "$torch" -c 'import torch' 2>/dev/null || { echo "$torch has no torch: pass --torch=PYTHON"; return 77; }
+    PYTHON=$torch "$root/experiments/python.sh" torch >/dev/null || { echo "$torch has no torch: pass --torch=PYTHON"; return 77; }
     [[ $torch_device == cpu ]] || "$torch" -c 'import sys, torch; sys.exit(not torch.cuda.is_available())' ||
         { echo "the torch of $torch sees no GPU: pass --torch=PYTHON"; return 77; }
     [[ $torch_device == cuda ]] || backend=gloo
