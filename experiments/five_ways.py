@@ -53,11 +53,11 @@ class Choice(NamedTuple):
     momentum: float
 
 
-# Stale gradients act like additional momentum, so double buffering starts with less. Its second
-# run doubles the rate, and so has the effective step of the others, lr / (1 - momentum).
+# Stale gradients act like additional momentum, and they lower the largest stable learning rate.
+# Double buffering therefore starts with less of both.
 FIRST_CHOICES = {
     "ring": Choice(0.05, 0.9),
-    "double-buffered": Choice(0.1, 0.6),
+    "double-buffered": Choice(0.025, 0.6),
     "gossip": Choice(0.05, 0.9),
 }
 

@@ -35,10 +35,16 @@ class Search(unittest.TestCase):
         best = self.search(lambda lr, momentum: math.log(lr / 0.2) ** 2 + (momentum - 0.8) ** 2)
         self.assertEqual(best, (0.2, 0.8))
 
-    def test_every_method_tries_the_first_effective_step_of_ring(self):
+    def test_every_method_can_reach_the_first_effective_step_of_ring(self):
+        def distance(lr, momentum):
+            return abs(math.log(lr / (1 - momentum) / 0.5))
+
         for first in script.FIRST_CHOICES.values():
-            tried = [first, script.next_choice({first: 1})]
-            self.assertIn(0.5, [round(lr / (1 - momentum), 6) for lr, momentum in tried])
+            losses = {first: distance(*first)}
+            while len(losses) < 6:
+                chosen = script.next_choice(losses)
+                losses[chosen] = distance(*chosen)
+            self.assertAlmostEqual(min(losses.values()), 0)
 
     def test_it_leaves_a_region_that_diverges(self):
         best = self.search(lambda lr, momentum: math.inf if lr > 0.02 else 1)
