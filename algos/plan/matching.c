@@ -44,7 +44,7 @@ struct matching {
     struct matching_state progress;
     double now_s;
     uint64_t most_passes;
-    int workers, waiters, applicants;
+    int workers, waiters, joiners;
     bool has_passed; /* a pass has begun since matching_allow() */
 
     /* Each array has room for all workers. */
@@ -157,7 +157,7 @@ static bool is_most_advanced(const struct matching *loop, int rank)
 static bool can_be_source(const struct matching *loop, int rank)
 {
     const bool may_join = (loop->has_passed || loop->list->bounded) && !loop->list->finishing;
-    return loop->applicants > 0 && may_join && loop->runner[rank].free_s <= loop->now_s && is_most_advanced(loop, rank);
+    return loop->joiners > 0 && may_join && loop->runner[rank].free_s <= loop->now_s && is_most_advanced(loop, rank);
 }
 
 static enum status propose_join(struct matching *loop, int source)
@@ -166,7 +166,7 @@ static enum status propose_join(struct matching *loop, int source)
     while (!loop->runner[rank].applies)
         rank++;
     loop->runner[rank].applies = false;
-    loop->applicants--;
+    loop->joiners--;
     const struct meeting_member member[] = {{.rank = rank < source ? rank : source},
                                             {.rank = rank < source ? source : rank}};
     const struct meetings_entry entry = {
@@ -177,7 +177,7 @@ static enum status propose_join(struct matching *loop, int source)
 void matching_admit(struct matching *loop, int rank)
 {
     loop->runner[rank].applies = true;
-    loop->applicants++;
+    loop->joiners++;
 }
 
 void matching_expect_pass(struct matching *loop, int rank)

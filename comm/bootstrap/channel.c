@@ -30,6 +30,7 @@
 
 struct channel {
     int parent; /* pidfd of the external launcher, or -1 */
+    int alarm;  /* see struct job_generation; or -1 */
     int fd;     /* non-blocking */
     int wake;   /* eventfd that channel_close() uses to stop the thread */
     pthread_t thread;
@@ -399,10 +400,11 @@ static void *channel_thread(void *argument)
     struct channel *channel = argument;
     struct control_reader reader = {.have = 0};
     for (bool open = true; open;) {
-        struct pollfd ready[3] = {{.fd = channel->wake, .events = POLLIN},
+        struct pollfd ready[4] = {{.fd = channel->wake, .events = POLLIN},
                                   {.fd = channel->fd, .events = POLLIN},
-                                  {.fd = channel->parent, .events = POLLIN}};
-        const int count = poll(ready, 3, channel->beat_ms > 0 ? channel->beat_ms : -1);
+                                  {.fd = channel->parent, .events = POLLIN},
+                                  {.fd = channel->alarm, .events = POLLIN}};
+        const int count = poll(ready, 4, channel->beat_ms > 0 ? channel->beat_ms : -1);
         if (count < 0)
             continue; /* EINTR; all signals are blocked here, but a debugger may interrupt */
         if (count == 0) {
@@ -418,6 +420,10 @@ static void *channel_thread(void *argument)
         }
         if (open && ready[2].revents != 0) {
             parent_gone(channel);
+            open = false;
+        }
+        if (open && ready[3].revents != 0) {
+            note_failure(channel, STATUS_PEER_LOST, "a site has left");
             open = false;
         }
     }
@@ -751,6 +757,7 @@ static enum status create(const struct channel_request *request, struct channel 
     }
     channel->fd = -1;
     channel->wake = -1;
+    channel->alarm = request->options->generation != NULL ? request->options->generation->alarm : -1;
     channel->parent = request->parent > 0 ? process_open(request->parent) : -1;
     channel->rank = request->rank;
     channel->size = request->size;
@@ -791,6 +798,8 @@ static enum status handshake(struct channel *channel, const struct channel_reque
     control_host_name(fields.host);
     TRY(auth_random(fields.nonce, sizeof fields.nonce));
     TRY(connect_until(request, &channel->fd, nonce));
+    if (request->options->generation != NULL)
+        request->options->generation->has_contact = true;
     const size_t length = control_hello_put(hello, &fields, request->token, nonce);
     auth_mac(request->token, AUTH_SERVER, nonce, fields.nonce, NULL, 0, channel->welcome);
     const enum status started = control_thread_start(&channel->thread, &channel->wake, channel_thread, channel);

@@ -17,7 +17,7 @@
 #include "comm/bootstrap/channel.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/bootstrap/join.h"
-#include "comm/bootstrap/roster.h"
+#include "comm/bootstrap/membership.h"
 #include "comm/bootstrap/server.h"
 #include "comm/control/control.h"
 #include "comm/machine/host.h"
@@ -33,14 +33,14 @@ struct job {
     struct rank_names names;
     double deadline;
     bool left;
-    bool in_store;              /* the workers met through the caller's store, so they may be part of a larger job */
-    struct channel *channel;    /* NULL without a launcher, and after job_adopt() */
-    struct server *server;      /* the control server, which rank 0 runs under an external launcher; else NULL */
-    struct job_manager manager; /* set by job_adopt() */
-    struct roster *roster;      /* NULL unless the job tolerates lost workers */
-    int full_size;              /* set with `roster` */
-    bool has_sites;             /* each worker is a site */
-    struct host_cpus cpus;      /* the affinity mask before this worker was bound */
+    bool in_store;                 /* the workers met through the caller's store, so they may be part of a larger job */
+    struct channel *channel;       /* NULL without a launcher, and after job_adopt() */
+    struct server *server;         /* the control server, which rank 0 runs under an external launcher; else NULL */
+    struct job_manager manager;    /* set by job_adopt() */
+    struct membership *membership; /* NULL unless the job tolerates lost workers */
+    const struct job_generation *sites; /* NULL unless each worker is a site */
+    int full_size;                      /* set with either of these two */
+    struct host_cpus cpus;              /* the affinity mask before this worker was bound */
     char host[CONTROL_HOST_BYTES + 1];
 };
 
@@ -188,7 +188,7 @@ static bool is_reporter(const struct job *job, const struct neighbour *all)
 
 static enum status discover_peers(struct job *job, const struct job_options *options, bool hosted)
 {
-    const char *site = job->has_sites ? NULL : environment_variable("CHORALE_SITE");
+    const char *site = job->sites != NULL ? NULL : environment_variable("CHORALE_SITE");
     struct neighbour mine = {.local_rank = job->local_rank,
                              .site = site != NULL ? hash_bytes(HASH_START, site, strlen(site)) : 0};
     struct neighbour *all = NULL;
@@ -256,25 +256,33 @@ static enum status join_tolerant(struct job *job, struct environment *env, const
         return fail(STATUS_USAGE, "--tolerate=%d: no worker would be left: start at least %d workers",
                     options->tolerate, options->tolerate + 1);
     job->full_size = env->size;
-    TRY(roster_open(env, options, job->deadline, &job->roster));
+    TRY(membership_open(env, options, job->deadline, &job->membership));
     return job_regroup(job);
 }
 
 static enum status join_sites(struct job *job, const struct job_options *options)
 {
-    const struct job_sites *sites = options->sites;
-    struct environment env = {.kind = LAUNCHER_ADDRESS,
-                              .name = "sites",
-                              .rank = sites->site,
-                              .size = sites->sites,
-                              .local_rank = -1,
-                              .port = sites->port};
-    (void)snprintf(env.host, sizeof env.host, "%s", sites->host);
-    auth_token(sites->secret, env.token);
-    job->full_size = env.size;
-    job->has_sites = true;
-    TRY(roster_open(&env, options, job->deadline, &job->roster));
-    return job_regroup(job);
+    const struct job_generation *sites = job->sites = options->generation;
+    char address[ADDRESS_BYTES];
+    struct server_request server = {.listener = sites->listener, .size = sites->size, .deadline = job->deadline};
+    struct channel_request channel = {.address = address,
+                                      .hosted = true,
+                                      .listens = true,
+                                      .deadline = job->deadline,
+                                      .rank = sites->rank,
+                                      .size = sites->size,
+                                      .options = options};
+    memcpy(server.token, sites->token, sizeof server.token);
+    memcpy(channel.token, sites->token, sizeof channel.token);
+    job->rank = sites->rank;
+    job->size = sites->size;
+    job->full_size = sites->sites;
+    job->local_rank = -1;
+    if (job->rank == 0)
+        TRY(server_open(&server, &job->server));
+    TRY(address_print(sites->leaders_host, sites->leaders_port + JOB_CONTROL_PORT, address));
+    TRY(channel_open(&channel, &job->channel));
+    return discover_peers(job, options, true);
 }
 
 enum status job_regroup(struct job *job)
@@ -283,7 +291,7 @@ enum status job_regroup(struct job *job)
     do {
         struct joined joined;
         disconnect(job); /* the server then interrupts the waits of all other workers */
-        TRY(roster_join(job->roster, &joined));
+        TRY(membership_join(job->membership, &joined));
         adopt_joined(job, &joined);
         status = discover_peers(job, &no_options, true);
     } while (control_is_loss(status));
@@ -293,7 +301,7 @@ enum status job_regroup(struct job *job)
 bool job_can_regroup(struct job *job, enum status status)
 {
     char message[CONTROL_TEXT_BYTES + 1];
-    if (job->roster == NULL || status >= 0)
+    if (job->membership == NULL || status >= 0)
         return false;
     if (status != STATUS_IO && status != STATUS_UNAVAILABLE)
         return control_is_loss(status);
@@ -303,39 +311,38 @@ bool job_can_regroup(struct job *job, enum status status)
     return lost;
 }
 
-bool job_has_applicant(struct job *job)
+bool job_has_joiner(struct job *job)
 {
-    return job->roster != NULL && (job->rank == 0 || job->has_sites) && roster_has_applicant(job->roster);
+    return job->membership != NULL && job->rank == 0 && membership_has_joiner(job->membership);
 }
 
 int job_generation(const struct job *job)
 {
-    return job->roster != NULL ? roster_generation(job->roster) : 0;
+    return job->membership != NULL ? membership_generation(job->membership) : 0;
 }
 
 int job_full_size(const struct job *job)
 {
-    return job->roster != NULL ? job->full_size : job->size;
+    return job->full_size > 0 ? job->full_size : job->size;
 }
 
 int job_worker(const struct job *job, int rank)
 {
-    return job->roster != NULL ? roster_worker(job->roster, rank) : rank;
-}
-
-int job_leaders_port(const struct job *job)
-{
-    return roster_leaders_port(job->roster);
+    if (job->sites != NULL)
+        return job->sites->site[rank];
+    return job->membership != NULL ? membership_worker(job->membership, rank) : rank;
 }
 
 int job_port(const struct job *job, enum job_port which)
 {
-    return job->roster != NULL ? roster_port(job->roster, which) : 0;
+    return job->sites != NULL ? job->sites->port + (int)which : 0;
 }
 
 bool job_site_host(const struct job *job, char *host, size_t room)
 {
-    return job->roster != NULL && roster_site_host(job->roster, host, room);
+    if (job->sites != NULL)
+        (void)snprintf(host, room, "%s", job->sites->host);
+    return job->sites != NULL;
 }
 
 /* ---- joining ---- */
@@ -348,7 +355,7 @@ static enum status join(struct job *job, const struct job_options *options)
     job->deadline = control_deadline(options->deadline > 0 ? options->deadline : job->deadline);
     job->in_store = options->store != NULL;
     job->names = options->names;
-    if (options->sites != NULL)
+    if (options->generation != NULL)
         return join_sites(job, options);
     if (options->store == NULL)
         TRY(environment_read(&env));
@@ -676,6 +683,6 @@ void job_destroy(struct job *job)
     if (job == NULL)
         return;
     disconnect(job);
-    roster_close(job->roster);
+    membership_close(job->membership);
     free(job);
 }

@@ -19,6 +19,8 @@
 
 #include "algos/layout.h"
 #include "base/status.h"
+#include "comm/control/address.h"
+#include "comm/control/auth.h"
 #include "comm/control/rank_names.h"
 
 struct job;
@@ -44,29 +46,22 @@ struct job_store {
     const void *context;
 };
 
-enum { JOB_IDENTITY_PARTS = 6, JOB_SITES_MOST = 64 };
+enum { JOB_SITES_MOST = 64 };
 /* A site listens on consecutive ports, so that a firewall can let them through. */
-enum job_port { JOB_ROSTER_PORT, JOB_CONTROL_PORT, JOB_STAR_PORT, JOB_DATA_PORT, JOB_PORT_COUNT };
+enum job_port { JOB_ELECTION_PORT, JOB_CONTROL_PORT, JOB_STAR_PORT, JOB_DATA_PORT, JOB_PORT_COUNT };
 
-/* The workers of a job of sites have no common launcher. Each knows the addresses of some others. Such a job tolerates
- * the loss of any minority, and waits for a majority. All fields are borrowed for the life of the job. */
-struct job_sites {
-    int site, sites;
-    int primary;             /* of two equal parts of the job, the one with this site continues */
-    const char *host;        /* this site listens here, */
-    int port;                /* on JOB_PORT_COUNT ports from this one on */
-    const char *const *peer; /* "HOST:PORT" */
-    int peers;
-    const char *secret;
-    /* A site with other values is refused. Its error then has the text of the first part that differs, which
-     * must have the form "WHAT DIFFERS: CURE". */
-    uint64_t identity[JOB_IDENTITY_PARTS];
-    const char *difference[JOB_IDENTITY_PARTS];
-    double patience; /* the seconds for which the site waits for a generation; the caller can change it between them */
-    /* The caller sets this before each generation. The highest number leads. If it is 0 on all sites, the job would begin
-     * anew, and that needs every site. */
-    uint64_t seniority;
-    atomic_bool stops; /* any thread may set it, to end such a wait with STATUS_INTERRUPTED */
+/* Sites have no common launcher. They elect a generation (comm/election/election.h), and each generation is a job of its
+ * own, whose rank 0 is the leader. */
+struct job_generation {
+    int rank, size;
+    int sites;                                                       /* of the whole training */
+    int site[JOB_SITES_MOST];                                        /* by rank */
+    char host[ADDRESS_HOST_BYTES], leaders_host[ADDRESS_HOST_BYTES]; /* numeric */
+    int port, leaders_port;                                          /* the first of JOB_PORT_COUNT */
+    unsigned char token[AUTH_TOKEN_BYTES];
+    int listener;     /* on rank 0: listens on JOB_CONTROL_PORT; job_join() takes ownership */
+    int alarm;        /* the job fails with STATUS_PEER_LOST once this borrowed descriptor is readable */
+    bool has_contact; /* job_join() sets this once the leader has answered on JOB_CONTROL_PORT */
 };
 
 struct job_options {
@@ -83,8 +78,8 @@ struct job_options {
     const struct job_store *store;
     /* With a store: the workers' ranks in a larger job, for messages. The array must outlive the job. */
     struct rank_names names;
-    /* If this is set, launchers and `tolerate` are ignored. `note` then gets what the site is waiting for. */
-    struct job_sites *sites;
+    /* If this is set, launchers and `tolerate` are ignored. It must outlive the job. */
+    struct job_generation *generation;
 };
 
 /* Returns true if any launcher's environment variables are set, even incompletely. */
@@ -177,7 +172,7 @@ enum job_phase {
     JOB_COMPUTES,      /* in step with the other workers */
     JOB_PRINTS,        /* A pager can block the output. */
     JOB_FILES,         /* reads or writes files, such as checkpoints */
-    JOB_DATA,          /* waits for training data */
+    JOB_DATA,          /* waits for training data, or for a long transfer that keeps moving */
     JOB_COMPUTES_ALONE /* does long work for the whole job, such as fitting a platform */
 };
 /* Set this worker's phase. Use the thread that calls job_allgather(). Outside JOB_COMPUTES, this worker must not wait
@@ -203,7 +198,7 @@ bool job_abort(struct job *job, enum status status, const char *message);
 enum status job_fail(struct job *job, enum status status, const char *message) MUST_CHECK;
 
 /* Generations. With options->tolerate, a dead or hung worker does not trigger `failed`. Waits return an error instead,
- * and the survivors form the job's next generation (bootstrap/roster.h). Rank 0 always runs the control server.
+ * and the survivors form the job's next generation (bootstrap/membership.h). Rank 0 always runs the control server.
  * Ranks, size and layout describe the current generation. A worker's number is its rank in generation 0. */
 
 /* Returns true if the job tolerates lost workers, and a loss explains the error `status`. Keeps status_message(). */
@@ -212,14 +207,12 @@ bool job_can_regroup(struct job *job, enum status status);
  * STATUS_PEER_LOST if too many are missing, and sets *options->reported if another worker prints that. After a
  * failure, only job_destroy() is allowed. */
 enum status job_regroup(struct job *job) MUST_CHECK;
-/* Returns true now and then while a restarted worker waits for job_regroup(). Call it often; only rank 0 gets true.
- * All sites must call it, and any gets true if another member has left the generation. */
-bool job_has_applicant(struct job *job);
+/* Returns true now and then while a restarted worker waits for job_regroup(). Call it often; only rank 0 gets true. */
+bool job_has_joiner(struct job *job);
 int job_generation(const struct job *job);
 int job_full_size(const struct job *job); /* the size of generation 0 */
 /* Returns the worker's number, which rises with the rank, except among sites. */
 int job_worker(const struct job *job, int rank);
-int job_leaders_port(const struct job *job);              /* among sites: the first port of rank 0 */
 int job_port(const struct job *job, enum job_port which); /* returns 0 if any free port will do */
 /* Among sites, write the numeric address at which the others reach this one. Returns false in any other job. */
 bool job_site_host(const struct job *job, char *host, size_t room);

@@ -27,7 +27,7 @@ struct joined {
 enum status join_hosted(const struct environment *env, const struct job_options *options, double deadline,
                         const char *host_name, struct joined *joined) MUST_CHECK;
 
-/* Open a listening socket for roster.h: rank 0's on the job's address, and the others' on a free port. `address`
+/* Open a listening socket for membership.h: rank 0's on the job's address, and the others' on a free port. `address`
  * receives the job's address and must hold ADDRESS_BYTES. */
 enum status join_listen(const struct environment *env, const struct job_options *options, double deadline,
                         char *address, int *listener) MUST_CHECK;

@@ -302,6 +302,8 @@ enum status comm_wait_step(struct comm *comm, unsigned *idle)
 {
     bool moved = false;
     TRY(comm_progress(comm, &moved));
+    if (comm->request.polled != NULL)
+        comm->request.polled(comm->request.context, moved);
     *idle = moved ? 0 : *idle + 1;
     return moved ? STATUS_OK : back_off(comm, *idle);
 }

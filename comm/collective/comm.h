@@ -54,6 +54,8 @@ struct comm_request {
     /* Optional callback, called repeatedly while this worker waits. Use it to drive the progress of another library
      * such as MPI, in case a peer is blocked in that library. */
     enum status (*drive)(void *context);
+    /* Optional callback, called after each poll of a wait. `moved` says whether that poll has made progress. */
+    void (*polled)(void *context, bool moved);
     void *context;
     /* Limit on the scratch memory of one collective in bytes; 0 = 64 MiB. All workers must pass the same value. Long
      * vectors are processed in slices to stay within the limit. */

@@ -3,7 +3,9 @@ set(map ${CMAKE_CURRENT_SOURCE_DIR}/chorale.map)
 add_library(chorale_library SHARED chorale.c queue.c residuals.c runner.c messages.c method.c method_acts.c
             method_calls.c method_real.c method_repeat.c method_setup.c method_simulated.c method_state.c method_time.c
             method_upgrade.c program.c program_cache.c values.c widening.c
-            sites/site.c sites/site_forks.c sites/site_method.c sites/site_options.c sites/site_thread.c)
+            sites/site.c sites/site_exchange.c sites/site_final.c sites/site_follower.c sites/site_forks.c
+            sites/site_links.c sites/site_method.c sites/site_options.c sites/site_outliers.c sites/site_plan.c
+            sites/site_recovery.c sites/site_round.c sites/site_thread.c)
 target_link_libraries(chorale_library PRIVATE chorale_flags chorale_comm chorale_sim)
 target_include_directories(chorale_library INTERFACE $<BUILD_INTERFACE:${CMAKE_CURRENT_SOURCE_DIR}>)
 target_link_options(chorale_library PRIVATE LINKER:--version-script=${map},--no-undefined-version,--as-needed)

@@ -837,19 +837,37 @@ typedef struct {
      * a majority. It also leaves the job temporarily if your code calls neither chorale_site_beat() nor
      * chorale_site_next() for this long. With 0, the value is 600. */
     double patience;
+
+    /* If `start` comes from a checkpoint, the `job` of the chorale_round in which it was saved. If a running job has
+     * fallen behind one of its own checkpoints, it continues from that checkpoint. This and the following fields exist
+     * since 0.7.0. */
+    uint64_t start_job;
+    const float *start_state; /* NULL, or the checkpoint's result of chorale_site_state() */
+    size_t start_state_count; /* the number of floats in `start_state` */
+    double wait_patience;     /* unless it is 0, this replaces `patience` as the limit on waiting for other sites */
+    /* This site's round is discarded if the norm of its update exceeds, by this factor, both that of most other sites
+     * and that of all its own earlier rounds. With 0, the factor is 30. INFINITY keeps all rounds. */
+    double update_limit;
 } chorale_site_options;
 
 /* The next round of local steps, which chorale_site_next() fills in. Initialise the struct with
  * `{sizeof(chorale_round)}`. */
 typedef struct {
-    size_t size;     /* the size of this struct */
-    uint64_t step;   /* the steps that the returned model has made in the job; use it for your learning rate */
-    uint64_t steps;  /* the steps to make before the next call; 0 if the job has ended */
-    uint64_t living; /* the sites that are training, with the bit `1 << site` for each */
+    size_t size;    /* the size of this struct */
+    uint64_t step;  /* the steps that the returned model has made in the job; use it for your learning rate */
+    uint64_t steps; /* the steps to make before the next call; 0 if the job has ended */
+    /* The sites that are training, with the bit `1 << site` for each. At the end of the job, these are the sites that are
+     * known to have the same final model. */
+    uint64_t living;
     /* If this site has just joined the job, the number of the site whose model it has copied, and otherwise -1. A site
      * also joins again after it was cut off from the others. */
     int donor;
     uint64_t bytes_sent; /* the payload that this site has sent in complete exchanges */
+    /* Identifies the job, so store it in your checkpoints. This and the following fields exist since 0.7.0. */
+    uint64_t job;
+    uint64_t discarded; /* the number of this site's rounds that `update_limit` has discarded */
+    /* NULL, or one or more lines for the user, such as why a site is left out. The text is valid until the next call. */
+    const char *warning;
 } chorale_round;
 
 /* The size of a note in chorale_site_next() and chorale_site_note(). */
@@ -858,7 +876,7 @@ enum { CHORALE_NOTE_BYTES = 48 };
 /* Check the options, and begin to look for the other sites in the background. On failure, `*site` is NULL. */
 int chorale_site_open(const chorale_site_options *options, chorale_site **site);
 /* End the present round, and wait for the next one. `parameters` holds your model after the round's steps, and receives
- * the model from which to continue. The first call only receives. At the end of the job, all sites receive the same
+ * the model from which to continue. The first call only receives. At the end of the job, it receives the final
  * model. `note` is NULL, or CHORALE_NOTE_BYTES bytes of your choice that the other sites can read.
  *
  * If no round has begun after `seconds`, the function returns CHORALE_AGAIN, and chorale_error() says what the site is
@@ -874,6 +892,10 @@ void chorale_site_beat(chorale_site *site);
 /* Copy the latest note that this site has received from the site `number`, even if that one has failed since. The
  * function returns CHORALE_AGAIN if that site has sent none since it last joined. */
 int chorale_site_note(chorale_site *site, int number, void *note);
+/* Copy the method's state for a checkpoint, such as DiLoCo's outer momentum. `*count` is the number of floats in `state`,
+ * and receives the number that the method has, which can be 0. If `state` is NULL, the function only sets `*count`.
+ * Since 0.7.0. */
+int chorale_site_state(chorale_site *site, float *state, size_t *count);
 /* Free the site. Before the end of the job, the other sites treat this like a failure. `site` may be NULL. */
 void chorale_site_close(chorale_site *site);
 

@@ -14,7 +14,7 @@ enum record_kind {
     RECORD_PAUSE,      /* `pause` begins, and the latest step has ended at `step_end_s` */
     RECORD_FINISH,     /* the final acts begin */
     RECORD_MARK,       /* all workers have the previous mark, and can forget the records before it */
-    RECORD_GENERATION, /* all open proposals are void, and all workers but the members die */
+    RECORD_GENERATION, /* all open proposals are void, and all workers but the members are marked as failed */
     RECORD_KINDS
 };
 

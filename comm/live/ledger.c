@@ -166,8 +166,10 @@ static void note_change(struct ledger *ledger, const struct meetings_entry *entr
                                                                               .worker = entry->rank,
                                                                               .living = meetings_living(ledger->list),
                                                                               .joins = entry->kind == ENTRY_JOIN};
-    if (entry->kind == ENTRY_JOIN)
-        ledger->seat[entry->rank].has_note = false;
+    if (entry->kind == ENTRY_JOIN) {
+        ledger->worker[entry->rank].has_note = false;
+        ledger->worker[entry->rank].loss = 0;
+    }
     pthread_mutex_unlock(&ledger->lock);
 }
 
@@ -177,7 +179,7 @@ static void settle_pause(struct ledger *ledger)
         return;
     ledger->state.is_paused = false;
     ledger->state.settled = ledger->state.paused;
-    memcpy(ledger->memo, ledger->next_memo, ledger->request.memo_bytes);
+    memcpy(ledger->metadata, ledger->next_metadata, ledger->request.metadata_bytes);
     matchmaker_rows_keep_from(ledger->rows, ledger->state.settled);
 }
 
@@ -185,14 +187,22 @@ static enum status add_to_results(struct ledger *ledger, const struct meetings_e
 {
     meetings_text_entry(ledger->list, entry, &ledger->lines);
     if (entry->kind == ENTRY_PASS)
-        TRY(matchmaker_rows_begin(ledger->rows, entry, &ledger->seat[entry->rank].pass_step));
+        TRY(matchmaker_rows_begin(ledger->rows, entry, &ledger->worker[entry->rank].pass_step));
     if (ledger->list->finishing)
         ledger->state.final_bytes += entry->bytes;
     if (!ledger->list->finishing && (entry->kind == ENTRY_MEETING || entry->kind == ENTRY_JOIN))
         matchmaker_rows_add_meeting(ledger->rows, busy_s, entry->bytes);
-    if (entry->kind == ENTRY_DEATH && ledger->seat[entry->rank].passing)
-        matchmaker_rows_lose(ledger->rows, ledger->seat[entry->rank].pass_step);
+    if (entry->kind == ENTRY_DEATH && ledger->worker[entry->rank].passing)
+        matchmaker_rows_lose(ledger->rows, ledger->worker[entry->rank].pass_step);
     return text_check(&ledger->lines);
+}
+
+static bool has_the_lead(const struct meetings *list, int worker)
+{
+    for (int other = 0; other < list->workers; other++)
+        if (other != worker && list->worker[other].alive && list->worker[other].steps >= list->worker[worker].steps)
+            return false;
+    return true;
 }
 
 static enum status add_entry(struct ledger *ledger, const struct meetings_entry *given, double busy_s)
@@ -205,8 +215,10 @@ static enum status add_entry(struct ledger *ledger, const struct meetings_entry 
     const bool is_own = meetings_member(&entry, ledger->request.self) >= 0;
     if (ledger->request.has_results)
         TRY(add_to_results(ledger, &entry, busy_s));
+    if (entry.kind == ENTRY_PASS && has_the_lead(ledger->list, entry.rank))
+        ledger->state.rounds++;
     if (entry.kind == ENTRY_PASS || entry.kind == ENTRY_DEATH)
-        ledger->seat[entry.rank].passing = entry.kind == ENTRY_PASS;
+        ledger->worker[entry.rank].passing = entry.kind == ENTRY_PASS;
     if (entry.kind == ENTRY_DEATH || entry.kind == ENTRY_JOIN)
         note_change(ledger, &entry);
     if (is_own && entry.kind == ENTRY_MEETING)
@@ -230,18 +242,19 @@ static enum status take_proposal(struct ledger *ledger, struct meetings_entry en
 
 static enum status end_pass(struct ledger *ledger, const struct journal_record *record)
 {
-    if (record->entry.members != 1 || !ledger->seat[record->entry.member[0].rank].passing)
+    if (record->entry.members != 1 || !ledger->worker[record->entry.member[0].rank].passing)
         return fail(STATUS_FORMAT, "the journal ends a pass that has not begun");
     const int worker = record->entry.member[0].rank;
-    struct ledger_seat *seat = &ledger->seat[worker];
-    seat->passing = false;
+    struct ledger_worker *state = &ledger->worker[worker];
+    state->passing = false;
+    state->loss = record->report.loss;
     if (ledger->request.has_results)
-        matchmaker_rows_report(ledger->rows, seat->pass_step, &record->report);
+        matchmaker_rows_report(ledger->rows, state->pass_step, &record->report);
     if (worker == ledger->request.self)
         set_pass(ledger, false);
     pthread_mutex_lock(&ledger->lock);
-    seat->has_note = record->report.has_note;
-    memcpy(seat->note, record->report.note, sizeof seat->note);
+    state->has_note = record->report.has_note;
+    memcpy(state->note, record->report.note, sizeof state->note);
     pthread_mutex_unlock(&ledger->lock);
     if (ledger->state.is_paced)
         return STATUS_OK;
@@ -384,7 +397,7 @@ static enum status create_matchmaker(struct ledger *ledger, const struct star *s
     TRY(NEW(passing, (size_t)workers));
     for (int worker = 0; worker < workers; worker++) {
         ledger->hub[worker] = ledger->rank_of[worker] >= 0 ? star->hub[ledger->rank_of[worker]] : -1;
-        passing[worker] = ledger->seat[worker].passing;
+        passing[worker] = ledger->worker[worker].passing;
     }
     const struct matchmaker_request request = {.plan = ledger->plan,
                                                .list = ledger->matchmakers_list,
@@ -434,9 +447,29 @@ bool ledger_is_alive(const struct ledger *ledger)
     return ledger->list != NULL && ledger->list->worker[ledger->request.self].alive;
 }
 
-uint64_t ledger_seniority(const struct ledger *ledger)
+uint64_t ledger_epoch(const struct ledger *ledger)
 {
     return ledger_is_alive(ledger) ? ledger->state.generations + 1 : 0;
+}
+
+void ledger_set_epoch(struct ledger *ledger, uint64_t epoch)
+{
+    ledger->state.generations = epoch - 1;
+}
+
+uint64_t ledger_position(const struct ledger *ledger)
+{
+    return ledger->state.journal_end.bytes;
+}
+
+uint64_t ledger_rounds(const struct ledger *ledger)
+{
+    return ledger->state.rounds;
+}
+
+double ledger_reported_loss(const struct ledger *ledger, int worker)
+{
+    return ledger->worker[worker].loss;
 }
 
 bool ledger_may_undo(const struct ledger *ledger)
@@ -457,8 +490,8 @@ uint64_t ledger_final_bytes(const struct ledger *ledger)
 bool ledger_note(struct ledger *ledger, int worker, unsigned char note[MATCHMAKER_NOTE_BYTES])
 {
     pthread_mutex_lock(&ledger->lock);
-    const bool has_note = ledger->seat[worker].has_note;
-    memcpy(note, ledger->seat[worker].note, MATCHMAKER_NOTE_BYTES);
+    const bool has_note = ledger->worker[worker].has_note;
+    memcpy(note, ledger->worker[worker].note, MATCHMAKER_NOTE_BYTES);
     pthread_mutex_unlock(&ledger->lock);
     return has_note;
 }
@@ -473,14 +506,14 @@ uint64_t ledger_settled(const struct ledger *ledger)
     return ledger->state.settled;
 }
 
-const void *ledger_memo(const struct ledger *ledger)
+const void *ledger_metadata(const struct ledger *ledger)
 {
-    return ledger->memo;
+    return ledger->metadata;
 }
 
-void ledger_set_memo(struct ledger *ledger, const void *memo)
+void ledger_set_metadata(struct ledger *ledger, const void *metadata)
 {
-    memcpy(ledger->next_memo, memo, ledger->request.memo_bytes);
+    memcpy(ledger->next_metadata, metadata, ledger->request.metadata_bytes);
 }
 
 uint64_t ledger_changes(struct ledger *ledger)
@@ -509,10 +542,11 @@ double ledger_throughput_kept(const struct ledger *ledger)
 
 /* ---- create, destroy ---- */
 
-void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings_log_mark mark, const void *memo)
+void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings_log_mark mark, const void *metadata)
 {
     meetings_destroy(ledger->list);
     ledger->list = start;
+    ledger->heard_s = clock_seconds();
     text_clear(&ledger->journal);
     text_clear(&ledger->lines);
     pthread_mutex_lock(&ledger->lock);
@@ -523,29 +557,34 @@ void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings
                                           .now_s = start->latest_s,
                                           .first_passes = start->passes,
                                           .first_s = start->latest_s};
-    memset(ledger->seat, 0, (size_t)start->workers * sizeof *ledger->seat);
+    memset(ledger->worker, 0, (size_t)start->workers * sizeof *ledger->worker);
     pthread_mutex_unlock(&ledger->lock);
     matchmaker_rows_keep_from(ledger->rows, ledger->state.settled);
-    memcpy(ledger->memo, memo, ledger->request.memo_bytes);
-    ledger_set_memo(ledger, memo);
+    memcpy(ledger->metadata, metadata, ledger->request.metadata_bytes);
+    ledger_set_metadata(ledger, metadata);
     ledger_drop_work(ledger);
+}
+
+void ledger_make_unique(struct ledger *ledger, uint64_t random)
+{
+    ledger->state.journal_start.hash = ledger->state.journal_end.hash = random;
 }
 
 void ledger_set_first_note(struct ledger *ledger, const unsigned char note[MATCHMAKER_NOTE_BYTES])
 {
-    struct ledger_seat *seat = &ledger->seat[ledger->request.self];
+    struct ledger_worker *state = &ledger->worker[ledger->request.self];
     pthread_mutex_lock(&ledger->lock);
-    seat->has_note = true;
-    memcpy(seat->note, note, sizeof seat->note);
+    state->has_note = true;
+    memcpy(state->note, note, sizeof state->note);
     pthread_mutex_unlock(&ledger->lock);
 }
 
 static enum status set_up(struct ledger *ledger)
 {
     const size_t workers = (size_t)ledger->request.workers;
-    TRY(NEW_IN(&ledger->memory, ledger->seat, workers));
-    TRY(NEW_IN(&ledger->memory, ledger->memo, ledger->request.memo_bytes));
-    TRY(NEW_IN(&ledger->memory, ledger->next_memo, ledger->request.memo_bytes));
+    TRY(NEW_IN(&ledger->memory, ledger->worker, workers));
+    TRY(NEW_IN(&ledger->memory, ledger->metadata, ledger->request.metadata_bytes));
+    TRY(NEW_IN(&ledger->memory, ledger->next_metadata, ledger->request.metadata_bytes));
     TRY(NEW_IN(&ledger->memory, ledger->proposed, workers));
     TRY(NEW_IN(&ledger->memory, ledger->rank_of, workers));
     TRY(NEW_IN(&ledger->memory, ledger->member, workers));

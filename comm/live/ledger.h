@@ -1,13 +1,16 @@
-/* ledger.h - one worker's copy of a tolerant run's list, which lets the run outlive any worker and its matchmaker.
+/* ledger.h - one worker's replica of the log of a fault-tolerant run, which lets the run outlive any worker.
  *
- * The matchmaker puts its decisions into one journal (journal.h). Every worker has a prefix of it, which includes all
- * that this worker has done. A meeting takes two records. After the proposal, its members exchange their vectors, and
- * keep the former values. The commit follows once all have reported, and no member uses those vectors before.
+ * docs/site-protocol.md describes the protocol. The leader's matchmaker writes its decisions as records of one log, the
+ * journal (journal.h). Every worker has a prefix of it, which includes all that this worker has done. Applying the records
+ * gives a list of meetings (algos/plan/meetings.h), which has each worker's position in the training method.
  *
- * After a failure, the job's next generation (bootstrap/roster.h) agrees on the longest prefix. If that has the commit,
- * all members have the result. Otherwise no survivor has used it, and all restore their former values. So a meeting
- * takes effect whole or not at all. Each survivor then performs the passes and acts that it has missed, and rank 0 starts
- * a new matchmaker. A worker without a model is dead in the list, until it joins from a living one.
+ * An exchange ("meeting") is a two-phase commit. After the proposal, its members exchange their vectors, and keep the
+ * former values. The commit follows once all have reported, and no member uses those vectors before.
+ *
+ * After a failure, the job's next generation adopts the most up-to-date replica. If that has the commit, all members have
+ * the result. Otherwise no survivor has used it, and all restore their former values. Each survivor then performs the passes
+ * and acts that it has missed, and rank 0 starts a new matchmaker. A worker that is missing, or whose replica has diverged,
+ * is marked as failed. It is not "alive" until it has joined by copying the vectors of a living worker.
  *
  * A ledger also keeps the lines of meetings.txt that might not be on disk yet, and the rows since the last pause.
  * Each worker receives about 180 bytes for every pass of every worker. All hosts must have the same byte order.
@@ -22,9 +25,9 @@
 struct ledger;
 
 struct ledger_request {
-    int workers, self; /* the number of workers in the list, and this worker's number */
-    bool has_results;  /* keep the lines and the rows */
-    size_t memo_bytes; /* see ledger_memo() */
+    int workers, self;     /* the number of workers in the list, and this worker's number */
+    bool has_results;      /* keep the lines and the rows */
+    size_t metadata_bytes; /* see ledger_metadata() */
 };
 
 enum status ledger_create(const struct ledger_request *request, struct ledger **ledger) MUST_CHECK;
@@ -32,15 +35,22 @@ void ledger_destroy(struct ledger *ledger); /* accepts NULL */
 
 /* Begin a run, because this worker has a model and no other has a run. `start` is new, or from meetings_continue(), and
  * the ledger takes ownership of it. `mark` is the end of its log. The others may begin with equal values, or join. */
-void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings_log_mark mark, const void *memo);
+void ledger_begin(struct ledger *ledger, struct meetings *start, struct meetings_log_mark mark, const void *metadata);
+/* Right after ledger_begin(), make this log differ from all others. Then no other worker has a prefix of it, not even one
+ * that has begun an earlier run, and so all must join. */
+void ledger_make_unique(struct ledger *ledger, uint64_t random);
 /* Right after ledger_begin(), set the note that ledger_note() gives for this worker until its first report. */
 void ledger_set_first_note(struct ledger *ledger, const unsigned char note[MATCHMAKER_NOTE_BYTES]);
 /* Return 0 if this worker has no model of a run. Otherwise the number rises with each generation that it takes part in. */
-uint64_t ledger_seniority(const struct ledger *ledger);
+uint64_t ledger_epoch(const struct ledger *ledger);
+/* A caller that numbers its generations itself sets that number after ledger_begin() and ledger_regroup(). */
+void ledger_set_epoch(struct ledger *ledger, uint64_t epoch);
+/* The length of the log in bytes. Of two replicas with the same epoch, the longer one is more up to date. */
+uint64_t ledger_position(const struct ledger *ledger);
 
 /* ---- the beginning of a generation, in this order ---- */
 
-/* Collective. Agree on the list, and record the deaths. `plan` must be tolerant, and outlive the generation.
+/* Collective. Agree on the log, and mark the other workers as failed. `plan` must be tolerant, and outlive the generation.
  * If *undoes is set, the caller must restore the vectors of its latest meeting at once. That can be so even after a
  * failure. Returns STATUS_MISMATCH if no worker has a model. */
 enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan,
@@ -65,7 +75,7 @@ bool ledger_next(struct ledger *ledger, struct matchmaker_order *order);
 /* Return the pass or acts that ledger_next() has just given, because they were not performed. */
 void ledger_put_back(struct ledger *ledger);
 /* Any thread may call this. The report of a pass is sent again in the next generation if it gets lost, and is dropped if
- * this worker has died in the list. ledger_receive() finds a broken connection. */
+ * this worker is marked as failed. ledger_receive() finds a broken connection. */
 void ledger_report(struct ledger *ledger, struct matchmaker_report report);
 
 /* ---- queries ---- */
@@ -76,6 +86,10 @@ bool ledger_may_undo(const struct ledger *ledger);       /* this worker's latest
 uint64_t ledger_next_batch(const struct ledger *ledger); /* that of the next pass that ledger_next() will give */
 double ledger_time_s(const struct ledger *ledger);
 uint64_t ledger_final_bytes(const struct ledger *ledger); /* that all workers have sent in the final acts */
+/* Count the passes with which a worker has taken the lead among the living ones. No worker has begun more steps. */
+uint64_t ledger_rounds(const struct ledger *ledger);
+/* Return the `loss` in a worker's latest report of a pass, or 0 if it has sent none since its last join. */
+double ledger_reported_loss(const struct ledger *ledger, int worker);
 /* Copy the note of a worker's latest reported pass. Returns false if it has sent none since its last join.
  * Any thread may call this. */
 bool ledger_note(struct ledger *ledger, int worker, unsigned char note[MATCHMAKER_NOTE_BYTES]);
@@ -85,9 +99,9 @@ bool ledger_take_row(struct ledger *ledger, struct matchmaker_row *row);
 /* A pause is settled once the next pass or the final acts are in the list. Until then, a failure makes the run repeat
  * it. Return the steps before the latest settled pause, or before the beginning. */
 uint64_t ledger_settled(const struct ledger *ledger);
-/* A memo holds the caller's facts at such a point. All workers must set an equal one in each pause. */
-const void *ledger_memo(const struct ledger *ledger);
-void ledger_set_memo(struct ledger *ledger, const void *memo);
+/* The metadata holds the caller's facts at such a point. All workers must set equal values in each pause. */
+const void *ledger_metadata(const struct ledger *ledger);
+void ledger_set_metadata(struct ledger *ledger, const void *metadata);
 
 struct ledger_change {
     uint64_t passes; /* of all workers, before the change */

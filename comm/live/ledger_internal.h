@@ -1,4 +1,4 @@
-/* ledger_internal.h - the state that ledger.c and ledger_regroup.c share. */
+/* ledger_internal.h - the state that the files ledger*.c share. */
 #ifndef CHORALE_COMM_TRAINING_LEDGER_INTERNAL_H
 #define CHORALE_COMM_TRAINING_LEDGER_INTERNAL_H
 
@@ -12,16 +12,19 @@ struct journal_point {
     uint64_t bytes, hash;
 };
 
-struct ledger_seat {
+/* What the log says about one worker, besides its position in the list. */
+struct ledger_worker {
     bool passing; /* the worker's latest pass has not been reported */
     bool has_note;
     uint64_t pass_step; /* the row of that pass */
+    double loss;
     unsigned char note[MATCHMAKER_NOTE_BYTES];
 };
 
 /* Workers with the same prefix of the journal have equal values. */
 struct ledger_state {
     uint64_t generations;
+    uint64_t rounds;                                 /* see ledger_rounds() */
     struct journal_point journal_start, journal_end; /* of the part that is kept */
     struct meetings_log_mark lines_start;
     size_t journal_marked, lines_marked; /* the bytes of the kept parts that precede the latest mark */
@@ -45,10 +48,10 @@ struct ledger {
     /* What all workers share. */
     struct ledger_state state;
     struct meetings *list;
-    struct ledger_seat *seat;
+    struct ledger_worker *worker;
     struct text journal, lines;
     struct matchmaker_rows *rows;
-    char *memo, *next_memo; /* of the settled pause, and of the present one */
+    char *metadata, *next_metadata; /* of the settled pause, and of the present one */
 
     /* This worker's own work. */
     struct matchmaker_order *order; /* those from `next_order` on have not been taken */
@@ -80,5 +83,10 @@ struct ledger {
 enum status ledger_apply(struct ledger *ledger, const char *bytes, size_t length, size_t *used) MUST_CHECK;
 /* Drop this worker's orders, because it has no model. */
 void ledger_drop_work(struct ledger *ledger);
+
+/* Append all that the workers share. */
+void ledger_save_snapshot(const struct ledger *ledger, struct text *bytes);
+/* Replace all that the workers share, and drop this worker's orders. */
+enum status ledger_load_snapshot(struct ledger *ledger, const char *at, size_t length) MUST_CHECK;
 
 #endif

@@ -1,9 +1,15 @@
-/* ledger_regroup.c - the workers of a new generation agree on the journal. See ledger.h.
+/* ledger_regroup.c - the workers of a new generation agree on the log. See ledger.h and docs/site-protocol.md.
  *
- * The worker that is furthest among those with a model is the keeper. A worker whose journal is a prefix of the keeper's
- * gets the rest. Any other has been restarted, or has missed a generation. It gets a copy of the keeper's ledger, and
- * dies in the list. Nothing is appended before every worker has told its standing, so that the journals of a generation
- * stay prefixes of each other, whenever a failure interrupts this. */
+ *   1. All workers tell each other the epoch and the end of their replicas.
+ *   2. The *source* is the most up-to-date replica among the workers that have a model: the one with the highest epoch,
+ *      and among those the longest.
+ *   3. A worker whose replica is a prefix of the source's gets the missing records. Any other has been restarted, or has
+ *      records that the job has dropped. It gets a snapshot.
+ *   4. All append RECORD_GENERATION. That aborts the open exchanges, and marks the absent workers and those that needed a
+ *      snapshot as failed.
+ *
+ * No replica changes before the last collective has succeeded. So if a failure interrupts this, each worker has either
+ * its old replica or the whole new one. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -12,142 +18,68 @@
 #include "comm/control/control.h"
 #include "comm/live/ledger_internal.h"
 
-struct standing {
-    uint64_t has_list, seniority;
+struct replica {
+    uint64_t has_log;
+    uint64_t epoch; /* 0 if the worker has no model */
     struct journal_point end;
 };
 
-/* The keeper's decision. The rest of the journal follows it, and then any copy. */
-struct verdict {
-    uint64_t nonce;
-    double now_s;
-    uint64_t rest_start, rest_bytes, copy_bytes;
-    bool follows[CONTROL_WORKERS]; /* by rank: its journal is a prefix of the keeper's */
+/* The source broadcasts this, then the suffix of its log, and then any snapshot. */
+struct catch_up {
+    uint64_t nonce;                      /* for RECORD_GENERATION */
+    double now_s;                        /* on the matchmaker's clock */
+    uint64_t suffix_start, suffix_bytes; /* The suffix begins at the end of the shortest prefix. */
+    uint64_t snapshot_bytes;
+    bool has_prefix[CONTROL_WORKERS]; /* by rank */
 };
 
-/* ---- a copy of the ledger ---- */
+/* ---- the source ---- */
 
-/* The workers, the seats, both memos, the journal, the lines and the rows follow it. */
-struct copy_head {
-    struct ledger_state state;
-    struct meetings list; /* its pointers are meaningless */
-    size_t journal_bytes, lines_bytes;
-};
-
-static void add(struct text *bytes, const void *data, size_t length)
+/* Return the rank with the most up-to-date replica, or -1 if no worker has a model. */
+static int find_source(const struct replica *all, int size)
 {
-    text_add_bytes(bytes, data, length);
-}
-
-static void save_copy(const struct ledger *ledger, struct text *bytes)
-{
-    const size_t workers = (size_t)ledger->request.workers;
-    const struct copy_head head = {ledger->state, *ledger->list, ledger->journal.length, ledger->lines.length};
-    add(bytes, &head, sizeof head);
-    add(bytes, ledger->list->worker, workers * sizeof *ledger->list->worker);
-    add(bytes, ledger->seat, workers * sizeof *ledger->seat);
-    add(bytes, ledger->memo, ledger->request.memo_bytes);
-    add(bytes, ledger->next_memo, ledger->request.memo_bytes);
-    add(bytes, ledger->journal.data, ledger->journal.length);
-    add(bytes, ledger->lines.data, ledger->lines.length);
-    matchmaker_rows_save(ledger->rows, bytes);
-}
-
-static void take(const char **at, void *data, size_t length)
-{
-    memcpy(data, *at, length);
-    *at += length;
-}
-
-static void take_text(const char **at, struct text *text, size_t length)
-{
-    text_clear(text);
-    add(text, *at, length);
-    *at += length;
-}
-
-static enum status take_list(struct ledger *ledger, const char **at, struct meetings theirs)
-{
-    const size_t workers = (size_t)ledger->request.workers;
-    meetings_destroy(ledger->list);
-    TRY(meetings_create(ledger->plan, theirs.steps, &ledger->list));
-    TRY(NEW(theirs.worker, workers));
-    take(at, theirs.worker, workers * sizeof *theirs.worker);
-    meetings_adopt(ledger->list, &theirs);
-    free(theirs.worker);
-    ledger->list->live = theirs.live;
-    ledger->list->threads = theirs.threads;
-    return STATUS_OK;
-}
-
-static enum status load_copy(struct ledger *ledger, const char *at, size_t length)
-{
-    const size_t workers = (size_t)ledger->request.workers;
-    const size_t worker_bytes = workers * (sizeof(struct meetings_worker) + sizeof *ledger->seat);
-    const size_t fixed = sizeof(struct copy_head) + worker_bytes + 2 * ledger->request.memo_bytes;
-    const char *end = at + length;
-    struct copy_head head = {.journal_bytes = 0};
-    if (length >= fixed)
-        take(&at, &head, sizeof head);
-    if (length < fixed || head.journal_bytes > length - fixed || head.lines_bytes > length - fixed - head.journal_bytes)
-        return fail(STATUS_FORMAT, "an impossible ledger has arrived: start all workers with the same program");
-    ledger_drop_work(ledger);
-    TRY(take_list(ledger, &at, head.list));
-    pthread_mutex_lock(&ledger->lock);
-    ledger->state = head.state;
-    take(&at, ledger->seat, workers * sizeof *ledger->seat);
-    pthread_mutex_unlock(&ledger->lock);
-    take(&at, ledger->memo, ledger->request.memo_bytes);
-    take(&at, ledger->next_memo, ledger->request.memo_bytes);
-    take_text(&at, &ledger->journal, head.journal_bytes);
-    take_text(&at, &ledger->lines, head.lines_bytes);
-    return matchmaker_rows_load(ledger->rows, head.state.settled, at, (size_t)(end - at));
-}
-
-/* ---- the keeper ---- */
-
-/* Returns -1 if no worker has a model. */
-static int find_keeper(const struct standing *all, int size)
-{
-    int keeper = 0;
+    int source = 0;
     for (int rank = 1; rank < size; rank++) {
-        const bool is_as_senior = all[rank].seniority == all[keeper].seniority;
-        if (is_as_senior ? all[rank].end.bytes > all[keeper].end.bytes : all[rank].seniority > all[keeper].seniority)
-            keeper = rank;
+        const bool has_same_epoch = all[rank].epoch == all[source].epoch;
+        if (has_same_epoch ? all[rank].end.bytes > all[source].end.bytes : all[rank].epoch > all[source].epoch)
+            source = rank;
     }
-    return all[keeper].seniority > 0 ? keeper : -1;
+    return all[source].epoch > 0 ? source : -1;
 }
 
-static bool is_prefix(const struct ledger *ledger, const struct standing *other)
+/* A replica that ends before the records that this one still keeps counts as diverged. */
+static bool is_prefix(const struct ledger *ledger, const struct replica *other)
 {
     const struct journal_point *start = &ledger->state.journal_start;
-    if (other->has_list == 0 || other->end.bytes < start->bytes || other->end.bytes > ledger->state.journal_end.bytes)
+    if (other->has_log == 0 || other->end.bytes < start->bytes || other->end.bytes > ledger->state.journal_end.bytes)
         return false;
     const size_t length = (size_t)(other->end.bytes - start->bytes);
     return hash_bytes(start->hash, text_string(&ledger->journal), length) == other->end.hash;
 }
 
-/* The time of a failure counts on the matchmaker's clock, unless that stood still. */
-static enum status decide(const struct ledger *ledger, const struct standing *all, int size, struct verdict *verdict,
-                          struct text *bytes)
+/* Fill in the plan, and put the suffix and any snapshot into `bytes`. The time since the latest record counts on the
+ * matchmaker's clock, unless that stood still. */
+static enum status plan_catch_up(const struct ledger *ledger, const struct replica *all, int size,
+                                 struct catch_up *plan, struct text *bytes)
 {
     const struct ledger_state *state = &ledger->state;
     const bool stands_still = state->is_paused || state->generations == 0;
-    bool needs_copy = false;
-    TRY(auth_random((unsigned char *)&verdict->nonce, sizeof verdict->nonce));
-    verdict->now_s = state->now_s + (stands_still ? 0 : clock_seconds() - ledger->heard_s);
-    verdict->rest_start = state->journal_end.bytes;
+    bool needs_snapshot = false;
+    TRY(auth_random((unsigned char *)&plan->nonce, sizeof plan->nonce));
+    plan->now_s = state->now_s + (stands_still ? 0 : clock_seconds() - ledger->heard_s);
+    plan->suffix_start = state->journal_end.bytes;
     for (int rank = 0; rank < size; rank++) {
-        verdict->follows[rank] = is_prefix(ledger, &all[rank]);
-        needs_copy = needs_copy || !verdict->follows[rank];
-        if (verdict->follows[rank] && all[rank].end.bytes < verdict->rest_start)
-            verdict->rest_start = all[rank].end.bytes;
+        plan->has_prefix[rank] = is_prefix(ledger, &all[rank]);
+        needs_snapshot = needs_snapshot || !plan->has_prefix[rank];
+        if (plan->has_prefix[rank] && all[rank].end.bytes < plan->suffix_start)
+            plan->suffix_start = all[rank].end.bytes;
     }
-    verdict->rest_bytes = state->journal_end.bytes - verdict->rest_start;
-    add(bytes, text_string(&ledger->journal) + (verdict->rest_start - state->journal_start.bytes), verdict->rest_bytes);
-    if (needs_copy)
-        save_copy(ledger, bytes);
-    verdict->copy_bytes = bytes->length - verdict->rest_bytes;
+    plan->suffix_bytes = state->journal_end.bytes - plan->suffix_start;
+    text_add_bytes(bytes, text_string(&ledger->journal) + (plan->suffix_start - state->journal_start.bytes),
+                   plan->suffix_bytes);
+    if (needs_snapshot)
+        ledger_save_snapshot(ledger, bytes);
+    plan->snapshot_bytes = bytes->length - plan->suffix_bytes;
     return text_check(bytes);
 }
 
@@ -162,27 +94,27 @@ static enum status broadcast_bytes(struct job *job, int root, size_t length, str
             memcpy(piece, text_string(bytes) + done, count);
         TRY(job_broadcast(job, root, piece, count));
         if (job_rank(job) != root)
-            add(bytes, piece, count);
+            text_add_bytes(bytes, piece, count);
     }
     return text_check(bytes);
 }
 
-static enum status catch_up(struct ledger *ledger, const struct verdict *verdict, int rank, const char *bytes)
+static enum status catch_up(struct ledger *ledger, const struct catch_up *plan, int rank, const char *bytes)
 {
-    if (!verdict->follows[rank])
-        return load_copy(ledger, bytes + verdict->rest_bytes, verdict->copy_bytes);
-    const size_t known = (size_t)(ledger->state.journal_end.bytes - verdict->rest_start);
-    return ledger_apply(ledger, bytes + known, verdict->rest_bytes - known, &(size_t){0});
+    if (!plan->has_prefix[rank])
+        return ledger_load_snapshot(ledger, bytes + plan->suffix_bytes, plan->snapshot_bytes);
+    const size_t known = (size_t)(ledger->state.journal_end.bytes - plan->suffix_start);
+    return ledger_apply(ledger, bytes + known, plan->suffix_bytes - known, &(size_t){0});
 }
 
-static enum status record_generation(struct ledger *ledger, const struct verdict *verdict)
+/* Every worker appends the same record by itself. It names the survivors, which are those that had a prefix. */
+static enum status record_generation(struct ledger *ledger, const struct catch_up *plan)
 {
-    struct journal_record record = {.kind = RECORD_GENERATION,
-                                    .entry = {.member = ledger->member, .time_s = verdict->now_s},
-                                    .nonce = verdict->nonce};
+    struct journal_record record = {
+        .kind = RECORD_GENERATION, .entry = {.member = ledger->member, .time_s = plan->now_s}, .nonce = plan->nonce};
     struct text bytes = {0};
     for (int worker = 0; worker < ledger->request.workers; worker++)
-        if (ledger->rank_of[worker] >= 0 && verdict->follows[ledger->rank_of[worker]])
+        if (ledger->rank_of[worker] >= 0 && plan->has_prefix[ledger->rank_of[worker]])
             ledger->member[record.entry.members++] = (struct meeting_member){.rank = worker};
     journal_put(&record, &bytes);
     enum status status = text_check(&bytes);
@@ -192,25 +124,25 @@ static enum status record_generation(struct ledger *ledger, const struct verdict
     return status;
 }
 
-static enum status agree(struct ledger *ledger, struct job *job, struct standing *all, struct text *bytes)
+static enum status agree(struct ledger *ledger, struct job *job, struct replica *all, struct text *bytes)
 {
-    const struct standing mine = {ledger->list != NULL, ledger_seniority(ledger), ledger->state.journal_end};
-    struct verdict verdict = {.nonce = 0};
+    const struct replica mine = {ledger->list != NULL, ledger_epoch(ledger), ledger->state.journal_end};
+    struct catch_up plan = {.nonce = 0};
     TRY(job_allgather(job, &mine, sizeof mine, all));
-    const int keeper = find_keeper(all, job_size(job));
-    if (keeper < 0)
+    const int source = find_source(all, job_size(job));
+    if (source < 0)
         return fail(STATUS_MISMATCH, "all workers that had the model are lost");
-    if (job_rank(job) == keeper && ledger->list != NULL)
-        TRY(decide(ledger, all, job_size(job), &verdict, bytes));
-    TRY(job_broadcast(job, keeper, &verdict, sizeof verdict));
-    TRY(broadcast_bytes(job, keeper, verdict.rest_bytes + verdict.copy_bytes, bytes));
-    TRY(catch_up(ledger, &verdict, job_rank(job), text_string(bytes)));
-    return record_generation(ledger, &verdict);
+    if (job_rank(job) == source && ledger->list != NULL)
+        TRY(plan_catch_up(ledger, all, job_size(job), &plan, bytes));
+    TRY(job_broadcast(job, source, &plan, sizeof plan));
+    TRY(broadcast_bytes(job, source, plan.suffix_bytes + plan.snapshot_bytes, bytes));
+    TRY(catch_up(ledger, &plan, job_rank(job), text_string(bytes)));
+    return record_generation(ledger, &plan);
 }
 
 enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan, bool *undoes)
 {
-    struct standing *all;
+    struct replica *all;
     struct text bytes = {0};
     *undoes = false;
     ledger->plan = plan;

@@ -11,7 +11,7 @@
 
 #include "algos/plan/matching.h"
 #include "base/clock.h"
-#include "comm/live/outlet.h"
+#include "comm/live/sender.h"
 
 #define TICK_S 0.1      /* the longest sleep */
 #define BLOCKED_S 0.002 /* the same while a worker's socket is full */
@@ -21,7 +21,7 @@ struct matchmaker {
     struct matchmaker_request request;
     struct meetings *list;
     struct matching *loop;
-    struct outlet *outlet;
+    struct sender *sender;
     int epoll;
     double now_s, origin_s;        /* `origin_s` is the clock_seconds() at which `now_s` would have been 0 */
     double ran_out_s;              /* when a worker first found that all passes had begun, or NAN */
@@ -53,7 +53,7 @@ static enum status take_report(struct matchmaker *maker, int rank)
     if (status < 0)
         return fail_context(status, "the matchmaker has lost rank %d", rank);
     TRY(matching_report(maker->loop, rank, report.kind, maker->now_s));
-    maker->outlet->ops->report(maker->outlet, rank, &report, maker->now_s);
+    maker->sender->ops->report(maker->sender, rank, &report, maker->now_s);
     if (report.sigterm && !maker->list->finishing)
         halt(maker);
     return STATUS_OK;
@@ -64,7 +64,7 @@ static enum status await_reports(struct matchmaker *maker)
 {
     struct epoll_event ready[REPORTS_AT_ONCE];
     const double left_s = matching_state(maker->loop)->gather_s - (clock_seconds() - maker->origin_s);
-    const double sleep_s = fmax(0, fmin(left_s, maker->outlet->is_blocked ? BLOCKED_S : TICK_S));
+    const double sleep_s = fmax(0, fmin(left_s, maker->sender->is_blocked ? BLOCKED_S : TICK_S));
     const int count = epoll_wait(maker->epoll, ready, REPORTS_AT_ONCE, (int)ceil(sleep_s * 1e3));
     if (count < 0 && errno != EINTR)
         return fail(STATUS_IO, "the matchmaker: epoll_wait: %s", strerror(errno));
@@ -100,7 +100,7 @@ static enum status serve(struct matchmaker *maker)
     set_clock(maker, maker->now_s);
     for (;;) {
         TRY(matching_run(maker->loop, maker->now_s));
-        TRY(maker->outlet->ops->publish(maker->outlet));
+        TRY(maker->sender->ops->publish(maker->sender));
         const bool rests = state->unreported == 0;
         if (rests && state->withholds)
             return STATUS_OK;
@@ -119,7 +119,7 @@ enum status matchmaker_run(struct matchmaker *maker, uint64_t steps)
     TRY(matching_allow(maker->loop, passes_of(maker, steps)));
     TRY(serve(maker));
     const double step_end_s = isnan(maker->ran_out_s) ? maker->now_s : maker->ran_out_s;
-    return maker->outlet->ops->pause(maker->outlet, maker->pause, step_end_s, maker->now_s);
+    return maker->sender->ops->pause(maker->sender, maker->pause, step_end_s, maker->now_s);
 }
 
 enum status matchmaker_finish(struct matchmaker *maker)
@@ -128,10 +128,10 @@ enum status matchmaker_finish(struct matchmaker *maker)
     maker->pause = (struct matchmaker_pause){.steps = maker->list->steps};
     TRY(matching_finish(maker->loop));
     if (!has_begun)
-        maker->outlet->ops->finish(maker->outlet);
+        maker->sender->ops->finish(maker->sender);
     TRY(serve(maker));
     TRY(meetings_end(maker->list, maker->now_s));
-    return maker->outlet->ops->pause(maker->outlet, maker->pause, maker->now_s, maker->now_s);
+    return maker->sender->ops->pause(maker->sender, maker->pause, maker->now_s, maker->now_s);
 }
 
 void matchmaker_stop(struct matchmaker *maker)
@@ -141,7 +141,7 @@ void matchmaker_stop(struct matchmaker *maker)
 
 bool matchmaker_take_row(struct matchmaker *maker, struct matchmaker_row *row)
 {
-    return matchmaker_rows_take(maker->outlet->rows, row);
+    return matchmaker_rows_take(maker->sender->rows, row);
 }
 
 double matchmaker_time_s(const struct matchmaker *maker)
@@ -154,7 +154,7 @@ double matchmaker_time_s(const struct matchmaker *maker)
 static enum status propose(void *context, const struct meetings_entry *entry)
 {
     const struct matchmaker *maker = context;
-    return maker->outlet->ops->propose(maker->outlet, entry);
+    return maker->sender->ops->propose(maker->sender, entry);
 }
 
 static enum status connect_worker(struct matchmaker *maker, int rank)
@@ -183,7 +183,7 @@ static enum status set_up(struct matchmaker *maker)
     maker->epoll = epoll_create1(EPOLL_CLOEXEC);
     if (maker->epoll < 0)
         return fail(STATUS_IO, "the matchmaker: epoll_create1: %s", strerror(errno));
-    TRY((tolerant ? outlet_open_journal : outlet_open_orders)(request, &maker->outlet));
+    TRY((tolerant ? sender_open_journal : sender_open_orders)(request, &maker->sender));
     TRY(matching_create(&matching, &maker->loop));
     for (int rank = 0; rank < request->list->workers; rank++)
         if (request->socket[rank] >= 0)
@@ -212,8 +212,8 @@ void matchmaker_destroy(struct matchmaker *maker)
         return;
     if (maker->epoll >= 0)
         (void)close(maker->epoll);
-    if (maker->outlet != NULL)
-        maker->outlet->ops->close(maker->outlet);
+    if (maker->sender != NULL)
+        maker->sender->ops->close(maker->sender);
     matching_destroy(maker->loop);
     free(maker);
 }

@@ -180,6 +180,8 @@ static enum status receive_workers(struct reception *reception, int listener)
 {
     const uint64_t due = deadline_after(reception->key->deadline);
     while (first_missing(reception) >= 0) {
+        if (reception->key->job != NULL)
+            TRY(job_check(reception->key->job));
         if (deadline_passed(due))
             return fail(STATUS_TIMEOUT, "rank %d has not connected within %g s: let it reach all ports of rank 0",
                         first_missing(reception), reception->key->deadline);
@@ -270,7 +272,7 @@ static enum status listen_for(const struct server_address *known, int workers, i
 
 static enum status connect_others(struct job *job, struct star *star)
 {
-    struct star_key key = {.deadline = job_deadline(job)};
+    struct star_key key = {.deadline = job_deadline(job), .job = job};
     struct server_address own, server = {""}, *known;
     int listener = -1, port = job_port(job, JOB_STAR_PORT);
     enum status status;
@@ -284,6 +286,7 @@ static enum status connect_others(struct job *job, struct star *star)
     TRY_TO(done, job_broadcast(job, 0, &port, sizeof port));
     status = star->hub != NULL ? star_accept(listener, &key, star->workers, star->hub)
                                : star_connect(server.text, port, &key, job_rank(job), &star->own);
+    star->lacks_contact = star->own < 0;
 done:
     if (listener >= 0)
         (void)close(listener);

@@ -14,6 +14,7 @@ struct star {
     int own;  /* this worker's end */
     int *hub; /* rank 0's end of each worker's connection, its own included; NULL on the other workers */
     int workers;
+    bool lacks_contact; /* star_open() has failed because this worker could not connect to rank 0 */
 };
 
 /* Collective. Returns STATUS_REFUSED in an adopted job, which has no token. Call star_close() even after a failure. */
@@ -29,6 +30,7 @@ enum status star_receive(int socket, void *data, size_t bytes, double deadline) 
 struct star_key {
     unsigned char token[AUTH_TOKEN_BYTES];
     double deadline;
+    struct job *job; /* its failure ends star_accept(); may be NULL */
 };
 
 /* Listen on a numeric address, at *port, or at a free port if that is 0. If `host` is NULL, listen on all addresses. */

@@ -104,6 +104,11 @@ struct fabric_request {
     const struct topology_pci *gpu; /* the worker prefers the adapters near this device; may be NULL */
     bool bypasses_node; /* The caller needs send() and receive() even within a node, as inject_open() does. */
     bool skips_probe;   /* The caller tests the connections itself. */
+    /* If this is set, it replaces the probe, and its error ends fabric_open(). All workers call it before any other
+     * transfer. Transfers that it leaves pending must stay valid until fabric_open() has returned. */
+    enum status (*probe)(void *context, struct transport *transport);
+    void *context;
+    bool *fails_here; /* is set if this worker cannot open its endpoint; may be NULL */
     /* TCP connections per peer, as fabric_parse_connections() reads them. If the workers differ, the largest number
      * applies. Other providers ignore this. */
     const char *connections;

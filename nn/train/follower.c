@@ -196,12 +196,12 @@ static enum status join(struct follower *follower, const struct meetings_entry *
     return report_transfer(follower, entry);
 }
 
-static enum status check_applicants(struct follower *follower)
+static enum status check_joiners(struct follower *follower)
 {
     const struct trainer *trainer = follower->trainer;
     const bool has_room = job_size(trainer->job) < job_full_size(trainer->job);
     const bool has_work = meetings_has_pass(ledger_list(follower->ledger), trainer->plan, 0);
-    follower->admits = has_room && has_work && job_has_applicant(trainer->job);
+    follower->admits = has_room && has_work && job_has_joiner(trainer->job);
     return follower->admits ? fail(STATUS_PEER_LOST, "a restarted worker waits to join") : STATUS_OK;
 }
 
@@ -209,7 +209,7 @@ static enum status next_in_ledger(struct follower *follower, struct matchmaker_o
 {
     for (;;) {
         TRY(check_on(follower));
-        TRY(check_applicants(follower));
+        TRY(check_joiners(follower));
         if (ledger_next(follower->ledger, order))
             return STATUS_OK;
         if (address_wait(follower->socket, POLLIN, clock_ns() + TICK_NS))

@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* The facts at a pause that no worker's vectors hold. */
-struct memo {
+struct metadata {
     struct metrics_mark metrics;
     struct run_counters counters;
     struct run_init init; /* a resumed run has this and the normalisation only from its checkpoint */
@@ -35,7 +35,7 @@ enum status survivor_create(const struct job *job, struct survivor **survivor)
     const struct ledger_request request = {.workers = job_full_size(job),
                                            .self = job_worker(job, job_rank(job)),
                                            .has_results = true,
-                                           .memo_bytes = sizeof(struct memo)};
+                                           .metadata_bytes = sizeof(struct metadata)};
     TRY(NEW(*survivor, 1));
     return ledger_create(&request, &(*survivor)->ledger);
 }
@@ -102,31 +102,31 @@ static void find_living(const struct survivor *survivor, struct trainer *trainer
         trainer->alive[rank] = list->worker[job_worker(trainer->job, rank)].alive;
 }
 
-static enum status make_memo(struct trainer *trainer, struct memo *memo)
+static enum status make_metadata(struct trainer *trainer, struct metadata *metadata)
 {
     struct run_counters counters;
-    memset(memo, 0, sizeof *memo);
+    memset(metadata, 0, sizeof *metadata);
     TRY(summary_counters(trainer, &counters));
-    TRY(metrics_mark(trainer->metrics, &memo->metrics));
-    memo->counters = (struct run_counters){.skipped = counters.skipped, .wire = counters.wire};
-    memo->init = trainer->init;
+    TRY(metrics_mark(trainer->metrics, &metadata->metrics));
+    metadata->counters = (struct run_counters){.skipped = counters.skipped, .wire = counters.wire};
+    metadata->init = trainer->init;
     if (trainer->data != NULL)
-        memo->normalisation = data_normalisation(trainer->data);
+        metadata->normalisation = data_normalisation(trainer->data);
     return STATUS_OK;
 }
 
 enum status survivor_begin(struct survivor *survivor, struct trainer *trainer, struct meetings *list,
                            struct meetings_log_mark mark)
 {
-    struct memo memo;
+    struct metadata metadata;
     enum status status = job_broadcast(trainer->job, 0, &mark, sizeof mark);
     if (status >= 0)
-        status = make_memo(trainer, &memo);
+        status = make_metadata(trainer, &metadata);
     if (status < 0) {
         meetings_destroy(list);
         return status;
     }
-    ledger_begin(survivor->ledger, list, mark, &memo);
+    ledger_begin(survivor->ledger, list, mark, &metadata);
     survivor->is_loaded = true;
     TRY(ledger_regroup(survivor->ledger, trainer->job, trainer->plan, &(bool){false}));
     find_living(survivor, trainer);
@@ -146,13 +146,13 @@ static enum status load_kept(struct kept *kept, struct trainer *trainer)
     return STATUS_OK;
 }
 
-static void load_memo(const struct memo *memo, struct trainer *trainer, struct metrics_request *metrics)
+static void load_metadata(const struct metadata *metadata, struct trainer *trainer, struct metrics_request *metrics)
 {
-    trainer->counters = memo->counters;
-    trainer->init = memo->init;
+    trainer->counters = metadata->counters;
+    trainer->init = metadata->init;
     if (trainer->data != NULL)
-        data_set_normalisation(trainer->data, &memo->normalisation);
-    metrics->saved = &memo->metrics;
+        data_set_normalisation(trainer->data, &metadata->normalisation);
+    metrics->saved = &metadata->metrics;
     metrics->saved_folder = text_string(&trainer->folder);
 }
 
@@ -184,7 +184,7 @@ enum status survivor_continue(struct survivor *survivor, struct trainer *trainer
         survivor->told = changes_before_now(ledger);
     TRY(load_kept(kept, trainer));
     survivor->is_loaded = true;
-    load_memo(ledger_memo(ledger), trainer, metrics);
+    load_metadata(ledger_metadata(ledger), trainer, metrics);
     trainer->first = ledger_settled(ledger);
     find_living(survivor, trainer);
     return STATUS_OK;
@@ -204,9 +204,9 @@ enum status survivor_enter_pause(struct survivor *survivor, struct trainer *trai
 
 enum status survivor_leave_pause(struct survivor *survivor, struct trainer *trainer)
 {
-    struct memo memo;
-    TRY(make_memo(trainer, &memo));
-    ledger_set_memo(survivor->ledger, &memo);
+    struct metadata metadata;
+    TRY(make_metadata(trainer, &metadata));
+    ledger_set_metadata(survivor->ledger, &metadata);
     return STATUS_OK;
 }
 

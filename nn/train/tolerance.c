@@ -74,7 +74,7 @@ struct tolerance {
     struct train_settings settings;
     bool changes_workers; /* settings.change_workers, regardless of any checkpoint */
     double began;         /* this host's clock when the throughput measurement began */
-    bool has_applicant;
+    bool has_joiner;
     char cause[512];                                    /* the error that ended the previous generation */
     char own_folder[PATH_MAX + 32], way[PATH_MAX + 48]; /* this generation's subfolder, and the path through it */
     bool claimed, removes_own_folder;
@@ -237,7 +237,7 @@ enum status tolerance_begin(struct trainer *trainer)
         TRY(choose_recovery(trainer, history));
     if (history->attempts++ > trainer->settings->tolerate + SPARE_ATTEMPTS)
         return fail(STATUS_MISMATCH, "--tolerate: regrouping does not help: %s", tolerance->cause);
-    tolerance->has_applicant = tolerance->claimed = false;
+    tolerance->has_joiner = tolerance->claimed = false;
     tolerance->settings = *trainer->settings;
     tolerance->settings.change_workers |= job_generation(trainer->job) > 0 && !live;
     tolerance->changes_workers = tolerance->settings.change_workers;
@@ -499,11 +499,11 @@ bool tolerance_snapshot_due(const struct trainer *trainer, uint64_t steps)
 }
 
 /* Workers join right after a snapshot or checkpoint, so no step is repeated. */
-static enum status admit_applicant(const struct trainer *trainer, uint64_t steps)
+static enum status admit_joiner(const struct trainer *trainer, uint64_t steps)
 {
     int rank = -1;
     if (job_size(trainer->job) < job_full_size(trainer->job) && steps < trainer->steps)
-        TRY(together_first(trainer->job, trainer->request->tolerance->has_applicant, &rank));
+        TRY(together_first(trainer->job, trainer->request->tolerance->has_joiner, &rank));
     return rank < 0 ? STATUS_OK : fail(STATUS_PEER_LOST, "a restarted worker waits to join");
 }
 
@@ -514,7 +514,7 @@ enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved)
         return STATUS_OK;
     struct history *history = &tolerance->history;
     measure(trainer, tolerance, steps);
-    tolerance->has_applicant |= job_has_applicant(trainer->job);
+    tolerance->has_joiner |= job_has_joiner(trainer->job);
     if (tolerance_snapshot_due(trainer, steps)) {
         TRY(take_snapshot(trainer, steps));
     } else if (saved && !history->in_memory) {
@@ -524,7 +524,7 @@ enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved)
         return STATUS_OK;
     }
     history->attempts = 0;
-    return admit_applicant(trainer, steps);
+    return admit_joiner(trainer, steps);
 }
 
 /* ---- the end ---- */

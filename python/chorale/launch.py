@@ -22,7 +22,15 @@ from ._training.context import _command, _settings
 # many scripts have such options of their own.
 _OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier sites peers"
 # These are attributes of the parsed options.
-_SITE_OPTIONS = ("site", "peers", "listen", "primary_site", "site_timeout")
+_SITE_OPTIONS = (
+    "site",
+    "peers",
+    "listen",
+    "primary_site",
+    "site_timeout",
+    "wait_timeout",
+    "update_limit",
+)
 _NEEDED_BY_SITES = ("site", "peers", "steps")
 _REFUSED_BY_SITES = ("meetings", "shared_model", "carrier", "offload")
 
@@ -99,13 +107,32 @@ def _add_site_options(parser: _command.Parser) -> None:
     parser.add_argument(
         "--site-timeout",
         metavar="TIME",
-        help="with --sites: how long a site waits for missing sites, and how long its script may "
-        "make no step before the others continue without it (default 10min)",
+        help="with --sites: how long a site's script may make no step before the others continue "
+        "without it (default 10min)",
+    )
+    parser.add_argument(
+        "--wait-timeout",
+        metavar="TIME",
+        help="with --sites: how long a site waits for missing sites, such as one that is still in "
+        "a queue (default: the value of --site-timeout)",
+    )
+    parser.add_argument(
+        "--update-limit",
+        type=float,
+        metavar="FACTOR",
+        help="with --sites: discard this site's round if its update is this many times as large as "
+        "those of most other sites and all its own earlier ones; `inf` keeps every round "
+        "(default 30)",
     )
 
 
 def _flag(name: str) -> str:
     return "--" + name.replace("_", "-")
+
+
+def _seconds_of(options: argparse.Namespace, name: str) -> float:
+    text = getattr(options, name)
+    return _sites.seconds(_flag(name), text) if text else 0
 
 
 def _sites_of(options: argparse.Namespace) -> Optional[_settings.Sites]:
@@ -126,14 +153,17 @@ def _sites_of(options: argparse.Namespace) -> Optional[_settings.Sites]:
             f"{options.method}: a method in Python cannot run between sites: "
             "use local, diloco, gossip, diloco:inner=quorum or ad-psgd"
         )
-    timeout = options.site_timeout
+    if options.update_limit is not None and not options.update_limit > 1:
+        raise Error("--update-limit would discard ordinary rounds: use a factor above 1, or inf")
     return _settings.Sites(
         count=options.sites,
         number=options.site,
         peers=options.peers,
         listen=options.listen,
         primary=options.primary_site or 0,
-        patience_s=_sites.seconds("--site-timeout", timeout) if timeout else 0,
+        patience_s=_seconds_of(options, "site_timeout"),
+        wait_patience_s=_seconds_of(options, "wait_timeout"),
+        update_limit=options.update_limit or 0,
     )
 
 

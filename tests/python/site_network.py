@@ -88,11 +88,11 @@ class Network:
     def enter(self, site):
         _enter(self._spaces[site])
 
-    def split(self, part, how):
-        """Cut the sites of `part` off from the others. `how` is "drop" or "reject"."""
+    def split(self, part, how, others=None):
+        """Cut `part` off from the `others`, or from all. `how` is "drop" or "reject"."""
         action = {"drop": "blackhole", "reject": f"lookup {_LOCAL_TABLE}"}[how]
         for inside in part:
-            for outside in set(range(len(self._spaces))) - set(part):
+            for outside in others or set(range(len(self._spaces))) - set(part):
                 for source, target in (inside, outside), (outside, inside):
                     self._rules.append(f"iif site{source} to {self.host(target)} {action}")
         _ip(self._router, *(f"rule add {rule}" for rule in self._rules))

@@ -159,7 +159,7 @@ class Sources(unittest.TestCase):
     # A group that meets through a store never gets the messages of this code.
     WHOLE_JOBS_ONLY = (
         "bootstrap/environment.c",
-        "bootstrap/roster.c",
+        "bootstrap/membership.c",
         "bootstrap/shutdown.c",
         "live/star.c",
         "collective/device_probe.c",

@@ -579,6 +579,20 @@ class Splits(Case):
     def test_the_majority_continues_when_packets_are_dropped(self):
         self.check_split(3, [0], "drop")
 
+    def test_one_broken_link_leaves_one_site_out_and_all_learn_why(self):
+        with Sites(3, train, DILOCO, STEPS, network=Network(3)) as job:
+            job.variables["CHORALE_DEADLINE"] = "2"
+            job.begin_held()
+            job.network.split([1], "drop", others=[2])
+            job.await_output(0, "is left out, because site ")
+            left_out = int(re.search(r"site (.) is left out", job.output(0))[1])
+            job.await_output(left_out, f"cannot reach site {3 - left_out} at 10.78.")
+            job.await_steps([0, 3 - left_out], 3 * PERIOD)
+            joins = job.output(left_out).count(JOINED)
+            job.network.heal()
+            job.await_output(left_out, JOINED, joins + 1)
+            self.assert_has_learnt(job.finish())
+
     def test_the_primarys_half_continues_when_connections_are_rejected(self):
         self.check_split(4, [0, 1], "reject", "--primary-site=3")
 
@@ -590,7 +604,9 @@ class Refusals(Case):
             job.kill(0)
             job.start(0, function=functools.partial(train, width=9))
             job.end_of(0, code=1)
-            self.assertIn("has another model", job.output(0).splitlines()[-1])
+            self.assertRegex(
+                job.output(0).splitlines()[-1], r"another model \(57 parameters .* there, 64 param"
+            )
             self.assert_has_learnt(job.finish([1, 2]))
 
     def test_what_a_site_cannot_do_gets_one_line(self):
@@ -666,6 +682,7 @@ class Refusals(Case):
             "add --peers and --steps": whole[:2],
             "--replica does not work": [*whole, "--replica=2"],
             "--offload does not work": [*whole, "--offload"],
+            "use a factor above 1": [*whole, "--update-limit=0"],
             "in Python cannot run": [*whole, "--method=powersgd"],
         }
         for cause, options in cases.items():

@@ -1,13 +1,19 @@
 /* site.c - the public calls of a site. See site.h. */
 #include "comm/library/sites/site.h"
 
+#include <math.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "comm/library/sites/replica.h"
 #include "comm/transport/transport.h"
+
+/* The sizes of the structs in chorale 0.6.0. */
+#define OPTIONS_LEAST offsetof(chorale_site_options, start_job)
+#define ROUND_LEAST offsetof(chorale_round, job)
 
 _Static_assert((int)CHORALE_NOTE_BYTES == (int)MATCHMAKER_NOTE_BYTES, "a note travels in a report");
 
@@ -25,12 +31,13 @@ static void hand_in(chorale_site *site, const float *parameters, const void *not
 {
     struct matchmaker_report report = {.kind = ENTRY_PASS, .has_note = note != NULL};
     site->round.phase = ROUND_NONE;
-    if (!site_method_hand_in(&site->method, parameters)) {
+    report.loss = site_method_hand_in(&site->method, parameters); /* see site_outliers.c */
+    if (isnan(report.loss)) {
         site->round.failure = STATUS_FORMAT;
         (void)snprintf(site->round.cause, sizeof site->round.cause,
                        "the model of site %d is not finite, so the site leaves the job: lower the learning rate",
                        site->job.site);
-        atomic_store(&site->job.stops, true);
+        atomic_store(&site->stops, true);
         return;
     }
     if (note != NULL)
@@ -52,24 +59,29 @@ static void await_offer(chorale_site *site, double seconds)
 /* The last offer stays, so that further calls repeat it. */
 static enum status take_offer(chorale_site *site, float *parameters, chorale_round *round)
 {
-    const size_t size = round->size;
+    chorale_round offer = site->round.offer;
     if (site->round.failure < 0)
         return fail(site->round.failure, "%s", site->round.cause);
     if (site->round.phase != ROUND_OFFERED)
         return fail(STATUS_AGAIN, "site %d waits for %s", site->job.site, site->round.waits_for);
     memcpy(parameters, site->method.vector[GRADIENT],
            (site->method.count + site->method.statistics_count) * sizeof(float));
-    *round = site->round.offer;
-    round->size = size;
-    if (round->steps > 0)
+    memcpy(site->round.taken_warning, site->round.warning, sizeof site->round.warning);
+    site->round.warning[0] = '\0';
+    offer.size = round->size;
+    offer.warning = site->round.taken_warning[0] != '\0' ? site->round.taken_warning : NULL;
+    memcpy(round, &offer, offer.size < sizeof offer ? offer.size : sizeof offer);
+    if (offer.steps > 0) {
         site->round.phase = ROUND_TAKEN;
+        site->round.offer.donor = -1;
+    }
     return STATUS_OK;
 }
 
 int chorale_site_next(chorale_site *site, float *parameters, const void *note, double seconds, chorale_round *round)
 {
     TRY(check_site(site));
-    if (parameters == NULL || round == NULL || round->size < sizeof *round || !(seconds >= 0))
+    if (parameters == NULL || round == NULL || round->size < ROUND_LEAST || !(seconds >= 0))
         return fail(STATUS_USAGE, "next round: pass the model, a time of 0 or more, and a chorale_round with its size");
     pthread_mutex_lock(&site->lock);
     if (site->round.phase == ROUND_TAKEN)
@@ -97,6 +109,18 @@ int chorale_site_note(chorale_site *site, int number, void *note)
     return ledger_note(site->ledger, number, note) ? STATUS_OK : STATUS_AGAIN;
 }
 
+int chorale_site_state(chorale_site *site, float *state, size_t *count)
+{
+    TRY(check_site(site));
+    const size_t needed = site_method_state_count(&site->method);
+    if (count == NULL || (state != NULL && *count < needed))
+        return fail(STATUS_USAGE, "read the method's state: pass a buffer and its count, which must be %zu", needed);
+    *count = needed;
+    if (state != NULL)
+        site_method_copy_state(&site->method, state);
+    return STATUS_OK;
+}
+
 /* ---- open, close ---- */
 
 static enum status start_thread(chorale_site *site)
@@ -117,10 +141,11 @@ static enum status start_thread(chorale_site *site)
 static enum status open_site(const chorale_site_options *options, chorale_site *site)
 {
     const struct ledger_request ledger = {
-        .workers = options->sites, .self = options->site, .memo_bytes = sizeof site->start_step};
+        .workers = options->sites, .self = options->site, .metadata_bytes = sizeof(struct log_origin)};
     TRY(site_method_open(options, &site->method));
     TRY(site_read_options(options, site));
     TRY(ledger_create(&ledger, &site->ledger));
+    site->round.offer.donor = -1;
     site->round.beat_s = clock_seconds();
     (void)snprintf(site->round.waits_for, sizeof site->round.waits_for, "the other sites");
     return start_thread(site);
@@ -128,7 +153,7 @@ static enum status open_site(const chorale_site_options *options, chorale_site *
 
 static enum status check_size(const chorale_site_options *options)
 {
-    if (options == NULL || options->size < sizeof *options)
+    if (options == NULL || options->size < OPTIONS_LEAST)
         return fail(STATUS_USAGE, "open a site: set options.size to sizeof(chorale_site_options)");
     for (size_t i = sizeof *options; i < options->size; i++)
         if (((const unsigned char *)options)[i] != 0)
@@ -140,9 +165,11 @@ static enum status check_size(const chorale_site_options *options)
 int chorale_site_open(const chorale_site_options *options, chorale_site **out)
 {
     pthread_condattr_t monotonic;
+    chorale_site_options known = {.size = 0};
     chorale_site *site;
     *out = NULL;
     TRY(check_size(options));
+    memcpy(&known, options, options->size < sizeof known ? options->size : sizeof known);
     TRY(NEW(site, 1));
     site->pid = getpid();
     pthread_mutex_init(&site->lock, NULL);
@@ -150,7 +177,7 @@ int chorale_site_open(const chorale_site_options *options, chorale_site **out)
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&site->changed, &monotonic);
     pthread_condattr_destroy(&monotonic);
-    const enum status status = open_site(options, site);
+    const enum status status = open_site(&known, site);
     if (status < 0)
         chorale_site_close(site);
     else
@@ -162,7 +189,7 @@ void chorale_site_close(chorale_site *site)
 {
     if (site == NULL || site->pid != getpid())
         return;
-    atomic_store(&site->job.stops, true);
+    atomic_store(&site->stops, true);
     if (site->has_thread) {
         pthread_join(site->thread, NULL);
         site_ignore_forks(site);

@@ -2,13 +2,12 @@
 #include <math.h>
 #include <string.h>
 
-#include "base/hash.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/control/control.h"
 #include "comm/library/sites/site.h"
 
 #define DEFAULT_PATIENCE 600.0
-#define PROTOCOL "sites 1" /* Change this with any message between sites. */
+#define DEFAULT_UPDATE_LIMIT 30.0
 #define BLANKS " \t\r\n"
 enum { DEFAULT_PORT = 29600, SECRET_LEAST = 16 };
 
@@ -68,7 +67,7 @@ static enum status read_peers(const char *list, chorale_site *site)
 }
 
 /* Take the address on the route to a peer. A site's own name can resolve to loopback, so another route is preferred. */
-static enum status find_own_host(const struct job_sites *job, char *own)
+static enum status find_own_host(const struct election_request *job, char *own)
 {
     own[0] = '\0';
     for (int i = 0; i < job->peers; i++) {
@@ -110,41 +109,54 @@ static enum status read_secret(const char *token, chorale_site *site)
     return keep_text(site, secret, &site->job.secret);
 }
 
-static void identify(struct job_sites *job, int part, uint64_t value, const char *difference)
+/* The sites compare these texts, and show them to the user if they differ. */
+static enum status read_settings(const chorale_site_options *options, chorale_site *site)
 {
-    job->identity[part] = value;
-    job->difference[part] = difference;
+    enum { METHOD, MODEL, STEPS, SEED, PRIMARY };
+    static const struct election_setting settings[ELECTION_SETTINGS] = {
+        [METHOD] = {.name = "method or wire format", .cure = "give all sites the same ones"},
+        [MODEL] = {.name = "model", .cure = "train the same parameters on all sites"},
+        [STEPS] = {.name = "number of steps", .cure = "give all sites the same one"},
+        [SEED] = {.name = "seed of the method", .cure = "give all sites the same one"},
+        [PRIMARY] = {.name = "primary site", .cure = "give all sites the same one"}};
+    struct text value[ELECTION_SETTINGS] = {{0}};
+    enum status status = STATUS_OK;
+    spec_canonical(&site->method.spec, &value[METHOD]);
+    text_add(&value[METHOD], " in ");
+    wire_format_canonical(&site->method.wire, &value[METHOD]);
+    text_addf(&value[MODEL], "%zu parameters and %zu statistics with the id %llx", options->count, options->statistics,
+              (unsigned long long)options->model_id);
+    text_addf(&value[STEPS], "%llu", (unsigned long long)options->steps);
+    text_addf(&value[SEED], "%llu", (unsigned long long)options->seed);
+    text_addf(&value[PRIMARY], "%d", options->primary);
+    for (int i = 0; i < ELECTION_SETTINGS; i++) {
+        site->job.setting[i] = settings[i];
+        if (status == STATUS_OK)
+            status = text_check(&value[i]);
+        if (status == STATUS_OK)
+            status = keep_text(site, text_string(&value[i]), &site->job.setting[i].value);
+        text_release(&value[i]);
+    }
+    return status;
 }
 
-static enum status read_identity(const chorale_site_options *options, chorale_site *site)
+static enum status read_update_limit(double limit, chorale_site *site)
 {
-    struct job_sites *job = &site->job;
-    const uint64_t model[] = {options->count, options->statistics, options->model_id};
-    struct text method = {0};
-    spec_canonical(&site->method.spec, &method);
-    text_add(&method, " ");
-    wire_format_canonical(&site->method.wire, &method);
-    identify(job, 0, hash_bytes(HASH_START, PROTOCOL, sizeof PROTOCOL),
-             "an incompatible chorale: install the same release on all sites");
-    identify(job, 1, hash_bytes(HASH_START, text_string(&method), method.length),
-             "another method or wire format: give all sites the same ones");
-    identify(job, 2, hash_bytes(HASH_START, model, sizeof model),
-             "another model: train the same parameters on all sites");
-    identify(job, 3, options->steps, "another number of steps: give all sites the same one");
-    identify(job, 4, options->seed, "another seed of the method: give all sites the same one");
-    identify(job, 5, (uint64_t)options->primary, "another primary site: give all sites the same one");
-    const enum status status = text_check(&method);
-    text_release(&method);
-    return status;
+    if (limit != 0 && !(limit > 1))
+        return fail(STATUS_USAGE, "the update limit %g would discard ordinary rounds: use a factor above 1, or inf",
+                    limit);
+    site->update_limit = limit != 0 ? limit : DEFAULT_UPDATE_LIMIT;
+    return STATUS_OK;
 }
 
 static enum status read_times(const chorale_site_options *options, chorale_site *site)
 {
-    if (!(options->deadline >= 0) || !(options->patience >= 0))
+    if (!(options->deadline >= 0) || !(options->patience >= 0) || !(options->wait_patience >= 0))
         return fail(STATUS_USAGE, "the deadline or the patience is negative or NaN: use seconds, or 0 for the default");
-    TRY(job_environment_deadline(&site->deadline));
-    site->deadline = control_deadline(options->deadline > 0 ? options->deadline : site->deadline);
-    site->patience = site->job.patience = options->patience > 0 ? options->patience : DEFAULT_PATIENCE;
+    TRY(job_environment_deadline(&site->job.deadline));
+    site->job.deadline = control_deadline(options->deadline > 0 ? options->deadline : site->job.deadline);
+    site->patience = options->patience > 0 ? options->patience : DEFAULT_PATIENCE;
+    site->wait_patience = options->wait_patience > 0 ? options->wait_patience : site->patience;
     return STATUS_OK;
 }
 
@@ -161,16 +173,20 @@ enum status site_read_options(const chorale_site_options *options, chorale_site 
     site->job.site = options->site;
     site->job.sites = options->sites;
     site->job.primary = options->primary;
+    site->job.release = CHORALE_VERSION;
+    site->job.stops = &site->stops;
     site->seed = options->seed;
     site->steps = options->steps;
     site->start_step = options->start_step;
+    site->start_job = options->start_job;
     site->has_start_note = options->start_note != NULL;
     if (site->has_start_note)
         memcpy(site->start_note, options->start_note, sizeof site->start_note);
     TRY(read_times(options, site));
+    TRY(read_update_limit(options->update_limit, site));
     TRY(fabric_parse_connections(NULL, &(unsigned){0}));
     TRY(read_secret(options->token, site));
     TRY(read_peers(options->peers != NULL ? options->peers : "", site));
     TRY(read_own_address(options->listen != NULL ? options->listen : "", site));
-    return read_identity(options, site);
+    return read_settings(options, site);
 }

@@ -1,342 +1,188 @@
-/* site_thread.c - see site.h. Any failure of a generation leads to the next one. Only the roster's errors, values that
- * are not finite, and generations that fail again and again end the site. */
+/* site_thread.c - the site's thread runs one generation of the job after another. See replica.h.
+ *
+ * A failure of a generation leads to the next election. Only these end the site before the job has ended:
+ *   - the caller closes it, or a vector is not finite, or memory runs out;
+ *   - the job refuses it, or no election admits it within `wait_patience`;
+ *   - generations keep failing for that long, without any exchange. */
 #include <math.h>
-#include <string.h>
-#include <sys/socket.h>
+#include <stdlib.h>
 
 #include "base/clock.h"
-#include "comm/control/address.h"
-#include "comm/library/sites/site.h"
-#include "comm/transport/transport.h"
+#include "comm/library/sites/replica.h"
 
-#define TICK_NS 50000000 /* the longest wait between two looks at the roster */
-#define RETRY_NS 100000000
-#define FIRST_PAUSE UINT64_MAX /* The list is bounded, so it ends by itself. The final acts follow this pause. */
-enum { FRUITLESS_MOST = 8 };
+#define EXPLAIN_EVERY_S 0.1
+#define RETRY_S 0.1
+enum { STALLS_FREE = 3 };     /* Each further failure in a row lengthens the pause before the election by RETRY_S. */
+enum { STALLS_LEAST = 8 };    /* A site gives up only after so many failures in a row. */
+enum { FINAL_DEADLINES = 2 }; /* The others can need one deadline to notice a failure. */
 
-/* What the thread keeps from one generation to the next. */
-struct runner {
-    chorale_site *site;
-    struct job *job;
-    bool is_untouched; /* the vectors are still those of options.start */
-    bool has_result;   /* the final acts are complete */
-    bool is_fatal;     /* the latest error must end the site */
-    bool caller_hangs;
-    int donor; /* of a join that the caller has not been told of, or -1 */
-    uint64_t bytes_sent;
-    atomic_uint measured_connections;
-    uint64_t members, progress; /* when the latest generation began */
-    int fruitless;              /* the generations in a row that had those values */
-};
+/* ---- the election ---- */
 
-struct generation {
-    struct comm *comm;
-    struct star star;
-    struct matchmaker *matchmaker; /* only on rank 0 */
-    pthread_t thread;
-    bool has_thread, is_finishing;
-};
-
-/* ---- the caller ---- */
-
-static void note_wait(void *context, const char *what)
+/* A site with a final model is only missing its confirmation, and the others may have ended. */
+static double election_patience(const struct replica *replica)
 {
-    chorale_site *site = context;
-    pthread_mutex_lock(&site->lock);
-    (void)snprintf(site->round.waits_for, sizeof site->round.waits_for, "%s", what);
-    pthread_mutex_unlock(&site->lock);
+    const chorale_site *site = replica->site;
+    return replica->final_epoch > 0 ? fmin(FINAL_DEADLINES * site->job.deadline, site->wait_patience)
+                                    : site->wait_patience;
 }
 
-static void offer(struct runner *runner, uint64_t step, uint64_t steps)
+/* Tell the caller what the site waits for, and fail once it has waited too long. */
+static enum status check_wait(const struct replica *replica, double waited_s)
 {
-    chorale_site *site = runner->site;
-    const struct meetings *list = ledger_list(site->ledger);
-    chorale_round round = {.step = step, .steps = steps, .donor = runner->donor, .bytes_sent = runner->bytes_sent};
-    for (int number = 0; number < list->workers; number++)
-        round.living |= (uint64_t)list->worker[number].alive << number;
-    runner->donor = -1;
-    pthread_mutex_lock(&site->lock);
-    site_method_fill_mailbox(&site->method);
-    site->round.offer = round;
-    site->round.phase = ROUND_OFFERED;
-    pthread_mutex_unlock(&site->lock);
-    pthread_cond_broadcast(&site->changed);
-}
-
-static void offer_pass(struct runner *runner, const struct meetings_entry *entry)
-{
-    const chorale_site *site = runner->site;
-    uint64_t first_step;
-    memcpy(&first_step, ledger_memo(site->ledger), sizeof first_step);
-    const uint64_t step = first_step + entry->step * site->method.period;
-    offer(runner, step, site->steps - step < site->method.period ? site->steps - step : site->method.period);
-}
-
-/* The caller's round belongs to a model that the job no longer has. */
-static void withdraw_round(chorale_site *site)
-{
-    pthread_mutex_lock(&site->lock);
-    site->round.phase = ROUND_NONE;
-    pthread_mutex_unlock(&site->lock);
-}
-
-static bool caller_hangs(chorale_site *site)
-{
-    pthread_mutex_lock(&site->lock);
-    const bool hangs = !site->round.is_waiting && clock_seconds() - site->round.beat_s > site->patience;
-    pthread_mutex_unlock(&site->lock);
-    return hangs;
-}
-
-/* ---- following the matchmaker ---- */
-
-static enum status transfer(struct runner *runner, struct comm *comm, const struct meetings_entry *entry)
-{
-    chorale_site *site = runner->site;
-    const bool joins = entry->kind == ENTRY_JOIN && entry->source != comm_rank(comm);
-    size_t bytes = 0;
-    runner->is_untouched = false;
-    TRY(site_method_transfer(&site->method, comm, entry, &bytes));
-    if (joins)
-        runner->donor = job_worker(runner->job, entry->source);
-    runner->bytes_sent += bytes;
-    ledger_report(site->ledger, (struct matchmaker_report){.kind = ENTRY_MEETING, .bytes = bytes});
-    return STATUS_OK;
-}
-
-static enum status perform(struct runner *runner, struct comm *comm, const struct meetings_entry *entry)
-{
-    if (entry->kind == ENTRY_PASS) {
-        offer_pass(runner, entry);
-        return STATUS_OK;
-    }
-    if (entry->kind != ENTRY_ACTS)
-        return transfer(runner, comm, entry);
-    runner->is_untouched = false;
-    const enum status status = site_method_perform(&runner->site->method, entry);
-    runner->is_fatal = status < 0;
+    chorale_site *site = replica->site;
+    struct text what = {0};
+    enum status status = STATUS_OK;
+    if (atomic_load(&site->stops))
+        return fail(STATUS_INTERRUPTED, "site %d was closed", site->job.site);
+    const char *cure = election_explain_wait(replica->election, &what);
+    round_note_wait(site, text_string(&what));
+    if (waited_s >= election_patience(replica))
+        status = fail(STATUS_TIMEOUT, "site %d has waited %g s for %s: %s", site->job.site, election_patience(replica),
+                      text_string(&what), cure);
+    text_release(&what);
     return status;
 }
 
-static enum status check_generation(struct runner *runner)
+/* A site that is marked as failed still holds a model from which the job could go on, but any log is newer. */
+static uint64_t rank_in_election(const struct replica *replica)
 {
-    chorale_site *site = runner->site;
-    if (atomic_load(&site->job.stops))
-        return fail(STATUS_INTERRUPTED, "site %d was closed", site->job.site);
-    runner->caller_hangs = caller_hangs(site);
-    if (runner->caller_hangs)
-        return fail(STATUS_TIMEOUT, "the training loop of site %d hangs", site->job.site);
-    if (job_has_applicant(runner->job) && !ledger_list(site->ledger)->finishing)
-        return fail(STATUS_PEER_LOST, "a site waits to join");
-    return job_check(runner->job);
+    return replica->held.is_live ? 1 + ledger_epoch(replica->site->ledger) : 0;
 }
 
-/* The wait has no deadline of its own: whoever holds the job up is found by its own thread, or by the heartbeats. */
-static enum status follow(struct runner *runner, const struct generation *generation)
+/* This counts its waits instead of reading the clock, so a suspended site does not give up when it wakes. */
+static enum status elect(struct replica *replica, struct job_generation *elected)
 {
-    struct ledger *ledger = runner->site->ledger;
-    struct matchmaker_order order;
-    for (;;) {
-        if (!ledger_next(ledger, &order)) {
-            TRY(check_generation(runner));
-            if (address_wait(generation->star.own, POLLIN, clock_ns() + TICK_NS))
-                TRY(ledger_receive(ledger));
-        } else if (order.kind == ORDER_ENTRY) {
-            TRY(perform(runner, generation->comm, &order.entry));
-        } else if (order.kind == ORDER_PAUSE && order.pause.steps != FIRST_PAUSE) {
-            return STATUS_OK;
-        }
+    if (replica->election == NULL)
+        TRY(election_open(&replica->site->job, &replica->election));
+    election_begin(replica->election, rank_in_election(replica));
+    for (uint64_t waits = 1;; waits++) {
+        const enum status status = election_await(replica->election, EXPLAIN_EVERY_S, elected);
+        if (status != STATUS_AGAIN)
+            return status;
+        TRY(check_wait(replica, (double)waits * EXPLAIN_EVERY_S));
     }
 }
 
 /* ---- one generation ---- */
 
-static void *run_matchmaker(void *context)
+static enum status connect_to_leader(struct replica *replica, struct generation *generation)
 {
-    const struct generation *generation = context;
-    enum status status = generation->is_finishing ? STATUS_OK : matchmaker_run(generation->matchmaker, FIRST_PAUSE);
+    chorale_site *site = replica->site;
+    const struct job_options options = {.deadline = site->job.deadline, .generation = &generation->elected};
+    const double began_s = clock_seconds();
+    atomic_store(&site->leaders_port, generation->elected.leaders_port);
+    const enum status status = job_join(&options, &generation->job);
     if (status >= 0)
-        status = matchmaker_finish(generation->matchmaker);
-    if (status < 0)
-        (void)shutdown(generation->star.hub[0], SHUT_RDWR); /* This ends follow() on rank 0. */
-    return NULL;
+        election_note_connected(replica->election);
+    else if (!generation->elected.has_contact)
+        election_blame_leader(replica->election, JOB_CONTROL_PORT, began_s);
+    return status;
 }
 
-/* Collective. If no site has a model of the job, the one with the most steps of its own begins it. */
-static enum status found_if_new(struct runner *runner)
+/* Succeeds if the job has ended, and all members have its final model. */
+static enum status run_generation(struct replica *replica, struct generation *generation)
 {
-    chorale_site *site = runner->site;
-    struct claim {
-        uint64_t seniority, is_untouched, start_step;
-    } all[JOB_SITES_MOST], mine = {ledger_seniority(site->ledger), runner->is_untouched, site->start_step};
-    const struct job *job = runner->job;
-    int founder = -1;
-    TRY(job_allgather(runner->job, &mine, sizeof mine, all));
-    for (int rank = 0; rank < job_size(job); rank++) {
-        if (all[rank].seniority > 0)
-            return STATUS_OK;
-        const bool is_tied = founder >= 0 && all[rank].start_step == all[founder].start_step;
-        const bool is_better = is_tied ? job_worker(job, rank) < job_worker(job, founder)
-                                       : founder < 0 || all[rank].start_step > all[founder].start_step;
-        founder = all[rank].is_untouched != 0 && is_better ? rank : founder;
-    }
-    if (founder != job_rank(job))
-        return STATUS_OK;
-    struct meetings *list;
-    const uint64_t period = site->method.period;
-    TRY(meetings_create(site->method.plan, (site->steps - site->start_step + period - 1) / period, &list));
-    list->bounded = true;
-    ledger_begin(site->ledger, list, (struct meetings_log_mark){.bytes = 0}, &site->start_step);
-    if (site->has_start_note)
-        ledger_set_first_note(site->ledger, site->start_note);
+    struct recovery plan;
+    TRY(connect_to_leader(replica, generation));
+    TRY(recovery_plan(replica, generation->job, &plan));
+    TRY(links_open(replica, generation)); /* This is also the collective that recovery_run() needs. */
+    TRY(recovery_run(replica, generation->job, &plan));
+    if (plan.kind != RECOVERY_FINISH)
+        TRY(follower_run(replica, generation));
+    TRY(final_agree(replica, generation));
+    (void)!job_leave(generation->job); /* Otherwise the members that are not as far would see a failure. */
+    follower_offer(replica, replica->site->steps, 0, generation_members(generation));
     return STATUS_OK;
 }
 
-static enum status open_comm(struct runner *runner, struct comm **comm)
+/* Closing the job interrupts the waits of all other members. This keeps the status and its message. */
+static enum status close_generation(struct replica *replica, struct generation *generation, enum status status)
 {
-    struct job *job = runner->job;
-    struct comm_request request = {.job = job, .deadline = job_deadline(job)};
-    const struct fabric_request fabric = {.job = job, .name = "tcp", .measured = &runner->measured_connections};
-    TRY(job_size(job) == 1 ? solo_open(&request.transport) : fabric_open(&fabric, &request.transport));
-    TRY(comm_open(&request, comm));
-    site_set_sockets(runner->site, request.transport->sockets);
-    return STATUS_OK;
-}
-
-static enum status open_generation(struct runner *runner, struct generation *generation)
-{
-    chorale_site *site = runner->site;
-    struct job *job = runner->job;
-    bool undoes = false;
-    atomic_store(&site->leaders_port, job_leaders_port(job));
-    note_wait(site, "the sites to connect");
-    TRY(open_comm(runner, &generation->comm));
-    TRY(found_if_new(runner));
-    const enum status status = ledger_regroup(site->ledger, job, site->method.plan, &undoes);
-    if (undoes)
-        site_method_undo(&site->method);
-    if (!ledger_is_alive(site->ledger))
-        withdraw_round(site);
-    TRY(status);
-    TRY(star_open(job, &generation->star));
-    TRY(ledger_connect(site->ledger, &generation->star, site->seed, job_deadline(job), &generation->matchmaker));
-    note_wait(site, "the other sites to reach the next exchange");
-    if (generation->matchmaker == NULL)
-        return STATUS_OK;
-    generation->is_finishing = ledger_list(site->ledger)->finishing;
-    const int error = pthread_create(&generation->thread, NULL, run_matchmaker, generation);
-    generation->has_thread = error == 0;
-    return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the matchmaker: %s", strerror(error));
-}
-
-static void close_generation(chorale_site *site, struct generation *generation)
-{
-    if (generation->has_thread) {
-        matchmaker_stop(generation->matchmaker);
-        for (int rank = 0; rank < generation->star.workers; rank++)
-            (void)shutdown(generation->star.hub[rank], SHUT_RDWR);
-        pthread_join(generation->thread, NULL);
-    }
-    matchmaker_destroy(generation->matchmaker);
-    ledger_disconnect(site->ledger);
-    star_close(&generation->star);
-    site_set_sockets(site, NULL);
-    comm_close(generation->comm);
-}
-
-/* After the barrier, every site has the result. So none needs this one for a majority. */
-static enum status run_generation(struct runner *runner)
-{
-    struct generation generation = {.star.own = -1};
     char message[SITE_MESSAGE_BYTES];
-    enum status status;
-    TRY_TO(done, open_generation(runner, &generation));
-    TRY_TO(done, follow(runner, &generation));
-    runner->has_result = true;
-    status = job_barrier(runner->job);
-done:
     (void)snprintf(message, sizeof message, "%s", status_message());
-    close_generation(runner->site, &generation);
-    return status < 0 ? fail(status, "%s", message) : STATUS_OK;
+    follower_close(replica, generation);
+    links_close(replica, generation);
+    free(generation->final_model);
+    job_destroy(generation->job);
+    return status < 0 ? fail(status, "%s", message) : status;
+}
+
+/* ---- between two generations ---- */
+
+/* Without an election, the site's ports refuse connections, so the others go on at once. */
+static void leave_while_caller_hangs(struct replica *replica)
+{
+    election_close(replica->election);
+    replica->election = NULL;
+    while (round_caller_hangs(replica->site) && !atomic_load(&replica->site->stops))
+        clock_sleep_ns((uint64_t)(1e9 * SITE_TICK_S));
+}
+
+static enum status pause_after_stall(struct replica *replica, enum status failure)
+{
+    const double now_s = clock_seconds();
+    if (replica->stalls++ == 0)
+        replica->stalled_s = now_s;
+    if (replica->stalls >= STALLS_LEAST && now_s - replica->stalled_s > election_patience(replica))
+        return fail_context(failure, "site %d: the sites reach each other, but cannot exchange",
+                            replica->site->job.site);
+    const double pauses = fmin(fmax(replica->stalls - STALLS_FREE, 0), STALLS_LEAST);
+    clock_sleep_ns((uint64_t)(1e9 * RETRY_S * pauses));
+    return STATUS_OK;
+}
+
+/* Returns an error if the site must not try again. */
+static enum status survive(struct replica *replica, enum status failure)
+{
+    if (replica->is_fatal || failure == STATUS_NO_MEMORY || atomic_load(&replica->site->stops))
+        return failure;
+    if (!round_caller_hangs(replica->site))
+        return pause_after_stall(replica, failure);
+    leave_while_caller_hangs(replica);
+    return STATUS_OK;
 }
 
 /* ---- the job ---- */
 
-static enum status check_fruitful(struct runner *runner, enum status failure)
+/* A site without libfabric would fail every generation that admits it. */
+static enum status check_transport(void)
 {
-    const struct meetings *list = ledger_list(runner->site->ledger);
-    const uint64_t progress = list != NULL ? list->passes + ledger_changes(runner->site->ledger) : 0;
-    uint64_t members = 0;
-    for (int rank = 0; rank < job_size(runner->job); rank++)
-        members |= UINT64_C(1) << job_worker(runner->job, rank);
-    runner->fruitless = members == runner->members && progress == runner->progress ? runner->fruitless + 1 : 0;
-    runner->members = members;
-    runner->progress = progress;
-    if (runner->fruitless >= FRUITLESS_MOST)
-        return fail_context(failure, "site %d: the sites reach each other, but cannot exchange",
-                            runner->site->job.site);
-    clock_sleep_ns((uint64_t)runner->fruitless * RETRY_NS);
-    return STATUS_OK;
+    struct text version = {0};
+    const enum status status = fabric_version(&version);
+    text_release(&version);
+    return status;
 }
 
-/* Without a job, the site's ports refuse connections, so the others go on at once. */
-static void leave_while_caller_hangs(struct runner *runner)
+static enum status run_job(struct replica *replica)
 {
-    job_destroy(runner->job);
-    runner->job = NULL;
-    while (caller_hangs(runner->site) && !atomic_load(&runner->site->job.stops))
-        clock_sleep_ns(TICK_NS);
-    runner->caller_hangs = false;
-}
-
-static enum status next_generation(struct runner *runner)
-{
-    chorale_site *site = runner->site;
-    const struct job_options options = {
-        .deadline = site->deadline, .note = note_wait, .context = site, .sites = &site->job};
-    site->job.seniority = ledger_seniority(site->ledger);
-    site->job.patience = runner->has_result ? fmin(site->deadline, site->patience) : site->patience;
-    return runner->job == NULL ? job_join(&options, &runner->job) : job_regroup(runner->job);
-}
-
-static enum status run_job(struct runner *runner)
-{
+    TRY(check_transport());
     for (;;) {
-        TRY(next_generation(runner));
-        const enum status status = run_generation(runner);
+        struct generation generation = {.star.own = -1};
+        TRY(elect(replica, &generation.elected));
+        const enum status status = close_generation(replica, &generation, run_generation(replica, &generation));
         if (status >= 0)
-            return job_leave(runner->job);
-        if (runner->is_fatal || status == STATUS_NO_MEMORY || atomic_load(&runner->site->job.stops))
-            return status;
-        if (runner->caller_hangs)
-            leave_while_caller_hangs(runner);
-        else
-            TRY(check_fruitful(runner, status));
+            return STATUS_OK;
+        TRY(survive(replica, status));
     }
+}
+
+static void offer_unconfirmed_model(struct replica *replica)
+{
+    chorale_site *site = replica->site;
+    round_warn(site, "site %d has lost the others at the very end, so their final model may differ from its own",
+               site->job.site);
+    follower_offer(replica, site->steps, 0, set_of(site->job.site));
 }
 
 void *site_run(void *context)
 {
     chorale_site *site = context;
-    struct runner runner = {.site = site, .is_untouched = true, .donor = -1};
-    char cause[SITE_MESSAGE_BYTES];
-    enum status status = run_job(&runner);
-    const bool has_final_model = runner.has_result && ledger_is_alive(site->ledger);
-    if (runner.has_result && !has_final_model)
-        status = fail(STATUS_REFUSED, "the job has ended before site %d could join it: take the model of another site",
-                      site->job.site);
-    (void)snprintf(cause, sizeof cause, "%s", status_message());
-    if (has_final_model) {
-        offer(&runner, site->steps, 0);
-    } else {
-        pthread_mutex_lock(&site->lock);
-        if (site->round.failure == STATUS_OK) { /* Otherwise the caller's thread has stopped this one. */
-            site->round.failure = status;
-            memcpy(site->round.cause, cause, sizeof cause);
-        }
-        pthread_mutex_unlock(&site->lock);
-        pthread_cond_broadcast(&site->changed);
-    }
-    job_destroy(runner.job);
+    struct replica replica = {.site = site, .held = {.job = site->start_job, .step = site->start_step}, .donor = -1};
+    const enum status status = run_job(&replica);
+    if (status < 0 && replica.final_epoch > 0)
+        offer_unconfirmed_model(&replica);
+    else if (status < 0)
+        round_fail(site, status);
+    election_close(replica.election);
     return NULL;
 }

@@ -327,6 +327,8 @@ enum status fabric_connect(const struct fabric_request *request, const struct fa
     const enum status opened = open_local(*fabric, request, plan->one_network, source, &record);
     if (opened < 0)
         fabric_record_outcome(trial, job_rank(request->job), true);
+    if (request->fails_here != NULL)
+        *request->fails_here = opened < 0;
     TRY(fabric_agree(request->job, opened, verdict));
     return verdict->status == STATUS_OK ? exchange_addresses(*fabric, request->job, &record, verdict) : STATUS_OK;
 }

@@ -35,7 +35,10 @@ static enum status attempt(const struct fabric_request *request, const struct fa
     double seconds = job_deadline(job);
     if (index + 1 < plan->choices || trial->has_choice || has_fallback_address(trial))
         seconds = seconds / 3 < PROBE_SECONDS_MOST ? seconds / 3 : PROBE_SECONDS_MOST;
-    if (status == STATUS_OK && verdict->status == STATUS_OK && probes)
+    const bool is_connected = status == STATUS_OK && verdict->status == STATUS_OK;
+    if (is_connected && request->probe != NULL)
+        status = request->probe(request->context, &fabric->transport);
+    else if (is_connected && probes)
         status = fabric_probe(fabric, job, seconds, trial, verdict);
     *out = status == STATUS_OK && verdict->status == STATUS_OK ? fabric : NULL;
     if (*out == NULL && fabric != NULL)

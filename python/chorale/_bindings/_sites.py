@@ -39,6 +39,11 @@ class Options(ctypes.Structure):
         ("start_note", c_char_p),
         ("deadline", c_double),
         ("patience", c_double),
+        ("start_job", c_uint64),
+        ("start_state", c_void_p),
+        ("start_state_count", c_size_t),
+        ("wait_patience", c_double),
+        ("update_limit", c_double),
     ]
 
 
@@ -50,7 +55,14 @@ class Round(ctypes.Structure):
         ("living", c_uint64),
         ("donor", c_int),
         ("bytes_sent", c_uint64),
+        ("job", c_uint64),
+        ("discarded", c_uint64),
+        ("warning", c_char_p),
     ]
+
+    def warnings(self) -> list[str]:
+        """Call this before the site's next call."""
+        return bytes(self.warning or b"").decode(errors="replace").splitlines()
 
     def living_sites(self) -> list[int]:
         return [site for site in range(self.living.bit_length()) if self.living >> site & 1]
@@ -62,6 +74,7 @@ def _declared() -> ctypes.CDLL:
     library.chorale_site_open.argtypes = [POINTER(Options), POINTER(c_void_p)]
     library.chorale_site_next.argtypes = [c_void_p, c_void_p, c_char_p, c_double, POINTER(Round)]
     library.chorale_site_note.argtypes = [c_void_p, c_int, c_char_p]
+    library.chorale_site_state.argtypes = [c_void_p, c_void_p, POINTER(c_size_t)]
     for function in library.chorale_site_beat, library.chorale_site_close:
         function.argtypes = [c_void_p]
         function.restype = None
@@ -113,6 +126,17 @@ class Handle:
             return None
         chorale._check(status)
         return note.raw
+
+    def is_open(self) -> bool:
+        return bool(self._site)
+
+    def state_count(self) -> int:
+        count = c_size_t()
+        chorale._check(_declared().chorale_site_state(self._site, None, count))
+        return count.value
+
+    def copy_state(self, address: int, count: int) -> None:
+        chorale._check(_declared().chorale_site_state(self._site, address, c_size_t(count)))
 
     def close(self) -> None:
         """Further calls do nothing."""

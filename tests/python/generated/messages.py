@@ -110,8 +110,6 @@ def _true_statements(case, expected):
         yield r"changes its weights between steps"
     if case.has("resume_from_rank_0") and (case.method != "synchronous" or case.has_error_feedback):
         yield r"only rank 0|state per rank|residuals"
-    if case.has("resume") and case.route == "sites":
-        yield r"no site was running"
     if case.has("mean_loss") and case.has(*habits.CLOSURES) and case.method != "synchronous":
         yield r"closure|step\(\) calls"
     if case.has("unfreeze_unknown_to_ddp") and case.has_ddp:

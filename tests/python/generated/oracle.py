@@ -174,8 +174,7 @@ class Worker:
         type(optimizer).load_state_dict(optimizer, saved)
         for p, (steps, state) in zip(_parameters_of(optimizer), saved["oracle"]):
             self.steps[p] = steps
-            # A job that has lost all its sites has lost the outer momentum too.
-            if state is not None and self.case.route != "sites":
+            if state is not None:
                 self.states[p] = state
 
 

@@ -19,14 +19,16 @@ plain Python values, which torch.load() accepts by default:
     statistics  the model's floating-point buffers
     shared      like "weights", for the shared model if the script saves that
 
-A method of the catalogue adds "live", "live_sum" and "equal" (engines/_builtin_state.py). A
-method in Python adds "python" and "pending" (engines/_worker_state.py), and "residuals" and
-"means" (engines/_worker_exchanges.py). The entry of a site has no vectors, but adds "job_steps",
-"position" and "borrowed" (sites/_site.py).
+A method of the catalogue adds "live", "live_sum", "equal" and "withheld"
+(engines/_builtin_state.py). A method in Python adds "python" and "pending"
+(engines/_worker_state.py), and "residuals" and "means" (engines/_worker_exchanges.py). The entry of
+a site has no vectors, but adds "job_steps", "position", "borrowed", "job" and "outer"
+(sites/_site.py).
 
 Layout 1 has no number, is under the state's key "chorale", and has only "steps", "rates" and
 "vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole
-state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals" and "means".
+state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals", "means", "withheld", "job"
+and "outer".
 """
 
 from __future__ import annotations

@@ -30,7 +30,10 @@ class Sites:
     peers: str
     listen: str | None
     primary: int
-    patience_s: float  # 0 stands for the library's default.
+    # For the rest, 0 stands for the library's default.
+    patience_s: float
+    wait_patience_s: float
+    update_limit: float
 
 
 @dataclasses.dataclass(frozen=True)

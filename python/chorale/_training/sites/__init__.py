@@ -9,5 +9,6 @@ _site      counts the script's steps, and decides what each of them does
 _model     copies the tensors of the model
 _fixed     compares the tensors that are not exchanged
 _envoy     rank 0's contact with the other sites
+_sigterm   lets a waiting site return to its script, so that the script can save
 _rates     compares the site's learning rate with the job's, and corrects it (_schedulers)
 """

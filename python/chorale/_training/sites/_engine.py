@@ -41,4 +41,4 @@ class SiteEngine(Engine):
         return self._site.update(self.replica.optimizer, self._ids, update)
 
     def save(self) -> dict[str, Any]:
-        return self._site.progress()._asdict()
+        return self._site.entry_for(self._ids)

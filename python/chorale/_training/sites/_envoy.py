@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Sequence
 import torch
 
 from ..._bindings._sites import Handle, Round
+from ..checkpoints._checkpoint import Entry
 from ..context._context import Context
 from ..context._findings import Rule
 from ._fixed import DIGEST_BYTES, FixedTensors
@@ -45,6 +46,7 @@ class News(NamedTuple):
     step: int = 0  # the steps that the model has made in the job
     steps: int = 0  # the length of the round; 0 at the end
     has_joined: bool = False
+    job: int = 0  # identifies the job
     keeps_gradient: bool = False  # The parameters are those at which the script has made its pass.
     nearest: int = 0  # the living site whose script is nearest to the end of its loop
     most_steps: int = 0  # those of that script
@@ -62,6 +64,14 @@ class News(NamedTuple):
         return cls._make([*typed[:first], Point(*typed[first:second]), Reference(*typed[second:])])
 
 
+class Start(NamedTuple):
+    """What the library gets from the script's checkpoint, besides the model."""
+
+    step: int
+    job: int
+    outer: Entry | None  # from Envoy.outer_state()
+
+
 def _named(sites: list[int]) -> str:
     return f"site{'s' * (len(sites) > 1)} {', '.join(map(str, sites))}"
 
@@ -69,11 +79,11 @@ def _named(sites: list[int]) -> str:
 class Envoy:
     """Creating it begins the search for the other sites.
 
-    The model has made `steps` steps. If the job begins from it, the others receive `note` with it.
+    If the job begins from this site's model, the others receive `note` with it.
     """
 
     def __init__(
-        self, context: Context, model: Model, fixed: FixedTensors, steps: int, note: Note
+        self, context: Context, model: Model, fixed: FixedTensors, start: Start, note: Note
     ) -> None:
         settings = context.settings
         sites = settings.sites
@@ -82,7 +92,12 @@ class Envoy:
         self._sites = sites
         self._model = model
         self._fixed = fixed
-        self._start_step = steps
+        self._start_step = start.step
+        self._owner = [settings.method, model.identity()]  # A state fits only these.
+        self._last_state: Entry | None = None
+        state = None
+        if start.outer and list(start.outer["owner"]) == self._owner:
+            state = start.outer["values"].to("cpu", torch.float32).contiguous()
         self._flat = torch.empty(
             model.count + model.statistics_count, dtype=torch.float32, device="cpu"
         )
@@ -101,10 +116,16 @@ class Envoy:
             listen=sites.listen,
             peers=sites.peers,
             start=self._flat.data_ptr(),
-            start_step=steps,
+            start_step=start.step,
+            start_job=start.job,
+            start_state=None if state is None else state.data_ptr(),
+            start_state_count=0 if state is None else state.numel(),
             start_note=note.packed(),
             patience=sites.patience_s,
+            wait_patience=sites.wait_patience_s,
+            update_limit=sites.update_limit,
         )
+        self._lacks_state = state is None and self._handle.state_count() > 0
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
         self._has_warned_of_inputs = False
@@ -119,6 +140,16 @@ class Envoy:
     def close(self) -> None:
         self._handle.close()
 
+    def outer_state(self) -> Entry | None:
+        """Return the method's state for a checkpoint, or None if it has none."""
+        if not self._handle.is_open():
+            return self._last_state
+        values = torch.empty(self._handle.state_count(), dtype=torch.float32, device="cpu")
+        if values.numel() == 0:
+            return None
+        self._handle.copy_state(values.data_ptr(), values.numel())
+        return {"owner": self._owner, "values": values}
+
     def end_round(self) -> None:
         self._model.write_to(self._flat)
 
@@ -131,6 +162,8 @@ class Envoy:
         is_first = self._living is None
         keeps_gradient = is_first and self._model.has_parameters_of(self._flat)
         self._model.read_from(self._flat)
+        for warning in round_.warnings():
+            self._context.warn(warning)
         self._tell_changes(round_)
         notes = self._notes_of_others()
         self._warn_of_equal_inputs(own, notes)
@@ -139,11 +172,13 @@ class Envoy:
         is_common = self._compare_fixed_tensors(own, living, round_.step)
         if round_.steps == 0:
             self._tell_end(round_, is_common)
+            self._last_state = self.outer_state()  # A longer job may resume from the end.
         nearest = max(living, key=lambda site: living[site].steps)
         return News(
             step=round_.step,
             steps=round_.steps,
             has_joined=round_.donor >= 0,
+            job=round_.job,
             keeps_gradient=keeps_gradient,
             nearest=nearest,
             most_steps=living[nearest].steps,
@@ -192,24 +227,29 @@ class Envoy:
             self._say(f"site {number} has joined at {when}, with the model of site {round_.donor}")
         elif self._living is None:
             self._tell_beginning(when)
-        elif living != self._living:
+        elif living != self._living and round_.steps > 0:
             self._say(f"from {when} on, the job has {_named(living)}")
         # A job begins with all its sites, although they receive the model one after another.
         self._living = living if round_.step > 0 else list(range(self._sites.count))
 
     def _tell_end(self, round_: Round, is_common: bool) -> None:
         result = "a common model" if is_common else "common trained parameters"
+        sites = round_.living_sites()
+        how = f"with {result} on {_named(sites)}" if len(sites) > 1 else "on this site alone"
         self._say(
-            f"the job has ended with {result} on {_named(round_.living_sites())}; "
+            f"the job has ended {how}; "
             f"site {self._sites.number} has sent {round_.bytes_sent:,} bytes"
         )
 
     def _tell_beginning(self, when: str) -> None:
         self._say(f"the job begins at {when}, with the model of site {self._sites.number}")
-        if self._start_step > 0:
+        if self._start_step == 0:
+            return
+        self._say("the job resumes from this site's checkpoint")
+        if self._lacks_state:
             self._context.warn(
-                "no site was running, so the job resumes from this site's checkpoint: "
-                "any outer momentum starts at 0"
+                "the checkpoint has no outer momentum for this --method and model, so that starts "
+                "at 0: to keep it, save the optimizer of the site's rank 0"
             )
 
     def _warn_of_equal_inputs(self, own: Note, notes: dict[int, Note]) -> None:

@@ -17,7 +17,6 @@ from ..model._replica import Replica, assign, checksum, flatten, unflatten
 
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
 NO_INPUTS = 0  # It stands for the checksum of inputs that are unknown.
-_NOTE_LAYOUT = 2  # of _envoy.py
 
 
 def site_size() -> int:
@@ -72,8 +71,7 @@ class Model:
         self.statistics_count = sum(tensor.numel() for tensor in self.statistics())
 
     def identity(self) -> int:
-        """A site whose notes have another layout must not join."""
-        return _NOTE_LAYOUT << 32 | self._replica.signature()
+        return self._replica.signature()
 
     def statistics(self) -> list[Tensor]:
         return list(itertools.compress(self._replica.statistics(), self._is_sent))

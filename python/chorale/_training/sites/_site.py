@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import weakref
 from typing import AbstractSet, Any, Callable, NamedTuple
 
 from torch import Tensor
@@ -24,12 +25,13 @@ from ..checks._copies import Copies
 from ..context._context import Context
 from ..context._findings import Rule
 from ..model._replica import Replica, assign, clones, optimized
-from ._envoy import Envoy, News, Note
+from ._envoy import Envoy, News, Note, Start
 from ._fixed import FixedTensors
 from ._model import FirstPass, Model
 from ._rates import Point, Rates
+from ._sigterm import SigtermWatch
 
-_WAITS, _HAS_NEWS, _HAS_FAILED = range(3)  # what rank 0 tells the other ranks
+_WAITS, _HAS_NEWS, _HAS_FAILED, _LETS_SCRIPT_SAVE = range(4)  # what rank 0 tells the other ranks
 _FAR_BEHIND = 0.1  # as a share of --steps
 
 
@@ -40,6 +42,8 @@ class Progress(NamedTuple):
     job_steps: int = 0  # of the model
     position: int = 0  # of the learning-rate schedule
     borrowed: tuple = ()  # the fields of the Point whose rate the site has borrowed, if any
+    job: int = 0  # identifies the job; 0 if that is unknown
+    outer: Entry | None = None  # the method's state; only rank 0 has it, in one optimizer
 
     @classmethod
     def of(cls, entry: Entry | None) -> Progress:
@@ -81,10 +85,15 @@ class Site:
 
         self._steps = progress.steps  # those of the script's loop
         self._job_steps = progress.job_steps
+        self._job = progress.job
+        self._outer = progress.outer  # until the library has it
+        self._sigterm = SigtermWatch()
         self._steps_left = 0  # of the present round
-        self._joining = optimizers  # empty once the site has joined
+        self._optimizers = [weakref.ref(each) for each in optimizers]
+        self._needs_round = True  # The next update must first wait for a round.
         # A step ends when the parameters that it has updated include the awaited ones.
         self._awaited = {id(p) for each in optimizers for p in optimized(each) if replica.has(p)}
+        self._state_keeper = next((id(p) for p in optimized(optimizers[0]) if replica.has(p)), 0)
         self._updated: set[int] = set()
         self._stale: set[int] = set()  # Their gradients belong to the weights from before the join.
         self._has_step_to_spare = False  # The script is behind the job that it has just joined.
@@ -92,7 +101,15 @@ class Site:
         self._has_warned_of_rate = False
 
     def progress(self) -> Progress:
-        return Progress(self._steps, self._job_steps, self._rates.position, self._rates.borrowed())
+        rates = self._rates
+        return Progress(self._steps, self._job_steps, rates.position, rates.borrowed(), self._job)
+
+    def entry_for(self, ids: AbstractSet[int]) -> Entry:
+        """Of several optimizers, only the one that has stepped first stores the method's state."""
+        progress = self.progress()
+        if self._envoy is not None and self._state_keeper in ids:
+            progress = progress._replace(outer=self._envoy.outer_state())
+        return progress._asdict()
 
     def is_training(self) -> bool:
         return not self.is_over and not self._has_step_to_spare
@@ -104,21 +121,23 @@ class Site:
 
     def prepare_update(self, optimizer: Optimizer, ids: AbstractSet[int]) -> None:
         """This is collective. Further calls before the update do nothing."""
-        if self._joining:
-            self._join()
         if self._updated and self._updated >= ids:
             self._awaited = self._updated
             self._end_step()
+        if self._needs_round:
+            self._join()
         self._rates.add(optimizer)
 
     def _join(self) -> None:
         whole = self.replica
         with contextlib.ExitStack() as stack:
-            for optimizer in self._joining:
+            for optimizer in filter(None, (each() for each in self._optimizers)):
                 replica = Replica(whole.model, optimizer, clip=None, shared=self._awaited)
                 stack.enter_context(Copies(self._context, replica).replaced_weights())
-            self._joining = []
-            news = self._begin_round()
+            self._needs_round = False
+            news = self._await_news(lets_script_save=False)
+            assert news
+            self._begin_round(news)
         self._has_step_to_spare = self._rates.position < news.step
         if not news.keeps_gradient:
             self._stale = {id(p) for p in whole.trained if p.grad is not None}
@@ -160,8 +179,13 @@ class Site:
         self._steps_left -= 1
         if self._envoy is not None:
             self._envoy.beat()
-        if self._steps_left == 0:
-            self._begin_round()
+        if self._steps_left > 0:
+            return
+        news = self._await_news(lets_script_save=True)
+        if news is None:
+            self._needs_round = True
+        else:
+            self._begin_round(news)
 
     # ---- rounds ----
 
@@ -180,44 +204,56 @@ class Site:
         )
         if self._envoy is None:
             first_note = note._replace(furthest=self._rates.resumed_point())
-            self._envoy = Envoy(self._context, self._model, fixed, self._job_steps, first_note)
+            start = Start(self._job_steps, self._job, self._outer)
+            self._envoy = Envoy(self._context, self._model, fixed, start, first_note)
         elif ends_round:
             self._envoy.end_round()
         return self._envoy.await_round(note)
 
-    def _hear_rank_0(self, ends_round: bool) -> News | None:
+    def _hear_rank_0(self, ends_round: bool) -> tuple[int, News]:
         """This is collective. After an error, only rank 0 prints it."""
         news = None
         error = None
         if self._context.rank() == 0:
+            self._sigterm.wrap_handler()
             try:
                 news = self._ask_envoy(ends_round)
             except Error as raised:
                 error = raised
-        state = _HAS_FAILED if error else _HAS_NEWS if news else _WAITS
+        self._outer = None
+        waits = _LETS_SCRIPT_SAVE if self._sigterm.take() else _WAITS
+        state = _HAS_FAILED if error else _HAS_NEWS if news else waits
         told = self._model.broadcast_numbers([state, *(news or News()).numbers()])
         if told[0] == _HAS_FAILED:
             raise error or SystemExit(FAILED)
-        if told[0] == _WAITS:
-            return None
-        return News.of_numbers(told[1:])
+        return int(told[0]), News.of_numbers(told[1:])
 
-    def _begin_round(self) -> News:
-        news = self._hear_rank_0(ends_round=True)
-        while news is None:
-            news = self._hear_rank_0(ends_round=False)
+    def _await_news(self, lets_script_save: bool) -> News | None:
+        """Return None if the script should go on without a new round, because it has SIGTERM."""
+        state, news = self._hear_rank_0(ends_round=True)
+        while state != _HAS_NEWS:
+            if state == _LETS_SCRIPT_SAVE and lets_script_save:
+                self._context.warn(
+                    "after SIGTERM, this step ends without its exchange, so that the script can "
+                    "save: a further step would wait again"
+                )
+                return None
+            state, news = self._hear_rank_0(ends_round=False)
+        return news
+
+    def _begin_round(self, news: News) -> None:
         self._model.broadcast()
         self._steps_left = news.steps
         self._job_steps = news.step
+        self._job = news.job
         if news.steps == 0:
             self._end_job(news)
-            return news
+            return
         self._rates.begin_round(
             news.step, news.steps, news.furthest, news.reference, news.has_joined
         )
         if not self._rates.is_lost:
             self._warn_if_rate_is_held(news)
-        return news
 
     def _report_rate(self, text: str) -> None:
         name = self.replica.name(self.replica.trained[0])

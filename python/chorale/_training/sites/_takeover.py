@@ -79,7 +79,7 @@ class SiteTakeover(Takeover):
             )
 
     def _resume_if_loaded(self, optimizer: Optimizer) -> None:
-        """The method's state comes from the job. _create_site() reads the checkpoint's counts."""
+        """_create_site() reads the checkpoint, and the job decides whether it is used."""
 
     def note_end_of_script(self, has_failed: bool) -> None:
         """The other sites must not wait for this process's end."""
@@ -130,7 +130,9 @@ class SiteTakeover(Takeover):
         replica = self._whole_model(first)
         replica.check(self.spec)
         optimizers = [first, *(each for each in self._optimizers if each is not first)]
+        states = [Progress.of(entry).outer for entry in self._loaded.waiting.values()]
         progress = Progress.of(self._loaded.waiting.get(first))
+        progress = progress._replace(outer=next(filter(None, states), None))
         self._loaded.waiting.clear()
         return Site(self._context, replica, optimizers, self._first_pass, progress)
 

@@ -1,5 +1,5 @@
-/* test_roster.c - the order and the duration of a regrouping. The tests pass the time in, so they need no clock. */
-#include "comm/bootstrap/roster.c" /* NOLINT(bugprone-suspicious-include): the rounds are private */
+/* test_membership.c - the order and the duration of a regrouping. The tests pass the time in, so they need no clock. */
+#include "comm/bootstrap/membership.c" /* NOLINT(bugprone-suspicious-include): the rounds are private */
 
 #include <criterion/criterion.h>
 #include <pthread.h>
@@ -9,53 +9,53 @@
 
 enum { DEADLINE = 30, MOST = 9 };
 
-TestSuite(roster, .timeout = 300);
+TestSuite(membership, .timeout = 300);
 
 /* Each worker gets a port that queues notices. Worker 0's is the job's address. */
-static void open_rosters(struct roster **rosters, int size)
+static void open_memberships(struct membership **memberships, int size)
 {
     for (int w = 0; w < size; w++) {
         struct addrinfo *list = NULL;
-        EXPECT_OK(NEW(rosters[w], 1));
-        struct roster *roster = rosters[w];
-        *roster = (struct roster){
+        EXPECT_OK(NEW(memberships[w], 1));
+        struct membership *membership = memberships[w];
+        *membership = (struct membership){
             .env.size = size, .deadline = DEADLINE, .generation = -1, .self = {.life = (uint64_t)w + 1, .worker = w}};
-        EXPECT_OK(NEW(roster->seat, (size_t)size));
+        EXPECT_OK(NEW(membership->seat, (size_t)size));
         EXPECT_OK(address_resolve("127.0.0.1", 0, &list));
-        cr_assert_eq(address_listen(list, &roster->listener), 0);
+        cr_assert_eq(address_listen(list, &membership->listener), 0);
         freeaddrinfo(list);
-        address_of(roster->listener, false, roster->self.address);
-        memcpy(roster->address, rosters[0]->self.address, sizeof roster->address);
+        address_of(membership->listener, false, membership->self.address);
+        memcpy(membership->address, memberships[0]->self.address, sizeof membership->address);
     }
 }
 
-static void close_rosters(struct roster **rosters, int size)
+static void close_memberships(struct membership **memberships, int size)
 {
     for (int w = 0; w < size; w++)
-        roster_close(rosters[w]);
+        membership_close(memberships[w]);
 }
 
 /* Return the seconds until worker `hung` leads, if all lower workers are silent. */
 static int seconds_to_give_up(int hung)
 {
     enum { ROUND = 3 };
-    struct roster *rosters[MOST];
+    struct membership *memberships[MOST];
     int seconds = 0;
-    open_rosters(rosters, hung + 1);
-    struct roster *survivor = rosters[hung];
+    open_memberships(memberships, hung + 1);
+    struct membership *survivor = memberships[hung];
     survivor->generation = 0;
     for (int w = 0; w <= hung; w++)
-        survivor->seat[w] = (struct seat){.member = rosters[w]->self, .presence = w < hung ? AWAITED : PRESENT};
+        survivor->seat[w] = (struct seat){.member = memberships[w]->self, .presence = w < hung ? AWAITED : PRESENT};
     for (; !call_members(survivor, ROUND) && seconds < 100 * DEADLINE; seconds += ROUND)
         for (int w = 0; w < hung; w++) /* Empty the queues. These workers are no members, and do not answer. */
-            for (int fd; (fd = accept4(rosters[w]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+            for (int fd; (fd = accept4(memberships[w]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
                 close(fd);
     cr_expect_eq(count(survivor, SILENT), hung);
-    close_rosters(rosters, hung + 1);
+    close_memberships(memberships, hung + 1);
     return seconds;
 }
 
-Test(roster, eight_hung_workers_cost_no_more_time_than_two)
+Test(membership, eight_hung_workers_cost_no_more_time_than_two)
 {
     const int two = seconds_to_give_up(2);
     cr_expect_eq(seconds_to_give_up(1), DEADLINE);
@@ -64,38 +64,38 @@ Test(roster, eight_hung_workers_cost_no_more_time_than_two)
 }
 
 /* Read the notices, once the first has arrived in full. */
-static void deliver(struct roster *roster)
+static void deliver(struct membership *membership)
 {
     struct notice notice;
     bool is_signed = false;
-    cr_assert(address_wait(roster->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
-              roster->self.worker);
-    for (int fd; (fd = accept4(roster->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
+    cr_assert(address_wait(membership->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
+              membership->self.worker);
+    for (int fd; (fd = accept4(membership->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
         cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) &&
-                  notice_receive(roster, fd, &notice, &is_signed));
+                  notice_receive(membership, fd, &notice, &is_signed));
         cr_assert(is_signed);
-        handle(roster, &notice);
+        handle(membership, &notice);
     }
 }
 
 /* Workers 0 and 1 have restarted, and worker 2 leads the job towards a distant checkpoint. */
-Test(roster, an_applicant_keeps_waiting_while_worker_0_waits_too)
+Test(membership, an_joiner_keeps_waiting_while_worker_0_waits_too)
 {
-    struct roster *rosters[3];
-    open_rosters(rosters, 3);
-    rosters[2]->generation = 1;
+    struct membership *memberships[3];
+    open_memberships(memberships, 3);
+    memberships[2]->generation = 1;
     for (int deadlines = 0; deadlines < 5; deadlines++) {
-        cr_assert_not(apply(rosters[1], DEADLINE));
-        deliver(rosters[0]);
-        rosters[2]->look_due = 1;
-        (void)roster_has_applicant(rosters[2]);
-        deliver(rosters[0]);
-        deliver(rosters[1]);
-        EXPECT_OK(check_wanted(rosters[1]));
-        for (int fd; (fd = accept4(rosters[2]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+        cr_assert_not(apply(memberships[1], DEADLINE));
+        deliver(memberships[0]);
+        memberships[2]->look_due = 1;
+        (void)membership_has_joiner(memberships[2]);
+        deliver(memberships[0]);
+        deliver(memberships[1]);
+        EXPECT_OK(check_wanted(memberships[1]));
+        for (int fd; (fd = accept4(memberships[2]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
             close(fd);
     }
-    close_rosters(rosters, 3);
+    close_memberships(memberships, 3);
 }
 
 /* ---- the result of an all-gather ---- */
@@ -134,14 +134,14 @@ static void *gather_marks(void *context)
 }
 
 /* Rank 0 hosts the server. If it got a result first, it could pass a snapshot and die before the others have one. */
-Test(roster, rank_0_is_the_last_to_get_a_result)
+Test(membership, rank_0_is_the_last_to_get_a_result)
 {
     const struct job_options options = {.deadline = 200};
-    struct roster *host;
+    struct membership *host;
     struct server *server = NULL;
     struct channel_request requests[WORKERS];
     pthread_t threads[WORKERS];
-    open_rosters(&host, 1);
+    open_memberships(&host, 1);
     const struct server_request request = {.size = WORKERS, .deadline = options.deadline, .listener = host->listener};
     host->listener = -1;
     EXPECT_OK(server_open(&request, &server));
@@ -161,18 +161,18 @@ Test(roster, rank_0_is_the_last_to_get_a_result)
     server_close(server);
     cr_assert_eq(results, WORKERS);
     cr_expect_str_eq(receivers[WORKERS - 1], rank_0_address);
-    close_rosters(&host, 1);
+    close_memberships(&host, 1);
 }
 
 /* Without the lifelines, the leader would wait for a whole deadline, and then fail with STATUS_TIMEOUT. */
-Test(roster, a_guest_that_dies_before_it_has_joined_is_lost_at_once)
+Test(membership, a_guest_that_dies_before_it_has_joined_is_lost_at_once)
 {
     const struct job_options options = {.deadline = 200};
-    struct roster *host;
+    struct membership *host;
     struct server *server = NULL;
     struct channel *channel = NULL;
     int living[2], dying[2];
-    open_rosters(&host, 1);
+    open_memberships(&host, 1);
     cr_assert(socketpair(AF_UNIX, SOCK_STREAM, 0, living) == 0 && socketpair(AF_UNIX, SOCK_STREAM, 0, dying) == 0);
     const struct server_request request = {.size = WORKERS,
                                            .deadline = options.deadline,
@@ -188,5 +188,5 @@ Test(roster, a_guest_that_dies_before_it_has_joined_is_lost_at_once)
     channel_close(channel);
     server_close(server);
     close(living[1]);
-    close_rosters(&host, 1);
+    close_memberships(&host, 1);
 }

@@ -1,4 +1,4 @@
-/* outlet_journal.c - the outlet of a tolerant run.
+/* sender_journal.c - the sender of a tolerant run.
  *
  * A worker gets the journal up to its end whenever a record concerns it, so there are as many messages as with orders.
  * A worker in a long meeting reads nothing, so a send never waits. */
@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 
 #include "comm/live/journal.h"
-#include "comm/live/outlet.h"
+#include "comm/live/sender.h"
 #include "comm/live/star.h"
 
 struct reader {
@@ -20,7 +20,7 @@ struct reader {
 };
 
 struct feed {
-    struct outlet outlet;
+    struct sender sender;
     struct meetings *list;
     struct text journal; /* the records that some worker has not got yet, and perhaps earlier ones */
     struct reader *reader;
@@ -29,14 +29,14 @@ struct feed {
     bool paced; /* all workers know how long a pass takes */
 };
 
-static struct feed *feed_of(struct outlet *outlet)
+static struct feed *feed_of(struct sender *sender)
 {
-    return (struct feed *)outlet;
+    return (struct feed *)sender;
 }
 
 static bool is_connected(const struct feed *feed, int worker)
 {
-    return feed->outlet.request.socket[worker] >= 0;
+    return feed->sender.request.socket[worker] >= 0;
 }
 
 static void concern_all(struct feed *feed)
@@ -69,7 +69,7 @@ static void put_entries(struct feed *feed)
 
 static bool is_mark_due(const struct feed *feed)
 {
-    if (feed->journal.length - feed->marked < feed->outlet.request.mark_bytes)
+    if (feed->journal.length - feed->marked < feed->sender.request.mark_bytes)
         return false;
     for (int worker = 0; worker < feed->list->workers; worker++)
         if (is_connected(feed, worker) && !feed->reader[worker].has_mark)
@@ -95,40 +95,40 @@ static void put_mark(struct feed *feed)
 static enum status send_without_wait(struct feed *feed, int worker)
 {
     struct reader *reader = &feed->reader[worker];
-    const ssize_t sent = send(feed->outlet.request.socket[worker], feed->journal.data + reader->sent,
+    const ssize_t sent = send(feed->sender.request.socket[worker], feed->journal.data + reader->sent,
                               feed->journal.length - reader->sent, MSG_NOSIGNAL);
     if (sent < 0 && errno != EAGAIN && errno != EINTR)
         return fail(STATUS_PEER_LOST, "the matchmaker has lost worker %d: %s", worker, strerror(errno));
     reader->sent += sent > 0 ? (size_t)sent : 0;
-    feed->outlet.is_blocked = feed->outlet.is_blocked || reader->sent < reader->needed;
+    feed->sender.is_blocked = feed->sender.is_blocked || reader->sent < reader->needed;
     return STATUS_OK;
 }
 
-static enum status feed_publish(struct outlet *outlet)
+static enum status feed_publish(struct sender *sender)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     put_entries(feed);
     if (is_mark_due(feed))
         put_mark(feed);
     TRY(text_check(&feed->journal));
-    outlet->is_blocked = false;
+    sender->is_blocked = false;
     for (int worker = 0; worker < feed->list->workers; worker++)
         if (feed->reader[worker].sent < feed->reader[worker].needed)
             TRY(send_without_wait(feed, worker));
     return STATUS_OK;
 }
 
-static enum status feed_propose(struct outlet *outlet, const struct meetings_entry *entry)
+static enum status feed_propose(struct sender *sender, const struct meetings_entry *entry)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     put_entries(feed);
     put_for_members(feed, &(struct journal_record){.kind = RECORD_PROPOSAL, .entry = *entry});
     return text_check(&feed->journal);
 }
 
-static void feed_report(struct outlet *outlet, int rank, const struct matchmaker_report *report, double now_s)
+static void feed_report(struct sender *sender, int rank, const struct matchmaker_report *report, double now_s)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     struct reader *reader = &feed->reader[rank];
     reader->has_mark = report->odd_marks == feed->odd_marks;
     if (report->kind == ENTRY_MEETING) {
@@ -144,16 +144,16 @@ static void feed_report(struct outlet *outlet, int rank, const struct matchmaker
     feed->paced = true;
 }
 
-static void feed_finish(struct outlet *outlet)
+static void feed_finish(struct sender *sender)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     journal_put(&(struct journal_record){.kind = RECORD_FINISH, .entry.time_s = feed->list->latest_s}, &feed->journal);
 }
 
 /* No worker is in a meeting now, so all of them read. */
-static enum status feed_pause(struct outlet *outlet, struct matchmaker_pause pause, double step_end_s, double now_s)
+static enum status feed_pause(struct sender *sender, struct matchmaker_pause pause, double step_end_s, double now_s)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     const struct journal_record record = {
         .kind = RECORD_PAUSE, .entry.time_s = now_s, .pause = pause, .step_end_s = step_end_s};
     journal_put(&record, &feed->journal);
@@ -162,8 +162,8 @@ static enum status feed_pause(struct outlet *outlet, struct matchmaker_pause pau
         struct reader *reader = &feed->reader[worker];
         if (!is_connected(feed, worker))
             continue;
-        const enum status status = star_send(outlet->request.socket[worker], feed->journal.data + reader->sent,
-                                             feed->journal.length - reader->sent, outlet->request.deadline);
+        const enum status status = star_send(sender->request.socket[worker], feed->journal.data + reader->sent,
+                                             feed->journal.length - reader->sent, sender->request.deadline);
         if (status < 0)
             return fail_context(status, "the matchmaker has lost worker %d", worker);
         reader->sent = feed->journal.length;
@@ -171,17 +171,17 @@ static enum status feed_pause(struct outlet *outlet, struct matchmaker_pause pau
     return STATUS_OK;
 }
 
-static void feed_close(struct outlet *outlet)
+static void feed_close(struct sender *sender)
 {
-    struct feed *feed = feed_of(outlet);
+    struct feed *feed = feed_of(sender);
     text_release(&feed->journal);
     free(feed->reader);
     free(feed);
 }
 
-enum status outlet_open_journal(const struct matchmaker_request *request, struct outlet **outlet)
+enum status sender_open_journal(const struct matchmaker_request *request, struct sender **sender)
 {
-    static const struct outlet_ops ops = {.publish = feed_publish,
+    static const struct sender_ops ops = {.publish = feed_publish,
                                           .propose = feed_propose,
                                           .report = feed_report,
                                           .finish = feed_finish,
@@ -190,7 +190,7 @@ enum status outlet_open_journal(const struct matchmaker_request *request, struct
     struct feed *feed;
     TRY(NEW(feed, 1));
     *feed = (struct feed){
-        .outlet = {.ops = &ops, .request = *request}, .list = request->list, .odd_marks = request->odd_marks};
-    *outlet = &feed->outlet;
+        .sender = {.ops = &ops, .request = *request}, .list = request->list, .odd_marks = request->odd_marks};
+    *sender = &feed->sender;
     return NEW(feed->reader, (size_t)request->list->workers);
 }

@@ -1,4 +1,4 @@
-/* roster.h - decides which workers form the next generation of a job that tolerates lost workers (job.h).
+/* membership.h - decides which workers form the next generation of a job that tolerates lost workers (job.h).
  *
  * Each worker listens on one port for its whole life. Worker 0 uses the job's address. A notice is one signed record
  * on a connection of its own, and the kernel queues it while the receiver computes.
@@ -15,29 +15,26 @@
  *
  * A new process applies to worker 0. While worker 0 is missing, the leader looks for it at the job's address.
  *
- * Sites (struct job_sites) hold another roll call, in which no site is special. roster_sites.c describes it.
+ * Sites use comm/election instead, because none of them is special, and any link between them can fail.
  */
-#ifndef CHORALE_COMM_BOOTSTRAP_ROSTER_H
-#define CHORALE_COMM_BOOTSTRAP_ROSTER_H
+#ifndef CHORALE_COMM_BOOTSTRAP_MEMBERSHIP_H
+#define CHORALE_COMM_BOOTSTRAP_MEMBERSHIP_H
 
 #include "comm/bootstrap/join.h"
 
-struct roster;
+struct membership;
 
-/* `env` must be of kind LAUNCHER_ADDRESS, and has a site's own address. `options` is copied. Call roster_close() even after a failure. */
-enum status roster_open(const struct environment *env, const struct job_options *options, double deadline,
-                        struct roster **roster) MUST_CHECK;
-void roster_close(struct roster *roster); /* accepts NULL */
+/* `env` must be of kind LAUNCHER_ADDRESS. `options` is copied. Call membership_close() even after a failure. */
+enum status membership_open(const struct environment *env, const struct job_options *options, double deadline,
+                            struct membership **membership) MUST_CHECK;
+void membership_close(struct membership *membership); /* accepts NULL */
 
 /* Form the next generation. The first one needs all workers. The caller must have closed the previous channel. */
-enum status roster_join(struct roster *roster, struct joined *joined) MUST_CHECK;
+enum status membership_join(struct membership *membership, struct joined *joined) MUST_CHECK;
 
 /* These implement their job_*() counterparts. */
-bool roster_has_applicant(struct roster *roster);
-int roster_generation(const struct roster *roster);
-int roster_worker(const struct roster *roster, int rank);
-int roster_leaders_port(const struct roster *roster);
-bool roster_site_host(const struct roster *roster, char *host, size_t room);
-int roster_port(const struct roster *roster, enum job_port which);
+bool membership_has_joiner(struct membership *membership);
+int membership_generation(const struct membership *membership);
+int membership_worker(const struct membership *membership, int rank);
 
 #endif

@@ -1,8 +1,8 @@
-/* outlet_orders.c - the outlet of a run that tolerates no failure. Entries have numbers, which count the forgotten ones. */
+/* sender_orders.c - the sender of a run that tolerates no failure. Entries have numbers, which count the forgotten ones. */
 #include <stdlib.h>
 
 #include "base/clock.h"
-#include "comm/live/outlet.h"
+#include "comm/live/sender.h"
 #include "comm/live/star.h"
 
 #define LOG_EVERY_S 0.1
@@ -16,7 +16,7 @@ struct client {
 };
 
 struct orders {
-    struct outlet outlet;
+    struct sender sender;
     struct meetings *list;
     struct client *client;
     struct text lines;
@@ -25,9 +25,9 @@ struct orders {
     bool paced; /* ORDER_PACE has been sent */
 };
 
-static struct orders *orders_of(struct outlet *outlet)
+static struct orders *orders_of(struct sender *sender)
 {
-    return (struct orders *)outlet;
+    return (struct orders *)sender;
 }
 
 /* ---- orders ---- */
@@ -43,7 +43,7 @@ static enum status post_entry(struct orders *orders, const struct meetings_entry
     const struct matchmaker_order order = {.kind = ORDER_ENTRY, .entry = *entry};
     uint64_t step = 0;
     if (entry->kind != ENTRY_ACTS && !entry->finishes)
-        TRY(matchmaker_rows_begin(orders->outlet.rows, entry, &step));
+        TRY(matchmaker_rows_begin(orders->sender.rows, entry, &step));
     for (int i = 0; i < entry->members; i++) {
         struct client *client = &orders->client[entry->member[i].rank];
         matchmaker_order_put(&order, &client->outbox);
@@ -60,7 +60,7 @@ static enum status post_entry(struct orders *orders, const struct meetings_entry
 /* A worker has only a few orders outstanding, so its socket always has room. */
 static enum status send_orders(struct orders *orders)
 {
-    const struct matchmaker_request *request = &orders->outlet.request;
+    const struct matchmaker_request *request = &orders->sender.request;
     for (; orders->posted < orders->logged + orders->list->entries; orders->posted++)
         TRY(post_entry(orders, &orders->list->entry[orders->posted - orders->logged], orders->posted));
     for (int rank = 0; rank < orders->list->workers; rank++) {
@@ -80,7 +80,7 @@ static enum status send_orders(struct orders *orders)
 
 static enum status write_lines(struct orders *orders)
 {
-    const enum status status = meetings_log_add(orders->outlet.request.log, &orders->lines);
+    const enum status status = meetings_log_add(orders->sender.request.log, &orders->lines);
     text_clear(&orders->lines);
     return status;
 }
@@ -100,19 +100,19 @@ static enum status log_entries(struct orders *orders)
     return write_lines(orders);
 }
 
-/* ---- the outlet ---- */
+/* ---- the sender ---- */
 
-static enum status orders_publish(struct outlet *outlet)
+static enum status orders_publish(struct sender *sender)
 {
-    struct orders *orders = orders_of(outlet);
+    struct orders *orders = orders_of(sender);
     TRY(send_orders(orders));
     const bool is_due = orders->list->entries >= LOGGED_AT_ONCE || deadline_passed(orders->log_due_ns);
     return is_due ? log_entries(orders) : STATUS_OK;
 }
 
-static void orders_report(struct outlet *outlet, int rank, const struct matchmaker_report *report, double now_s)
+static void orders_report(struct sender *sender, int rank, const struct matchmaker_report *report, double now_s)
 {
-    struct orders *orders = orders_of(outlet);
+    struct orders *orders = orders_of(sender);
     struct client *client = &orders->client[rank];
     (void)now_s;
     if (report->kind == ENTRY_MEETING) {
@@ -124,20 +124,20 @@ static void orders_report(struct outlet *outlet, int rank, const struct matchmak
         orders->paced = true;
     }
     if (!orders->list->finishing)
-        matchmaker_rows_report(outlet->rows, report->kind == ENTRY_PASS ? client->pass_step : client->meeting_step,
+        matchmaker_rows_report(sender->rows, report->kind == ENTRY_PASS ? client->pass_step : client->meeting_step,
                                report);
 }
 
-static void orders_finish(struct outlet *outlet)
+static void orders_finish(struct sender *sender)
 {
-    meetings_text_finish(&orders_of(outlet)->lines);
+    meetings_text_finish(&orders_of(sender)->lines);
 }
 
-static enum status orders_pause(struct outlet *outlet, struct matchmaker_pause pause, double step_end_s, double now_s)
+static enum status orders_pause(struct sender *sender, struct matchmaker_pause pause, double step_end_s, double now_s)
 {
-    struct orders *orders = orders_of(outlet);
+    struct orders *orders = orders_of(sender);
     (void)now_s;
-    matchmaker_rows_pause(outlet->rows, step_end_s);
+    matchmaker_rows_pause(sender->rows, step_end_s);
     TRY(log_entries(orders));
     if (orders->list->finishing) {
         meetings_text_end(orders->list, &orders->lines);
@@ -147,20 +147,20 @@ static enum status orders_pause(struct outlet *outlet, struct matchmaker_pause p
     return send_orders(orders);
 }
 
-static void orders_close(struct outlet *outlet)
+static void orders_close(struct sender *sender)
 {
-    struct orders *orders = orders_of(outlet);
+    struct orders *orders = orders_of(sender);
     for (int rank = 0; orders->client != NULL && rank < orders->list->workers; rank++)
         text_release(&orders->client[rank].outbox);
-    matchmaker_rows_destroy(outlet->rows);
+    matchmaker_rows_destroy(sender->rows);
     text_release(&orders->lines);
     free(orders->client);
     free(orders);
 }
 
-enum status outlet_open_orders(const struct matchmaker_request *request, struct outlet **outlet)
+enum status sender_open_orders(const struct matchmaker_request *request, struct sender **sender)
 {
-    static const struct outlet_ops ops = {.publish = orders_publish,
+    static const struct sender_ops ops = {.publish = orders_publish,
                                           .report = orders_report,
                                           .finish = orders_finish,
                                           .pause = orders_pause,
@@ -168,10 +168,10 @@ enum status outlet_open_orders(const struct matchmaker_request *request, struct 
     const int workers = request->list->workers;
     struct orders *orders;
     TRY(NEW(orders, 1));
-    *orders = (struct orders){.outlet = {.ops = &ops, .request = *request}, .list = request->list};
-    *outlet = &orders->outlet;
+    *orders = (struct orders){.sender = {.ops = &ops, .request = *request}, .list = request->list};
+    *sender = &orders->sender;
     TRY(NEW(orders->client, (size_t)workers));
     for (int rank = 0; rank < workers; rank++)
         orders->client[rank].meeting = NO_MEETING;
-    return matchmaker_rows_create(workers, request->list->passes / (uint64_t)workers, &orders->outlet.rows);
+    return matchmaker_rows_create(workers, request->list->passes / (uint64_t)workers, &orders->sender.rows);
 }

@@ -1,0 +1,57 @@
+/* site_outliers.c - keeps one site's exploding update out of the common model. See replica.h.
+ *
+ * Each site reports the norm of its round's update as the `loss` of its pass, so the log has all norms. A site judges only
+ * its own round. A jump that most sites share, as after a change of the learning rate, is kept. */
+#include <math.h>
+
+#include "comm/library/sites/replica.h"
+
+static double norm_of(const struct replica *replica, int site)
+{
+    return ledger_reported_loss(replica->site->ledger, site);
+}
+
+static bool exceeds(const struct replica *replica, double norm)
+{
+    return norm_of(replica, replica->site->job.site) / replica->site->update_limit > norm;
+}
+
+bool outliers_is_suspicious(const struct replica *replica)
+{
+    return exceeds(replica, replica->largest_update);
+}
+
+/* A site that has reported nothing, or has not moved, is no measure. */
+static bool exceeds_most_others(const struct replica *replica)
+{
+    const struct meetings *list = ledger_list(replica->site->ledger);
+    int others = 0, exceeded = 0;
+    for (int site = 0; site < list->workers; site++) {
+        if (site == replica->site->job.site || !list->worker[site].alive || norm_of(replica, site) == 0)
+            continue;
+        others++;
+        exceeded += exceeds(replica, norm_of(replica, site));
+    }
+    return 2 * exceeded > others;
+}
+
+void outliers_judge(struct replica *replica)
+{
+    chorale_site *site = replica->site;
+    const double norm = norm_of(replica, site->job.site);
+    if (!outliers_is_suspicious(replica) || !exceeds_most_others(replica)) {
+        replica->largest_update = fmax(replica->largest_update, norm);
+        return;
+    }
+    site_method_discard_round(&site->method);
+    replica->discarded++;
+    const bool is_power_of_two = (replica->discarded & (replica->discarded - 1)) == 0;
+    if (is_power_of_two)
+        round_warn(
+            site,
+            "site %d loses its round from step %llu (%llu so far), because its update has the norm %.3g, over %g "
+            "times that of the other sites and of its earlier rounds: check its data and optimizer, or pass "
+            "--update-limit=inf",
+            site->job.site, (unsigned long long)replica->held.step, (unsigned long long)replica->discarded, norm,
+            site->update_limit);
+}
