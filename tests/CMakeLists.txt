@@ -228,6 +228,9 @@ target_link_libraries(comm_test_library_programs PRIVATE chorale_library chorale
 chorale_test(comm.library ${CMAKE_CURRENT_SOURCE_DIR}/comm/library.sh ${CMAKE_BINARY_DIR} ${PROJECT_VERSION})
 chorale_test(algos.pair_bytes ${CMAKE_CURRENT_SOURCE_DIR}/algos/pair_bytes.sh ${CMAKE_BINARY_DIR}/chorale)
 
+add_subdirectory(comm/bad_networks)
+chorale_test(comm.bad_networks comm_bad_networks 0 400)
+
 add_subdirectory(nn/cuda)
 add_subdirectory(nn/toy)
 add_dependencies(cli_test_device_train chorale_device_toy)

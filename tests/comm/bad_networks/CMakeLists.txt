@@ -1,0 +1,11 @@
+# The simulator of the sites' protocol. It links the objects of libchorale, and replaces each function that a SEAM() names.
+file(GLOB sources CONFIGURE_DEPENDS *.c)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${sources})
+add_executable(comm_bad_networks ${sources} $<TARGET_OBJECTS:chorale_library>)
+target_link_libraries(comm_bad_networks PRIVATE chorale_flags chorale_comm chorale_sim)
+set_target_properties(comm_bad_networks PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/tests)
+foreach(source ${sources})
+    file(STRINGS ${source} seams REGEX "^SEAM[(]")
+    list(TRANSFORM seams REPLACE "^SEAM[(][a-z_0-9 ]+, ([a-z_0-9]+)[)].*" "LINKER:--wrap=\\1")
+    target_link_options(comm_bad_networks PRIVATE ${seams})
+endforeach()
