@@ -11,7 +11,7 @@ import torch.distributed as dist
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from chorale import launch
+from chorale import Error, launch
 from chorale.torch import Method
 from tests.python import launchers
 from tests.python.launchers import launched, simulated
@@ -165,6 +165,20 @@ class PlantedFaults(unittest.TestCase):
 
         self.expect(OwnRate(), "0.weight", "learning rate", [16])
         self.expect(OwnRate(), "0.weight", "learning rate", [16], ["launcher"], spec="ring")
+
+    def test_a_synchronous_method_compares_rates_that_are_on_a_gpu(self):
+        class OnGpu(float):
+            is_cuda = True
+
+        def worker(rank, _):
+            init("gloo")
+            model = network()
+            optimizer = Method(model, PLAIN(model.parameters(), lr=OnGpu(0.1 + rank)), "ring")
+            loss_of(model, 0, rank).backward()
+            with self.assertRaisesRegex(Error, "learning rates differ"):
+                optimizer.step()
+
+        Job(3, worker)
 
     def test_one_element_of_a_mask_that_each_worker_prunes(self):
         class Pruning(Script):

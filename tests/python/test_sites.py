@@ -618,9 +618,13 @@ class Refusals(Case):
             init("gloo")
             torch.optim.SGD(new_model().parameters(), 0.1).step()
 
+        def spawns(place):
+            torch.multiprocessing.spawn(print)
+
         short = functools.partial(train, steps=8)
         cases = [
             (with_method, LOCAL, 1, "use plain DDP"),
+            (spawns, LOCAL, 1, "spawn"),
             (without_ddp, LOCAL, 2, "needs DDP"),
             (short, "double-buffered", 2, "double-buffered cannot run between sites"),
             (short, "diloco:late=1", 1, "late=1 cannot run between sites"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Callable
 
-from ..checks._rates import is_power_of_two
+from ..checks._rules import is_power_of_two
 from ..context._context import Context
 from ..context._ranks import Ranks
 from ..model._replica import Replica, optimized

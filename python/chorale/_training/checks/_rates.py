@@ -16,18 +16,9 @@ from ..exchanging._roll_call import Range
 from ..model._replica import Replica
 
 _SUMS = 4  # A message has a fixed length, so further parameter groups share these sums.
-_LONGEST_INTERVAL = 64  # Audits come after steps 1, 2, 4 and so on, and then at this interval.
 _ROUNDING = 1e-9
 # Many scripts omit the scheduler's step after an overflow, which leaves that worker a step behind.
 _TOLERANCE_PER_SKIP = 2  # as a multiple of the highest rate
-
-
-def is_power_of_two(number: int) -> bool:
-    return number > 0 and (number & (number - 1)) == 0
-
-
-def is_audit_due(steps: int) -> bool:
-    return is_power_of_two(steps) or steps % _LONGEST_INTERVAL == 0
 
 
 class Rates:
@@ -41,8 +32,9 @@ class Rates:
         self._skips = 0
         self._highest = 0.0
 
-    def note_step(self, replica: Replica, step: int, skips: bool) -> None:
-        rates = replica.host_rates()
+    def note_step(self, replica: Replica, step: int, skips: bool, waits: bool = False) -> None:
+        """A rate on a GPU counts only if the call `waits` for it."""
+        rates = replica.host_rates(waits)
         self._step = step
         self._skips += skips
         self._highest = max(self._highest, sum(rates))

@@ -16,10 +16,19 @@ from ..model._replica import Replica, checksum
 from ..model._sharded import local
 from ..model._tensors import has_memory, sample_one
 from ._idle import Idle
-from ._rates import Rates, is_audit_due
+from ._rates import Rates
 from ._undoing import Undoing
 
+_LONGEST_INTERVAL = 64  # Audits come after steps 1, 2, 4 and so on, and then at this interval.
 _FIRST_BACKGROUND_AUDIT = 16  # a step
+
+
+def is_power_of_two(number: int) -> bool:
+    return number > 0 and (number & (number - 1)) == 0
+
+
+def is_audit_due(steps: int) -> bool:
+    return is_power_of_two(steps) or steps % _LONGEST_INTERVAL == 0
 
 
 class PassAudits:
@@ -68,7 +77,7 @@ class Rules:
                     claim.note_step(self._replica, step, skips)
             return
         self.idle.end_step()
-        self._rates.note_step(self._replica, step, skips)
+        self._rates.note_step(self._replica, step, skips, waits=engine.replicated)
         if is_audit_due(step) and (engine.replicated or step >= _FIRST_BACKGROUND_AUDIT):
             self.audit(engine, roll_call, step)
 

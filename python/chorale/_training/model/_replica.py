@@ -100,10 +100,12 @@ class Replica:
     def _current_rates(self) -> list:
         return [copy.deepcopy(group.get("lr")) for group in self.optimizer.param_groups]
 
-    def host_rates(self) -> List[float]:
-        """Return each group's learning rate, or 1 if it has none, or if reading it would wait for a device."""
+    def host_rates(self, waits: bool = False) -> List[float]:
+        """Return each group's learning rate, or 1 if it has none. Unless the call `waits`, one on a GPU is 1 too."""
         rates = [group.get("lr") for group in self.optimizer.param_groups]
-        return [1.0 if rate is None or getattr(rate, "is_cuda", False) else float(rate) for rate in rates]
+        if not waits:
+            rates = [None if getattr(rate, "is_cuda", False) else rate for rate in rates]
+        return [1.0 if rate is None else float(rate) for rate in rates]
 
     def has(self, parameter: Tensor) -> bool:
         return id(parameter) in self._listed

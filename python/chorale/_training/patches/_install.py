@@ -106,10 +106,10 @@ def for_launcher(session: Session, spec: str) -> None:
     for_method(session, spec)
     _backend.register()
     _optimizer_steps.install()
+    _processes.install_spawn_refusal()
     if session.context.settings.sites:
         return
     for_fsdp(session, spec)
-    _processes.install_spawn_refusal()
     if session.context.record.simulates:
         _collectives.install()
     if not session.context.is_synchronous(spec):

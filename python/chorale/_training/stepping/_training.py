@@ -37,8 +37,7 @@ from ..._bindings import _exit, _turns
 from ..checks import _sameness
 from ..checks._buffers import EqualBuffers
 from ..checks._outputs import Outputs
-from ..checks._rates import is_audit_due
-from ..checks._rules import Rules
+from ..checks._rules import Rules, is_audit_due
 from ..context import _host, _record
 from ..context._context import Context, allreduce_of
 from ..context._findings import listed
