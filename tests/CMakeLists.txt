@@ -229,7 +229,8 @@ chorale_test(comm.library ${CMAKE_CURRENT_SOURCE_DIR}/comm/library.sh ${CMAKE_BI
 chorale_test(algos.pair_bytes ${CMAKE_CURRENT_SOURCE_DIR}/algos/pair_bytes.sh ${CMAKE_BINARY_DIR}/chorale)
 
 add_subdirectory(comm/bad_networks)
-chorale_test(comm.bad_networks comm_bad_networks 0 400)
+chorale_test(comm.bad_networks comm_bad_networks 0 500)
+chorale_test(defects.sites ${CMAKE_CURRENT_SOURCE_DIR}/comm/mistakes.sh ${CMAKE_BINARY_DIR})
 
 add_subdirectory(nn/cuda)
 add_subdirectory(nn/toy)

@@ -176,7 +176,8 @@ enum job_phase {
     JOB_COMPUTES_ALONE /* does long work for the whole job, such as fitting a platform */
 };
 /* Set this worker's phase. Use the thread that calls job_allgather(). Outside JOB_COMPUTES, this worker must not wait
- * for others except in the job's collectives, because such a wait would never time out. */
+ * for others except in the job's collectives, because such a wait would never time out. It may if it leaves the phase
+ * by itself as soon as nothing moves. */
 void job_enter(struct job *job, enum job_phase phase);
 /* While any worker is outside JOB_COMPUTES, this returns true once per heartbeat. The caller must then restart its
  * timeout. */

@@ -7,7 +7,7 @@ bool clique_is_quorum(const struct site_graph *graph, site_set sites)
     const bool is_majority = 2 * size > graph->sites || (2 * size == graph->sites && set_has(sites, graph->primary));
     if (!is_majority)
         return false;
-    const bool has_model = graph->log_epoch[clique_preferred(graph, sites)] > 0;
+    const bool has_model = graph->freshness[clique_preferred(graph, sites)] > 0;
     return has_model || size == graph->sites;
 }
 
@@ -15,7 +15,7 @@ int clique_preferred(const struct site_graph *graph, site_set sites)
 {
     int best = set_lowest(sites);
     for (int site = best + 1; site < graph->sites; site++)
-        if (set_has(sites, site) && graph->log_epoch[site] > graph->log_epoch[best])
+        if (set_has(sites, site) && graph->freshness[site] > graph->freshness[best])
             best = site;
     return best;
 }

@@ -8,7 +8,7 @@
 struct site_graph {
     int sites, primary;
     site_set linked[JOB_SITES_MOST];    /* symmetric, and without the site itself */
-    uint64_t log_epoch[JOB_SITES_MOST]; /* 0 for a site without a model of the job */
+    uint64_t freshness[JOB_SITES_MOST]; /* 0 for a site without a model of the job */
 };
 
 /* A quorum has more than half of all sites, or exactly half with the primary one, so any two quorums share a site.
@@ -16,7 +16,7 @@ struct site_graph {
 bool clique_is_quorum(const struct site_graph *graph, site_set sites);
 
 /* Return the best quorum that includes `site` and in which all pairs are linked, or the empty set. A larger one is
- * better. Among equally large ones, the one with the higher log epochs is better, and then the one with the lower
+ * better. Among equally large ones, the one with the fresher models is better, and then the one with the lower
  * numbers. This order is the same for all sites, so all members of the best quorum of all find that one. */
 site_set clique_best(const struct site_graph *graph, int site);
 

@@ -44,11 +44,11 @@ static bool await_change(struct election *election, double due_s)
 
 /* ---- forming a generation ---- */
 
-void election_begin(struct election *election, uint64_t log_epoch)
+void election_begin(struct election *election, uint64_t freshness)
 {
     lock(election);
     voting_leave(election);
-    election->own->log_epoch = log_epoch;
+    election->own->freshness = freshness;
     unlock_after_change(election);
 }
 
@@ -99,6 +99,17 @@ enum status election_await(struct election *election, double seconds, struct job
     return status;
 }
 
+bool election_is_welcome(struct election *election)
+{
+    const int self = election->request->site;
+    lock(election);
+    const site_set running = voting_other_generation(election, false);
+    const bool has_links = running != 0 && peers_find_broken_link(election, self, running).kind == LINK_WORKS;
+    const bool is_welcome = has_links && election->peer[self].exclusion.kind == LINK_WORKS;
+    unlock(election);
+    return is_welcome;
+}
+
 const char *election_explain_wait(struct election *election, struct text *text)
 {
     lock(election);
@@ -120,8 +131,8 @@ void election_note_progress(struct election *election, site_set training)
 {
     lock(election);
     election->own->has_progress = true;
-    if (election->own->log_epoch == 0)
-        election->own->log_epoch = 1; /* The exact value matters only in the next vote. */
+    if (election->own->freshness == 0)
+        election->own->freshness = 1; /* The exact value matters only in the next vote. */
     peers_pardon(election);
     for (; training != 0; training &= training - 1) {
         struct peer *peer = &election->peer[set_lowest(training)];
@@ -148,6 +159,13 @@ void election_blame_links(struct election *election, site_set sites)
 {
     lock(election);
     election->own->suspects[SUSPECT_DATA_PORT] |= sites;
+    unlock_after_change(election);
+}
+
+void election_blame_exchange(struct election *election, int failures)
+{
+    lock(election);
+    peers_guess_culprit(election, failures);
     unlock_after_change(election);
 }
 

@@ -52,13 +52,15 @@ void election_close(struct election *election); /* accepts NULL */
 
 /* ---- forming a generation ---- */
 
-/* Leave the present generation, whose job the caller must have destroyed, and begin to vote. `log_epoch` is 0 if this
+/* Leave the present generation, whose job the caller must have destroyed, and begin to vote. `freshness` is 0 if this
  * process has never had a model of the job. Otherwise it ranks the site: a higher number means a newer model. */
-void election_begin(struct election *election, uint64_t log_epoch);
+void election_begin(struct election *election, uint64_t freshness);
 /* Wait until this site is a member of a new generation. The caller must then pass *generation to job_join(), which
  * takes ownership of its listener. Returns STATUS_AGAIN after `seconds`, and STATUS_REFUSED if this site does not belong
  * to the job. */
 enum status election_await(struct election *election, double seconds, struct job_generation *generation) MUST_CHECK;
+/* Returns true if a job runs without this site, and nothing is known that would keep it from admitting the site. */
+bool election_is_welcome(struct election *election);
 /* Append what the site is waiting for, in words that follow "waits for", and return the cure. */
 const char *election_explain_wait(struct election *election, struct text *text);
 
@@ -66,13 +68,15 @@ const char *election_explain_wait(struct election *election, struct text *text);
 
 /* job_join() has succeeded, so the job's control channel finds lost members from now on. */
 void election_note_connected(struct election *election);
-/* An exchange of this site was committed. `training` has the members that hold the job's model. */
+/* A meeting of this site was committed. `training` has the members that hold the job's model. */
 void election_note_progress(struct election *election, site_set training);
 /* A connection to this port of the leader, begun at `began_s` of clock_seconds(), has failed. This waits up to 3 s to see
  * whether the leader has merely given the generation up. */
 void election_blame_leader(struct election *election, enum job_port port, double began_s);
 /* The transport carries no data between this site and these. */
 void election_blame_links(struct election *election, site_set sites);
+/* So many of this site's exchanges have failed since its latest meeting. */
+void election_blame_exchange(struct election *election, int failures);
 /* Returns true on the leader if it should end the generation, so that the next one can admit a waiting site. */
 bool election_admits_joiner(struct election *election);
 /* Append a sentence about each site that a broken link keeps out of the job, unless an earlier call has named it. */

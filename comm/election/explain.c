@@ -106,7 +106,7 @@ static const char *explain_missing(const struct election *election, const struct
     for (int site = 0; site < graph->sites; site++)
         if (set_has(missing, site))
             text_addf(text, "%s%d", site > set_lowest(missing) ? ", " : "", site);
-    if (graph->log_epoch[clique_preferred(graph, heard)] > 0) {
+    if (graph->freshness[clique_preferred(graph, heard)] > 0) {
         text_add(text, ", because the others are no majority");
         return "unless the job has ended without this site, check the network and restart the missing sites";
     }

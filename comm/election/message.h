@@ -33,7 +33,7 @@ enum suspicion { SUSPECT_UNSTABLE, SUSPECT_CONTROL_PORT, SUSPECT_STAR_PORT, SUSP
 struct site_status {
     uint64_t version;   /* rises with each change, because messages can overtake each other */
     uint64_t ballot;    /* rises with each election_begin() */
-    uint64_t log_epoch; /* see election_begin() */
+    uint64_t freshness; /* see election_begin() */
     uint64_t demotion;  /* the member with the lowest value leads */
     site_set reaches;   /* the sites that answer its probes */
     site_set suspects[SUSPICIONS];

@@ -146,7 +146,7 @@ static void compose(struct monitor *monitor, int site, struct message *message)
     const struct site_status *status = &election->published;
     *message = election->blank;
     message->greeting.nonce = ++monitor->messages;
-    message->greeting.is_in_job = status->log_epoch > 0 || is_member(status);
+    message->greeting.is_in_job = status->freshness > 0 || is_member(status);
     message->status = *status;
     message->age_ms = (uint64_t)(1e3 * (election->now_s - election->opened_s));
     if (site >= 0 && is_member(status) && status->leader == election->request->site) {
@@ -166,7 +166,6 @@ static void take_message(struct monitor *monitor, const struct message *message,
     learn(monitor, from->address, probes_back);
     learn(monitor, known->address, probes_back); /* The site may have moved, or may be running twice. */
     learn(monitor, from->other_address, false);
-    voting_decide(election);
 }
 
 /* ---- answering ---- */
@@ -185,6 +184,7 @@ static void answer(struct monitor *monitor, const struct caller *caller)
     } else {
         const int site = probe->greeting.site;
         take_message(monitor, probe, NULL);
+        voting_decide(election); /* An answer with the new vote saves a round trip. */
         compose(monitor, site, &reply);
         const bool is_twin = election->peer[site].incarnation != probe->greeting.incarnation;
         const site_set known = probe->status.reaches | (is_twin ? 0 : set_of(site));

@@ -58,6 +58,25 @@ site_set peers_heard(const struct election *election)
     return heard;
 }
 
+/* A link can carry probes and test messages, but no model. An exchange does not show which one, because all members end
+ * up waiting. So the newcomers are suspected first, and then the leader. Each failure brings another leader, so every site
+ * is left out in turn. */
+void peers_guess_culprit(struct election *election, int failures)
+{
+    site_set newcomers = 0;
+    if (failures < FAILURES_SUSPECT)
+        return;
+    for (int site = 0; site < election->request->sites; site++) {
+        if (!set_has(election->members, site))
+            continue;
+        if (election->peer[site].outages > 0) /* That is the likelier cause. */
+            return;
+        newcomers |= election->peer[site].admissions > 0 ? set_of(site) : 0;
+    }
+    const bool is_first_guess = failures == FAILURES_SUSPECT && newcomers != 0;
+    election->own->suspects[SUSPECT_DATA_PORT] |= is_first_guess ? newcomers : set_of(election->own->leader);
+}
+
 void peers_pardon(struct election *election)
 {
     memset(election->own->suspects, 0, sizeof election->own->suspects);
@@ -69,7 +88,7 @@ void peers_pardon(struct election *election)
 
 static bool is_in_job(const struct election *election)
 {
-    return election->own->log_epoch > 0 || is_member(election->own);
+    return election->own->freshness > 0 || is_member(election->own);
 }
 
 /* The younger of two processes with one number gives up. It first waits for a deadline, because a batch system can start
@@ -164,7 +183,8 @@ struct broken_link peers_find_broken_link(const struct election *election, int s
     struct broken_link link = {.kind = LINK_WORKS};
     for (others &= ~set_of(site); others != 0 && link.kind == LINK_WORKS; others &= others - 1) {
         const int other = set_lowest(others);
-        const bool is_status_known = set_has(peers_heard(election), other);
+        const bool is_status_known =
+            other == election->request->site || is_recent(election, election->peer[other].heard_s);
         if (is_status_known)
             link = check_direction(election, other, site);
         if (link.kind == LINK_WORKS)
@@ -188,7 +208,7 @@ void peers_graph(const struct election *election, struct site_graph *graph)
     graph->primary = election->request->primary;
     for (int site = 0; site < graph->sites; site++) {
         const struct site_status *status = &election->peer[site].status;
-        graph->log_epoch[site] = status->log_epoch;
+        graph->freshness[site] = status->freshness;
         graph->linked[site] = 0;
         for (int other = 0; other < graph->sites; other++)
             if (set_has(trusted_by(status), other) && set_has(trusted_by(&election->peer[other].status), site))

@@ -17,6 +17,8 @@
 #define PARDON_S 3.0            /* A site that finds no quorum for this long drops its suspicions. */
 #define LEADER_GRACE_S 3.0      /* Members learn within this time that their leader has given up. */
 enum { OUTAGES_SUSPECT = 2 };   /* A site that is lost this often between two exchanges is suspected. */
+enum { FAILURES_SUSPECT = 2 };  /* After so many failed exchanges without a known cause, a site guesses one. */
+enum { LATE_DEADLINES = 2 };    /* A site that has not left a broken generation after these is suspected. */
 enum { BACK_OFF_MOST = 8 };     /* deadlines between two admissions of a site that keeps failing */
 
 /* Why two sites cannot be in one generation. */
@@ -35,6 +37,7 @@ struct peer {
     double first_heard_s;    /* since when its messages have come without a gap */
     double heard_s;          /* when its latest message came */
     double answered_s;       /* when it last answered a probe at `address` */
+    double in_step_s;        /* while this site votes: when it was last not in a generation that others have left */
     int outages;             /* how often it was lost since this site's latest exchange */
     int admissions;          /* how often it has entered this site's generations since it last trained in one */
 
@@ -106,6 +109,7 @@ void peers_expire(struct election *election);
 int peers_reached_at(const struct election *election, const char *address);
 /* Return this site and those from which a message has come recently. */
 site_set peers_heard(const struct election *election);
+void peers_guess_culprit(struct election *election, int failures); /* see election_blame_exchange() */
 /* Drop all suspicions. */
 void peers_pardon(struct election *election);
 /* Return the first link between `site` and one of `others` that does not work, according to their statuses. */

@@ -129,12 +129,30 @@ static void reconsider_suspicions(struct election *election)
         peers_pardon(election);
 }
 
-/* The vote includes sites that are still members of the previous generation. They notice its end within a deadline. */
+/* The vote includes sites that are still members of a generation, although this site or another member has left it. They
+ * notice that within a deadline, unless their thread is stuck. */
+static void suspect_late_sites(struct election *election)
+{
+    const site_set heard = peers_heard(election);
+    site_set voters = 0;
+    for (int site = 0; site < election->request->sites; site++)
+        voters |= set_has(heard, site) && !is_member(&election->peer[site].status) ? set_of(site) : 0;
+    for (int site = 0; site < election->request->sites; site++) {
+        struct peer *peer = &election->peer[site];
+        const bool is_behind = is_member(&peer->status) && (peer->status.members & voters) != 0;
+        if (!is_behind || !set_has(heard, site))
+            peer->in_step_s = election->now_s;
+        if (election->now_s - peer->in_step_s > LATE_DEADLINES * election->request->deadline)
+            election->own->suspects[SUSPECT_UNSTABLE] |= set_of(site);
+    }
+}
+
 static void vote(struct election *election)
 {
     struct site_status *own = election->own;
     struct site_graph graph;
     reconsider_suspicions(election);
+    suspect_late_sites(election);
     peers_graph(election, &graph);
     own->members = clique_best(&graph, election->request->site);
     own->leader = own->members != 0 ? choose_leader(election, &graph, own->members) : -1;
@@ -216,6 +234,8 @@ void voting_leave(struct election *election)
     election->broken_s = INFINITY;
     election->is_connected = false;
     election->admits = false;
+    for (int site = 0; site < election->request->sites; site++)
+        election->peer[site].in_step_s = election->now_s;
     (void)eventfd_read(election->alarm, &rings);
 }
 

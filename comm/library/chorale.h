@@ -842,6 +842,7 @@ typedef struct {
      * fallen behind one of its own checkpoints, it continues from that checkpoint. This and the following fields exist
      * since 0.7.0. */
     uint64_t start_job;
+    uint64_t start_rounds;    /* the `rounds` of that chorale_round */
     const float *start_state; /* NULL, or the checkpoint's result of chorale_site_state() */
     size_t start_state_count; /* the number of floats in `start_state` */
     double wait_patience;     /* unless it is 0, this replaces `patience` as the limit on waiting for other sites */
@@ -865,6 +866,9 @@ typedef struct {
     uint64_t bytes_sent; /* the payload that this site has sent in complete exchanges */
     /* Identifies the job, so store it in your checkpoints. This and the following fields exist since 0.7.0. */
     uint64_t job;
+    /* The rounds that all sites together have begun before this one. Store it too: under an asynchronous method, it tells
+     * which of two models is newer. */
+    uint64_t rounds;
     uint64_t discarded; /* the number of this site's rounds that `update_limit` has discarded */
     /* NULL, or one or more lines for the user, such as why a site is left out. The text is valid until the next call. */
     const char *warning;

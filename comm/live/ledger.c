@@ -197,14 +197,6 @@ static enum status add_to_results(struct ledger *ledger, const struct meetings_e
     return text_check(&ledger->lines);
 }
 
-static bool has_the_lead(const struct meetings *list, int worker)
-{
-    for (int other = 0; other < list->workers; other++)
-        if (other != worker && list->worker[other].alive && list->worker[other].steps >= list->worker[worker].steps)
-            return false;
-    return true;
-}
-
 static enum status add_entry(struct ledger *ledger, const struct meetings_entry *given, double busy_s)
 {
     if (given->kind == ENTRY_PASS)
@@ -215,14 +207,14 @@ static enum status add_entry(struct ledger *ledger, const struct meetings_entry 
     const bool is_own = meetings_member(&entry, ledger->request.self) >= 0;
     if (ledger->request.has_results)
         TRY(add_to_results(ledger, &entry, busy_s));
-    if (entry.kind == ENTRY_PASS && has_the_lead(ledger->list, entry.rank))
-        ledger->state.rounds++;
     if (entry.kind == ENTRY_PASS || entry.kind == ENTRY_DEATH)
         ledger->worker[entry.rank].passing = entry.kind == ENTRY_PASS;
     if (entry.kind == ENTRY_DEATH || entry.kind == ENTRY_JOIN)
         note_change(ledger, &entry);
     if (is_own && entry.kind == ENTRY_MEETING)
         ledger->may_undo = false;
+    if (is_own && (entry.kind == ENTRY_MEETING || entry.kind == ENTRY_JOIN))
+        ledger->is_exchanging = false;
     if (is_own && entry.kind == ENTRY_DEATH)
         ledger_drop_work(ledger);
     entry.member = entry.owned_member = NULL;
@@ -236,6 +228,7 @@ static enum status take_proposal(struct ledger *ledger, struct meetings_entry en
         return STATUS_OK;
     for (int i = 0; i < entry.members; i++)
         ledger->proposed[i] = (struct meeting_member){.rank = entry.member[i].rank, .visited = entry.member[i].visited};
+    ledger->is_exchanging = true;
     TRY(meetings_preview(ledger->list, ledger->plan, &entry, ledger->proposed));
     return add_order(ledger, (struct matchmaker_order){.kind = ORDER_ENTRY, .entry = entry});
 }
@@ -311,6 +304,7 @@ static enum status begin_generation(struct ledger *ledger, const struct meetings
     if (state->changes == 0 && steps >= REFERENCE_STEPS)
         state->undisturbed = passes_per_s(ledger, ledger->list->latest_s);
     state->generations++;
+    ledger->is_exchanging = false;
     state->is_paused = state->is_paced = false;
     ledger->undoes = ledger->undoes || ledger->may_undo;
     ledger->may_undo = false;
@@ -462,9 +456,9 @@ uint64_t ledger_position(const struct ledger *ledger)
     return ledger->state.journal_end.bytes;
 }
 
-uint64_t ledger_rounds(const struct ledger *ledger)
+bool ledger_is_exchanging(const struct ledger *ledger)
 {
-    return ledger->state.rounds;
+    return ledger->is_exchanging;
 }
 
 double ledger_reported_loss(const struct ledger *ledger, int worker)

@@ -15,6 +15,8 @@
  * A ledger also keeps the lines of meetings.txt that might not be on disk yet, and the rows since the last pause.
  * Each worker receives about 180 bytes for every pass of every worker. All hosts must have the same byte order.
  *
+ * After STATUS_NO_MEMORY, a record may be only half applied. The ledger must then be destroyed, and never regroup.
+ *
  * Threads: one at a time may use a ledger. Meanwhile, any other may call the functions that say so. */
 #ifndef CHORALE_COMM_TRAINING_LEDGER_H
 #define CHORALE_COMM_TRAINING_LEDGER_H
@@ -86,8 +88,8 @@ bool ledger_may_undo(const struct ledger *ledger);       /* this worker's latest
 uint64_t ledger_next_batch(const struct ledger *ledger); /* that of the next pass that ledger_next() will give */
 double ledger_time_s(const struct ledger *ledger);
 uint64_t ledger_final_bytes(const struct ledger *ledger); /* that all workers have sent in the final acts */
-/* Count the passes with which a worker has taken the lead among the living ones. No worker has begun more steps. */
-uint64_t ledger_rounds(const struct ledger *ledger);
+/* Returns true from the proposal of a meeting or join with this worker, also as a source, until its commit or abort. */
+bool ledger_is_exchanging(const struct ledger *ledger);
 /* Return the `loss` in a worker's latest report of a pass, or 0 if it has sent none since its last join. */
 double ledger_reported_loss(const struct ledger *ledger, int worker);
 /* Copy the note of a worker's latest reported pass. Returns false if it has sent none since its last join.

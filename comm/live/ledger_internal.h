@@ -24,7 +24,6 @@ struct ledger_worker {
 /* Workers with the same prefix of the journal have equal values. */
 struct ledger_state {
     uint64_t generations;
-    uint64_t rounds;                                 /* see ledger_rounds() */
     struct journal_point journal_start, journal_end; /* of the part that is kept */
     struct meetings_log_mark lines_start;
     size_t journal_marked, lines_marked; /* the bytes of the kept parts that precede the latest mark */
@@ -57,7 +56,7 @@ struct ledger {
     struct matchmaker_order *order; /* those from `next_order` on have not been taken */
     size_t orders, next_order, order_capacity;
     struct meeting_member *proposed; /* the members of the one meeting or join among them */
-    bool may_undo, undoes;
+    bool may_undo, undoes, is_exchanging;
     enum { PASS_NONE, PASS_RUNS, PASS_HAS_ENDED } pass; /* the latest one that was taken, until its end is recorded */
     struct matchmaker_report pass_report;
     double heard_s; /* the clock_seconds() of the latest record */

@@ -8,8 +8,9 @@
  *   4. All append RECORD_GENERATION. That aborts the open exchanges, and marks the absent workers and those that needed a
  *      snapshot as failed.
  *
- * No replica changes before the last collective has succeeded. So if a failure interrupts this, each worker has either
- * its old replica or the whole new one. */
+ * No replica changes before the last collective has succeeded. So if a lost worker interrupts this, each other one has
+ * either its old replica or the whole new one. The control channel has only collectives, so all workers receive the snapshot.
+ * It has no vectors, and takes some kilobytes per worker. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -18,7 +19,7 @@
 #include "comm/control/control.h"
 #include "comm/live/ledger_internal.h"
 
-struct replica {
+struct log_end {
     uint64_t has_log;
     uint64_t epoch; /* 0 if the worker has no model */
     struct journal_point end;
@@ -36,7 +37,7 @@ struct catch_up {
 /* ---- the source ---- */
 
 /* Return the rank with the most up-to-date replica, or -1 if no worker has a model. */
-static int find_source(const struct replica *all, int size)
+static int find_source(const struct log_end *all, int size)
 {
     int source = 0;
     for (int rank = 1; rank < size; rank++) {
@@ -48,7 +49,7 @@ static int find_source(const struct replica *all, int size)
 }
 
 /* A replica that ends before the records that this one still keeps counts as diverged. */
-static bool is_prefix(const struct ledger *ledger, const struct replica *other)
+static bool is_prefix(const struct ledger *ledger, const struct log_end *other)
 {
     const struct journal_point *start = &ledger->state.journal_start;
     if (other->has_log == 0 || other->end.bytes < start->bytes || other->end.bytes > ledger->state.journal_end.bytes)
@@ -59,7 +60,7 @@ static bool is_prefix(const struct ledger *ledger, const struct replica *other)
 
 /* Fill in the plan, and put the suffix and any snapshot into `bytes`. The time since the latest record counts on the
  * matchmaker's clock, unless that stood still. */
-static enum status plan_catch_up(const struct ledger *ledger, const struct replica *all, int size,
+static enum status plan_catch_up(const struct ledger *ledger, const struct log_end *all, int size,
                                  struct catch_up *plan, struct text *bytes)
 {
     const struct ledger_state *state = &ledger->state;
@@ -124,9 +125,9 @@ static enum status record_generation(struct ledger *ledger, const struct catch_u
     return status;
 }
 
-static enum status agree(struct ledger *ledger, struct job *job, struct replica *all, struct text *bytes)
+static enum status agree(struct ledger *ledger, struct job *job, struct log_end *all, struct text *bytes)
 {
-    const struct replica mine = {ledger->list != NULL, ledger_epoch(ledger), ledger->state.journal_end};
+    const struct log_end mine = {ledger->list != NULL, ledger_epoch(ledger), ledger->state.journal_end};
     struct catch_up plan = {.nonce = 0};
     TRY(job_allgather(job, &mine, sizeof mine, all));
     const int source = find_source(all, job_size(job));
@@ -142,7 +143,7 @@ static enum status agree(struct ledger *ledger, struct job *job, struct replica 
 
 enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan, bool *undoes)
 {
-    struct replica *all;
+    struct log_end *all;
     struct text bytes = {0};
     *undoes = false;
     ledger->plan = plan;

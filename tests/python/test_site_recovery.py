@@ -77,7 +77,7 @@ class Stops(unittest.TestCase):
                 saved = torch.load(path)
                 (entry,) = saved[2]["param_groups"][0]["chorale 0"]
                 entry["layout"] = 4
-                del entry["job"], entry["outer"]
+                del entry["job"], entry["rounds"], entry["outer"]
                 torch.save(saved, path)
             self.assertAlmostEqual(run_until(job, 6 * PERIOD), 2 * diloco_weight(3), 3)
             self.assertIn("no outer momentum", job.output(0))

@@ -17,15 +17,16 @@
 
 /* The metadata of the log, which its founder sets. */
 struct log_origin {
-    uint64_t job;        /* identifies the job in checkpoints; never 0 */
-    uint64_t first_step; /* of the founder's model */
+    uint64_t job;                      /* identifies the job in checkpoints; never 0 */
+    uint64_t first_step, first_rounds; /* of the founder's model */
 };
 
 /* The model in the site's vectors, apart from an exchange that is in doubt. */
 struct held_model {
-    uint64_t job;  /* 0 if that is unknown */
-    uint64_t step; /* the steps that it has made */
-    bool is_live;  /* it comes from the running job, and not from the options */
+    uint64_t job;    /* 0 if that is unknown */
+    uint64_t step;   /* the steps that it has made */
+    uint64_t rounds; /* that all sites together had begun when this site got it */
+    bool is_live;    /* it comes from the running job, and not from the options */
 };
 
 /* What the site keeps from one generation to the next. */
@@ -48,8 +49,10 @@ struct replica {
     double largest_update; /* the largest norm among this site's rounds that were applied */
 
     bool is_fatal;    /* the latest error must end the site */
-    int stalls;       /* the generations that have failed since this site's latest exchange, */
+    int stalls;       /* the generations since this site's latest meeting that failed while it was not idle, */
     double stalled_s; /* and when the first of them did */
+
+    int failed_exchanges; /* of this site, since its latest meeting */
 
     /* For the caller. */
     int donor; /* of a join that no offer has mentioned yet, or -1 */
@@ -60,7 +63,7 @@ struct replica {
 
 struct generation {
     struct job_generation elected;
-    struct job *job; /* the control channel, with its collectives and heartbeats */
+    struct job *job; /* only the generation's control channel, with its collectives and heartbeats */
 
     struct comm *comm;
     const struct sockets *sockets; /* of its transport, or NULL */
@@ -73,6 +76,9 @@ struct generation {
     struct matchmaker *matchmaker; /* only on the leader, where it has a thread */
     pthread_t thread;
     bool has_thread;
+    atomic_int matchmaker_failure; /* a status other than a lost connection, which is set after its message */
+    char matchmaker_cause[SITE_MESSAGE_BYTES];
+    bool is_idle;      /* the site waits for records */
     bool is_finishing; /* the log's final acts began in an earlier generation */
 };
 
@@ -103,8 +109,10 @@ enum status recovery_plan(struct replica *replica, struct job *job, struct recov
  * the epoch. Otherwise a later generation could get the same one. */
 enum status recovery_run(struct replica *replica, struct job *job, const struct recovery *plan) MUST_CHECK;
 struct log_origin recovery_origin(const struct replica *replica); /* of the site's present log */
-/* Return the job's step after so many rounds of the log. */
-uint64_t recovery_step_after(const struct replica *replica, uint64_t rounds);
+/* Return the job's count of rounds after so many passes of all sites in the log. */
+uint64_t recovery_rounds_after(const struct replica *replica, uint64_t passes);
+/* Return the job's step after so many passes of one site in the log. */
+uint64_t recovery_step_after(const struct replica *replica, uint64_t passes);
 
 /* ---- site_links.c ---- */
 
@@ -120,8 +128,8 @@ void links_end_transfer(struct generation *generation);
 /* Collective. Train until the log has ended. Call follower_close() in any case. */
 enum status follower_run(struct replica *replica, struct generation *generation) MUST_CHECK;
 void follower_close(struct replica *replica, struct generation *generation);
-/* If the log has committed the exchange in doubt, make it permanent. */
-void follower_note_commit(struct replica *replica);
+/* If the log has committed the exchange in doubt, make it permanent. Returns true if that was a meeting. */
+bool follower_note_commit(struct replica *replica);
 void follower_undo(struct replica *replica); /* the exchange in doubt, if there is one */
 /* Give up all work for the present log. The site keeps the model that it holds. */
 void follower_abandon(struct replica *replica);

@@ -36,7 +36,7 @@ static void hand_in(chorale_site *site, const float *parameters, const void *not
         site->round.failure = STATUS_FORMAT;
         (void)snprintf(site->round.cause, sizeof site->round.cause,
                        "the model of site %d is not finite, so the site leaves the job: lower the learning rate",
-                       site->job.site);
+                       site->request.site);
         atomic_store(&site->stops, true);
         return;
     }
@@ -63,7 +63,7 @@ static enum status take_offer(chorale_site *site, float *parameters, chorale_rou
     if (site->round.failure < 0)
         return fail(site->round.failure, "%s", site->round.cause);
     if (site->round.phase != ROUND_OFFERED)
-        return fail(STATUS_AGAIN, "site %d waits for %s", site->job.site, site->round.waits_for);
+        return fail(STATUS_AGAIN, "site %d waits for %s", site->request.site, site->round.waits_for);
     memcpy(parameters, site->method.vector[GRADIENT],
            (site->method.count + site->method.statistics_count) * sizeof(float));
     memcpy(site->round.taken_warning, site->round.warning, sizeof site->round.warning);
@@ -104,8 +104,8 @@ void chorale_site_beat(chorale_site *site)
 int chorale_site_note(chorale_site *site, int number, void *note)
 {
     TRY(check_site(site));
-    if (number < 0 || number >= site->job.sites || note == NULL)
-        return fail(STATUS_USAGE, "read a note: pass a buffer, and a site from 0 to %d", site->job.sites - 1);
+    if (number < 0 || number >= site->request.sites || note == NULL)
+        return fail(STATUS_USAGE, "read a note: pass a buffer, and a site from 0 to %d", site->request.sites - 1);
     return ledger_note(site->ledger, number, note) ? STATUS_OK : STATUS_AGAIN;
 }
 

@@ -1,7 +1,7 @@
 /* site.h - the inside of a chorale_site. docs/site-protocol.md describes the protocol that these files implement.
  *
  * The caller's thread trains. The site's thread runs one generation of the job after another (replica.h), and the two
- * meet only in `struct site_round`.
+ * meet in `struct site_round`. The caller also uses the few functions of the ledger and the method that allow any thread.
  *
  *   site.c           the public calls, in the caller's thread
  *   site_options.c   checks the options
@@ -41,9 +41,9 @@ struct site_round {
 
 struct chorale_site {
     /* The options, which do not change. */
-    struct region memory; /* the strings of `job` */
-    struct election_request job;
-    uint64_t seed, steps, start_step, start_job;
+    struct region memory; /* the strings of `request` */
+    struct election_request request;
+    uint64_t seed, steps, start_step, start_job, start_rounds;
     bool has_start_note;
     unsigned char start_note[CHORALE_NOTE_BYTES];
     double patience, wait_patience; /* seconds */

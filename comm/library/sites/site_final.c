@@ -13,9 +13,10 @@ struct acceptance {
     uint64_t parameters, statistics; /* digests */
 };
 
+/* A site that has only missed the last record has the model without an epoch. */
 static bool is_same_model(const struct acceptance *one, const struct acceptance *other)
 {
-    return one->epoch > 0 && one->parameters == other->parameters && one->statistics == other->statistics;
+    return one->parameters == other->parameters && one->statistics == other->statistics;
 }
 
 static enum status gather_acceptances(const struct replica *replica, struct job *job, struct acceptance *all)
@@ -77,7 +78,9 @@ static enum status adopt(struct replica *replica, struct generation *generation,
         TRY(copy_model(replica, generation, &handover, method->vector[PARAMETERS], method->statistics));
     else if (!is_same_model(&all[self], &all[source]))
         TRY(receive_model(replica, generation, &handover));
-    replica->held = (struct held_model){.job = all[source].job, .step = replica->site->steps, .is_live = true};
+    replica->held.job = all[source].job;
+    replica->held.step = replica->site->steps;
+    replica->held.is_live = true;
     replica->final_epoch = replica->epoch;
     return STATUS_OK;
 }

@@ -4,6 +4,7 @@
 #include <sys/socket.h>
 
 #include "base/clock.h"
+#include "comm/control/control.h"
 #include "comm/library/sites/replica.h"
 
 /* The log has two pauses. The first, with this number of steps, comes when a site has made all rounds. The final acts
@@ -27,19 +28,18 @@ static bool is_committed(const struct replica *replica)
     return replica->doubt == DOUBT_JOIN ? ledger_is_alive(ledger) : !ledger_may_undo(ledger);
 }
 
-void follower_note_commit(struct replica *replica)
+bool follower_note_commit(struct replica *replica)
 {
+    const bool is_meeting = replica->doubt == DOUBT_MEETING;
     if (replica->doubt == DOUBT_NONE || !is_committed(replica))
-        return;
+        return false;
     site_method_commit(&replica->site->method);
-    if (replica->doubt == DOUBT_JOIN) {
+    replica->doubt = DOUBT_NONE;
+    if (!is_meeting) {
         replica->held = replica->incoming;
         replica->donor = replica->incoming_donor;
-    } else {
-        replica->stalls = 0;
-        election_note_progress(replica->election, living_sites(replica));
     }
-    replica->doubt = DOUBT_NONE;
+    return is_meeting;
 }
 
 void follower_undo(struct replica *replica)
@@ -67,6 +67,7 @@ void follower_offer(struct replica *replica, uint64_t step, uint64_t steps, site
                                                .donor = replica->donor,
                                                .bytes_sent = replica->bytes_sent,
                                                .job = replica->held.job,
+                                               .rounds = replica->held.rounds,
                                                .discarded = replica->discarded});
     replica->donor = -1;
 }
@@ -81,6 +82,7 @@ static void begin_round(struct replica *replica, const struct meetings_entry *pa
         round_warn(replica->site, "%s", text_string(&left_out));
     text_release(&left_out);
     replica->has_new_round = true;
+    replica->held.rounds = recovery_rounds_after(replica, pass->passes);
     follower_offer(replica, step, recovery_step_after(replica, pass->step + 1) - step, living_sites(replica));
 }
 
@@ -112,11 +114,13 @@ static void put_in_doubt(struct replica *replica, const struct job *job, const s
         replica->doubt = DOUBT_MEETING;
     } else if (entry->source != job_rank(job)) {
         const int donor = job_worker(job, entry->source);
-        const uint64_t rounds = ledger_list(replica->site->ledger)->worker[donor].steps;
+        const struct meetings *list = ledger_list(replica->site->ledger);
         replica->doubt = DOUBT_JOIN;
         replica->incoming_donor = donor;
-        replica->incoming = (struct held_model){
-            .job = recovery_origin(replica).job, .step = recovery_step_after(replica, rounds), .is_live = true};
+        replica->incoming = (struct held_model){.job = recovery_origin(replica).job,
+                                                .step = recovery_step_after(replica, list->worker[donor].steps),
+                                                .rounds = recovery_rounds_after(replica, list->passes),
+                                                .is_live = true};
     }
 }
 
@@ -129,6 +133,8 @@ static enum status exchange(struct replica *replica, struct generation *generati
     links_begin_transfer(generation);
     const enum status status = site_exchange(&site->method, generation->comm, entry, &bytes);
     links_end_transfer(generation);
+    if (status < 0)
+        election_blame_exchange(replica->election, ++replica->failed_exchanges);
     TRY(status);
     replica->bytes_sent += bytes;
     ledger_report(site->ledger, (struct matchmaker_report){.kind = ENTRY_MEETING, .bytes = bytes});
@@ -156,10 +162,19 @@ static enum status obey(struct replica *replica, struct generation *generation, 
 
 /* ---- waiting for orders ---- */
 
+/* A committed meeting proves that this generation works. */
+static void note_progress(struct replica *replica)
+{
+    replica->stalls = 0;
+    replica->failed_exchanges = 0;
+    election_note_progress(replica->election, living_sites(replica));
+}
+
 /* An admission aborts the open exchanges, so the leader waits until its own is committed. */
 static bool admits_joiner(const struct replica *replica)
 {
-    const bool is_good_moment = replica->doubt == DOUBT_NONE && !ledger_list(replica->site->ledger)->finishing;
+    const struct ledger *ledger = replica->site->ledger;
+    const bool is_good_moment = !ledger_is_exchanging(ledger) && !ledger_list(ledger)->finishing;
     return is_good_moment && election_admits_joiner(replica->election);
 }
 
@@ -169,15 +184,16 @@ static enum status await_records(struct replica *replica, const struct generatio
 {
     chorale_site *site = replica->site;
     if (atomic_load(&site->stops))
-        return fail(STATUS_INTERRUPTED, "site %d was closed", site->job.site);
+        return fail(STATUS_INTERRUPTED, "site %d was closed", site->request.site);
     if (round_caller_hangs(site))
-        return fail(STATUS_TIMEOUT, "the training loop of site %d hangs", site->job.site);
+        return fail(STATUS_TIMEOUT, "the training loop of site %d hangs", site->request.site);
     if (admits_joiner(replica))
         return fail(STATUS_PEER_LOST, "a site waits to join");
     if (!address_wait(generation->star.own, POLLIN, deadline_after(SITE_TICK_S)))
         return job_check(generation->job);
     TRY(ledger_receive(site->ledger));
-    follower_note_commit(replica);
+    if (follower_note_commit(replica))
+        note_progress(replica);
     return STATUS_OK;
 }
 
@@ -185,8 +201,10 @@ static enum status follow(struct replica *replica, struct generation *generation
 {
     for (;;) {
         struct matchmaker_order order;
+        generation->is_idle = true;
         while (!ledger_next(replica->site->ledger, &order))
             TRY(await_records(replica, generation));
+        generation->is_idle = false;
         TRY(obey(replica, generation, &order));
         if (order.kind == ORDER_PAUSE && order.pause.steps != FIRST_PAUSE)
             return STATUS_OK;
@@ -197,10 +215,14 @@ static enum status follow(struct replica *replica, struct generation *generation
 
 static void *run_matchmaker(void *context)
 {
-    const struct generation *generation = context;
+    struct generation *generation = context;
     enum status status = generation->is_finishing ? STATUS_OK : matchmaker_run(generation->matchmaker, FIRST_PAUSE);
     if (status >= 0)
         status = matchmaker_finish(generation->matchmaker);
+    if (status < 0 && !control_is_loss(status)) {
+        (void)snprintf(generation->matchmaker_cause, sizeof generation->matchmaker_cause, "%s", status_message());
+        atomic_store(&generation->matchmaker_failure, status);
+    }
     if (status < 0)
         (void)shutdown(generation->star.hub[0], SHUT_RDWR); /* This ends follow() on the leader. */
     return NULL;
@@ -218,15 +240,21 @@ enum status follower_run(struct replica *replica, struct generation *generation)
 {
     chorale_site *site = replica->site;
     const double began_s = clock_seconds();
-    const enum status status = star_open(generation->job, &generation->star);
+    enum status status = star_open(generation->job, &generation->star);
     if (generation->star.lacks_contact)
         election_blame_leader(replica->election, JOB_STAR_PORT, began_s);
     TRY(status);
-    TRY(ledger_connect(site->ledger, &generation->star, site->seed, site->job.deadline, &generation->matchmaker));
+    TRY(ledger_connect(site->ledger, &generation->star, site->seed, site->request.deadline, &generation->matchmaker));
     if (generation->matchmaker != NULL)
         TRY(start_matchmaker(replica, generation));
     round_note_wait(site, "the other sites to reach the next exchange");
-    TRY(follow(replica, generation));
+    status = follow(replica, generation);
+    const enum status matchmakers = atomic_load(&generation->matchmaker_failure);
+    if (matchmakers < 0) {
+        generation->is_idle = false;
+        return fail(matchmakers, "%s", generation->matchmaker_cause);
+    }
+    TRY(status);
     if (ledger_is_alive(site->ledger))
         replica->final_epoch = replica->epoch;
     return STATUS_OK;

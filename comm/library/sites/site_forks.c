@@ -41,7 +41,7 @@ static bool is_among(int port, int first)
 static bool belongs_to_a_site(int fd)
 {
     for (chorale_site *site = LIST_FIRST(&process.sites); site != NULL; site = LIST_NEXT(site, link))
-        if (is_among(port_of(fd, false), site->job.port) ||
+        if (is_among(port_of(fd, false), site->request.port) ||
             is_among(port_of(fd, true), atomic_load(&site->leaders_port)) ||
             (site->sockets != NULL && sockets_include(site->sockets, fd)))
             return true;

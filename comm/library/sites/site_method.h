@@ -27,6 +27,7 @@ struct site_method {
     uint64_t period;          /* the caller's steps in a round */
     size_t count, statistics_count;
     struct wire_format wire;
+    bool is_asynchronous;           /* sites can be at different steps */
     bool has_graph;                 /* all living sites meet, and mix by the user's graph */
     struct method_plan *graph_plan; /* for the latest number of members, or NULL */
     unsigned lasting;               /* the vectors that outlast a round, which a joining site needs */

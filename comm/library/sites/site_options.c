@@ -43,25 +43,25 @@ static enum status add_peer(chorale_site *site, const char *word, size_t length,
 {
     char given[ADDRESS_BYTES], host[ADDRESS_HOST_BYTES] = "", address[ADDRESS_BYTES];
     int port = 0;
-    if (site->job.peers == JOB_SITES_MOST)
+    if (site->request.peers == JOB_SITES_MOST)
         return fail(STATUS_USAGE, "peers: the list has more than %d addresses: a few are enough", JOB_SITES_MOST);
     (void)snprintf(given, sizeof given, "%.*s", (int)length, word);
     TRY(split_address("peers", given, host, &port));
     TRY(address_print(host[0] != '\0' ? host : "127.0.0.1", port, address));
-    return keep_text(site, address, &peer[site->job.peers++]);
+    return keep_text(site, address, &peer[site->request.peers++]);
 }
 
 static enum status read_peers(const char *list, chorale_site *site)
 {
     const char **peer;
     TRY(NEW_IN(&site->memory, peer, JOB_SITES_MOST));
-    site->job.peer = peer;
+    site->request.peer = peer;
     for (const char *word = list + strspn(list, "," BLANKS); *word != '\0'; word += strspn(word, "," BLANKS)) {
         const size_t length = strcspn(word, "," BLANKS);
         TRY(add_peer(site, word, length, peer));
         word += length;
     }
-    if (site->job.peers == 0)
+    if (site->request.peers == 0)
         return fail(STATUS_USAGE, "peers: the list is empty: give the HOST:PORT of at least one other site");
     return STATUS_OK;
 }
@@ -91,11 +91,11 @@ static enum status find_own_host(const struct election_request *job, char *own)
 static enum status read_own_address(const char *address, chorale_site *site)
 {
     char host[ADDRESS_HOST_BYTES] = "";
-    TRY(split_address("listen", address, host, &site->job.port));
+    TRY(split_address("listen", address, host, &site->request.port));
     /* The other sites are told this address, so it cannot be a wildcard. */
     if (host[0] == '\0' || strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0)
-        TRY(find_own_host(&site->job, host));
-    return keep_text(site, host, &site->job.host);
+        TRY(find_own_host(&site->request, host));
+    return keep_text(site, host, &site->request.host);
 }
 
 static enum status read_secret(const char *token, chorale_site *site)
@@ -106,7 +106,7 @@ static enum status read_secret(const char *token, chorale_site *site)
                     "a job of sites needs a secret of at least %d characters: give all sites the same "
                     "CHORALE_JOB_TOKEN (openssl rand -hex 16)",
                     SECRET_LEAST);
-    return keep_text(site, secret, &site->job.secret);
+    return keep_text(site, secret, &site->request.secret);
 }
 
 /* The sites compare these texts, and show them to the user if they differ. */
@@ -130,11 +130,11 @@ static enum status read_settings(const chorale_site_options *options, chorale_si
     text_addf(&value[SEED], "%llu", (unsigned long long)options->seed);
     text_addf(&value[PRIMARY], "%d", options->primary);
     for (int i = 0; i < ELECTION_SETTINGS; i++) {
-        site->job.setting[i] = settings[i];
+        site->request.setting[i] = settings[i];
         if (status == STATUS_OK)
             status = text_check(&value[i]);
         if (status == STATUS_OK)
-            status = keep_text(site, text_string(&value[i]), &site->job.setting[i].value);
+            status = keep_text(site, text_string(&value[i]), &site->request.setting[i].value);
         text_release(&value[i]);
     }
     return status;
@@ -153,8 +153,8 @@ static enum status read_times(const chorale_site_options *options, chorale_site 
 {
     if (!(options->deadline >= 0) || !(options->patience >= 0) || !(options->wait_patience >= 0))
         return fail(STATUS_USAGE, "the deadline or the patience is negative or NaN: use seconds, or 0 for the default");
-    TRY(job_environment_deadline(&site->job.deadline));
-    site->job.deadline = control_deadline(options->deadline > 0 ? options->deadline : site->job.deadline);
+    TRY(job_environment_deadline(&site->request.deadline));
+    site->request.deadline = control_deadline(options->deadline > 0 ? options->deadline : site->request.deadline);
     site->patience = options->patience > 0 ? options->patience : DEFAULT_PATIENCE;
     site->wait_patience = options->wait_patience > 0 ? options->wait_patience : site->patience;
     return STATUS_OK;
@@ -170,15 +170,16 @@ enum status site_read_options(const chorale_site_options *options, chorale_site 
     if (options->start_step >= options->steps)
         return fail(STATUS_USAGE, "the site starts at step %llu of %llu, so no step is left: raise the job's steps",
                     (unsigned long long)options->start_step, (unsigned long long)options->steps);
-    site->job.site = options->site;
-    site->job.sites = options->sites;
-    site->job.primary = options->primary;
-    site->job.release = CHORALE_VERSION;
-    site->job.stops = &site->stops;
+    site->request.site = options->site;
+    site->request.sites = options->sites;
+    site->request.primary = options->primary;
+    site->request.release = CHORALE_VERSION;
+    site->request.stops = &site->stops;
     site->seed = options->seed;
     site->steps = options->steps;
     site->start_step = options->start_step;
     site->start_job = options->start_job;
+    site->start_rounds = options->start_rounds;
     site->has_start_note = options->start_note != NULL;
     if (site->has_start_note)
         memcpy(site->start_note, options->start_note, sizeof site->start_note);

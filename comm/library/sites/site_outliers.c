@@ -13,7 +13,7 @@ static double norm_of(const struct replica *replica, int site)
 
 static bool exceeds(const struct replica *replica, double norm)
 {
-    return norm_of(replica, replica->site->job.site) / replica->site->update_limit > norm;
+    return norm_of(replica, replica->site->request.site) / replica->site->update_limit > norm;
 }
 
 bool outliers_is_suspicious(const struct replica *replica)
@@ -21,13 +21,19 @@ bool outliers_is_suspicious(const struct replica *replica)
     return exceeds(replica, replica->largest_update);
 }
 
-/* A site that has reported nothing, or has not moved, is no measure. */
+/* A site that does not move is no measure. One that is still in its first round cannot confirm a jump. */
+static bool is_measure(const struct replica *replica, int site)
+{
+    const struct meetings_worker *worker = &ledger_list(replica->site->ledger)->worker[site];
+    const bool is_awaited = worker->passes <= 1 && replica->largest_update > 0;
+    return site != replica->site->request.site && worker->alive && (norm_of(replica, site) > 0 || is_awaited);
+}
+
 static bool exceeds_most_others(const struct replica *replica)
 {
-    const struct meetings *list = ledger_list(replica->site->ledger);
     int others = 0, exceeded = 0;
-    for (int site = 0; site < list->workers; site++) {
-        if (site == replica->site->job.site || !list->worker[site].alive || norm_of(replica, site) == 0)
+    for (int site = 0; site < replica->site->request.sites; site++) {
+        if (!is_measure(replica, site))
             continue;
         others++;
         exceeded += exceeds(replica, norm_of(replica, site));
@@ -38,7 +44,7 @@ static bool exceeds_most_others(const struct replica *replica)
 void outliers_judge(struct replica *replica)
 {
     chorale_site *site = replica->site;
-    const double norm = norm_of(replica, site->job.site);
+    const double norm = norm_of(replica, site->request.site);
     if (!outliers_is_suspicious(replica) || !exceeds_most_others(replica)) {
         replica->largest_update = fmax(replica->largest_update, norm);
         return;
@@ -52,6 +58,6 @@ void outliers_judge(struct replica *replica)
             "site %d loses its round from step %llu (%llu so far), because its update has the norm %.3g, over %g "
             "times that of the other sites and of its earlier rounds: check its data and optimizer, or pass "
             "--update-limit=inf",
-            site->job.site, (unsigned long long)replica->held.step, (unsigned long long)replica->discarded, norm,
+            site->request.site, (unsigned long long)replica->held.step, (unsigned long long)replica->discarded, norm,
             site->update_limit);
 }

@@ -73,6 +73,7 @@ static enum status rewrite(struct site_method *method, const struct supported *e
 {
     char all[64];
     (void)snprintf(all, sizeof all, "quorum:count=%d,grace=0", sites);
+    method->is_asynchronous = spec_gathers(spec);
     method->has_graph = entry->has_graph && !spec_gathers(spec);
     method->period = entry->has_graph ? 1 : (uint64_t)option_int(&spec->options, "period");
     if (!spec_gathers(spec))

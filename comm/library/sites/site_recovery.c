@@ -1,7 +1,14 @@
 /* site_recovery.c - a new generation chooses the model from which the job goes on. See replica.h.
  *
- * Normally the most up-to-date log continues. But sites store nothing, so after restarts that log can be older than a model
- * that a member holds. The job would then go back, so that member founds a new log instead, and all others join it. */
+ * Normally the most up-to-date log continues. But sites store nothing, so after restarts a majority can have forgotten the
+ * latest epochs, and its newest log can be older than a model that a member holds. The job would then go back, so that member
+ * founds a new log instead, and all others join it.
+ *
+ * Epochs therefore only choose among logs. Safety rests on two checks that need no memory of them: the hashes by which
+ * ledger_regroup() tells a prefix from a diverged log, and the comparison of the models' progress here.
+ *
+ * If no member has a live model, a new job begins. clique_is_quorum() has then made sure that all sites are members, so no
+ * live model of an earlier job exists anywhere. */
 #include <string.h>
 
 #include "comm/library/sites/replica.h"
@@ -13,9 +20,12 @@ struct claim {
     uint64_t site;
     uint64_t epoch, final_epoch; /* as in struct replica */
     uint64_t job, step, is_live; /* of the model that it holds */
-    /* These are 0 if it has no log, or is marked as failed in it. */
+    uint64_t progress;           /* of that model: its steps, or under an asynchronous method its rounds of all sites */
+    /* The rest is 0 if it has no log, or is marked as failed in it. */
     uint64_t log_epoch, log_position;
-    uint64_t log_step; /* at the end of the latest round that has begun */
+    site_set front; /* the sites that have begun the log's latest round */
+    /* The progress of the model that a joiner would get, if one of these sites survives, and if none does. */
+    uint64_t progress_with_front, progress_without_front;
 };
 
 struct log_origin recovery_origin(const struct replica *replica)
@@ -25,29 +35,55 @@ struct log_origin recovery_origin(const struct replica *replica)
     return origin;
 }
 
-uint64_t recovery_step_after(const struct replica *replica, uint64_t rounds)
+uint64_t recovery_rounds_after(const struct replica *replica, uint64_t passes)
+{
+    return recovery_origin(replica).first_rounds + passes;
+}
+
+uint64_t recovery_step_after(const struct replica *replica, uint64_t passes)
 {
     const chorale_site *site = replica->site;
-    const uint64_t step = recovery_origin(replica).first_step + rounds * site->method.period;
+    const uint64_t step = recovery_origin(replica).first_step + passes * site->method.period;
     return step < site->steps ? step : site->steps;
 }
 
 /* ---- the plan ---- */
 
-static struct claim own_claim(const struct replica *replica)
+/* Under a synchronous method, no living site is more than one round behind the front. */
+static void describe_log(const struct replica *replica, struct claim *claim)
 {
     const struct ledger *ledger = replica->site->ledger;
-    struct claim claim = {.site = (uint64_t)replica->site->job.site,
+    const struct meetings *list = ledger_list(ledger);
+    uint64_t passes = 0;
+    claim->log_epoch = ledger_epoch(ledger);
+    claim->log_position = ledger_position(ledger);
+    if (replica->site->method.is_asynchronous) {
+        claim->progress_with_front = claim->progress_without_front = recovery_rounds_after(replica, list->passes);
+        return;
+    }
+    for (int site = 0; site < list->workers; site++) {
+        const struct meetings_worker *worker = &list->worker[site];
+        if (!worker->alive || worker->steps < passes)
+            continue;
+        claim->front = (worker->steps > passes ? 0 : claim->front) | set_of(site);
+        passes = worker->steps;
+    }
+    claim->progress_with_front = recovery_step_after(replica, passes);
+    claim->progress_without_front = recovery_step_after(replica, passes > 0 ? passes - 1 : 0);
+}
+
+static struct claim own_claim(const struct replica *replica)
+{
+    const struct held_model *held = &replica->held;
+    struct claim claim = {.site = (uint64_t)replica->site->request.site,
                           .epoch = replica->epoch,
                           .final_epoch = replica->final_epoch,
-                          .job = replica->held.job,
-                          .step = replica->held.step,
-                          .is_live = replica->held.is_live};
-    if (ledger_is_alive(ledger)) {
-        claim.log_epoch = ledger_epoch(ledger);
-        claim.log_position = ledger_position(ledger);
-        claim.log_step = recovery_step_after(replica, ledger_rounds(ledger));
-    }
+                          .job = held->job,
+                          .step = held->step,
+                          .is_live = held->is_live,
+                          .progress = replica->site->method.is_asynchronous ? held->rounds : held->step};
+    if (ledger_is_alive(replica->site->ledger))
+        describe_log(replica, &claim);
     return claim;
 }
 
@@ -63,6 +99,15 @@ static const struct claim *find_newest_log(const struct claim *all, int size)
     return newest->log_epoch > 0 ? newest : NULL;
 }
 
+/* The latest round counts only if a survivor is making it. */
+static uint64_t progress_of_log(const struct claim *log, const struct claim *all, int size)
+{
+    for (const struct claim *claim = all; claim < all + size; claim++)
+        if (claim->log_epoch > 0 && set_has(log->front, (int)claim->site))
+            return log->progress_with_front;
+    return log->progress_without_front;
+}
+
 /* Return the job of the live models, or 0. There is only one, because a job begins only where no site has a live model. */
 static uint64_t find_running_job(const struct claim *all, int size)
 {
@@ -72,8 +117,10 @@ static uint64_t find_running_job(const struct claim *all, int size)
     return 0;
 }
 
-static bool is_further(const struct claim *one, const struct claim *other)
+static bool is_further(const struct claim *one, const struct claim *other, bool are_of_one_job)
 {
+    if (are_of_one_job && one->progress != other->progress)
+        return one->progress > other->progress;
     if (one->step != other->step)
         return one->step > other->step;
     if (one->is_live != other->is_live) /* A checkpoint may lack the method's state. */
@@ -87,7 +134,7 @@ static int find_furthest_model(const struct claim *all, int size, uint64_t runni
     int furthest = -1;
     for (int rank = 0; rank < size; rank++) {
         const bool counts = running_job == 0 || all[rank].job == running_job;
-        if (counts && (furthest < 0 || is_further(&all[rank], &all[furthest])))
+        if (counts && (furthest < 0 || is_further(&all[rank], &all[furthest], running_job != 0)))
             furthest = rank;
     }
     return furthest;
@@ -101,7 +148,7 @@ static struct recovery choose(const struct claim *all, int size, uint64_t steps)
     const uint64_t running_job = find_running_job(all, size);
     const struct claim *newest = find_newest_log(all, size);
     const int furthest = find_furthest_model(all, size, running_job);
-    if (newest != NULL && all[furthest].step <= newest->log_step)
+    if (newest != NULL && all[furthest].progress <= progress_of_log(newest, all, size))
         return (struct recovery){.kind = RECOVERY_CONTINUE, .founder = -1};
     return (struct recovery){.kind = all[furthest].step < steps ? RECOVERY_FOUND : RECOVERY_FINISH,
                              .founder = furthest,
@@ -112,7 +159,8 @@ static void warn_of_foreign_start(struct replica *replica, const struct claim *a
 {
     const struct claim *newest = find_newest_log(all, size);
     const struct held_model *own = &replica->held;
-    const bool is_ignored = newest != NULL && own->job != newest->job && own->step > newest->log_step;
+    const bool is_ignored =
+        newest != NULL && own->job != newest->job && own->step > newest->step + replica->site->method.period;
     if (!is_ignored || replica->has_warned_of_start)
         return;
     replica->has_warned_of_start = true;
@@ -155,7 +203,8 @@ static enum status found_log(struct replica *replica, bool begins_job)
     else
         round_warn(site, "this site's model of step %llu is the furthest one of the job, so all sites continue from it",
                    (unsigned long long)replica->held.step);
-    const struct log_origin origin = {.job = replica->held.job, .first_step = replica->held.step};
+    const struct log_origin origin = {
+        .job = replica->held.job, .first_step = replica->held.step, .first_rounds = replica->held.rounds};
     ledger_begin(site->ledger, list, (struct meetings_log_mark){.bytes = 0}, &origin);
     ledger_make_unique(site->ledger, random);
     ledger_set_epoch(site->ledger, replica->epoch); /* This makes it the most up-to-date log. */
@@ -175,7 +224,7 @@ static enum status agree_on_log(struct replica *replica, struct job *job)
     TRY(status);
     ledger_set_epoch(site->ledger, replica->epoch);
     if (ledger_is_alive(site->ledger))
-        follower_note_commit(replica);
+        (void)follower_note_commit(replica);
     else
         follower_abandon(replica);
     return STATUS_OK;

@@ -1,7 +1,8 @@
 /* site_thread.c - the site's thread runs one generation of the job after another. See replica.h.
  *
  * A failure of a generation leads to the next election. Only these end the site before the job has ended:
- *   - the caller closes it, or a vector is not finite, or memory runs out;
+ *   - the caller closes it, or a vector is not finite;
+ *   - memory runs out, which can leave the ledger half updated, and a restart of the site is the only way to get a new one;
  *   - the job refuses it, or no election admits it within `wait_patience`;
  *   - generations keep failing for that long, without any exchange. */
 #include <math.h>
@@ -22,7 +23,7 @@ enum { FINAL_DEADLINES = 2 }; /* The others can need one deadline to notice a fa
 static double election_patience(const struct replica *replica)
 {
     const chorale_site *site = replica->site;
-    return replica->final_epoch > 0 ? fmin(FINAL_DEADLINES * site->job.deadline, site->wait_patience)
+    return replica->final_epoch > 0 ? fmin(FINAL_DEADLINES * site->request.deadline, site->wait_patience)
                                     : site->wait_patience;
 }
 
@@ -33,32 +34,34 @@ static enum status check_wait(const struct replica *replica, double waited_s)
     struct text what = {0};
     enum status status = STATUS_OK;
     if (atomic_load(&site->stops))
-        return fail(STATUS_INTERRUPTED, "site %d was closed", site->job.site);
+        return fail(STATUS_INTERRUPTED, "site %d was closed", site->request.site);
     const char *cure = election_explain_wait(replica->election, &what);
     round_note_wait(site, text_string(&what));
     if (waited_s >= election_patience(replica))
-        status = fail(STATUS_TIMEOUT, "site %d has waited %g s for %s: %s", site->job.site, election_patience(replica),
-                      text_string(&what), cure);
+        status = fail(STATUS_TIMEOUT, "site %d has waited %g s for %s: %s", site->request.site,
+                      election_patience(replica), text_string(&what), cure);
     text_release(&what);
     return status;
 }
 
-/* A site that is marked as failed still holds a model from which the job could go on, but any log is newer. */
-static uint64_t rank_in_election(const struct replica *replica)
+/* A site that is marked as failed has no epoch. The job could still go on from its model, so it gets 1. */
+static uint64_t freshness(const struct replica *replica)
 {
     return replica->held.is_live ? 1 + ledger_epoch(replica->site->ledger) : 0;
 }
 
-/* This counts its waits instead of reading the clock, so a suspended site does not give up when it wakes. */
+/* This counts its waits instead of reading the clock, so a suspended site does not give up when it wakes. A wait
+ * for a job that is only busy does not count, because one exchange can take longer than the patience. */
 static enum status elect(struct replica *replica, struct job_generation *elected)
 {
     if (replica->election == NULL)
-        TRY(election_open(&replica->site->job, &replica->election));
-    election_begin(replica->election, rank_in_election(replica));
-    for (uint64_t waits = 1;; waits++) {
+        TRY(election_open(&replica->site->request, &replica->election));
+    election_begin(replica->election, freshness(replica));
+    for (uint64_t waits = 0;;) {
         const enum status status = election_await(replica->election, EXPLAIN_EVERY_S, elected);
         if (status != STATUS_AGAIN)
             return status;
+        waits += !election_is_welcome(replica->election);
         TRY(check_wait(replica, (double)waits * EXPLAIN_EVERY_S));
     }
 }
@@ -68,7 +71,7 @@ static enum status elect(struct replica *replica, struct job_generation *elected
 static enum status connect_to_leader(struct replica *replica, struct generation *generation)
 {
     chorale_site *site = replica->site;
-    const struct job_options options = {.deadline = site->job.deadline, .generation = &generation->elected};
+    const struct job_options options = {.deadline = site->request.deadline, .generation = &generation->elected};
     const double began_s = clock_seconds();
     atomic_store(&site->leaders_port, generation->elected.leaders_port);
     const enum status status = job_join(&options, &generation->job);
@@ -125,19 +128,20 @@ static enum status pause_after_stall(struct replica *replica, enum status failur
         replica->stalled_s = now_s;
     if (replica->stalls >= STALLS_LEAST && now_s - replica->stalled_s > election_patience(replica))
         return fail_context(failure, "site %d: the sites reach each other, but cannot exchange",
-                            replica->site->job.site);
+                            replica->site->request.site);
     const double pauses = fmin(fmax(replica->stalls - STALLS_FREE, 0), STALLS_LEAST);
     clock_sleep_ns((uint64_t)(1e9 * RETRY_S * pauses));
     return STATUS_OK;
 }
 
-/* Returns an error if the site must not try again. */
-static enum status survive(struct replica *replica, enum status failure)
+/* Returns an error if the site must not try again. A generation that ends while the site is idle, as for an admission,
+ * is no sign that exchanges fail. */
+static enum status survive(struct replica *replica, enum status failure, bool was_idle)
 {
     if (replica->is_fatal || failure == STATUS_NO_MEMORY || atomic_load(&replica->site->stops))
         return failure;
     if (!round_caller_hangs(replica->site))
-        return pause_after_stall(replica, failure);
+        return was_idle ? STATUS_OK : pause_after_stall(replica, failure);
     leave_while_caller_hangs(replica);
     return STATUS_OK;
 }
@@ -162,7 +166,7 @@ static enum status run_job(struct replica *replica)
         const enum status status = close_generation(replica, &generation, run_generation(replica, &generation));
         if (status >= 0)
             return STATUS_OK;
-        TRY(survive(replica, status));
+        TRY(survive(replica, status, generation.is_idle));
     }
 }
 
@@ -170,14 +174,16 @@ static void offer_unconfirmed_model(struct replica *replica)
 {
     chorale_site *site = replica->site;
     round_warn(site, "site %d has lost the others at the very end, so their final model may differ from its own",
-               site->job.site);
-    follower_offer(replica, site->steps, 0, set_of(site->job.site));
+               site->request.site);
+    follower_offer(replica, site->steps, 0, set_of(site->request.site));
 }
 
 void *site_run(void *context)
 {
     chorale_site *site = context;
-    struct replica replica = {.site = site, .held = {.job = site->start_job, .step = site->start_step}, .donor = -1};
+    struct replica replica = {.site = site,
+                              .held = {.job = site->start_job, .step = site->start_step, .rounds = site->start_rounds},
+                              .donor = -1};
     const enum status status = run_job(&replica);
     if (status < 0 && replica.final_epoch > 0)
         offer_unconfirmed_model(&replica);

@@ -40,6 +40,7 @@ class Options(ctypes.Structure):
         ("deadline", c_double),
         ("patience", c_double),
         ("start_job", c_uint64),
+        ("start_rounds", c_uint64),
         ("start_state", c_void_p),
         ("start_state_count", c_size_t),
         ("wait_patience", c_double),
@@ -56,6 +57,7 @@ class Round(ctypes.Structure):
         ("donor", c_int),
         ("bytes_sent", c_uint64),
         ("job", c_uint64),
+        ("rounds", c_uint64),
         ("discarded", c_uint64),
         ("warning", c_char_p),
     ]

@@ -225,10 +225,26 @@ void faults_note_phase(double probability, int places)
         process_set_ambush(this_process(), 1 + draw_below(places), spring_ambush);
 }
 
+void faults_delay_thread(void)
+{
+    const int site = this_process()->site;
+    if ((faults.kinds >> HANG & 1) == 0 || !may_fail(site) || !draw_chance(0.03))
+        return;
+    const double until_s = now_s() + draw_duration_s();
+    note("the thread of site %d is stuck for %.3g s", site, until_s - now_s());
+    while (now_s() < until_s && may_fail(site))
+        thread_sleep(0.25);
+}
+
 static void strike_victim(void *context)
 {
     static const struct defect defects[] = {
         {.closed_in = 0xf}, {.closed_in = 0xe}, {.closed_in = 0x8, .rejects = true}, {.is_behind_nat = true}};
+    if (scenario.plot == PLOT_BLACK_HOLE) {
+        note("the links of site %d drop all models from now on", scenario.victim);
+        network.host[scenario.victim].defect.drops_models = true;
+        return;
+    }
     strike_process(context, KILL, scenario.plot == PLOT_KILL ? 1e5 : draw_between(0.01, 3));
     if (scenario.plot == PLOT_DEFECT)
         give_defect(scenario.victim, defects[draw_below(sizeof defects / sizeof defects[0])]);
@@ -270,7 +286,7 @@ static void turn_the_tables(void *context)
 void faults_note_round(uint64_t step, site_set training)
 {
     struct site_runner *site = &faults.site[this_process()->site];
-    const bool has_victim = scenario.plot == PLOT_KILL || scenario.plot == PLOT_DEFECT;
+    const bool has_victim = scenario.plot >= PLOT_KILL;
     const double per_round = set_size(training) < scenario.sites ? 0.15 : 0.02;
     faults.training = training;
     if (has_victim && site->number == scenario.victim && step == scenario.victims_step)

@@ -1,7 +1,7 @@
 /* main.c - runs jobs of chorale_site on simulated bad networks, and checks the protocol's properties.
  *
  *   comm_bad_networks SEED          runs one seed, and prints its history
- *   comm_bad_networks FIRST COUNT   runs these seeds, and prints the history of the first that fails
+ *   comm_bad_networks FIRST COUNT   runs these seeds until one fails, and then prints its history
  *
  * The exit code is 1 if a seed has failed. docs/site-protocol.md explains the test. */
 #define _GNU_SOURCE /* MAP_ANONYMOUS */
@@ -16,7 +16,7 @@
 #include "base/text.h"
 #include "tests/comm/bad_networks/properties.h"
 
-enum { FAILURES_MOST = 10, REPEAT_EVERY = 100, PROCESSOR_SECONDS_MOST = 120 };
+enum { REPEAT_EVERY = 100, PROCESSOR_SECONDS_MOST = 120 };
 
 struct totals {
     long long passed, failed, first_failed;
@@ -64,8 +64,8 @@ static void run_seed(long long seed, struct totals *totals)
 {
     if (!passes(seed) || (seed % REPEAT_EVERY == 0 && !repeats(seed))) {
         printf("seed %lld has failed\n", seed);
-        if (totals->failed++ == 0)
-            totals->first_failed = seed;
+        totals->failed++;
+        totals->first_failed = seed;
         return;
     }
     totals->passed++;
@@ -106,7 +106,7 @@ int main(int argc, char **argv)
         print_history();
         simulate(first);
     }
-    for (long long seed = first; seed < first + count && totals.failed < FAILURES_MOST; seed++)
+    for (long long seed = first; seed < first + count && totals.failed == 0; seed++)
         run_seed(seed, &totals);
     if (totals.failed > 0) {
         printf("\nthe history of seed %lld:\n", totals.first_failed);

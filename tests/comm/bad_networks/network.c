@@ -78,6 +78,9 @@ void network_send(struct file *socket, const void *data, size_t bytes, bool is_m
 {
     const double seconds_per_byte = is_model ? link_of(socket)->seconds_per_byte : 0;
     const size_t most = seconds_per_byte > 0 ? SLOW_PACKET_BYTES : PACKET_BYTES;
+    const bool meets_black_hole =
+        network.host[socket->own.host].defect.drops_models || network.host[socket->other.host].defect.drops_models;
+    socket->is_forgotten = socket->is_forgotten || (is_model && meets_black_hole);
     for (size_t sent = 0; sent < bytes; sent += most) {
         const size_t count = bytes - sent < most ? bytes - sent : most;
         transmit(socket, (struct packet){.kind = DATA, .bytes = count}, (const char *)data + sent,

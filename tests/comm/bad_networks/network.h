@@ -15,7 +15,7 @@ enum { FIRST_PORT = 29600, PORTS_PER_SITE = 4, WATCHED_MOST = SITES_MOST };
 struct defect {
     unsigned closed_in, closed_out; /* one bit for each of a site's ports */
     bool rejects;                   /* a closed port answers, instead of dropping the packet */
-    bool drops_full_packets;
+    bool drops_full_packets, drops_models;
     bool is_behind_nat;
     bool lacks_transport; /* it cannot open its endpoint */
 };

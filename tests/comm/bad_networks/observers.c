@@ -41,10 +41,10 @@ static struct observed_generation *find_generation(const struct job_generation *
     return generations = generation;
 }
 
-SEAM(void, election_begin)(struct election *election, uint64_t log_epoch)
+SEAM(void, election_begin)(struct election *election, uint64_t freshness)
 {
     faults_note_phase(0.25, 200);
-    REAL(election_begin)(election, log_epoch);
+    REAL(election_begin)(election, freshness);
 }
 
 SEAM(enum status, job_join)(const struct job_options *options, struct job **job)
@@ -65,6 +65,7 @@ SEAM(void, follower_close)(struct replica *replica, struct generation *generatio
     if (this_process()->life->step < scenario.steps)
         note("site %d leaves its generation: %.120s", this_process()->site, status_message());
     REAL(follower_close)(replica, generation);
+    faults_delay_thread();
 }
 
 /* ---- recoveries ---- */
@@ -116,9 +117,6 @@ SEAM(enum status, follower_run)(struct replica *replica, struct generation *gene
     const int site = this_process()->site;
     const struct ledger *ledger = replica->site->ledger;
     struct life *life = this_process()->life;
-    const uint64_t log_step = recovery_step_after(replica, ledger_rounds(ledger));
-    if (life->job == recovery_origin(replica).job && life->step > log_step)
-        violation("the log is at step %d, behind the step %d of site %d", (int)log_step, (int)life->step, site);
     if (life->generation->log_position != 0 && life->generation->log_position != ledger_position(ledger))
         violation("site %d recovers another log than the other members", site);
     life->generation->log_position = ledger_position(ledger);

@@ -47,6 +47,7 @@ void properties_start(const struct model *model, bool may_give_up)
     life->may_give_up = may_give_up;
     life->step = model->step;
     life->job = model->job;
+    life->rounds = model->rounds;
     equations_start(model);
 }
 
@@ -84,7 +85,10 @@ static void check_forward(int site, const struct life *life, const chorale_round
     const bool has_joined = round->donor >= 0;
     if (life->has_trained && round->job != life->job)
         violation("site %d has trained in two jobs", site);
-    /* Under an asynchronous method, each site counts its own steps. observers.c checks its joins. */
+    /* Under an asynchronous method, each site counts its own steps, so a join can lower them. */
+    if (round->job == life->job && round->rounds < life->rounds && !scenario.is_synchronous)
+        violation("site %d goes back from round %d of the job to round %d", site, (int)life->rounds,
+                  (int)round->rounds);
     if (round->job == life->job && round->step < life->step && (scenario.is_synchronous || !has_joined))
         violation("site %d goes back from step %d to step %d", site, (int)life->step, (int)round->step);
     const bool continues = life->has_trained && !has_joined && !life->has_founded && round->steps > 0;
@@ -156,6 +160,7 @@ void properties_round(const chorale_round *round, const struct model *model)
     life->has_founded = false;
     life->step = round->step;
     life->job = round->job;
+    life->rounds = round->rounds;
     life->round_s = now_s();
     life->waits_for[0] = '\0';
 }
@@ -211,6 +216,8 @@ static double stall_bound_s(void)
     const int failing = scenario.sites - set_size(scenario.healthy);
     if (scenario.plot == PLOT_DEFECT)
         return work_s() + detection_s();
+    if (scenario.plot == PLOT_BLACK_HOLE)
+        return (2 + 2 * scenario.sites) * (work_s() + scenario.deadline);
     if (scenario.plot != PLOT_CHAOS)
         return work_s();
     return (1 + failing) * (4 * detection_s() + scenario.patience + work_s());
@@ -242,7 +249,8 @@ static _Noreturn void pass(void)
     const bool has_no_fault = scenario.plot == PLOT_NO_FAULT || scenario.plot == PLOT_EXPLOSION;
     if (has_no_fault && outcome->generations != 1)
         violation("a job without a fault has had %d generations", outcome->generations);
-    if (scenario.plot != PLOT_CHAOS && (scenario.healthy & ~seen.finished) != 0)
+    const bool may_leave_out = scenario.plot == PLOT_CHAOS || scenario.plot == PLOT_BLACK_HOLE;
+    if (!may_leave_out && (scenario.healthy & ~seen.finished) != 0)
         violation("only the sites %s report the common final model", set_text(seen.finished).text);
     outcome->simulated_s = now_s();
     outcome->fingerprint = draw_bits();

@@ -12,9 +12,9 @@
 /* What is known about one process. */
 struct life {
     bool may_give_up;
-    bool has_trained;   /* it has received a round */
-    uint64_t step, job; /* of its latest round, or of its start */
-    double round_s;     /* when that began */
+    bool has_trained;           /* it has received a round */
+    uint64_t step, job, rounds; /* of its latest round, or of its start */
+    double round_s;             /* when that began */
     char waits_for[256];
     bool was_told_why;
     const struct life *next_restarted;

@@ -95,7 +95,7 @@ static void draw_healthy(void)
         scenario.victim = draw_below(scenario.sites);
     while (!scenario_is_majority(scenario.healthy & ~set_of(scenario.victim)));
     scenario.victims_step = 2 * scenario.period;
-    if (scenario.plot == PLOT_KILL || scenario.plot == PLOT_DEFECT)
+    if (scenario.plot >= PLOT_KILL)
         scenario.healthy &= ~set_of(scenario.victim);
     for (int tries = scenario.plot == PLOT_CHAOS ? draw_below(5) : 0; tries > 0; tries--) {
         const site_set fewer = scenario.healthy & ~set_of(draw_below(scenario.sites));
@@ -108,8 +108,8 @@ void scenario_draw(void)
 {
     static const int sizes[] = {2, 2, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7};
     static const double deadlines[] = {3, 3, 6, 6, 6, 6, 6, 6, 10, 30};
-    static const char *const plots[] = {"chaos", "no fault", "an explosion", "a kill", "a defect"};
-    scenario.plot = draw_chance(0.88) ? PLOT_CHAOS : PLOT_NO_FAULT + (unsigned)draw_below(4);
+    static const char *const plots[] = {"chaos", "no fault", "an explosion", "a kill", "a black hole", "a defect"};
+    scenario.plot = draw_chance(0.88) ? PLOT_CHAOS : PLOT_NO_FAULT + (unsigned)draw_below(5);
     scenario.sites = sizes[draw_below(sizeof sizes / sizeof sizes[0])];
     scenario.primary = draw_below(scenario.sites);
     scenario.deadline = deadlines[draw_below(sizeof deadlines / sizeof deadlines[0])];

@@ -20,7 +20,7 @@ enum { LANES = SITES_MOST + 1, PARAMETERS_COUNT = 32 * LANES, STATISTICS_MOST = 
 #define OUTER_MOMENTUM 0.5
 
 struct model {
-    uint64_t step, job;
+    uint64_t step, job, rounds;
     float value[PARAMETERS_COUNT + STATISTICS_MOST];
     float state[2 * PARAMETERS_COUNT];
     size_t state_count;
@@ -29,10 +29,11 @@ struct model {
 extern struct scenario {
     enum {
         PLOT_CHAOS,
-        PLOT_NO_FAULT,  /* but perhaps slow links and slow sites */
-        PLOT_EXPLOSION, /* one update of the victim is huge */
-        PLOT_KILL,      /* the victim dies for good, and its name becomes slow to look up */
-        PLOT_DEFECT     /* the victim returns on a host that cannot be reached */
+        PLOT_NO_FAULT,   /* but perhaps slow links and slow sites */
+        PLOT_EXPLOSION,  /* one update of the victim is huge */
+        PLOT_KILL,       /* the victim dies for good, and its name becomes slow to look up */
+        PLOT_BLACK_HOLE, /* the links of the victim begin to drop models, and nothing else */
+        PLOT_DEFECT      /* the victim returns on a host that cannot be reached */
     } plot;
     int victim;
     uint64_t victims_step;
@@ -69,6 +70,7 @@ void faults_begin(void);
 struct process *faults_process(int site); /* the site's latest one, or NULL */
 /* A critical phase begins in this process. With this probability per job, a fault strikes within so many places. */
 void faults_note_phase(double probability, int places);
+void faults_delay_thread(void); /* may put only the present thread to sleep */
 /* The trainer calls these. */
 void faults_note_round(uint64_t step, site_set training);
 void faults_note_checkpoint(const struct model *checkpoint);

@@ -53,6 +53,7 @@ static chorale_site *open_site(const struct trainer_request *request, const stru
                                           .deadline = scenario.deadline,
                                           .patience = scenario.patience,
                                           .start_job = model->job,
+                                          .start_rounds = model->rounds,
                                           .start_state = model->state_count > 0 ? model->state : NULL,
                                           .start_state_count = model->state_count,
                                           .wait_patience = gives_up ? 2 * scenario.deadline : FOR_EVER_S};
@@ -127,6 +128,7 @@ static bool await_round(const struct trainer_request *request, chorale_site *sit
     }
     model->step = round->step;
     model->job = round->job;
+    model->rounds = round->rounds;
     read_state(site, model);
     properties_round(round, model);
     check_notes(site);

@@ -22,13 +22,13 @@ plain Python values, which torch.load() accepts by default:
 A method of the catalogue adds "live", "live_sum", "equal" and "withheld"
 (engines/_builtin_state.py). A method in Python adds "python" and "pending"
 (engines/_worker_state.py), and "residuals" and "means" (engines/_worker_exchanges.py). The entry of
-a site has no vectors, but adds "job_steps", "position", "borrowed", "job" and "outer"
+a site has no vectors, but adds "job_steps", "position", "borrowed", "job", "rounds" and "outer"
 (sites/_site.py).
 
 Layout 1 has no number, is under the state's key "chorale", and has only "steps", "rates" and
 "vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole
-state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals", "means", "withheld", "job"
-and "outer".
+state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals", "means", "withheld", "job",
+"rounds" and "outer".
 """
 
 from __future__ import annotations

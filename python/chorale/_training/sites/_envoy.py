@@ -47,6 +47,7 @@ class News(NamedTuple):
     steps: int = 0  # the length of the round; 0 at the end
     has_joined: bool = False
     job: int = 0  # identifies the job
+    rounds: int = 0  # those that all sites together have begun
     keeps_gradient: bool = False  # The parameters are those at which the script has made its pass.
     nearest: int = 0  # the living site whose script is nearest to the end of its loop
     most_steps: int = 0  # those of that script
@@ -69,6 +70,7 @@ class Start(NamedTuple):
 
     step: int
     job: int
+    rounds: int
     outer: Entry | None  # from Envoy.outer_state()
 
 
@@ -118,6 +120,7 @@ class Envoy:
             start=self._flat.data_ptr(),
             start_step=start.step,
             start_job=start.job,
+            start_rounds=start.rounds,
             start_state=None if state is None else state.data_ptr(),
             start_state_count=0 if state is None else state.numel(),
             start_note=note.packed(),
@@ -179,6 +182,7 @@ class Envoy:
             steps=round_.steps,
             has_joined=round_.donor >= 0,
             job=round_.job,
+            rounds=round_.rounds,
             keeps_gradient=keeps_gradient,
             nearest=nearest,
             most_steps=living[nearest].steps,

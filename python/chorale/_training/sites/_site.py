@@ -43,6 +43,7 @@ class Progress(NamedTuple):
     position: int = 0  # of the learning-rate schedule
     borrowed: tuple = ()  # the fields of the Point whose rate the site has borrowed, if any
     job: int = 0  # identifies the job; 0 if that is unknown
+    rounds: int = 0  # of all sites together, before the present one
     outer: Entry | None = None  # the method's state; only rank 0 has it, in one optimizer
 
     @classmethod
@@ -86,6 +87,7 @@ class Site:
         self._steps = progress.steps  # those of the script's loop
         self._job_steps = progress.job_steps
         self._job = progress.job
+        self._rounds = progress.rounds
         self._outer = progress.outer  # until the library has it
         self._sigterm = SigtermWatch()
         self._steps_left = 0  # of the present round
@@ -102,7 +104,9 @@ class Site:
 
     def progress(self) -> Progress:
         rates = self._rates
-        return Progress(self._steps, self._job_steps, rates.position, rates.borrowed(), self._job)
+        return Progress(
+            self._steps, self._job_steps, rates.position, rates.borrowed(), self._job, self._rounds
+        )
 
     def entry_for(self, ids: AbstractSet[int]) -> Entry:
         """Of several optimizers, only the one that has stepped first stores the method's state."""
@@ -204,7 +208,7 @@ class Site:
         )
         if self._envoy is None:
             first_note = note._replace(furthest=self._rates.resumed_point())
-            start = Start(self._job_steps, self._job, self._outer)
+            start = Start(self._job_steps, self._job, self._rounds, self._outer)
             self._envoy = Envoy(self._context, self._model, fixed, start, first_note)
         elif ends_round:
             self._envoy.end_round()
@@ -246,6 +250,7 @@ class Site:
         self._steps_left = news.steps
         self._job_steps = news.step
         self._job = news.job
+        self._rounds = news.rounds
         if news.steps == 0:
             self._end_job(news)
             return
