@@ -104,8 +104,7 @@ bool election_is_welcome(struct election *election)
     const int self = election->request->site;
     lock(election);
     const site_set running = voting_other_generation(election, false);
-    const bool has_links = running != 0 && peers_find_broken_link(election, self, running).kind == LINK_WORKS;
-    const bool is_welcome = has_links && election->peer[self].exclusion.kind == LINK_WORKS;
+    const bool is_welcome = running != 0 && peers_find_broken_link(election, self, running).kind == LINK_WORKS;
     unlock(election);
     return is_welcome;
 }

@@ -75,7 +75,7 @@ void election_note_progress(struct election *election, site_set training);
 void election_blame_leader(struct election *election, enum job_port port, double began_s);
 /* The transport carries no data between this site and these. */
 void election_blame_links(struct election *election, site_set sites);
-/* So many of this site's exchanges have failed since its latest meeting. */
+/* So many generations have failed since this site's latest meeting, although all members were connected. */
 void election_blame_exchange(struct election *election, int failures);
 /* Returns true on the leader if it should end the generation, so that the next one can admit a waiting site. */
 bool election_admits_joiner(struct election *election);

@@ -30,7 +30,7 @@ static struct broken_link find_reason(const struct election *election, site_set 
     return (struct broken_link){.kind = LINK_WORKS};
 }
 
-/* A suspicion ends with the next exchange, but it remains the reason for which the site waits. */
+/* A suspicion ends with the next meeting, but it remains the reason for which the site waits. */
 static void note_exclusion(struct peer *peer, struct broken_link link)
 {
     if (link.kind != LINK_WORKS || peer->exclusion.kind == LINK_UNREACHABLE)

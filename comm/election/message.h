@@ -40,7 +40,7 @@ struct site_status {
     uint64_t generation; /* a random number while the site is a member, and 0 while it votes */
     site_set members;    /* of that generation, or of its vote; empty if it finds no majority */
     int32_t leader;
-    int32_t has_progress; /* it has committed an exchange in that generation */
+    int32_t has_progress; /* it has committed a meeting in that generation */
 };
 
 struct message_setting {

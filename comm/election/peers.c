@@ -2,7 +2,11 @@
  *
  * A site *reaches* another one while that answers its probes at the address that it announces. A site *suspects* another
  * one that it may reach, but with which a generation would probably fail again. A suspicion concerns only the link
- * between the two, so a broken site that suspects everybody excludes only itself. */
+ * between the two, so a broken site that suspects everybody excludes only itself.
+ *
+ * Suspicions must add up while the job makes no progress, and so they have no expiry. Each failed generation then removes a
+ * link, and a healthy majority is what remains. A wrong suspicion costs its site only the time until the next meeting, which
+ * ends all suspicions. They also end if no quorum is left, and the search then starts over (voting.c). */
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
@@ -21,6 +25,7 @@ static void lose(struct election *election, int site)
     if (!set_has(election->own->reaches, site))
         return;
     election->own->reaches &= ~set_of(site);
+    election->peer[site].lost_s = election->now_s;
     if (++election->peer[site].outages >= OUTAGES_SUSPECT)
         election->own->suspects[SUSPECT_UNSTABLE] |= set_of(site);
 }
@@ -69,7 +74,7 @@ void peers_guess_culprit(struct election *election, int failures)
     for (int site = 0; site < election->request->sites; site++) {
         if (!set_has(election->members, site))
             continue;
-        if (election->peer[site].outages > 0) /* That is the likelier cause. */
+        if (election->peer[site].lost_s >= election->entered_s) /* That is the likelier cause. */
             return;
         newcomers |= election->peer[site].admissions > 0 ? set_of(site) : 0;
     }
@@ -154,11 +159,22 @@ void peers_hear(struct election *election, const struct message *message, const 
     }
 }
 
-/* Of two sites that disagree, the one that is in a job is right, or else the one with the lower number. */
+/* A site that has just started may not have heard from its job yet. */
+static bool may_have_job(const struct election *election)
+{
+    for (site_set sites = election->own->reaches; sites != 0; sites &= sites - 1) {
+        const struct site_status *status = &election->peer[set_lowest(sites)].status;
+        if (status->freshness > 0 || is_member(status))
+            return true;
+    }
+    return election->now_s - election->opened_s < UNREACHED_PROBE_S;
+}
+
+/* Of two sites that disagree, the one that has a job is right, or else the one with the lower number. */
 void peers_hear_refusal(struct election *election, const struct greeting *answer, const char *probed,
                         const struct difference *difference)
 {
-    const bool is_right = answer->is_in_job != 0 || answer->site < election->request->site;
+    const bool is_right = answer->is_in_job != 0 || (answer->site < election->request->site && !may_have_job(election));
     peers_lose_address(election, probed);
     if (is_right && !is_in_job(election))
         (void)snprintf(election->refusal, sizeof election->refusal, "the site at %.200s has %s: %s", probed,

@@ -16,7 +16,7 @@
 #define UNREACHED_PROBE_S 1.0   /* A voting site tries an address that does not answer, or a name, this often. */
 #define PARDON_S 3.0            /* A site that finds no quorum for this long drops its suspicions. */
 #define LEADER_GRACE_S 3.0      /* Members learn within this time that their leader has given up. */
-enum { OUTAGES_SUSPECT = 2 };   /* A site that is lost this often between two exchanges is suspected. */
+enum { OUTAGES_SUSPECT = 2 };   /* A site that is lost this often between two meetings is suspected. */
 enum { FAILURES_SUSPECT = 2 };  /* After so many failed exchanges without a known cause, a site guesses one. */
 enum { LATE_DEADLINES = 2 };    /* A site that has not left a broken generation after these is suspected. */
 enum { BACK_OFF_MOST = 8 };     /* deadlines between two admissions of a site that keeps failing */
@@ -38,7 +38,8 @@ struct peer {
     double heard_s;          /* when its latest message came */
     double answered_s;       /* when it last answered a probe at `address` */
     double in_step_s;        /* while this site votes: when it was last not in a generation that others have left */
-    int outages;             /* how often it was lost since this site's latest exchange */
+    double lost_s;           /* when this site last stopped reaching it */
+    int outages;             /* how often it was lost since this site's latest meeting */
     int admissions;          /* how often it has entered this site's generations since it last trained in one */
 
     /* The process that is a member of this site's generation, and its ballot. */

@@ -191,7 +191,7 @@ static void watch_members(struct election *election)
     }
 }
 
-/* An admission interrupts the job. A site whose admissions fail waits for an exchange at first, and then ever longer. */
+/* An admission interrupts the job. A site whose admissions fail waits for a meeting at first, and then ever longer. */
 static bool is_admission_due(const struct election *election, const struct peer *joiner)
 {
     if (joiner->admissions == 0)

@@ -36,7 +36,8 @@ struct catch_up {
 
 /* ---- the source ---- */
 
-/* Return the rank with the most up-to-date replica, or -1 if no worker has a model. */
+/* Return the rank with the most up-to-date replica, or -1 if no worker has a model. Among sites,
+ * find_newest_log() of site_recovery.c must make the same choice. */
 static int find_source(const struct log_end *all, int size)
 {
     int source = 0;

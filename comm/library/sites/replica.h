@@ -48,11 +48,13 @@ struct replica {
     bool has_new_round;    /* the next acts apply a round */
     double largest_update; /* the largest norm among this site's rounds that were applied */
 
-    bool is_fatal;    /* the latest error must end the site */
-    int stalls;       /* the generations since this site's latest meeting that failed while it was not idle, */
-    double stalled_s; /* and when the first of them did */
+    bool is_fatal; /* the latest error must end the site */
 
-    int failed_exchanges; /* of this site, since its latest meeting */
+    /* These count from the site's latest meeting. A stall is a generation that has failed in a way that may repeat. */
+    int stalls;
+    double stalled_s;        /* when the first one ended */
+    int failed_exchanges;    /* the stalls after PHASE_FORMING */
+    site_set failed_members; /* of the latest generation that has ended */
 
     /* For the caller. */
     int donor; /* of a join that no offer has mentioned yet, or -1 */
@@ -63,6 +65,7 @@ struct replica {
 
 struct generation {
     struct job_generation elected;
+    enum { PHASE_FORMING, PHASE_IDLE, PHASE_BUSY } phase; /* An idle site waits for records. */
     struct job *job; /* only the generation's control channel, with its collectives and heartbeats */
 
     struct comm *comm;
@@ -78,7 +81,6 @@ struct generation {
     bool has_thread;
     atomic_int matchmaker_failure; /* a status other than a lost connection, which is set after its message */
     char matchmaker_cause[SITE_MESSAGE_BYTES];
-    bool is_idle;      /* the site waits for records */
     bool is_finishing; /* the log's final acts began in an earlier generation */
 };
 

@@ -151,7 +151,7 @@ static enum status pass_vector(const struct site_exchange *exchange, const struc
     if (join->digests[JOINER].of[vector] == wanted[vector])
         return STATUS_OK;
     if (join->receives)
-        site_method_save(method, vector);
+        site_method_save_for_join(method, vector);
     while (wanted[equal] != wanted[vector])
         equal++;
     const bool is_zero = wanted[vector] == 0;

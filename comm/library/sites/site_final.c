@@ -13,7 +13,7 @@ struct acceptance {
     uint64_t parameters, statistics; /* digests */
 };
 
-/* A site that has only missed the last record has the model without an epoch. */
+/* A site that has only missed the last record already has the same bits, although it has not accepted them. */
 static bool is_same_model(const struct acceptance *one, const struct acceptance *other)
 {
     return one->parameters == other->parameters && one->statistics == other->statistics;
@@ -90,6 +90,7 @@ enum status final_agree(struct replica *replica, struct generation *generation)
     struct acceptance all[JOB_SITES_MOST];
     bool is_unanimous = true;
     int source = 0;
+    generation->phase = PHASE_BUSY;
     round_note_wait(replica->site, "the other sites to confirm the final model");
     TRY(gather_acceptances(replica, generation->job, all));
     for (int rank = 0; rank < job_size(generation->job); rank++) {

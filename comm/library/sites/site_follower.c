@@ -133,8 +133,6 @@ static enum status exchange(struct replica *replica, struct generation *generati
     links_begin_transfer(generation);
     const enum status status = site_exchange(&site->method, generation->comm, entry, &bytes);
     links_end_transfer(generation);
-    if (status < 0)
-        election_blame_exchange(replica->election, ++replica->failed_exchanges);
     TRY(status);
     replica->bytes_sent += bytes;
     ledger_report(site->ledger, (struct matchmaker_report){.kind = ENTRY_MEETING, .bytes = bytes});
@@ -167,6 +165,7 @@ static void note_progress(struct replica *replica)
 {
     replica->stalls = 0;
     replica->failed_exchanges = 0;
+    replica->failed_members = 0;
     election_note_progress(replica->election, living_sites(replica));
 }
 
@@ -201,10 +200,10 @@ static enum status follow(struct replica *replica, struct generation *generation
 {
     for (;;) {
         struct matchmaker_order order;
-        generation->is_idle = true;
+        generation->phase = PHASE_IDLE;
         while (!ledger_next(replica->site->ledger, &order))
             TRY(await_records(replica, generation));
-        generation->is_idle = false;
+        generation->phase = PHASE_BUSY;
         TRY(obey(replica, generation, &order));
         if (order.kind == ORDER_PAUSE && order.pause.steps != FIRST_PAUSE)
             return STATUS_OK;
@@ -250,10 +249,8 @@ enum status follower_run(struct replica *replica, struct generation *generation)
     round_note_wait(site, "the other sites to reach the next exchange");
     status = follow(replica, generation);
     const enum status matchmakers = atomic_load(&generation->matchmaker_failure);
-    if (matchmakers < 0) {
-        generation->is_idle = false;
+    if (matchmakers < 0)
         return fail(matchmakers, "%s", generation->matchmaker_cause);
-    }
     TRY(status);
     if (ledger_is_alive(site->ledger))
         replica->final_epoch = replica->epoch;

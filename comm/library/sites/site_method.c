@@ -234,15 +234,33 @@ enum status site_method_perform(struct site_method *method, const struct meeting
 
 /* ---- undoing an exchange ---- */
 
+static void save_in(struct site_method *method, int vector, float *room)
+{
+    memcpy(room, method->vector[vector], vector_bytes(method));
+    pthread_mutex_lock(&method->lock);
+    method->former[vector] = room;
+    pthread_mutex_unlock(&method->lock);
+}
+
 void site_method_save(struct site_method *method, int vector)
 {
-    if (method->former[vector] != NULL)
+    if (method->former[vector] == NULL)
+        save_in(method, vector, method->spare[method->spares_used++]);
+}
+
+/* A spare takes memory only once it is used. A vector that does not outlast a round is free now, and so can stand in. */
+void site_method_save_for_join(struct site_method *method, int vector)
+{
+    if (vector == method->mirror) /* site_method_restart() derives it. */
         return;
-    float *spare = method->spare[method->spares_used++];
-    memcpy(spare, method->vector[vector], vector_bytes(method));
-    pthread_mutex_lock(&method->lock);
-    method->former[vector] = spare;
-    pthread_mutex_unlock(&method->lock);
+    for (int v = 0; vector == PARAMETERS && v < MAX_VECTORS; v++) {
+        const bool is_free = method->vector[v] != NULL && v != GRADIENT && (method->lasting & VECTOR_BIT(v)) == 0;
+        if (is_free) {
+            save_in(method, vector, method->vector[v]);
+            return;
+        }
+    }
+    site_method_save(method, vector);
 }
 
 void site_method_save_statistics(struct site_method *method)

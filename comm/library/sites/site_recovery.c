@@ -4,7 +4,7 @@
  * latest epochs, and its newest log can be older than a model that a member holds. The job would then go back, so that member
  * founds a new log instead, and all others join it.
  *
- * Epochs therefore only choose among logs. Safety rests on two checks that need no memory of them: the hashes by which
+ * Until the final model, epochs therefore only choose among logs. Safety rests on two checks that need no memory of them: the hashes by which
  * ledger_regroup() tells a prefix from a diverged log, and the comparison of the models' progress here.
  *
  * If no member has a live model, a new job begins. clique_is_quorum() has then made sure that all sites are members, so no
@@ -87,7 +87,7 @@ static struct claim own_claim(const struct replica *replica)
     return claim;
 }
 
-/* ledger_regroup() will choose an equal one. Returns NULL if no member has a log. */
+/* This must choose as find_source() of ledger_regroup.c does, also in a tie. Returns NULL if no member has a log. */
 static const struct claim *find_newest_log(const struct claim *all, int size)
 {
     const struct claim *newest = all;

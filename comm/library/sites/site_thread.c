@@ -121,6 +121,7 @@ static void leave_while_caller_hangs(struct replica *replica)
         clock_sleep_ns((uint64_t)(1e9 * SITE_TICK_S));
 }
 
+/* The others wait for this site's vote meanwhile, so the pause must stay well below PARDON_S of the election. */
 static enum status pause_after_stall(struct replica *replica, enum status failure)
 {
     const double now_s = clock_seconds();
@@ -134,14 +135,25 @@ static enum status pause_after_stall(struct replica *replica, enum status failur
     return STATUS_OK;
 }
 
-/* Returns an error if the site must not try again. A generation that ends while the site is idle, as for an admission,
- * is no sign that exchanges fail. */
-static enum status survive(struct replica *replica, enum status failure, bool was_idle)
+/* Admissions and deaths also end a generation while the site is idle, but then the next one has other members. */
+static enum status note_failure(struct replica *replica, const struct generation *generation, enum status failure)
+{
+    const bool repeats = generation_members(generation) == replica->failed_members;
+    replica->failed_members = generation_members(generation);
+    if (generation->phase == PHASE_IDLE && !repeats)
+        return STATUS_OK;
+    if (generation->phase != PHASE_FORMING)
+        election_blame_exchange(replica->election, ++replica->failed_exchanges);
+    return pause_after_stall(replica, failure);
+}
+
+/* Returns an error if the site must not try again. */
+static enum status survive(struct replica *replica, const struct generation *generation, enum status failure)
 {
     if (replica->is_fatal || failure == STATUS_NO_MEMORY || atomic_load(&replica->site->stops))
         return failure;
     if (!round_caller_hangs(replica->site))
-        return was_idle ? STATUS_OK : pause_after_stall(replica, failure);
+        return note_failure(replica, generation, failure);
     leave_while_caller_hangs(replica);
     return STATUS_OK;
 }
@@ -166,7 +178,7 @@ static enum status run_job(struct replica *replica)
         const enum status status = close_generation(replica, &generation, run_generation(replica, &generation));
         if (status >= 0)
             return STATUS_OK;
-        TRY(survive(replica, status, generation.is_idle));
+        TRY(survive(replica, &generation, status));
     }
 }
 

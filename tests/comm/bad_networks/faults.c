@@ -4,7 +4,7 @@
 
 #include "tests/comm/bad_networks/properties.h"
 
-enum fault { KILL, CRASH, CLOSE, PAUSE, HANG, CUT, ISOLATE, SPLIT, LOSS, FORGET, DEFECT, FAULTS };
+enum fault { KILL, CRASH, CLOSE, PAUSE, HANG, CUT, ISOLATE, SPLIT, LOSS, FORGET, RESET, DEFECT, FAULTS };
 
 struct site_runner {
     int number;
@@ -19,6 +19,7 @@ static struct {
     struct site_runner site[SITES_MOST];
     unsigned kinds;
     double interval_s; /* between two faults */
+    double zeal;       /* multiplies the probability of a fault in a critical phase */
     bool turns_tables, is_calm;
     site_set training; /* in the latest round */
 } faults;
@@ -177,6 +178,8 @@ static void strike(int site)
         make_lossy(site, seconds);
     else if (fault == FORGET && runs(&faults.site[site]))
         network_forget_connection(faults.site[site].process);
+    else if (fault == RESET && runs(&faults.site[site]))
+        network_reset_connections(faults.site[site].process);
     else if (fault == DEFECT)
         give_defect(site, draw_defect());
     if (fault == DEFECT && draw_chance(0.6))
@@ -218,11 +221,25 @@ static void strike_again_and_again(void *context)
     after(faults.interval_s * draw_between(0.1, 3), strike_again_and_again, context);
 }
 
-/* The phases of the protocol are short, so random times would rarely hit them. */
+static void pause_at_clock(struct process *process)
+{
+    if (may_fail(process->site))
+        strike_process(&faults.site[process->site], PAUSE, draw_duration_s());
+}
+
+/* The phases of the protocol are short, so random times would rarely hit them. A pause matters most between two readings
+ * of the clock. */
 void faults_note_phase(double probability, int places)
 {
-    if (scenario.plot == PLOT_CHAOS && draw_chance(probability / scenario.sites))
+    enum { PLACES_PER_CLOCK = 8 };
+    if (!draw_chance(faults.zeal * probability / scenario.sites))
+        return;
+    if ((faults.kinds >> PAUSE & 1) != 0 && draw_chance(0.5)) {
+        process_set_ambush(this_process(), 1 + draw_below(places / PLACES_PER_CLOCK), pause_at_clock);
+        this_process()->counts_only_clock = true;
+    } else {
         process_set_ambush(this_process(), 1 + draw_below(places), spring_ambush);
+    }
 }
 
 void faults_delay_thread(void)
@@ -327,6 +344,8 @@ void faults_begin(void)
     for (int kinds = 1 + draw_below(6); kinds > 0; kinds--)
         faults.kinds |= 1U << draw_below(FAULTS);
     faults.kinds |= draw_chance(0.4) ? 1U << KILL : 0;
+    faults.kinds |= draw_chance(0.4) ? 1U << RESET : 0;
+    faults.zeal = draw_between(0.7, 3);
     faults.turns_tables = draw_chance(0.5);
     faults.interval_s = scenario.deadline * draw_between(0.2, 4);
     after(draw_between(0.3, 1 + (double)scenario.steps * scenario.step_s[0]), strike_again_and_again, NULL);

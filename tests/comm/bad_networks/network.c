@@ -14,8 +14,10 @@
 #define GIVE_UP_S 900.0
 enum { PACKET_BYTES = 1460, SLOW_PACKET_BYTES = 16, NARROW_BYTES = 1300 };
 
+enum packet_kind { SYN, SYN_ACK, ACK, DATA, KEEPALIVE, FIN, RESET };
+
 struct packet {
-    enum { SYN, SYN_ACK, ACK, DATA, KEEPALIVE, FIN, RESET } kind;
+    enum packet_kind kind;
     double arrives_s; /* unless it is lost */
     size_t bytes, taken;
     struct packet *next;
@@ -55,13 +57,14 @@ static double draw_delay_s(const struct file *socket)
     return link->latency_s * (1 + draw_below(100) / 200.0) + (is_late ? draw_between(0.01, 3) : 0);
 }
 
-static void transmit(struct file *socket, struct packet head, const void *data, double duration_s)
+static void transmit(struct file *socket, enum packet_kind kind, const void *data, size_t bytes, double duration_s)
 {
-    struct packet *packet = allocate(sizeof *packet + head.bytes);
+    struct packet *packet = allocate(sizeof *packet + bytes);
     const bool is_first = socket->outgoing.first == NULL;
-    *packet = head;
+    packet->kind = kind;
+    packet->bytes = bytes;
     if (data != NULL)
-        memcpy(packet->data, data, head.bytes);
+        memcpy(packet->data, data, bytes);
     packet->arrives_s =
         fmax(now_s() + draw_delay_s(socket), is_first ? 0 : socket->outgoing.last->arrives_s) + duration_s;
     push(&socket->outgoing, packet);
@@ -69,9 +72,9 @@ static void transmit(struct file *socket, struct packet head, const void *data, 
         after(packet->arrives_s - now_s(), deliver_first, socket);
 }
 
-static void signal_peer(struct file *socket, struct packet head)
+static void signal_peer(struct file *socket, enum packet_kind kind)
 {
-    transmit(socket, head, NULL, 0);
+    transmit(socket, kind, NULL, 0, 0);
 }
 
 void network_send(struct file *socket, const void *data, size_t bytes, bool is_model)
@@ -83,14 +86,13 @@ void network_send(struct file *socket, const void *data, size_t bytes, bool is_m
     socket->is_forgotten = socket->is_forgotten || (is_model && meets_black_hole);
     for (size_t sent = 0; sent < bytes; sent += most) {
         const size_t count = bytes - sent < most ? bytes - sent : most;
-        transmit(socket, (struct packet){.kind = DATA, .bytes = count}, (const char *)data + sent,
-                 (double)count * seconds_per_byte);
+        transmit(socket, DATA, (const char *)data + sent, count, (double)count * seconds_per_byte);
     }
 }
 
 void network_connect(struct file *socket)
 {
-    signal_peer(socket, (struct packet){.kind = SYN});
+    signal_peer(socket, SYN);
 }
 
 static void send_keepalive(void *context)
@@ -99,7 +101,7 @@ static void send_keepalive(void *context)
     if (socket->error != 0)
         return;
     if (socket->is_connected && socket->outgoing.first == NULL)
-        signal_peer(socket, (struct packet){.kind = KEEPALIVE});
+        signal_peer(socket, KEEPALIVE);
     after(KEEPALIVE_S, send_keepalive, socket);
 }
 
@@ -152,7 +154,7 @@ static struct file *find_listener(struct endpoint at)
 static void reset(struct file *socket)
 {
     socket->is_closed = true;
-    signal_peer(socket, (struct packet){.kind = RESET});
+    signal_peer(socket, RESET);
 }
 
 static void take_syn(struct file *client)
@@ -163,7 +165,7 @@ static void take_syn(struct file *client)
     if (find_listener(server->own) == NULL || find_firewall(client) != NULL)
         reset(server);
     else
-        signal_peer(server, (struct packet){.kind = SYN_ACK});
+        signal_peer(server, SYN_ACK);
 }
 
 static void take_ack(struct file *server)
@@ -193,7 +195,7 @@ static bool take_packet(struct file *socket, struct packet *packet)
     thread_wake(socket->waiter);
     if (packet->kind == SYN_ACK) {
         socket->is_connected = true;
-        signal_peer(socket, (struct packet){.kind = ACK});
+        signal_peer(socket, ACK);
     } else if (packet->kind == ACK) {
         take_ack(socket);
     } else if (packet->kind == FIN) {
@@ -282,7 +284,7 @@ struct file *network_accept(struct file *listener)
 void network_shut_down(struct file *socket)
 {
     if (socket->is_connected && socket->error == 0)
-        signal_peer(socket, (struct packet){.kind = FIN});
+        signal_peer(socket, FIN);
     socket->has_eof = true;
     socket->error = EPIPE;
     thread_wake(socket->waiter);
@@ -332,4 +334,18 @@ void network_forget_connection(const struct process *process)
     chosen->is_forgotten = chosen->peer->is_forgotten = true;
     note("a firewall forgets the connection between port %d of site %d and port %d of site %d", chosen->own.port,
          chosen->own.host, chosen->other.port, chosen->other.host);
+}
+
+void network_reset_connections(const struct process *process)
+{
+    note("the connections of site %d are reset", process->site);
+    for (int fd = 0; fd < FILES_MOST; fd++) {
+        struct file *file = process->file[fd];
+        if (file == NULL || !file->is_connected || is_local(file))
+            continue;
+        file->incoming.first = NULL;
+        file->error = ECONNRESET;
+        reset(file);
+        thread_wake(file->waiter);
+    }
 }

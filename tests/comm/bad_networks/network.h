@@ -79,5 +79,7 @@ void network_close(struct file *file);
 void network_end_process(struct process *process, bool crashes_host);
 /* A firewall forgets one of the process's connections, and drops its packets from now on. */
 void network_forget_connection(const struct process *process);
+/* All connections of the process to other hosts break at once, and what is on its way to the process is lost. */
+void network_reset_connections(const struct process *process);
 
 #endif

@@ -1,6 +1,8 @@
-/* observers.c - see properties.h. Each of these seams calls the product's own function, and changes nothing. */
+/* observers.c - see properties.h. Each of these seams calls the product's own function. They also tell faults.c when a
+ * critical phase begins. */
 #include <string.h>
 
+#include "comm/bootstrap/channel.h"
 #include "comm/library/sites/replica.h"
 #include "tests/comm/bad_networks/properties.h"
 
@@ -47,6 +49,12 @@ SEAM(void, election_begin)(struct election *election, uint64_t freshness)
     REAL(election_begin)(election, freshness);
 }
 
+SEAM(void, election_close)(struct election *election)
+{
+    this_process()->life->replica = NULL;
+    REAL(election_close)(election);
+}
+
 SEAM(enum status, job_join)(const struct job_options *options, struct job **job)
 {
     struct life *life = this_process()->life;
@@ -58,6 +66,14 @@ SEAM(enum status, job_join)(const struct job_options *options, struct job **job)
     if (memcmp(generation->elected.site, options->generation->site, sizeof generation->elected.site) != 0)
         violation("site %d expects other members in its generation", this_process()->site);
     return STATUS_OK;
+}
+
+/* A fault inside a collective lets some members complete it, and others not. */
+SEAM(enum status, channel_collect)
+(struct channel *channel, struct pattern pattern, const void *mine, size_t bytes, void *result)
+{
+    faults_note_phase(this_process()->life->knows_of_end ? 0.3 : 0.04, 12);
+    return REAL(channel_collect)(channel, pattern, mine, bytes, result);
 }
 
 SEAM(void, follower_close)(struct replica *replica, struct generation *generation)
@@ -85,6 +101,7 @@ static void check_new_job(const struct observed_generation *generation, uint64_t
 SEAM(enum status, recovery_run)(struct replica *replica, struct job *job, const struct recovery *plan)
 {
     struct life *life = this_process()->life;
+    life->replica = replica;
     if (plan->founder == job_rank(job)) {
         note("site %d founds a log from step %d", this_process()->site, (int)replica->held.step);
         life->has_founded = true;
@@ -166,5 +183,14 @@ SEAM(enum status, final_agree)(struct replica *replica, struct generation *gener
     for (int rank = 0; rank < generation->elected.size; rank++)
         this_process()->life->generation->life[generation->elected.site[rank]]->knows_of_end = true;
     faults_note_phase(0.6, 30);
-    return REAL(final_agree)(replica, generation);
+    TRY(REAL(final_agree)(replica, generation));
+    for (int rank = 0; rank < generation->elected.size; rank++) {
+        const int site = generation->elected.site[rank];
+        const struct process *process = faults_process(site);
+        const bool is_member = process->life == this_process()->life->generation->life[site];
+        if (is_member && process->life->replica != NULL && !process->has_ended &&
+            process->life->replica->final_epoch < replica->epoch)
+            violation("the final model counts as common, but site %d could still train on", site);
+    }
+    return STATUS_OK;
 }

@@ -22,6 +22,7 @@ struct life {
     struct version *received; /* equations.c */
 
     struct observed_generation *generation; /* observers.c */
+    const struct replica *replica;          /* or NULL */
     struct observed_exchange *exchange;     /* its latest one */
     struct observed_exchange *forgets_from; /* its model owes nothing to this one and the earlier ones */
     bool has_founded;                       /* a log, since its latest round */

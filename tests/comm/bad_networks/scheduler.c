@@ -242,7 +242,7 @@ void pass_seam(int seam)
     thread->clock_reads = seam == SEAM_CLOCK ? thread->clock_reads + 1 : 0;
     if (seam != SEAM_CLOCK)
         thread->path = thread->path << 8 | (uint64_t)seam;
-    if (thread->process->places_left > 0)
+    if (thread->process->places_left > 0 && (seam == SEAM_CLOCK || !thread->process->counts_only_clock))
         pass_place(thread);
     if (draw_bits() % PREEMPT_ONE_IN == 0 || thread->process->has_ended)
         yield();
@@ -327,6 +327,7 @@ void process_set_ambush(struct process *process, int places, void (*ambush)(stru
 {
     process->ambush = ambush;
     process->places_left = places;
+    process->counts_only_clock = false;
     memset(process->has_passed, 0, sizeof process->has_passed);
 }
 

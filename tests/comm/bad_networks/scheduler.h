@@ -30,6 +30,7 @@ struct process {
     /* An ambush strikes at the n-th different place in the code, so rare places are hit as often as busy loops. */
     void (*ambush)(struct process *process);
     int places_left;
+    bool counts_only_clock; /* process_set_ambush() clears this */
     bool has_passed[PLACES];
 };
 
