@@ -114,15 +114,41 @@ class Passes(unittest.TestCase):
         self.check(work, expected([0, 1, 2, 5]))
 
     def test_an_unused_parameter_keeps_its_residual_for_later(self):
-        def work(route, rank, size):
-            model, optimizer = build(route, find_unused_parameters=True)
+        def work(route, rank, size, set_to_none=True, **ddp):
+            model, optimizer = build(route, find_unused_parameters=True, **ddp)
             for step in range(STEPS + 4 + EMPTYING_STEPS):
-                optimizer.zero_grad(set_to_none=True)
+                optimizer.zero_grad(set_to_none=set_to_none)
                 model(gradient(step, rank), first=int(STEPS <= step < STEPS + 4)).backward()
                 optimizer.step()
             return values(model)
 
         self.check(work, expected(), ("launcher", "backend", "without DDP"))
+        for has_views in False, True:
+            in_place = functools.partial(work, set_to_none=False, gradient_as_bucket_view=has_views)
+            self.check(in_place, expected(), ("launcher", "backend"))
+
+    def test_a_frozen_parameter_does_not_crowd_out_the_others(self):
+        def work(route, rank, size):
+            init("chorale")
+            model = DDP(Linear(), find_unused_parameters=True)
+            optimizer = torch.optim.SGD(model.parameters(), 1)
+            train(model, optimizer, rank, range(STEPS))
+            optimizer.zero_grad(set_to_none=True)
+            model.module.parts[0].requires_grad_(False)
+            return train(model, optimizer, rank, [STEPS] * EMPTYING_STEPS)[LENGTHS[0] :]
+
+        self.check(work, expected()[LENGTHS[0] :], ["backend"])
+
+    def test_residuals_pass_to_a_new_wrapper_of_the_module(self):
+        def work(route, rank, size):
+            model, optimizer = build(route)
+            train(model, optimizer, rank, range(3))
+            module = model.module
+            del model
+            gc.collect()
+            return train(DDP(module), optimizer, rank, range(3, STEPS + EMPTYING_STEPS))
+
+        self.check(work, expected(), ("launcher", "backend"))
 
     def test_an_overflow_is_sent_by_every_format_and_leaves_nothing(self):
         def work(route, rank, size):

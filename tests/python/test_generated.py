@@ -3,7 +3,7 @@
 import unittest
 from pathlib import Path
 
-from tests.python.generated import cases, habits, judge, processes, script
+from tests.python.generated import cases, habits, judge, messages, processes, script
 from tests.running import BUILD, ROOT
 
 PRODUCT = processes.Product(ROOT / "python", Path(BUILD))
@@ -40,6 +40,11 @@ class Sample(unittest.TestCase):
             with self.subTest(str(case)):
                 judgement = judge.judge(PRODUCT, case)
                 self.assertIn(judgement.verdict, judge.PASSING, f"{judgement}\n{judgement.output}")
+
+    def test_an_overflow_on_all_workers_does_not_excuse_different_rates(self):
+        case = judge.for_this_torch(cases.draw(20131))
+        judgement = judge.judge(PRODUCT, case)
+        self.assertEqual((judgement.verdict, judgement.kind), (judge.WARNED, messages.RATES))
 
 
 class Judge(unittest.TestCase):

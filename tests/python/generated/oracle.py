@@ -109,7 +109,7 @@ class Worker:
         if self.case.method == "synchronous":
             return any(self.peers.gather("overflow", has_overflowed))
         if self.case.method == "powersgd" and has_overflowed:
-            optimizer.zero_grad(set_to_none=False)
+            optimizer.zero_grad(set_to_none=True)
             return False
         return has_overflowed
 

@@ -32,11 +32,13 @@ class Rates:
         self._skips = 0
         self._highest = 0.0
 
-    def note_step(self, replica: Replica, step: int, skips: bool, waits: bool = False) -> None:
+    def note_step(
+        self, replica: Replica, step: int, skips_alone: bool, waits: bool = False
+    ) -> None:
         """A rate on a GPU counts only if the call `waits` for it."""
         rates = replica.host_rates(waits)
         self._step = step
-        self._skips += skips
+        self._skips += skips_alone
         self._highest = max(self._highest, sum(rates))
         for index, (group, rate) in enumerate(zip(replica.optimizer.param_groups, rates)):
             first = next(filter(replica.has, group["params"]), None)

@@ -74,10 +74,11 @@ class Rules:
         if engine.is_plain:
             for claim in self._context.claims.covering(self._replica.trained[:1]):
                 if claim.note_step is not None:
-                    claim.note_step(self._replica, step, skips)
+                    claim.note_step(self._replica, step, skips_alone=False)
             return
         self.idle.end_step()
-        self._rates.note_step(self._replica, step, skips, waits=engine.replicated)
+        skips_alone = skips and not engine.replicated
+        self._rates.note_step(self._replica, step, skips_alone, waits=engine.replicated)
         if is_audit_due(step) and (engine.replicated or step >= _FIRST_BACKGROUND_AUDIT):
             self.audit(engine, roll_call, step)
 

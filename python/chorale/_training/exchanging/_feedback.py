@@ -1,7 +1,7 @@
 """Keeps the error feedback of a DDP model's gradients, with one residual for each parameter.
 
 The residuals are float32 tensors on the host, in the units of the unscaled loss. They follow their
-parameters when DDP rebuilds its buckets, and are freed with the model.
+parameters when DDP rebuilds its buckets or wraps the module again, and are freed with the module.
 
 A pass may leave a residual only if its gradient is used. The next pass finds out what has happened:
 
@@ -25,6 +25,7 @@ from typing import Callable, Iterable, NamedTuple
 import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.nn import Module
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.optim import Optimizer
 
@@ -60,6 +61,8 @@ class LossScale:
 
 
 of_model: weakref.WeakKeyDictionary[DDP, Feedback] = weakref.WeakKeyDictionary()
+# A module's residuals outlive its DDP wrapper, until the next wrapper makes its first pass.
+of_module: weakref.WeakKeyDictionary[Module, Feedback] = weakref.WeakKeyDictionary()
 # What optimizers have loaded and no model has taken yet, by the id() of the parameters.
 loaded: weakref.WeakKeyDictionary[Optimizer, dict[int, Residual]] = weakref.WeakKeyDictionary()
 
@@ -74,8 +77,12 @@ class Feedback:
     def __init__(self, model: DDP, group: chorale.Group) -> None:
         self.parameters = parameters_of(model)
         self._group = group
+        self._module = weakref.ref(model.module)
+        self._format = _traffic.format_name(group)
         # Every other format always sends a value that is not finite.
-        self._may_hide_overflow = _traffic.format_name(group) == "random-k"
+        self._may_hide_overflow = self._format == "random-k"
+        self._may_skip_copies = model.find_unused_parameters and not model.gradient_as_bucket_view
+        self._versions: dict[int, int] = {}  # of the gradients, when they were sent in this pass
         self._latest: dict[int, Tensor] = {}  # No tensor changes once it is in here.
         self._applied: dict[int, Tensor] = {}  # as of the last update
         self._places: dict[int, tuple[int, int]] = {}  # the fields bucket and position
@@ -126,6 +133,21 @@ class Feedback:
             for key, place in self._places.items()
         }
 
+    def _take_from_earlier_wrapper(self) -> None:
+        module = self._module()
+        assert module is not None, "it is making a pass"
+        earlier = of_module.get(module)
+        of_module[module] = self
+        if earlier is None or earlier._format != self._format:
+            return
+        earlier._settle()
+        for key in self.parameters.keys() & earlier._latest.keys():
+            self._latest[key] = self._applied[key] = earlier._latest.pop(key)
+            earlier._applied.pop(key, None)
+            earlier._places.pop(key, None)
+        self._calls = earlier._calls
+        self._has_learned = earlier._has_learned
+
     def _take_loaded(self) -> dict[int, Residual]:
         taken = {}
         for offered in loaded.values():
@@ -163,16 +185,19 @@ class Feedback:
     def _begin_pass(self, is_first: bool) -> None:
         self._settle()
         self._regroups = False
+        self._versions = {}
+        if is_first:
+            self._take_from_earlier_wrapper()
         taken = self._take_loaded()
         if is_first:
             self._resume(taken)
         earlier = dict(self._latest)
+        after_reducer(lambda: self._go_back(filter(self._was_dropped, self.parameters), earlier))
 
-        def spare_unused_parameters() -> None:
-            """DDP drops what was sent for a parameter that no worker has used."""
-            self._go_back([key for key, p in self.parameters.items() if p.grad is None], earlier)
-
-        after_reducer(spare_unused_parameters)
+    def _was_dropped(self, key: int) -> bool:
+        """If no worker has used a parameter, DDP does not copy what was sent into its gradient."""
+        gradient = self.parameters[key].grad
+        return gradient is None or gradient._version == self._versions.get(key)
 
     def start(self, bucket: dist.GradBucket, gradients: Tensor, send: Send) -> End:
         """Begin to sum a bucket's `gradients` over all workers. This is collective."""
@@ -180,6 +205,9 @@ class Feedback:
             self._begin_pass(is_first=self._last_bucket is None)
         self._last_bucket = bucket.index()
         keys = [id(parameter) for parameter in bucket.parameters()]
+        if self._may_skip_copies:
+            with_gradient = [p for p in bucket.parameters() if p.grad is not None]
+            self._versions.update({id(p): p.grad._version for p in with_gradient})
         if self._regroups:
             self._unsent.update(self._split(gradients, keys))
             return lambda: self._send_regrouped(send)
@@ -200,6 +228,13 @@ class Feedback:
     def _send(self, keys: list[int], gradients: Tensor, send: Send) -> End:
         scale = LossScale.value or 1.0  # A scale can underflow.
         residual = torch.cat([self._residual_of(key) for key in keys]).mul_(scale)
+        # DDP would drop a frozen parameter's residual in every pass, at the others' expense.
+        trained = {}
+        for key, part in self._split(residual, keys).items():
+            if self.parameters[key].requires_grad:
+                trained[key] = part
+            else:
+                part.zero_()
         if self._may_hide_overflow and not _is_finite(gradients):
             gradients.fill_(math.inf)
         wait = send(gradients, residual, self._calls % _SEED_LIMIT)
@@ -208,7 +243,8 @@ class Feedback:
         def end() -> None:
             wait()
             self._has_overflowed |= not _is_finite(gradients)
-            self._latest.update(self._split(residual.div_(scale), keys))
+            residual.div_(scale)
+            self._latest.update(trained)
 
         return end
 

@@ -65,7 +65,8 @@ def _zero_grad(original: Callable, owner: Module | Optimizer, *arguments: Any, *
 def _state_dict(rank: int, original: Callable, optimizer: Optimizer) -> dict:
     state: dict = original(optimizer)
     keys = [id(parameter) for parameter in optimized(optimizer)]
-    owners = [each for each in _feedback.of_model.values() if each.parameters.keys() & keys]
+    candidates = dict.fromkeys([*_feedback.of_model.values(), *_feedback.of_module.values()])
+    owners = [each for each in candidates if each.parameters.keys() & keys]
     if not owners:
         return state
     known: dict[int, Residual] = {}
