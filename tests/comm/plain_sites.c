@@ -4,6 +4,7 @@
  * any average they add up to the number of steps. */
 #include <math.h>
 #include <pthread.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -336,6 +337,25 @@ static void the_start_note_comes_with_the_first_model(void)
         chorale_site_close(handle[number]);
 }
 
+/* The bytes behind the shorter structs must be neither read nor written. */
+static void the_structs_of_0_6_0_work(void)
+{
+    struct job job = {.method = "local", .sites = 2, .steps = 10};
+    chorale_round round = {.size = offsetof(chorale_round, job), .job = 77};
+    chorale_site *handle[2];
+    struct site site[2];
+    for (int number = 0; number < 2; number++) {
+        describe(&job, number, &site[number]);
+        site[number].options.size = offsetof(chorale_site_options, start_job);
+        site[number].options.update_limit = site[number].options.wait_patience = -1;
+        OK(chorale_site_open(&site[number].options, &handle[number]));
+    }
+    OK(chorale_site_next(handle[0], site[0].model, NULL, 0, &round));
+    MUST(round.steps > 0 && round.job == 77);
+    for (int number = 0; number < 2; number++)
+        chorale_site_close(handle[number]);
+}
+
 static void wrong_options_are_refused(void)
 {
     const char *const methods[] = {"ring", "double-buffered", "diloco:late=1", "diloco:fragments=2", "local:inner=rhd"};
@@ -363,6 +383,7 @@ int main(void)
     a_lone_site_begins_no_job();
     a_waiting_site_says_whom_it_has_refused();
     the_start_note_comes_with_the_first_model();
+    the_structs_of_0_6_0_work();
     diloco_follows_its_equations();
     no_step_is_lost_without_a_death();
     strangers_do_no_harm();

@@ -20,7 +20,7 @@ static void open_memberships(struct membership **memberships, int size)
         struct membership *membership = memberships[w];
         *membership = (struct membership){
             .env.size = size, .deadline = DEADLINE, .generation = -1, .self = {.life = (uint64_t)w + 1, .worker = w}};
-        EXPECT_OK(NEW(membership->seat, (size_t)size));
+        EXPECT_OK(NEW(membership->state, (size_t)size));
         EXPECT_OK(address_resolve("127.0.0.1", 0, &list));
         cr_assert_eq(address_listen(list, &membership->listener), 0);
         freeaddrinfo(list);
@@ -45,7 +45,8 @@ static int seconds_to_give_up(int hung)
     struct membership *survivor = memberships[hung];
     survivor->generation = 0;
     for (int w = 0; w <= hung; w++)
-        survivor->seat[w] = (struct seat){.member = memberships[w]->self, .presence = w < hung ? AWAITED : PRESENT};
+        survivor->state[w] =
+            (struct worker_state){.member = memberships[w]->self, .presence = w < hung ? AWAITED : PRESENT};
     for (; !call_members(survivor, ROUND) && seconds < 100 * DEADLINE; seconds += ROUND)
         for (int w = 0; w < hung; w++) /* Empty the queues. These workers are no members, and do not answer. */
             for (int fd; (fd = accept4(memberships[w]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
@@ -67,13 +68,10 @@ Test(membership, eight_hung_workers_cost_no_more_time_than_two)
 static void deliver(struct membership *membership)
 {
     struct notice notice;
-    bool is_signed = false;
     cr_assert(address_wait(membership->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
               membership->self.worker);
     for (int fd; (fd = accept4(membership->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
-        cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) &&
-                  notice_receive(membership, fd, &notice, &is_signed));
-        cr_assert(is_signed);
+        cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) && notice_receive(membership, fd, &notice));
         handle(membership, &notice);
     }
 }
