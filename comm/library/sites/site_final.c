@@ -9,7 +9,7 @@
 
 struct acceptance {
     uint64_t epoch; /* 0 if the site has no final model */
-    uint64_t job;
+    uint64_t job, rounds;
     uint64_t parameters, statistics; /* digests */
 };
 
@@ -24,6 +24,7 @@ static enum status gather_acceptances(const struct replica *replica, struct job 
     const struct site_method *method = &replica->site->method;
     const struct acceptance own = {.epoch = replica->final_epoch,
                                    .job = replica->held.job,
+                                   .rounds = replica->held.rounds,
                                    .parameters = site_digest(method->vector[PARAMETERS], method->count),
                                    .statistics = site_digest(method->statistics, method->statistics_count)};
     return job_allgather(job, &own, sizeof own, all);
@@ -78,6 +79,8 @@ static enum status adopt(struct replica *replica, struct generation *generation,
         TRY(copy_model(replica, generation, &handover, method->vector[PARAMETERS], method->statistics));
     else if (!is_same_model(&all[self], &all[source]))
         TRY(receive_model(replica, generation, &handover));
+    if (all[self].job != all[source].job || all[self].rounds < all[source].rounds)
+        replica->held.rounds = all[source].rounds;
     replica->held.job = all[source].job;
     replica->held.step = replica->site->steps;
     replica->held.is_live = true;

@@ -121,6 +121,8 @@ static void check_final(int site, const chorale_round *round, const struct model
         seen.ended_s = now_s();
     if (round->step != scenario.steps)
         violation("site %d ends at step %d", site, (int)round->step);
+    if (round->rounds == 0 && scenario.steps > 2 * scenario.period)
+        violation("site %d ends with a model that has had no round", site);
     if (!scenario_is_majority(round->living)) {
         outcome->unconfirmed++;
         if (round->warning == NULL || round->living != set_of(site))
