@@ -132,6 +132,7 @@ void election_note_progress(struct election *election, site_set training)
     election->own->has_progress = true;
     if (election->own->freshness == 0)
         election->own->freshness = 1; /* The exact value matters only in the next vote. */
+    explain_note_exclusions(election);
     peers_pardon(election);
     for (; training != 0; training &= training - 1) {
         struct peer *peer = &election->peer[set_lowest(training)];
@@ -158,6 +159,7 @@ void election_blame_links(struct election *election, site_set sites)
 {
     lock(election);
     election->own->suspects[SUSPECT_DATA_PORT] |= sites;
+    election->guessed &= ~sites;
     unlock_after_change(election);
 }
 

@@ -63,28 +63,58 @@ site_set peers_heard(const struct election *election)
     return heard;
 }
 
-/* A link can carry probes and test messages, but no model. An exchange does not show which one, because all members end
- * up waiting. So the newcomers are suspected first, and then the leader. Each failure brings another leader, so every site
- * is left out in turn. */
+/* ---- guesses ----
+ *
+ * A link can carry probes and test messages, but no model. An exchange does not show which one, because all members end
+ * up waiting. So the newcomers are suspected first. Then each leader that fails *sits out*, by suspecting all others until
+ * the next leader has failed. These guesses must not add up, because one wrong guess can rule out the only healthy majority.
+ * They do so only after every site has had its turns, when several sites must be the cause. */
+
+static void replace_guess(struct election *election, site_set sites)
+{
+    site_set *suspects = &election->own->suspects[SUSPECT_DATA_PORT];
+    *suspects &= ~election->guessed;
+    election->guessed = sites & ~*suspects;
+    *suspects |= sites;
+    election->sits_out = false;
+}
+
 void peers_guess_culprit(struct election *election, int failures)
 {
+    const int sites = election->request->sites, leader = election->own->leader;
     site_set newcomers = 0;
-    if (failures < FAILURES_SUSPECT)
+    if (failures < FAILURES_SUSPECT || election->admits)
         return;
-    for (int site = 0; site < election->request->sites; site++) {
+    for (int site = 0; site < sites; site++) {
         if (!set_has(election->members, site))
             continue;
         if (election->peer[site].lost_s >= election->entered_s) /* That is the likelier cause. */
             return;
         newcomers |= election->peer[site].admissions > 0 ? set_of(site) : 0;
     }
-    const bool is_first_guess = failures == FAILURES_SUSPECT && newcomers != 0;
-    election->own->suspects[SUSPECT_DATA_PORT] |= is_first_guess ? newcomers : set_of(election->own->leader);
+    if (failures == FAILURES_SUSPECT && newcomers != 0) {
+        replace_guess(election, newcomers);
+    } else if (failures > FAILURES_SUSPECT + 2 * sites) {
+        election->own->suspects[SUSPECT_DATA_PORT] |= set_of(leader);
+    } else {
+        const bool leads = leader == election->request->site;
+        replace_guess(election, leads ? set_of_all(sites) : 0);
+        election->sits_out = leads;
+    }
+}
+
+void peers_end_sitting_out(struct election *election)
+{
+    for (int site = 0; site < election->request->sites && election->sits_out; site++)
+        if (election->peer[site].status.demotion > election->own->demotion)
+            replace_guess(election, 0);
 }
 
 void peers_pardon(struct election *election)
 {
     memset(election->own->suspects, 0, sizeof election->own->suspects);
+    election->guessed = 0;
+    election->sits_out = false;
     for (int site = 0; site < election->request->sites; site++)
         election->peer[site].outages = 0;
 }

@@ -66,6 +66,8 @@ struct election {
     struct site_status *own;      /* in peer[] */
     struct site_status published; /* `own` when its version last rose */
     double had_quorum_s;          /* when the site last found a quorum to vote for */
+    site_set guessed;             /* the sites that only peers_guess_culprit() has made suspect */
+    bool sits_out;                /* it has guessed that this site itself is the cause */
 
     /* The present generation, or the previous one while the site votes. */
     site_set members;
@@ -111,6 +113,8 @@ int peers_reached_at(const struct election *election, const char *address);
 /* Return this site and those from which a message has come recently. */
 site_set peers_heard(const struct election *election);
 void peers_guess_culprit(struct election *election, int failures); /* see election_blame_exchange() */
+/* Withdraw that guess about this site itself, if a later leader has failed too. */
+void peers_end_sitting_out(struct election *election);
 /* Drop all suspicions. */
 void peers_pardon(struct election *election);
 /* Return the first link between `site` and one of `others` that does not work, according to their statuses. */

@@ -120,10 +120,23 @@ site_set voting_other_generation(const struct election *election, bool needs_pro
     return 0;
 }
 
+/* Whether a quorum is in a generation. A single site can still seem to be in one that has ended. */
+static bool others_try(const struct election *election)
+{
+    struct site_graph graph;
+    site_set members = 0;
+    for (site_set sites = election->own->reaches; sites != 0; sites &= sites - 1)
+        if (is_member(&election->peer[set_lowest(sites)].status))
+            members |= set_of(set_lowest(sites));
+    peers_graph(election, &graph);
+    return clique_is_quorum(&graph, members);
+}
+
 /* Suspicions must not stop a job that has no other quorum, nor keep this site out of a job that works. */
 static void reconsider_suspicions(struct election *election)
 {
-    if (election->own->members != 0)
+    peers_end_sitting_out(election);
+    if (election->own->members != 0 || (election->sits_out && others_try(election)))
         election->had_quorum_s = election->now_s;
     if (election->now_s - election->had_quorum_s > PARDON_S || voting_other_generation(election, true) != 0)
         peers_pardon(election);

@@ -206,8 +206,10 @@ static enum status follow(struct replica *replica, struct generation *generation
         generation->phase = PHASE_BUSY;
         TRY(obey(replica, generation, &order));
         if (order.kind == ORDER_PAUSE && order.pause.steps != FIRST_PAUSE)
-            return STATUS_OK;
+            break;
     }
+    replica->held.rounds = recovery_rounds_after(replica, ledger_list(replica->site->ledger)->passes);
+    return STATUS_OK;
 }
 
 /* ---- the matchmaker ---- */

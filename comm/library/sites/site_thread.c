@@ -135,12 +135,14 @@ static enum status pause_after_stall(struct replica *replica, enum status failur
     return STATUS_OK;
 }
 
-/* Admissions and deaths also end a generation while the site is idle, but then the next one has other members. */
+/* Admissions and deaths also end a generation while the site is idle, but then the next one has other members. So it has
+ * during the search for a broken link, in which idle members must guess like the others. */
 static enum status note_failure(struct replica *replica, const struct generation *generation, enum status failure)
 {
     const bool repeats = generation_members(generation) == replica->failed_members;
     replica->failed_members = generation_members(generation);
-    if (generation->phase == PHASE_IDLE && !repeats)
+    const bool searches = replica->failed_exchanges > 1;
+    if (generation->phase == PHASE_IDLE && !repeats && !searches)
         return STATUS_OK;
     if (generation->phase != PHASE_FORMING)
         election_blame_exchange(replica->election, ++replica->failed_exchanges);
