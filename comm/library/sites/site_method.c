@@ -254,7 +254,8 @@ void site_method_save_for_join(struct site_method *method, int vector)
     if (vector == method->mirror) /* site_method_restart() derives it. */
         return;
     for (int v = 0; vector == PARAMETERS && v < MAX_VECTORS; v++) {
-        const bool is_free = method->vector[v] != NULL && v != GRADIENT && (method->lasting & VECTOR_BIT(v)) == 0;
+        const bool is_free =
+            v != vector && v != GRADIENT && method->vector[v] != NULL && (method->lasting & VECTOR_BIT(v)) == 0;
         if (is_free) {
             save_in(method, vector, method->vector[v]);
             return;
