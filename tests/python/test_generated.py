@@ -41,10 +41,15 @@ class Sample(unittest.TestCase):
                 judgement = judge.judge(PRODUCT, case)
                 self.assertIn(judgement.verdict, judge.PASSING, f"{judgement}\n{judgement.output}")
 
-    def test_an_overflow_on_all_workers_does_not_excuse_different_rates(self):
-        case = judge.for_this_torch(cases.draw(20131))
-        judgement = judge.judge(PRODUCT, case)
-        self.assertEqual((judgement.verdict, judgement.kind), (judge.WARNED, messages.RATES))
+    def test_different_rates_are_named_after_overflows_and_on_sites(self):
+        for seed in 20131, 30064, 30255, 30312:
+            with self.subTest(seed):
+                judgement = judge.judge(PRODUCT, judge.for_this_torch(cases.draw(seed)))
+                self.assertEqual(judgement[:2], (judge.WARNED, messages.RATES))
+
+    def test_a_new_optimizer_with_more_parameters_keeps_the_methods_state(self):
+        case = case_with("add_param_group", "replace_optimizer", route="launch", method="diloco")
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
 
 
 class Judge(unittest.TestCase):

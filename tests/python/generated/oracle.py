@@ -150,10 +150,11 @@ class Worker:
         return loss
 
     def finish(self, optimizer):
-        if self.case.method == "synchronous" and self.case.has_ddp:
+        is_averaged = self.case.method == "synchronous" and self.case.has_ddp
+        if is_averaged and self.case.route != "method":
             return
         parameters = self._under_method(optimizer)
-        for p in parameters:
+        for p in () if is_averaged else parameters:
             _set_weights(p, self.peers.mean("final weights", p), optimizer)
         for model in self.models:
             if not set(parameters).isdisjoint(model.parameters()):

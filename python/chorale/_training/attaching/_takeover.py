@@ -47,12 +47,15 @@ class Takeover:
         self._trainings = trainings
         self._loaded = loaded
         self._optimizers: weakref.WeakSet[Optimizer] = weakref.WeakSet()  # all of the script's
+        self._late: weakref.WeakSet[Optimizer] = weakref.WeakSet()  # created after a step
         # This keeps each trained model alive, so no id() here or in Coverage is ever reused.
         self._by_parameters: dict[ParameterIds, TakenTraining] = {}
 
     # ---- what the script creates ----
 
     def add_optimizer(self, optimizer: Optimizer) -> None:
+        if optimizer not in self._optimizers and self._trainings.most_steps() > 0:
+            self._late.add(optimizer)
         self._optimizers.add(optimizer)
 
     def add_model(self, model: DDP) -> None:
@@ -223,13 +226,18 @@ class Takeover:
     def _follow_earlier_trainings(
         self, training: TakenTraining, shared: ParameterIds, has_unfrozen: bool
     ) -> None:
-        """An earlier training with another optimizer may go on, unless unfreezing has ended it."""
+        """An earlier training with another optimizer may go on, unless a new stage has ended it.
+
+        Optimizers that take turns exist before the first step, whereas a later one is a successor.
+        """
         for earlier_shared, earlier in list(self._by_parameters.items()):
             if earlier_shared.isdisjoint(shared):
                 continue
             has_all = shared.issuperset(earlier_shared)
             has_same_optimizer = earlier.replica.optimizer is training.replica.optimizer
-            is_next_stage = has_all and has_unfrozen and training.engine is None
+            can_hand_over = earlier.engine is not None and not earlier.engine.asynchronous
+            is_successor = can_hand_over and training.replica.optimizer in self._late
+            is_next_stage = has_all and (has_unfrozen or is_successor) and training.engine is None
             if not earlier.finished and (has_same_optimizer or is_next_stage):
                 training.replace(earlier)
                 del self._by_parameters[earlier_shared]

@@ -14,6 +14,7 @@ from ..context._context import Context
 from ..context._findings import Rule, listed
 from ..exchanging._roll_call import Range
 from ..model._replica import Replica
+from ..model._schedulers import follow_only_a_score, schedulers_of
 
 _SUMS = 4  # A message has a fixed length, so further parameter groups share these sums.
 _ROUNDING = 1e-9
@@ -31,6 +32,7 @@ class Rates:
         self._step = 0
         self._skips = 0
         self._highest = 0.0
+        self._may_shift: bool | None = None  # whether a skip can shift the schedule
 
     def note_step(
         self, replica: Replica, step: int, skips_alone: bool, waits: bool = False
@@ -38,7 +40,10 @@ class Rates:
         """A rate on a GPU counts only if the call `waits` for it."""
         rates = replica.host_rates(waits)
         self._step = step
-        self._skips += skips_alone
+        if skips_alone and self._may_shift is None:
+            self._may_shift = not follow_only_a_score(schedulers_of(replica.optimizer))
+        if skips_alone and self._may_shift:
+            self._skips += 1
         self._highest = max(self._highest, sum(rates))
         for index, (group, rate) in enumerate(zip(replica.optimizer.param_groups, rates)):
             first = next(filter(replica.has, group["params"]), None)

@@ -14,11 +14,11 @@ from ..context._context import Context
 from ..context._findings import Rule
 from ._fixed import DIGEST_BYTES, FixedTensors
 from ._model import NO_INPUTS, Model
-from ._rates import Point, Reference
+from ._rates import NO_CHECKSUM, Point, Reference
 
 # The site's other ranks hear from rank 0 this often, so that their collectives do not time out.
 _WAIT_S = 5.0
-_NOTE = struct.Struct(f"<IIIf{DIGEST_BYTES}sIdi")
+_NOTE = struct.Struct(f"<IIIfH{DIGEST_BYTES}sIdi")
 
 
 class Note(NamedTuple):
@@ -28,6 +28,7 @@ class Note(NamedTuple):
     inputs: int  # the checksum of the first inputs of its process, or NO_INPUTS
     missed: int  # the steps that the job has made without its script
     initial_rate: float  # the learning rate on which its schedule is based, or 0
+    rates: int  # the checksum of the round's learning rates, or NO_CHECKSUM
     fixed: bytes  # the digest of the tensors that are not exchanged
     furthest: Point
 
@@ -36,8 +37,17 @@ class Note(NamedTuple):
 
 
 def _unpacked(data: bytes) -> Note:
-    steps, inputs, missed, initial_rate, fixed, *furthest = _NOTE.unpack_from(data)
-    return Note(steps, inputs, missed, initial_rate, fixed, Point(*furthest))
+    steps, inputs, missed, initial_rate, rates, fixed, *furthest = _NOTE.unpack_from(data)
+    return Note(steps, inputs, missed, initial_rate, rates, fixed, Point(*furthest))
+
+
+def _site_with_other_rates(own: Note, notes: dict[int, Note]) -> int:
+    """Return a site that has made the same round at other learning rates, or -1."""
+    for site, note in notes.items():
+        is_same_round = (note.steps, note.missed) == (own.steps, own.missed)
+        if is_same_round and NO_CHECKSUM not in (note.rates, own.rates) and note.rates != own.rates:
+            return site
+    return -1
 
 
 class News(NamedTuple):
@@ -51,6 +61,7 @@ class News(NamedTuple):
     keeps_gradient: bool = False  # The parameters are those at which the script has made its pass.
     nearest: int = 0  # the living site whose script is nearest to the end of its loop
     most_steps: int = 0  # those of that script
+    site_with_other_rates: int = -1
     furthest: Point = Point()
     reference: Reference = Reference()
 
@@ -186,6 +197,7 @@ class Envoy:
             keeps_gradient=keeps_gradient,
             nearest=nearest,
             most_steps=living[nearest].steps,
+            site_with_other_rates=_site_with_other_rates(own, living),
             furthest=max(note.furthest for note in (own, *notes.values())),
             reference=self._reference_among(living, has_joined=round_.donor >= 0),
         )

@@ -16,7 +16,7 @@ from ..model._replica import Replica, checksum
 from ._model import Model
 
 _TOTAL_BYTES = 4
-_RUNS = 12
+_RUNS = 10
 DIGEST_BYTES = _TOTAL_BYTES + _RUNS
 
 

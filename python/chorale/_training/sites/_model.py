@@ -111,6 +111,16 @@ class Model:
         self._broadcast(tensor)
         return tensor.tolist()
 
+    def ranks_differ(self, number: int) -> bool:
+        """This is collective."""
+        if site_size() == 1:
+            return False
+        extremes = torch.tensor([number, -number], device=self._replica.device)
+        work = dist.all_reduce(extremes, dist.ReduceOp.MAX, group=self._group, async_op=True)
+        work.wait()
+        self._works.append(work)
+        return bool(extremes.sum() != 0)
+
     def broadcast(self) -> None:
         """Give all ranks the model of rank 0. This is collective."""
         if site_size() == 1:

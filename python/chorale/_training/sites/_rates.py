@@ -9,6 +9,7 @@ A slow site is behind in its schedule too. Three rules apply:
   has heard of such a point, it uses the rate 0.
 - In every round, a site compares the rates that it has applied with those of a reference site. A
   difference is reported. If the site's scheduler was advanced, the site then borrows its rate too.
+  The ranks of a site, and sites whose schedules follow a score, compare a checksum of the rates.
 
 The first optimizer's rate stands for the site. Further optimizers borrow by the same factor.
 """
@@ -18,7 +19,9 @@ from __future__ import annotations
 import collections
 import contextlib
 import copy
+import itertools
 import math
+import zlib
 from typing import Any, Callable, Iterator, NamedTuple
 
 from torch.optim import Optimizer
@@ -27,6 +30,8 @@ from ..model._replica import optimized
 from ._schedulers import NO_SCHEDULER, Schedule
 
 _LEAST_COUNTS_PER_STEP = 0.9  # A script may omit the scheduler's step after an overflow.
+NO_CHECKSUM = 0
+_CHECKSUMS = 0xFFFF
 _KEPT_RATES = 1 << 14  # steps
 # Such omissions also shift the sites' schedules against each other, so a comparison is rough.
 _COMPARED_STEPS = 2  # on either side
@@ -118,6 +123,16 @@ class Rates:
         if self.borrows() or not self._own_steps:
             return self.furthest
         return self._own_steps[-1].point()
+
+    def checksum(self) -> int:
+        """Return 16 bits for the script's own rates in the present round, and never NO_CHECKSUM."""
+        steps = itertools.islice(reversed(self._own_steps), max(0, len(self._round) - 1))
+        rates = [each.point().rate for each in steps]
+        return 1 + zlib.crc32(repr(rates).encode()) % _CHECKSUMS
+
+    def checksum_for_sites(self) -> int:
+        is_comparable = self._schedules[0].follows_score and bool(self._round)
+        return self.checksum() if is_comparable and not self.borrows() else NO_CHECKSUM
 
     # ---- steps ----
 

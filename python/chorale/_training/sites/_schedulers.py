@@ -1,45 +1,27 @@
-"""Finds the scheduler of an optimizer, and advances it at the pace at which the script steps it."""
+"""Advances the scheduler of an optimizer at the pace at which the script steps it."""
 
 from __future__ import annotations
 
-import gc
 import warnings
 from typing import Any, Callable
 
-from torch.optim import Optimizer, lr_scheduler
+from torch.optim import Optimizer
 
 from ... import _patches
+from ..model._schedulers import follow_only_a_score, schedulers_of
 
 NO_SCHEDULER = -2  # A scheduler's count begins at -1.
 
 
-def _groups_of(scheduler: Any) -> Any:
-    return getattr(getattr(scheduler, "optimizer", None), "param_groups", None)
-
-
-def _scheduler_of(optimizer: Optimizer) -> Any:
-    """Return the scheduler that the script steps, if there is one that can step without a score.
-
-    An optimizer does not refer to its schedulers. A scheduler's own optimizer can be a wrapper with
-    the same parameter groups, as under Accelerate.
-    """
-    kinds = (lr_scheduler.StepLR.__base__, lr_scheduler.ReduceLROnPlateau)
-    # isinstance() would run the code of proxy objects.
-    found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
-    schedulers = [each for each in found if _groups_of(each) is optimizer.param_groups]
-    parts = {id(part) for each in schedulers for part in getattr(each, "_schedulers", ())}
-    outermost = [each for each in schedulers if id(each) not in parts]
-    if len(outermost) != 1 or isinstance(outermost[0], lr_scheduler.ReduceLROnPlateau):
-        return None
-    return outermost[0] if hasattr(outermost[0], "last_epoch") else None
-
-
 class Schedule:
-    """One optimizer, and its scheduler if it has one."""
+    """One optimizer, and its scheduler if it has exactly one, which steps without a score."""
 
     def __init__(self, optimizer: Optimizer) -> None:
         self.optimizer = optimizer
-        self.scheduler = _scheduler_of(optimizer)
+        found = schedulers_of(optimizer)
+        self.follows_score = follow_only_a_score(found)
+        counts = len(found) == 1 and not self.follows_score and hasattr(found[0], "last_epoch")
+        self.scheduler: Any = found[0] if counts else None
         self.pace = 0  # the scheduler's counts in the last step; Accelerate counts once per rank
         self._last_count = self.count()
 

@@ -203,6 +203,7 @@ class Site:
             inputs=self._first_pass.inputs,
             missed=max(0, self._job_steps - self._steps),
             initial_rate=self._rates.initial_rate,
+            rates=self._rates.checksum_for_sites(),
             fixed=fixed.digest(),
             furthest=self._rates.latest_point(),
         )
@@ -251,6 +252,7 @@ class Site:
         self._job_steps = news.step
         self._job = news.job
         self._rounds = news.rounds
+        self._check_rates_of_round(news)
         if news.steps == 0:
             self._end_job(news)
             return
@@ -259,6 +261,19 @@ class Site:
         )
         if not self._rates.is_lost:
             self._warn_if_rate_is_held(news)
+
+    def _check_rates_of_round(self, news: News) -> None:
+        """This is collective."""
+        if self._model.ranks_differ(self._rates.checksum()):
+            self._report_rate(
+                "the learning rates of this site's ranks differ: use the same schedule on all, "
+                "and give a scheduler only a loss that is averaged over the ranks"
+            )
+        elif news.site_with_other_rates >= 0:
+            self._report_rate(
+                f"the learning rates differ from those of site {news.site_with_other_rates}, "
+                "because each site's scheduler follows its own score: use a schedule by steps"
+            )
 
     def _report_rate(self, text: str) -> None:
         name = self.replica.name(self.replica.trained[0])
