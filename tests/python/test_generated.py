@@ -51,6 +51,9 @@ class Sample(unittest.TestCase):
         case = case_with("add_param_group", "replace_optimizer", route="launch", method="diloco")
         self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
 
+    def test_a_resume_is_exact_although_the_optimizer_lacks_a_frozen_layer(self):
+        self.assertEqual(judge.judge(PRODUCT, cases.draw(30376)).verdict, judge.RIGHT)
+
 
 class Judge(unittest.TestCase):
     """These scripts use plain DDP, so their verdicts do not depend on chorale."""

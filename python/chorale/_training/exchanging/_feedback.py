@@ -82,6 +82,7 @@ class Feedback:
         # Every other format always sends a value that is not finite.
         self._may_hide_overflow = self._format == "random-k"
         self._may_skip_copies = model.find_unused_parameters and not model.gradient_as_bucket_view
+        self._rebuilds_buckets = model.static_graph or not model.find_unused_parameters
         self._versions: dict[int, int] = {}  # of the gradients, when they were sent in this pass
         self._latest: dict[int, Tensor] = {}  # No tensor changes once it is in here.
         self._applied: dict[int, Tensor] = {}  # as of the last update
@@ -171,7 +172,8 @@ class Feedback:
         places = [(each.bucket, each.position) for each in residuals]
         has_lost = any(each.values is None for each in taken.values())
         losses, layouts = _host.gather(self._group, has_lost, zlib.crc32(repr(places).encode()))
-        self._regroups = not _host.differ(layouts) and any(each.calls for each in residuals)
+        knows_buckets = not _host.differ(layouts) and any(each.calls for each in residuals)
+        self._regroups = knows_buckets and self._rebuilds_buckets
         if self._regroups:
             self._places = dict(zip(self.parameters, places))
         if any(losses) and self._group.rank == 0:
