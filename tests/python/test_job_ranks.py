@@ -169,7 +169,7 @@ class Sources(unittest.TestCase):
         "in_process/ensemble.c",
         "in_process/joint.c",
         "live/matchmaker.c",
-        "live/outlet_",
+        "live/sender_",
         "exchange/timeline.c",
         "transport/node_links.c",
         "transport/solo.c",
