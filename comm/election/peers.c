@@ -92,9 +92,11 @@ void peers_guess_culprit(struct election *election, int failures)
             return;
         newcomers |= election->peer[site].admissions > 0 ? set_of(site) : 0;
     }
-    if (failures == FAILURES_SUSPECT && newcomers != 0) {
+    const bool is_first_guess = failures == FAILURES_SUSPECT;
+    const bool have_all_sat_out = failures > FAILURES_SUSPECT + 2 * sites; /* Admissions also count as failures. */
+    if (is_first_guess && newcomers != 0) {
         replace_guess(election, newcomers);
-    } else if (failures > FAILURES_SUSPECT + 2 * sites) {
+    } else if (have_all_sat_out) {
         election->own->suspects[SUSPECT_DATA_PORT] |= set_of(leader);
     } else {
         const bool leads = leader == election->request->site;

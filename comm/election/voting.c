@@ -121,7 +121,7 @@ site_set voting_other_generation(const struct election *election, bool needs_pro
 }
 
 /* Whether a quorum is in a generation. A single site can still seem to be in one that has ended. */
-static bool others_try(const struct election *election)
+static bool others_have_generation(const struct election *election)
 {
     struct site_graph graph;
     site_set members = 0;
@@ -136,7 +136,8 @@ static bool others_try(const struct election *election)
 static void reconsider_suspicions(struct election *election)
 {
     peers_end_sitting_out(election);
-    if (election->own->members != 0 || (election->sits_out && others_try(election)))
+    const bool lets_others_try = election->sits_out && others_have_generation(election);
+    if (election->own->members != 0 || lets_others_try)
         election->had_quorum_s = election->now_s;
     if (election->now_s - election->had_quorum_s > PARDON_S || voting_other_generation(election, true) != 0)
         peers_pardon(election);
