@@ -42,10 +42,14 @@ class Sample(unittest.TestCase):
                 self.assertIn(judgement.verdict, judge.PASSING, f"{judgement}\n{judgement.output}")
 
     def test_different_rates_are_named_after_overflows_and_on_sites(self):
-        for seed in 20131, 30064, 30255, 30312:
+        for seed in 20131, 30064, 30255, 30312, 40001:
             with self.subTest(seed):
                 judgement = judge.judge(PRODUCT, judge.for_this_torch(cases.draw(seed)))
                 self.assertEqual(judgement[:2], (judge.WARNED, messages.RATES))
+
+    def test_rates_that_differ_only_in_the_last_steps_of_ddp_are_named(self):
+        judgement = judge.judge(PRODUCT, cases.draw(40099))
+        self.assertEqual(judgement[:2], (judge.WARNED, messages.RATES))
 
     def test_a_new_optimizer_with_more_parameters_keeps_the_methods_state(self):
         case = case_with("add_param_group", "replace_optimizer", route="launch", method="diloco")

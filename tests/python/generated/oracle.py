@@ -161,6 +161,8 @@ class Worker:
                 self._average_buffers(model)
 
     def _average_buffers(self, model):
+        if self.case.route == "sites":  # As in DDP, rank 0's buffers stand for the whole site.
+            self.ddp_group.broadcast(model.buffers())
         for buffer in model.buffers():
             if buffer.is_floating_point():
                 buffer.copy_(self.peers.mean("buffer", buffer))

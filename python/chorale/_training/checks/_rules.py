@@ -7,8 +7,10 @@ and also wait for the audit. For any others it runs in the background, and is ju
 from __future__ import annotations
 
 import functools
+import multiprocessing.util
 from typing import Sequence
 
+from ..._bindings import _exit
 from ..context._context import Context
 from ..engines._engines import Engine
 from ..exchanging._roll_call import Range, RollCall
@@ -21,6 +23,7 @@ from ._undoing import Undoing
 
 _LONGEST_INTERVAL = 64  # Audits come after steps 1, 2, 4 and so on, and then at this interval.
 _FIRST_BACKGROUND_AUDIT = 16  # a step
+_EXIT_PRIORITY = 101  # The last audit follows the final acts, and precedes the closing of groups.
 
 
 def is_power_of_two(number: int) -> bool:
@@ -43,12 +46,20 @@ class PassAudits:
         """This is collective."""
         earlier_passes = self._roll_call.step
         self._roll_call.step += 1
-        if earlier_passes == 0 or not is_audit_due(earlier_passes):
+        if earlier_passes == 0:
+            multiprocessing.util.Finalize(None, self._at_exit, exitpriority=_EXIT_PRIORITY)
+            return
+        if not is_audit_due(earlier_passes):
             return
         suspects = [local(p) for each, _ in self._context.findings.suspicions for p in each]
         with self._context.record.waiting():
             own = checksum(*(sample_one(each) for each in suspects if has_memory(each)))
             self._roll_call.announce([own, *self.rates.numbers()], self._judge)()
+
+    def _at_exit(self) -> None:
+        """Compare the rates of the steps since the last audit."""
+        if not _exit.closer()._cause():
+            self._roll_call.end_without_waiting([0, *self.rates.numbers()], self._judge)
 
     def _judge(self, ranges: Sequence[Range]) -> None:
         suspects, *rates = ranges

@@ -15,6 +15,7 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
+from ... import Mismatch
 from ..._bindings import _library, _programs, _traffic
 from ..._common import spec as specs
 from ..context import _host, _record
@@ -82,6 +83,13 @@ class BucketHook:
 
     def __call__(self, divisor: Callable[[int], int], bucket: dist.GradBucket) -> Any:
         """Return the bucket's future. The hook's state is Slot.divisor()."""
+        try:
+            return self._average(divisor, bucket)
+        except Mismatch as error:
+            message = f"{error}: give all workers the same number of batches, or use DDP's join()"
+            raise Mismatch(message, error.status) from None
+
+    def _average(self, divisor: Callable[[int], int], bucket: dist.GradBucket) -> Any:
         is_last = bucket.is_last()
         hook = self._claim.hook
         if hook is not None:

@@ -11,7 +11,8 @@ A slow site is behind in its schedule too. Three rules apply:
   difference is reported. If the site's scheduler was advanced, the site then borrows its rate too.
   The ranks of a site, and sites whose schedules follow a score, compare a checksum of the rates.
 
-The first optimizer's rate stands for the site. Further optimizers borrow by the same factor.
+Except in that checksum, the first optimizer's rate stands for the site. Further optimizers borrow
+by the same factor.
 """
 
 from __future__ import annotations
@@ -19,10 +20,9 @@ from __future__ import annotations
 import collections
 import contextlib
 import copy
-import itertools
 import math
 import zlib
-from typing import Any, Callable, Iterator, NamedTuple
+from typing import AbstractSet, Any, Callable, Iterator, NamedTuple
 
 from torch.optim import Optimizer
 
@@ -67,6 +67,19 @@ class _Step(NamedTuple):
         return Point(self.position, max(float(rate or 0) for rate in self.rates), self.last_epoch)
 
 
+class _Update(NamedTuple):
+    """The script's own rates in one optimizer's step(), for the groups that the sites exchange."""
+
+    rates: list[Any]
+    follows_score: bool
+
+
+def _checksum(updates: list[_Update]) -> int:
+    """The result is never NO_CHECKSUM."""
+    rates = [float(rate or 0) for each in updates for rate in each.rates]
+    return 1 + zlib.crc32(repr(rates).encode()) % _CHECKSUMS
+
+
 class Rates:
     """The site's schedule. It is at `position`, which can be ahead of the script's loop.
 
@@ -88,6 +101,7 @@ class Rates:
         self._present = self._step_at(position + 1)  # as at the beginning of the step
         self._own_steps: collections.deque[_Step] = collections.deque(maxlen=_KEPT_RATES)
         self._round = range(0)  # the positions from its beginning to its end
+        self._updates: list[_Update] = []  # of that round
         self._reference = Reference()
         self._is_corrected = False  # The site's own schedule has turned out to be wrong.
 
@@ -125,14 +139,12 @@ class Rates:
         return self._own_steps[-1].point()
 
     def checksum(self) -> int:
-        """Return 16 bits for the script's own rates in the present round, and never NO_CHECKSUM."""
-        steps = itertools.islice(reversed(self._own_steps), max(0, len(self._round) - 1))
-        rates = [each.point().rate for each in steps]
-        return 1 + zlib.crc32(repr(rates).encode()) % _CHECKSUMS
+        """Return 16 bits for the rates of all optimizers in the present round."""
+        return _checksum(self._updates)
 
     def checksum_for_sites(self) -> int:
-        is_comparable = self._schedules[0].follows_score and bool(self._round)
-        return self.checksum() if is_comparable and not self.borrows() else NO_CHECKSUM
+        comparable = [each for each in self._updates if each.follows_score]
+        return _checksum(comparable) if comparable and not self.borrows() else NO_CHECKSUM
 
     # ---- steps ----
 
@@ -144,6 +156,13 @@ class Rates:
             self._must_advance = False
             self._advance_to(job_steps)
         self._present = self._step_at(self.position + 1)
+
+    def note_update(self, optimizer: Optimizer, shared: AbstractSet[int]) -> None:
+        """`shared` has the id() of each exchanged parameter. A skipped update counts too."""
+        groups = [g for g in optimizer.param_groups if not shared.isdisjoint(map(id, g["params"]))]
+        rates = [copy.deepcopy(group.get("lr")) for group in groups]
+        follows_score = any(s.follows_score for s in self._schedules if s.optimizer is optimizer)
+        self._updates.append(_Update(rates, follows_score))
 
     def note_step(self) -> None:
         self.position += 1
@@ -170,6 +189,7 @@ class Rates:
     ) -> None:
         """No point is known if all other sites have just joined too, and have reported none."""
         self._round = range(step, step + steps + 1)
+        self._updates = []
         self.furthest = furthest
         self._reference = reference
         self._must_advance |= has_joined and self.position < step

@@ -152,6 +152,8 @@ class Site:
         """Return the result of the `update`, of which a skipped step has none."""
         if not self._updated:
             self._rates.begin_step(self._job_steps)
+        if self.is_training():
+            self._rates.note_update(optimizer, ids)
         result = None
         if update is not None and self.is_training():
             with self._rates.of_the_job(optimizer):
