@@ -53,12 +53,13 @@ static enum status create_shape(const struct meeting *meeting, struct shape **sh
     return (meeting->spares ? mixing_spared_mean : meetings_shape)(meeting->members, shape);
 }
 
-static enum status run_bucket(const struct meeting *meeting, struct collective_request request, float *vector)
+static enum status run_bucket(const struct meeting *meeting, struct collective_request request, const float *input,
+                              float *output)
 {
     struct exchange_call call = {0};
     struct collective_traffic traffic;
     TRY(create_shape(meeting, &call.shape));
-    const enum status status = exchange_call_run(meeting->comm, request, &call, vector, vector, meeting->lost);
+    const enum status status = exchange_call_run(meeting->comm, request, &call, input, output, meeting->lost);
     if (status >= 0 && meeting->bytes != NULL) {
         collective_traffic(call.collective, &traffic);
         *meeting->bytes += traffic.bytes_sent;
@@ -72,6 +73,7 @@ static enum status run_bucket(const struct meeting *meeting, struct collective_r
 enum status meeting_run(const struct meeting *meeting, float *vector)
 {
     struct collective_request request = meeting->request;
+    const float *input = meeting->input != NULL ? meeting->input : vector;
     enum status status = STATUS_OK;
     bool listed = false;
     for (int k = 0; k < meeting->members; k++)
@@ -81,7 +83,7 @@ enum status meeting_run(const struct meeting *meeting, float *vector)
     TRY(team_create(meeting->comm, meeting->member, meeting->members, &request.team));
     for (size_t b = 0; b < meeting->buckets && status >= 0; b++) {
         request.count = meeting->bucket[b].count;
-        status = run_bucket(meeting, request, vector + meeting->bucket[b].offset);
+        status = run_bucket(meeting, request, input + meeting->bucket[b].offset, vector + meeting->bucket[b].offset);
     }
     team_destroy(request.team);
     return status;

@@ -17,6 +17,7 @@ struct meeting {
     /* If this is set, its graph mixes the members' vectors in place of the mean. It has one worker for each member. */
     const struct method_plan *graph_plan;
     const struct act *exchange; /* the act for that plan */
+    const float *input; /* NULL, or the own values, which then stay as they are; not for copies or a single member */
     const struct bucket *bucket;
     size_t buckets;
     size_t *bytes;                    /* grows by the bytes sent; may be NULL */
@@ -27,7 +28,7 @@ struct meeting {
 /* Set the name, operator and members for an entry's mean, or for its copy from entry->source to those behind.
  * `member` must have room for all workers. Set `spares` and `graph_plan` first. */
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting);
-/* Exchange `vector` in place. Workers that are no members return at once. */
+/* Exchange `vector`, in place unless there is an `input`. Workers that are no members return at once. */
 enum status meeting_run(const struct meeting *meeting, float *vector) MUST_CHECK;
 
 #endif

@@ -88,7 +88,7 @@ static enum status mix_vector(const struct site_exchange *exchange, const struct
         meeting.graph_plan = method->graph_plan;
         meeting.exchange = act;
     }
-    site_method_save(method, act->vector);
+    meeting.input = site_method_save_by_swap(method, act->vector);
     return run(exchange, meeting, false, method->vector[act->vector], method->count);
 }
 

@@ -1,6 +1,7 @@
 /* site_method.c - see site_method.h. */
 #include "comm/library/sites/site_method.h"
 
+#include <assert.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -164,7 +165,7 @@ void site_method_fill_mailbox(struct site_method *method)
 }
 
 /* Separate sums let the compiler use vector instructions. */
-static double norm_of(const float *values, size_t count)
+static double sum_of_squares(const float *values, size_t count)
 {
     enum { LANES = 8 };
     double lane[LANES] = {0}, sum = 0;
@@ -176,18 +177,24 @@ static double norm_of(const float *values, size_t count)
         sum += (double)values[i] * values[i];
     for (size_t k = 0; k < LANES; k++)
         sum += lane[k];
-    return sqrt(sum);
+    return sum;
 }
 
 /* A meeting can change PARAMETERS during the round, so the mailbox gets the difference. */
 double site_method_hand_in(struct site_method *method, const float *model)
 {
+    enum { BLOCK = 4096 }; /* floats, which are still in the cache when they are squared */
     float *mailbox = method->vector[GRADIENT];
     const float *const terms[] = {model, mailbox};
+    double squares = 0;
+    for (size_t begin = 0; begin < method->count; begin += BLOCK) {
+        const size_t count = method->count - begin < BLOCK ? method->count - begin : BLOCK;
+        if (!combine_range(mailbox, 2, (const float[]){1, -1}, terms, begin, begin + count))
+            return NAN;
+        squares += sum_of_squares(mailbox + begin, count);
+    }
     memcpy(mailbox + method->count, model + method->count, statistics_bytes(method));
-    const bool is_finite = combine_range(mailbox, 2, (const float[]){1, -1}, terms, 0, method->count) &&
-                           all_finite(mailbox + method->count, method->statistics_count);
-    return is_finite ? norm_of(mailbox, method->count) : (double)NAN;
+    return all_finite(mailbox + method->count, method->statistics_count) ? sqrt(squares) : (double)NAN;
 }
 
 void site_method_discard_round(struct site_method *method)
@@ -246,6 +253,20 @@ void site_method_save(struct site_method *method, int vector)
 {
     if (method->former[vector] == NULL)
         save_in(method, vector, method->spare[method->spares_used++]);
+}
+
+const float *site_method_save_by_swap(struct site_method *method, int vector)
+{
+    float *values = method->vector[vector];
+    assert(vector != GRADIENT); /* The mailbox is longer than a spare, and the caller's thread knows its address. */
+    if (method->former[vector] != NULL)
+        return values;
+    float **spare = &method->spare[method->spares_used++];
+    pthread_mutex_lock(&method->lock);
+    method->vector[vector] = *spare;
+    method->former[vector] = *spare = values;
+    pthread_mutex_unlock(&method->lock);
+    return values;
 }
 
 /* A spare takes memory only once it is used. A vector that does not outlast a round is free now, and so can stand in. */

@@ -73,7 +73,9 @@ void site_method_discard_round(struct site_method *method); /* makes the mailbox
 enum status site_method_perform(struct site_method *method, const struct meetings_entry *entry) MUST_CHECK;
 
 void site_method_save(struct site_method *method, int vector); /* does nothing if it is saved already */
-/* The same for a site that is marked as failed, with less memory. After an undo, it can only join or restart. */
+/* The same without a copy. Returns the present values. The caller must then write the whole vector, which may have moved. */
+const float *site_method_save_by_swap(struct site_method *method, int vector);
+/* site_method_save() for a site that is marked as failed, with less memory. After an undo, it can only join or restart. */
 void site_method_save_for_join(struct site_method *method, int vector);
 void site_method_save_statistics(struct site_method *method);
 void site_method_commit(struct site_method *method); /* forgets the saved values */
