@@ -31,19 +31,41 @@ SET = f"ring{os.getpid()}"
 ONE = "chorale"
 AUTO = "chorale, `--connections=auto`"
 GLOO = "Gloo"
+TUNED_GLOO = "Gloo, tuned"
 MPICH = "MPICH"
-OPEN_MPI_LINKS = {"Open MPI": 1, "Open MPI, `btl_tcp_links` 4": 4}  # With 16, it stalls here.
-SYSTEMS = (ONE, AUTO, GLOO, MPICH, *OPEN_MPI_LINKS)
+TUNED_MPICH = "MPICH, tuned"
+OPEN_MPI = "Open MPI"
+TUNED_OPEN_MPI = "Open MPI, tuned"
+SYSTEMS = (ONE, AUTO, GLOO, TUNED_GLOO, MPICH, TUNED_MPICH, OPEN_MPI, TUNED_OPEN_MPI)
 
+GLOO_DEVICES = 16  # Gloo gives each call to the next device, which has connections of its own.
+MPICH_RING = [
+    "MPIR_CVAR_DEVICE_COLLECTIVES=none",
+    "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=nb",
+    "MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_ring",
+]
+OPEN_MPI_LINKS = 16  # Of 8, 16, 24 and 32, this has the least total time under the two limits.
+OPEN_MPI_TUNING = {
+    "coll_tuned_use_dynamic_rules": 1,
+    "coll_tuned_allreduce_algorithm": "ring",
+    "btl_tcp_links": OPEN_MPI_LINKS,
+    "pml_ob1_max_send_per_range": OPEN_MPI_LINKS,
+    "btl_tcp_flags": "send,inplace",  # With "put", one link carries nearly all data.
+}
+
+# Its argument is the number of concurrent calls among which it divides the vector.
 GLOO_WORKER = f"""
-import time, torch, torch.distributed as dist
+import sys, time, torch, torch.distributed as dist
 dist.init_process_group("gloo")
-vector = torch.zeros({BYTES // 4})
-dist.all_reduce(vector)
+parts = torch.zeros({BYTES // 4}).chunk(int(sys.argv[1]))
+def allreduce():
+    for work in [dist.all_reduce(part, async_op=True) for part in parts]:
+        work.wait()
+allreduce()
 dist.barrier()
 began = time.monotonic()
 for _ in range({CALLS}):
-    dist.all_reduce(vector)
+    allreduce()
 seconds = torch.tensor(time.monotonic() - began)
 dist.all_reduce(seconds)
 if dist.get_rank() == 0:
@@ -106,7 +128,7 @@ class LimitedRing(Experiment):
         finally:
             self.attempt(*hosts_command("down"))
 
-    def open_mpi(self, links: int) -> list[Any]:
+    def open_mpi(self, tuning: dict[str, Any]) -> list[Any]:
         """mpiexec runs on a further host, because only the agent applies the limit."""
         agent = self.out / "agent"
         write(agent, AGENT)
@@ -116,8 +138,8 @@ class LimitedRing(Experiment):
             "plm_rsh_no_tree_spawn": 1,
             "pml": "ob1",
             "btl": "tcp,self",
-            "btl_tcp_links": links,
             "mpi_yield_when_idle": 1,
+            **tuning,
         }
         words: list[Any] = ["nsenter", f"--net=/run/netns/chorale-{SET}-h{HOSTS + 1}"]
         words += ["mpiexec.openmpi", "--allow-run-as-root", "--bind-to", "none"]
@@ -127,14 +149,16 @@ class LimitedRing(Experiment):
 
     def milliseconds(self, system: str) -> float:
         launcher = [*hosts_command("run", "--workers=" + "1," * HOSTS + "0"), "--"]
-        if system == GLOO:
-            worker = [self.python("torch"), "-c", GLOO_WORKER]
-            return float(self.output(*launcher, *worker, GLOO_SOCKET_IFNAME="eth0"))
-        if system == MPICH:
-            launcher = [*FIRST_OBJECT, "env", *MPICH_OVER_TCP, "mpiexec.mpich", "-n", HOSTS]
+        if system in (GLOO, TUNED_GLOO):
+            devices = ["eth0"] * (GLOO_DEVICES if system == TUNED_GLOO else 1)
+            worker = [self.python("torch"), "-c", GLOO_WORKER, len(devices)]
+            return float(self.output(*launcher, *worker, GLOO_SOCKET_IFNAME=",".join(devices)))
+        if system in (MPICH, TUNED_MPICH):
+            variables = MPICH_OVER_TCP + (MPICH_RING if system == TUNED_MPICH else [])
+            launcher = [*FIRST_OBJECT, "env", *variables, "mpiexec.mpich", "-n", HOSTS]
             launcher += on_host_of("PMI_RANK")
-        elif system in OPEN_MPI_LINKS:
-            launcher = self.open_mpi(OPEN_MPI_LINKS[system])
+        elif system in (OPEN_MPI, TUNED_OPEN_MPI):
+            launcher = self.open_mpi(OPEN_MPI_TUNING if system == TUNED_OPEN_MPI else {})
         method = "ring" if system in (ONE, AUTO) else "mpi"
         words = [f"--allreduce={method}", f"--connections={'auto' if system == AUTO else 1}"]
         (row,) = json.loads(self.output(*launcher, self.program, *BENCH, *words))["rows"]

@@ -32,7 +32,7 @@ class LongLink(Experiment):
     options = (
         Option("rounds", "3", "repetitions", whole(1)),
         Option("megabytes", "1000", "size of the model", whole(1)),
-        Option("connections", "8", "of chorale and of plain TCP", whole(1, 16)),
+        Option("connections", "8", "between the two sites", whole(1, 16)),
     )
     kind = "Emulated"
 
@@ -44,15 +44,14 @@ class LongLink(Experiment):
             yield {"round": number, "system": system}
 
     def measure(self, round: int, system: str) -> Row:
-        is_torchft = system == "torchft"
-        connections = 1 if is_torchft else self.args.connections
+        connections = self.args.connections
         link = [f"--rate={LINK_MBIT}mbit", f"--round-trip={ROUND_TRIP_MS}ms"]
-        python = self.torchft if is_torchft else sys.executable
+        python = self.torchft if system == "torchft" else sys.executable
         site = [python, SITE, system, self.args.megabytes * 10**6, connections]
         printed = self.output(
             *["bash", HOSTS_SCRIPT, "once", 2, *link, "--", *site],
             CHORALE=self.program,
-            GLOO_SOCKET_IFNAME="eth0",
+            GLOO_SOCKET_IFNAME=",".join(["eth0"] * connections),
             OMP_NUM_THREADS=1,
         )
         seconds = float(printed.split()[-1])

@@ -23,6 +23,7 @@ from chorale.lab import site_hosts
 TIMEOUT_S = 900
 FLOAT_BYTES = 4
 FIRST_PORT = 29510
+TENSORS = 64  # torchft makes one call for each, and Gloo runs two calls at a time per connection.
 
 Exchange = Callable[[], Any]
 
@@ -89,7 +90,7 @@ def torchft_diloco(rank: int, size: int) -> Exchange:
     servers.append(torch.distributed.TCPStore("localhost", FIRST_PORT + 1, is_master=True))
     if rank == 0:
         servers.append(LighthouseServer(f"[::]:{FIRST_PORT}", 2))
-    model = torch.nn.ParameterList([torch.ones(size // FLOAT_BYTES)])
+    model = torch.nn.ParameterList(torch.ones(size // FLOAT_BYTES).chunk(TENSORS))
     inner = torch.optim.SGD(model.parameters(), lr=0.1)
     outer = torch.optim.SGD(model.parameters(), lr=0.7, momentum=0.9, nesterov=True)
     manager = Manager(
