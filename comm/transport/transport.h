@@ -34,6 +34,7 @@ struct transfer {
     /* Set by the caller: a send may take any of this many connections to its peer; 0 counts as 1. With more than one,
      * it can overtake other messages, and its receive must accept TRANSPORT_ANY. */
     unsigned connections;
+    unsigned *backlog; /* private to the transport */
 };
 
 struct transport;

@@ -148,26 +148,42 @@ static ssize_t send_on(struct fabric *fabric, unsigned connection, int peer, uin
     return rc;
 }
 
-/* Take the connection that has carried the fewest bytes. A post fails with FI_EAGAIN until its connection is
- * established, so trying all such connections opens them at the same time. */
+static bool is_less_used(const struct fabric_link *link, unsigned one, unsigned other)
+{
+    if (link->backlog[one] != link->backlog[other])
+        return link->backlog[one] < link->backlog[other];
+    return link->lead[one] < link->lead[other];
+}
+
+/* A connection that was passed over for its backlog does not have to catch up later. */
+static void note_spread_send(struct fabric_link *link, unsigned taken, struct transfer *transfer)
+{
+    const uint64_t level = link->lead[taken];
+    for (unsigned k = 0; k < transfer->connections; k++)
+        link->lead[k] = link->lead[k] > level ? link->lead[k] - level : 0;
+    link->lead[taken] = transfer->bytes;
+    link->backlog[taken]++;
+    transfer->backlog = &link->backlog[taken];
+}
+
+/* The connections carry equal shares, except that one with a full socket must not hold up the others. A post fails with
+ * FI_EAGAIN until its connection is established, so trying all of the least used ones opens them at the same time. */
 static ssize_t send_on_least_used(struct fabric *fabric, int peer, uint64_t tag, const void *data,
                                   struct transfer *transfer)
 {
-    uint64_t *lead = fabric->links[peer].lead;
+    struct fabric_link *link = &fabric->links[peer];
     const unsigned count = transfer->connections;
-    uint64_t least = UINT64_MAX;
+    unsigned least = 0;
     ssize_t rc = -FI_EAGAIN;
     assert(count <= fabric->transport.connections);
-    for (unsigned k = 0; k < count; k++)
-        least = lead[k] < least ? lead[k] : least;
-    for (unsigned k = 0; k < count; k++)
-        lead[k] -= least;
-    for (unsigned k = 0; k < count && rc == -FI_EAGAIN; k++) {
-        if (lead[k] > 0)
+    for (unsigned k = 1; k < count; k++)
+        least = is_less_used(link, k, least) ? k : least;
+    for (unsigned k = least; k < count && rc == -FI_EAGAIN; k++) {
+        if (is_less_used(link, least, k))
             continue;
         rc = send_on(fabric, k, peer, tag, data, transfer);
         if (rc == 0)
-            lead[k] = transfer->bytes;
+            note_spread_send(link, k, transfer);
     }
     return rc;
 }
@@ -180,6 +196,7 @@ static enum status fabric_send(struct transport *transport, int peer, uint64_t t
     if (peer == TRANSPORT_ANY)
         return fail(STATUS_USAGE, "%s: a send needs one peer as its destination, not TRANSPORT_ANY", fabric->name);
     transfer->bytes = bytes; /* libfabric does not report the length when a send completes */
+    transfer->backlog = NULL;
     if (transport->connections > 1 && transfer->connections > 1)
         return posted(fabric, send_on_least_used(fabric, peer, tag, data, transfer), "send to", peer);
     const ssize_t rc = send_on(fabric, 0, peer, tag, data, transfer);
@@ -193,6 +210,7 @@ static enum status fabric_receive(struct transport *transport, int peer, uint64_
 {
     struct fabric *fabric = (struct fabric *)transport;
     TRY(check_post(fabric, peer, tag | ignore, bytes));
+    transfer->backlog = NULL;
     fi_addr_t from = peer == TRANSPORT_ANY ? FI_ADDR_UNSPEC : fabric->peers[peer];
     return posted(fabric, fi_trecv(fabric->endpoint[0], data, bytes, NULL, from, tag, ignore, transfer), "receive from",
                   peer);
@@ -204,6 +222,8 @@ static struct transfer *completed(const struct fabric *fabric, const struct fi_c
     transfer->status = STATUS_OK;
     if (entry->flags & FI_RECV)
         transfer->bytes = entry->len;
+    else if (transfer->backlog != NULL)
+        --*transfer->backlog;
     return transfer;
 }
 

@@ -144,8 +144,9 @@ struct fabric_end {
 
 /* The TCP connections to one peer. */
 struct fabric_link {
-    uint64_t lead[CONNECTIONS_MOST]; /* the bytes by which each is ahead of the least used one */
-    uint32_t used;                   /* a bit for each that has taken a message */
+    uint64_t lead[CONNECTIONS_MOST];    /* the bytes by which each is ahead of the least used one */
+    unsigned backlog[CONNECTIONS_MOST]; /* the spread sends that have not completed */
+    uint32_t used;                      /* a bit for each that has taken a message */
 };
 
 struct fabric {
