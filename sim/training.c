@@ -216,7 +216,8 @@ enum status training_cut(const struct sim_train_request *request, bool library, 
     const struct profile *profile = request->profile;
     const size_t most = request->tensors > 0 ? request->tensors : profile->layers, bytes = request->bucket;
     size_t *tensor, tensors = 0;
-    if (most == 0)
+    const bool needs_split = most == 1 && profile->layers == 0 && fragments > 1;
+    if (most == 0 || needs_split)
         return buckets_cut_anywhere(profile->parameters, bytes, fragments, buckets, count);
     TRY(NEW(tensor, most));
     for (size_t i = 0; i < most; i++) {

@@ -51,6 +51,10 @@ enum status workload_read(const struct option_values *options, bool tensors, str
     /* Buckets of equal size let the simulator reuse most of its work, so they are the default without layers. */
     else if (name != NULL && (tensors || profile->layers > 0 || option_flag(options, "whole-tensors")))
         TRY(tensors_read(path, &workload->tensors));
+    /* chorale train replays a model that it does not know, and that has no layers, as one tensor. */
+    struct tensors *read = &workload->tensors;
+    if (read->size != NULL && read->count == 0 && profile->layers == 0 && option_flag(options, "whole-tensors"))
+        read->size[read->count++] = read->parameters;
     return STATUS_OK;
 }
 
