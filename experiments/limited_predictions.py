@@ -19,10 +19,11 @@ from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, write
 
 METHODS = ("ring", "halving-doubling", "hierarchical", "double-buffered", "gossip")
+LAYERS = [f"layer part{number} parameters=125000 work=1\n" for number in range(12)]
 PROFILE = """model probe parameters=1500000
 device cpu
 step fixed=120ms per_image=0ms backward=0.667
-"""
+""" + "".join(LAYERS)
 EXCHANGE = ["--bucket=4M", "--segment=128K", "--batch=1"]
 RUN = "--steps=7 --timing-skip=3 --threads=1 --eval=never --checkpoint=never --json".split()
 
@@ -74,7 +75,7 @@ def winners_loss(rows: Rows) -> float:
 class LimitedPredictions(Experiment):
     options = (
         Option("networks", "6", "number of networks", whole(1)),
-        Option("seed", "1", "seed of the first network", whole(0)),
+        Option("seed", "7", "seed of the first network; 1 to 6 are development data", whole(0)),
     )
     kind = "Emulated"
 
@@ -92,7 +93,7 @@ class LimitedPredictions(Experiment):
         platform = self.out / f"platform-{seed}.txt"
         write(profile, PROFILE)
         self.output(*network.command(self.program, ["calibrate", f"--out={platform}"]))
-        simulation = [f"--platform={platform}", f"--profile={profile}", "--whole-tensors"]
+        simulation = [f"--platform={platform}", f"--profile={profile}"]
         simulation.append(f"--nodes={network.hosts}x{network.per_host}")
         for connections in 1, network.several:
             for method in METHODS:

@@ -502,7 +502,7 @@ static enum status fail_deadlock(const struct engine *engine)
 static enum status engine_create(struct engine *engine)
 {
     TRY(NEW_IN(&engine->region, engine->worker, (size_t)engine->shape->workers));
-    TRY(flows_init(&engine->flows, &engine->exchange->limits, engine->shape->workers));
+    TRY(flows_init(&engine->flows, &engine->exchange->limits, engine->exchange->concurrency, engine->shape->workers));
     engine->free_s = engine->request->port_free_s;
     if (engine->free_s == NULL)
         TRY(NEW_IN(&engine->region, engine->free_s, sim_resources(engine->platform, engine->exchange->layout)));

@@ -1,6 +1,8 @@
 /* flows.c - see flows.h. */
 #include "sim/flows.h"
 
+#include <math.h>
+
 #include "sim/route.h"
 
 #define SMALL_BYTES 65536 /* the eager limit of the TCP transport */
@@ -10,9 +12,14 @@ struct flow_ends {
     double drained_s;
 };
 
-enum status flows_init(struct flows *flows, const struct limits *limits, int period)
+enum status flows_init(struct flows *flows, const struct limits *limits, double concurrency, int period)
 {
     *flows = (struct flows){.are_limited = limits_any(limits), .limits = *limits, .period = period};
+    if (limits->connections > 0) {
+        const double joined = ceil(limits->connections / fmax(1, concurrency));
+        flows->limits.connections = (int)joined;
+        flows->joined_s_per_byte = limits->connection_s_per_byte * (joined / limits->connections);
+    }
     return flows->are_limited ? NEW_IN(&flows->memory, flows->worker, (size_t)period) : STATUS_OK;
 }
 
@@ -42,8 +49,10 @@ static enum status find_connections(struct flows *flows, int from, int to, doubl
     return STATUS_OK;
 }
 
-static double book_connection(const struct limits *limits, double *free_s, double bytes, double begin_s)
+static double book_connection(const struct flows *flows, double *free_s, double bytes, double begin_s)
 {
+    const struct limits *limits = &flows->limits;
+    const double s_per_byte = bytes > SMALL_BYTES ? flows->joined_s_per_byte : limits->connection_s_per_byte;
     double *taken = free_s;
     double previous_s = 0; /* the end of the pair's earlier segments */
     for (int k = 0; k < limits->connections; k++) {
@@ -51,7 +60,7 @@ static double book_connection(const struct limits *limits, double *free_s, doubl
         if (bytes > SMALL_BYTES && free_s[k] < *taken)
             taken = &free_s[k];
     }
-    return later(previous_s, occupy(taken, begin_s, bytes * limits->connection_s_per_byte));
+    return later(previous_s, occupy(taken, begin_s, bytes * s_per_byte));
 }
 
 enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s)
@@ -61,7 +70,7 @@ enum status flows_book(struct flows *flows, int from, int to, double bytes, doub
     if (flows->limits.connection_s_per_byte > 0) {
         double *free_s;
         TRY(find_connections(flows, from, to, &free_s));
-        *end_s = book_connection(&flows->limits, free_s, bytes, begin_s);
+        *end_s = book_connection(flows, free_s, bytes, begin_s);
     }
     if (flows->limits.adapter_s_per_byte > 0) {
         const double seconds = bytes * flows->limits.adapter_s_per_byte;

@@ -99,6 +99,7 @@ static enum status simulate(struct network *network, const struct act *act, stru
         outcome->before_s[i] = outcome->after_s[i] = network->free_s[i];
     request.port_free_s = outcome->after_s + network->workers;
     request.all_adapters = network->blocks && outcome->pattern.carrier->mixing == NULL;
+    request.concurrency = count > 0 ? (double)network->in_flight / (double)count : 1;
     request.out_of_place = outcome->pattern.out_of_place;
     TRY(plan_shape(network->plan, act, outcome->pattern.count, &shape));
     TRY_TO(done, traffic_check_exchange(network->plan, act, shape, request.wire));

@@ -19,7 +19,8 @@ struct network {
     /* An allreduce starts when the last worker's input is ready. Set this if inputs come at random times, because no
      * exchange would repeat otherwise. Exchanges over a graph are not affected. */
     bool aligns;
-    bool blocks; /* An allreduce holds all workers and ports, from the last start to the last end. */
+    bool blocks;      /* An allreduce holds all workers and ports, from the last start to the last end. */
+    size_t in_flight; /* the floats of all buckets that real workers can exchange at the same time, or 0 */
 
     /* The remaining fields are private. */
     struct region *region;

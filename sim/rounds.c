@@ -438,7 +438,7 @@ static enum status sweep_rounds(struct sweep *sweep)
     const size_t marks = exchange->params.aliased ? 0 : period * exchange->shape->chunks;
     TRY(NEW_IN(&sweep->region, sweep->worker, period + 1));
     TRY(NEW_IN(&sweep->region, sweep->port, ports));
-    TRY(flows_init(&sweep->flows, &exchange->limits, sweep->period));
+    TRY(flows_init(&sweep->flows, &exchange->limits, exchange->concurrency, sweep->period));
     if (marks > 0)
         TRY(NEW_IN(&sweep->region, sweep->written, marks));
     for (size_t i = 0; exchange->request->port_free_s != NULL && i < ports; i++)

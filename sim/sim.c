@@ -120,6 +120,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         .request = request,
         .platform = platform,
         .limits = platform->limits,
+        .concurrency = request->concurrency,
         .layout = request->layout != NULL ? request->layout : &own,
         .shape = shape,
         .params = params_of(request, count, size),

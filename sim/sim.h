@@ -41,8 +41,9 @@ struct sim_request {
     const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
     bool all_adapters;              /* A worker can use all adapters of its node, as NCCL's channels do. */
-    bool events_only;               /* never use the fast engine */
-    uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
+    double concurrency;     /* the bytes of all exchanges in flight over this one's; see flows.h. 0 counts as 1. */
+    bool events_only;       /* never use the fast engine */
+    uint64_t events_most;   /* the simulation is refused after so many events; 0 = no limit */
     const int *site_of;     /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
     const int *node_number; /* the platform's number of each node; NULL = the layout's. It needs `site_of`. */
     /* The times when the sim_resources() become free, which a simulation reads and advances. NULL = all are free. */

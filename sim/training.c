@@ -284,6 +284,8 @@ static enum status set_up(struct training *training)
     TRY(network_init(&training->network, &training->request->network, training->plan, region));
     training->network.aligns = training->request->inject != NULL && training->request->inject->vary > 0;
     training->network.blocks = training->request->as_library;
+    if (!training->request->as_library)
+        training->network.in_flight = training->request->profile->parameters / training->plan->facts.fragments;
     const struct agenda_request request = {
         .plan = training->plan, .bucket = training->bucket, .buckets = training->buckets};
     return agenda_create(&request, &training->agenda);

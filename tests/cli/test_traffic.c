@@ -75,9 +75,9 @@ Test(traffic, an_unknown_model_without_layers_is_one_whole_tensor)
 {
     program_write("own.txt", "model own parameters=1000000\ndevice cpu\nstep fixed=90ms per_image=0ms backward=0.5\n");
     json_t *whole =
-        program_json("sim train -n 3 --profile=own.txt --platform=1Gbit/s --bucket=1M --whole-tensors --json");
-    json_t *one_bucket = program_json("sim train -n 3 --profile=own.txt --platform=1Gbit/s --bucket=all --json");
-    json_t *fragments = program_json("sim train -n 3 --profile=own.txt --platform=1Gbit/s --whole-tensors --json "
+        program_json("sim train -n 3 --profile=own.txt --platform=ethernet-1g --bucket=1M --whole-tensors --json");
+    json_t *one_bucket = program_json("sim train -n 3 --profile=own.txt --platform=ethernet-1g --bucket=all --json");
+    json_t *fragments = program_json("sim train -n 3 --profile=own.txt --platform=ethernet-1g --whole-tensors --json "
                                      "--allreduce=diloco:period=4,fragments=2");
     cr_expect_eq(number_of(whole, "step_ms"), number_of(one_bucket, "step_ms"));
     cr_expect_lt(number_of(fragments, "step_ms"), number_of(whole, "step_ms"));

@@ -1,4 +1,5 @@
 /* test_flows.c - limits per connection and per adapter, against times that are calculated by hand. */
+#include "algos/plan/bucket.h"
 #include "algos/plan/connections.h"
 #include "tests/sim/support.h"
 
@@ -43,6 +44,30 @@ Test(flows, the_workers_of_a_hierarchy_fill_the_link_together)
     expect_time("connection bandwidth=250MB/s\nsharing fair\n", "hierarchical", FLOATS, full_s);
     expect_time("connection bandwidth=100MB/s\nsharing fair\n", "hierarchical", FLOATS, 2.5 * full_s);
     expect_time("adapter bandwidth=250MB/s\n", "hierarchical", FLOATS, full_s);
+}
+
+/* A chunk of each bucket is one segment, which alone would use one connection. */
+Test(flows, buckets_in_flight_share_the_connections)
+{
+    enum { BUCKETS = 4, WORKERS = 12, BUCKET = WORKERS * SEGMENT / 4 };
+    struct platform platform = with_lines("connection bandwidth=100MB/s count=4\n");
+    platform.node_workers = 1;
+    const struct profile profile = {.parameters = (size_t)BUCKETS * BUCKET, .affine = true, .fixed_s = 1e-9};
+    struct spec spec;
+    struct sim_train_result result;
+    EXPECT_OK(spec_parse("ring", &spec));
+    const struct sim_train_request request = {
+        .network = {.platform = &platform, .segment = SEGMENT, .overlap_reduction = true},
+        .spec = &spec,
+        .profile = &profile,
+        .tensor = (const size_t[]){BUCKET, BUCKET, BUCKET, BUCKET},
+        .tensors = BUCKETS,
+        .workers = WORKERS,
+        .batch = 1,
+        .bucket = BUCKET_TENSOR};
+    EXPECT_OK(sim_train(&request, &result));
+    expect_relative(2 * 11 / 12.0 * BUCKETS * BUCKET * 4 / 400e6, result.step_s, 0.02, "the step");
+    spec_release(&spec);
 }
 
 Test(flows, small_messages_keep_to_one_connection)
