@@ -75,7 +75,7 @@ def winners_loss(rows: Rows) -> float:
 class LimitedPredictions(Experiment):
     options = (
         Option("networks", "6", "number of networks", whole(1)),
-        Option("seed", "7", "seed of the first network; 1 to 6 are development data", whole(0)),
+        Option("seed", "8", "seed of the first network; 1 to 7 are development data", whole(0)),
     )
     kind = "Emulated"
 

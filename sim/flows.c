@@ -49,18 +49,23 @@ static enum status find_connections(struct flows *flows, int from, int to, doubl
     return STATUS_OK;
 }
 
-static double book_connection(const struct flows *flows, double *free_s, double bytes, double begin_s)
+/* Return when the segment has passed, and raise *drained_s to when its connection is free again. */
+static double book_connection(const struct flows *flows, double *free_s, double bytes, double begin_s,
+                              double *drained_s)
 {
     const struct limits *limits = &flows->limits;
-    const double s_per_byte = bytes > SMALL_BYTES ? flows->joined_s_per_byte : limits->connection_s_per_byte;
+    const bool is_small = bytes <= SMALL_BYTES;
+    const double s_per_byte = is_small ? limits->connection_s_per_byte : flows->joined_s_per_byte;
     double *taken = free_s;
     double previous_s = 0; /* the end of the pair's earlier segments */
     for (int k = 0; k < limits->connections; k++) {
         previous_s = later(previous_s, free_s[k]);
-        if (bytes > SMALL_BYTES && free_s[k] < *taken)
+        if (!is_small && free_s[k] < *taken)
             taken = &free_s[k];
     }
-    return later(previous_s, occupy(taken, begin_s, bytes * s_per_byte));
+    const double paid_s = occupy(taken, begin_s, bytes * s_per_byte);
+    *drained_s = later(*drained_s, paid_s);
+    return later(previous_s, is_small ? begin_s : paid_s);
 }
 
 enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s)
@@ -70,7 +75,7 @@ enum status flows_book(struct flows *flows, int from, int to, double bytes, doub
     if (flows->limits.connection_s_per_byte > 0) {
         double *free_s;
         TRY(find_connections(flows, from, to, &free_s));
-        *end_s = book_connection(flows, free_s, bytes, begin_s);
+        *end_s = book_connection(flows, free_s, bytes, begin_s, &sender->drained_s);
     }
     if (flows->limits.adapter_s_per_byte > 0) {
         const double seconds = bytes * flows->limits.adapter_s_per_byte;

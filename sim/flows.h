@@ -6,6 +6,7 @@
  *
  * As in the TCP transport, a segment takes the connection with the least backlog, and a small one takes the first.
  * Unlike there, a worker with very many peers keeps all its connections, and a pair's segments arrive in order.
+ * A rate limiter lets a short burst pass. So a small segment delays only later ones, and the end of its sender's exchange.
  *
  * A small bucket has too few segments for all connections, but the trainer fills the others with further buckets. The
  * simulator runs one bucket at a time. So it joins `concurrency` connections into one with the sum of their rates. */

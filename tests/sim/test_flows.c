@@ -75,6 +75,15 @@ Test(flows, small_messages_keep_to_one_connection)
     expect_time("connection bandwidth=250MB/s count=8\n", "ring", 12000, 22 * 4000 / 250e6);
 }
 
+/* Each of the three rounds has another peer. Only the last message is still paid for at the end. */
+Test(flows, a_small_message_passes_an_idle_connection_at_the_links_rate)
+{
+    struct platform platform = with_lines("connection bandwidth=100MB/s\n");
+    platform.node_workers = 1;
+    const struct sim_request request = {.platform = &platform, .segment = SEGMENT, .overlap_reduction = true};
+    expect_relative(2 * 32768 / 1e9 + 32768 / 100e6, time_of(&request, "rd", 8, 8192), 0.02, "rd");
+}
+
 Test(flows, an_adapter_limits_all_connections_of_its_worker)
 {
     expect_time("adapter bandwidth=500MB/s\nconnection bandwidth=250MB/s count=8\n", "ring", FLOATS,
