@@ -55,6 +55,17 @@ class Sample(unittest.TestCase):
         case = case_with("add_param_group", "replace_optimizer", route="launch", method="diloco")
         self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
 
+    def test_sites_resume_with_master_weights_in_the_first_of_two_optimizers(self):
+        self.assertEqual(judge.judge(PRODUCT, cases.draw(50328)).verdict, judge.RIGHT)
+
+    def test_sites_that_differ_by_rounding_resume_without_losing_a_gradient(self):
+        case = cases.draw(50272)._replace(habits=frozenset(["resume"]))
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
+    def test_a_second_method_keeps_each_workers_statistics(self):
+        case = cases.draw(50291)._replace(wire="f32")
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
     def test_a_resume_is_exact_although_the_optimizer_lacks_a_frozen_layer(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(30376)).verdict, judge.RIGHT)
 

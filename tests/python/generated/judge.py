@@ -139,10 +139,10 @@ def _judge_results(case, results, warnings):
         fault = faults.Fault(messages.RATES)
     if fault:
         return _judge_fault(fault, _possible_causes(case, fault, expected), warnings)
-    if case.has_error_feedback and case.has(*habits.UNFREEZING):
-        # The error of a coarse format hides this loss from the oracle.
-        if messages.LOST_RESIDUALS.is_named_in(warnings):
-            return Judgement(WARNED, messages.LOST_RESIDUALS.kind)
+    # The error of a coarse format hides this loss from the oracle.
+    for cause in messages.losses_of_residuals(case):
+        if cause.is_named_in(warnings):
+            return Judgement(WARNED, cause.kind)
     if undeserved := messages.false_warnings(case, expected, warnings):
         return Judgement(FALSE_WARNING, messages.gist(undeserved[0]), undeserved[0])
     return Judgement(RIGHT, "with a true warning" if warnings else "")

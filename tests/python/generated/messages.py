@@ -30,7 +30,11 @@ class Cause(NamedTuple):
         return self.is_mentioned_in(each for each in messages if re.search(self.parameter, each))
 
 
-LOST_RESIDUALS = Cause("trained parameters change", r"residuals .* start at 0", r"stem\.")
+def losses_of_residuals(case):
+    if case.has_error_feedback and case.has(*habits.UNFREEZING):
+        yield Cause("trained parameters change", r"residuals .* start at 0", r"stem\.")
+    if case.has_error_feedback and case.has("replace_optimizer") and case.route == "method":
+        yield Cause("several optimizers", r"new Method, so .* starts anew", r"\.weight")
 
 
 def warnings(output):

@@ -264,5 +264,7 @@ class Wrappers:
         return _optimized_ids(self.trainings())
 
     def ids_in_training(self) -> set[int]:
-        """Return those of optimized_ids() whose Method has made a step."""
-        return _optimized_ids(training for training in self.trainings() if training.steps > 0)
+        """Return those of optimized_ids() whose Method has made a step, and its statistics."""
+        begun = [training for training in self.trainings() if training.steps > 0]
+        statistics = {id(buffer) for each in begun for buffer in each.replica.statistics()}
+        return _optimized_ids(begun) | statistics

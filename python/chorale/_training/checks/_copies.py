@@ -165,7 +165,7 @@ class Copies:
         """
         if update == 1:
             self._owners = _possible_owners(self._replica.optimizer)
-        self._move_masters()
+        self.move_masters()
         examines = bool(self._owners) and update <= _EXAMINED_UPDATES
         before = sample(self._replica.values) if examines else []
         yield before
@@ -187,7 +187,7 @@ class Copies:
                 self._master_names.add(name)
         self._remember_masters()
         yield
-        self._move_masters()
+        self.move_masters()
         self.begin_with_new_optimizer()
 
     def end_step(self, group: chorale.Group | None) -> None:
@@ -196,7 +196,7 @@ class Copies:
         shares_names = self._steps <= _SHARING_STEPS and _is_third_party(self._replica.optimizer)
         if group is not None and shares_names:
             self._share_master_name(group)
-        self._move_masters()
+        self.move_masters()
 
     def _share_master_name(self, group: chorale.Group) -> None:
         """A worker whose shard has only zeros cannot recognise the master by itself."""
@@ -261,7 +261,7 @@ class Copies:
                 self._masters.append(_Master(copy.position, copy.tensor, weights))
 
     @torch.no_grad()
-    def _move_masters(self) -> None:
+    def move_masters(self) -> None:
         """Give each master the new weights, plus the low bits that its parameter cannot hold."""
         if not self._masters:
             return

@@ -24,6 +24,7 @@ class SiteEngine(Engine):
         self._update = update
         self._site = site
         self._ids = frozenset(map(id, replica.trained))
+        site.after_exchange[self._ids] = update.move_masters
 
     @property
     def agrees(self) -> bool:  # type: ignore[override]

@@ -174,7 +174,8 @@ class Envoy:
             self._tell_wait()
             return None
         is_first = self._living is None
-        keeps_gradient = is_first and self._model.has_parameters_of(self._flat)
+        wire = self._context.settings.chosen_wire()
+        keeps_gradient = is_first and self._model.has_parameters_of(self._flat, wire)
         self._model.read_from(self._flat)
         for warning in round_.warnings():
             self._context.warn(warning)

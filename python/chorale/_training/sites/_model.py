@@ -16,6 +16,7 @@ from ..model._inputs import dense_tensors, may_be_compiling
 from ..model._replica import Replica, assign, checksum, flatten, unflatten
 
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
+_ROUNDING_OF_WIRE = {"f16": 2.0**-11, "bf16": 2.0**-8}  # the largest relative error
 NO_INPUTS = 0  # It stands for the checksum of inputs that are unknown.
 
 
@@ -87,10 +88,14 @@ class Model:
         tensors = self._tensors()
         assign(tensors, unflatten(flat, [tensor.shape for tensor in tensors]))
 
-    def has_parameters_of(self, flat: Tensor) -> bool:
+    def has_parameters_of(self, flat: Tensor, wire: str | None) -> bool:
+        """The rounding of a 16-bit wire format does not count as a difference."""
         parts = unflatten(flat[: self.count], self._replica.shapes)
         pairs = zip(self._replica.values, parts)
-        return all(torch.equal(value, part.to(value)) for value, part in pairs)
+        if wire not in _ROUNDING_OF_WIRE:
+            return all(torch.equal(value, part.to(value)) for value, part in pairs)
+        distances = torch.stack([torch.dist(value.to(part), part) for value, part in pairs])
+        return bool(distances.norm() <= _ROUNDING_OF_WIRE[wire] * flat[: self.count].norm())
 
     def _broadcast(self, tensor: Tensor) -> None:
         """Keep the Work until the next round, because the script can end right after this one.

@@ -74,6 +74,8 @@ class Site:
         assert context.settings.steps
         self.replica = replica
         self.is_over = False
+        # One optimizer's step changes the weights of all, whose master weights must follow.
+        self.after_exchange: dict[AbstractSet[int], Callable[[], None]] = {}
         self._context = context
         self._first_pass = first_pass
         self._length = context.settings.steps
@@ -250,6 +252,8 @@ class Site:
 
     def _begin_round(self, news: News) -> None:
         self._model.broadcast()
+        for follow in self.after_exchange.values():
+            follow()
         self._steps_left = news.steps
         self._job_steps = news.step
         self._job = news.job

@@ -76,6 +76,7 @@ class Update:
         self._passes = 0  # the closure's calls in the current step
         self._collective_in_pass: str | None = None  # one among all replicas, in those calls
         self.replaced_weights = self._copies.replaced_weights
+        self.move_masters = self._copies.move_masters
         self.passes_inside = False  # The current step's gradient is still to be computed.
 
     def prepare(
