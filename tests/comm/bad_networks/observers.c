@@ -129,6 +129,14 @@ static void check_fates(int site, const struct life *life)
     }
 }
 
+/* A job that has gone back can catch up before this site has joined, so its trainer would not notice. */
+static void check_rounds(int site, const struct life *life, const struct replica *replica)
+{
+    const uint64_t rounds = recovery_rounds_after(replica, ledger_list(replica->site->ledger)->passes);
+    if (!scenario.is_synchronous && recovery_origin(replica).job == life->job && rounds < life->rounds)
+        violation("the job goes on from round %d, although site %d has round %d", (int)rounds, site, (int)life->rounds);
+}
+
 SEAM(enum status, follower_run)(struct replica *replica, struct generation *generation)
 {
     const int site = this_process()->site;
@@ -140,6 +148,7 @@ SEAM(enum status, follower_run)(struct replica *replica, struct generation *gene
     if (!ledger_is_alive(ledger) || life->has_founded)
         life->forgets_from = exchanges;
     check_fates(site, life);
+    check_rounds(site, life, replica);
     return REAL(follower_run)(replica, generation);
 }
 

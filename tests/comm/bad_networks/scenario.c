@@ -77,9 +77,10 @@ static void draw_speeds(void)
 {
     const int rounds = draw_rounds();
     const double round_s = draw_between(scenario.plot == PLOT_DEFECT ? 1 : 0.1, 2);
+    const double slow_share = scenario.is_synchronous ? 0.2 : 0.5; /* Only otherwise do the sites' steps drift apart. */
     scenario.steps = (uint64_t)rounds * scenario.period - (uint64_t)draw_below((int)scenario.period);
     for (int site = 0; site < scenario.sites; site++) {
-        const double own_s = round_s * draw_between(1, draw_chance(0.2) ? 5 : 1.2);
+        const double own_s = round_s * draw_between(1, draw_chance(slow_share) ? 5 : 1.2);
         scenario.step_s[site] = own_s / (double)scenario.period;
         scenario.round_s = fmax(scenario.round_s, own_s);
     }
