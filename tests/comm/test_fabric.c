@@ -99,6 +99,12 @@ Test(fabric, receives_from_anyone_under_a_mask)
     check_both("matching", 2);
 }
 
+Test(fabric, passes_over_a_stuck_connection_which_need_not_catch_up)
+{
+    cr_assert_eq(setenv("CHORALE_CONNECTIONS", "3", 1), 0);
+    check("tcp", "shares", 3);
+}
+
 Test(fabric, cancels_receives)
 {
     check_both("cancel", 2);

@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "comm/bootstrap/job.h"
+#include "comm/transport/fabric/fabric_internal.h"
 #include "comm/transport/transport.h"
 
 #define PATIENCE 60.0 /* seconds */
@@ -18,7 +19,8 @@
 struct worker {
     struct job *job;
     struct transport *transport;
-    int next, previous; /* ring neighbours; a single worker is its own neighbour */
+    int next, previous;   /* ring neighbours; a single worker is its own neighbour */
+    unsigned connections; /* that a send may take */
 };
 
 #define REQUIRE(condition)                                                                                             \
@@ -69,6 +71,7 @@ static enum status post(struct worker *worker, bool sending, int peer, uint64_t 
     uint64_t deadline = deadline_after(PATIENCE);
     unsigned idle = 0;
     memset(tracked, 0, sizeof *tracked);
+    tracked->transfer.connections = worker->connections;
     for (;;) {
         enum status status =
             sending ? transport->ops->send(transport, peer, tag, data, bytes, &tracked->transfer)
@@ -298,6 +301,37 @@ static enum status check_idle(struct worker *worker)
     return STATUS_OK;
 }
 
+/* Send twelve equal messages one after the other, and count those of each connection. */
+static enum status count_shares(struct worker *worker, const struct fabric_link *link, unsigned *shares)
+{
+    for (int message = 0; message < 12; message++) {
+        struct tracked transfers[2];
+        TRY(receive_from(worker, TRANSPORT_ANY, 1, 0, in_bytes, LARGEST, &transfers[0]));
+        TRY(send_to(worker, worker->next, 1, out_bytes, 1000, &transfers[1]));
+        shares[transfers[1].transfer.backlog - link->backlog]++;
+        TRY(wait_for(worker, transfers, 2));
+    }
+    return STATUS_OK;
+}
+
+static enum status check_shares(struct worker *worker)
+{
+    REQUIRE(worker->transport->connections == 3);
+    worker->connections = 3;
+    struct fabric_link *link = &((struct fabric *)worker->transport)->links[worker->next];
+    unsigned during[3] = {0}, after[3] = {0};
+    link->backlog[1]++; /* as if a send were stuck in a full socket */
+    TRY(count_shares(worker, link, during));
+    REQUIRE(during[0] == 6 && during[1] == 0 && during[2] == 6);
+    link->backlog[1]--;
+    TRY(count_shares(worker, link, after));
+    for (int k = 0; k < 3; k++) {
+        REQUIRE(after[k] >= 3 && after[k] <= 5); /* To catch up, the middle one would take 8. */
+        REQUIRE(link->backlog[k] == 0);
+    }
+    return STATUS_OK;
+}
+
 static const struct {
     const char *name;
     enum status (*run)(struct worker *worker);
@@ -306,7 +340,7 @@ static const struct {
     {"order", check_order},         {"unexpected", check_unexpected},
     {"wildcards", check_wildcards}, {"matching", check_matching},
     {"cancel", check_cancel},       {"self", check_self},
-    {"idle", check_idle},
+    {"idle", check_idle},           {"shares", check_shares},
 };
 
 static enum status run_check(struct worker *worker, const char *name)
