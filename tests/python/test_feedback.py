@@ -227,6 +227,43 @@ def saves_or_resumes(folder, route, rank, size, saver=None):
     return train(model, optimizer, rank, range(3, STEPS))
 
 
+def averages_by_hand(tensor_of, set_to_none, route, rank, size):
+    init("chorale")
+    model = Linear()
+    optimizer = torch.optim.SGD(model.parameters(), 1)
+    for step in range(STEPS + EMPTYING_STEPS):
+        optimizer.zero_grad(set_to_none=set_to_none)
+        loss = model(gradient(step, rank))
+        loss.backward()
+        for parameter in model.parameters():
+            dist.all_reduce(tensor_of(parameter.grad))
+            parameter.grad /= size
+        optimizer.step()
+        # These new tensors leave no residual.
+        dist.all_reduce(loss.detach().clone())
+        dist.all_reduce(torch.ones(5), dist.ReduceOp.MAX)
+        dist.all_reduce(torch.ones(5, dtype=torch.int64))
+    return values(model)
+
+
+class OwnAllreduces(unittest.TestCase):
+    WARNING = "chorale: warning: all_reduce gets new memory for a tensor of shape (40,)"
+
+    def test_reused_gradients_keep_their_residuals(self):
+        job = run("backend", functools.partial(averages_by_hand, torch.detach, False))
+        assert_close(job.results, [expected().tolist()] * WORKERS, 1e-5)
+        self.assertNotIn("chorale: warning", job.output)
+
+    def test_new_gradients_get_one_warning_if_the_format_has_residuals(self):
+        work = functools.partial(averages_by_hand, torch.detach, True)
+        self.assertEqual(run("backend", work).output.count(self.WARNING), 1)
+        self.assertNotIn("chorale: warning", run("backend", work, "bf16").output)
+
+    def test_so_do_reused_gradients_that_the_library_gets_as_copies(self):
+        work = functools.partial(averages_by_hand, lambda flat: flat.view(2, -1).t(), False)
+        self.assertEqual(run("backend", work).output.count(self.WARNING), 1)
+
+
 class Checkpoints(unittest.TestCase):
     def test_a_resumed_run_has_the_bits_of_an_uninterrupted_one(self):
         for route, wire in zip(ROUTES, (TOP_K, "sign", "random-k:ratio=0.3", "int8")):

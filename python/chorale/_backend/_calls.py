@@ -21,9 +21,10 @@ from torch import Tensor
 
 import chorale
 
-from .._bindings import _exit, _library
+from .._bindings import _exit, _library, _traffic
 from ._gloo_copies import Copies, CopyingWork, needs_copies
 from ._memory import Buckets, Host, local_pids, print_once, size_of
+from ._residual_watch import ResidualWatch
 from ._store import Store
 from ._wire_report import WireReport
 from ._work import Work, explained
@@ -215,6 +216,7 @@ class Calls:
         self._wire_report: Optional[WireReport] = None
         if options.wire:
             self._wire_report = WireReport(self.group, options.wire, self.job_ranks[rank])
+        self._residual_watch: Optional[ResidualWatch] = None  # Rank 0 speaks for all workers.
         self._pids: List[int] = []  # of the workers on this host
         # ProcessGroup._issue() adds the works that nothing else would keep alive. Each work removes
         # itself when its caller waits for it, or asks for its future.
@@ -226,6 +228,8 @@ class Calls:
         try:
             self._pids = local_pids(self.group)
             self._check_spec()
+            if rank == 0 and options.wire and _traffic.has_error_feedback(self.group):
+                self._residual_watch = ResidualWatch(options.wire)
             # Creating a gloo group needs all workers, so it cannot wait for the first send().
             self._gloo = _Gloo(dist.PrefixStore("gloo", own_store.keys), self.group, timeout)
         except BaseException:
@@ -273,7 +277,10 @@ class Calls:
         if reason:
             return self.fall_back("allreduce", reason, tensors, opts)
         if not bucket:
-            return self._allreduce(tensors, Host(tensors), opts, blocking)
+            host = Host(tensors)
+            if self._residual_watch:
+                self._residual_watch.note_allreduce(host.memory, _op(opts))
+            return self._allreduce(tensors, host, opts, blocking)
         # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before DDP does
         # would delay its copies of earlier buckets. So DDP sees no failure, and a callback raises
         # it afterwards.
@@ -308,7 +315,10 @@ class Calls:
                 return self.fall_back("allreduce_coalesced", reason, tensors, opts)
         if len({tensor.dtype for tensor in tensors}) != 1:
             return self.fall_back("allreduce_coalesced", "several types", tensors, opts)
-        return self._allreduce(tensors, Host(tensors), opts)
+        host = Host(tensors)
+        if self._residual_watch:
+            self._residual_watch.note_allreduce(host.memory, _op(opts))
+        return self._allreduce(tensors, host, opts)
 
     def broadcast(self, tensors: List[Tensor], opts: Any) -> Any:
         """`opts` may be the root's rank."""

@@ -45,6 +45,12 @@ def size_of(tensors: List[Tensor]) -> int:
     return sum(tensor.numel() * tensor.element_size() for tensor in tensors)
 
 
+def storage_of(tensor: Tensor) -> Any:
+    if hasattr(tensor, "untyped_storage"):
+        return tensor.untyped_storage()
+    return tensor.storage().untyped()  # torch 1.13
+
+
 def _new_staging(like: Tensor, length: int) -> Tensor:
     return torch.empty(length, dtype=like.dtype, device="cpu", pin_memory=like.is_cuda)
 
@@ -134,10 +140,7 @@ class Buckets:
         self._known: Dict[int, _Bucket] = {}
 
     def host(self, bucket: Tensor) -> Host:
-        if hasattr(bucket, "untyped_storage"):
-            storage = bucket.untyped_storage()
-        else:  # torch 1.13
-            storage = bucket.storage().untyped()
+        storage = storage_of(bucket)
         if storage.nbytes() != size_of([bucket]):  # The tensor is only a part of its storage.
             return Host([bucket])
         known = self._known.get(storage._cdata)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any, Callable
 
-import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
@@ -16,14 +15,13 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from ..._backend._calls import Calls
 from ..._backend._memory import print_once
 from ..._backend._process_group import calls_of
+from ..._backend._residual_watch import COMPRESSED_TYPES
 from ..._bindings import _traffic
 from ..context._claims import CommHook
 from . import _feedback, _reducer
 
 # These hooks only average a bucket in the group that is their state. chorale.torch adds its own.
 plain_hooks: list[Callable] = [allreduce_hook]
-
-_COMPRESSED_TYPES = (torch.float32, torch.float16, torch.bfloat16)
 
 
 class _Hook:
@@ -39,7 +37,7 @@ class _Hook:
 
     def __call__(self, divisor: Callable[[int], int], bucket: dist.GradBucket) -> Any:
         gradients = bucket.buffer().div_(divisor(self._calls.group.size))
-        if gradients.is_sparse or gradients.dtype not in _COMPRESSED_TYPES:
+        if gradients.is_sparse or gradients.dtype not in COMPRESSED_TYPES:
             end = self._calls.allreduce([gradients], None).wait
         else:
             end = self._feedback.start(bucket, gradients, self._send)
