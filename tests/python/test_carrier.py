@@ -288,6 +288,15 @@ class Checks(unittest.TestCase):
                     self.assertIn("give all workers the same number of batches and steps", output)
                     self.assertNotIn("Traceback", output)
 
+    def test_unequal_step_counts_under_synchronous_ddp_get_the_advice_to_join(self):
+        def work(rank, size):
+            try:
+                return loop(rank, size, steps=4 if rank == 1 else 8)
+            except Exception as error:  # torch 1.13 changes the type of a hook's exception.
+                return str(error)
+
+        self.assertIn("or use DDP's join()", launched(3, work, "ring").results[0])
+
     def test_the_peers_learn_of_a_value_that_is_not_finite_under_torch(self):
         def poison(model):
             if dist.get_rank() == 1:

@@ -66,6 +66,11 @@ class Sample(unittest.TestCase):
         case = cases.draw(50291)._replace(wire="f32")
         self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
 
+    def test_a_second_method_gets_a_warning_only_if_gossip_is_no_exact_mean(self):
+        case = cases.draw(50318)._replace(habits=frozenset(["replace_optimizer"]))
+        self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.RIGHT, ""))
+        self.assertIn("starts anew", judge.judge(PRODUCT, case._replace(replicas=3)).output)
+
     def test_a_resume_is_exact_although_the_optimizer_lacks_a_frozen_layer(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(30376)).verdict, judge.RIGHT)
 
