@@ -71,6 +71,9 @@ class Sample(unittest.TestCase):
         self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.RIGHT, ""))
         self.assertIn("starts anew", judge.judge(PRODUCT, case._replace(replicas=3)).output)
 
+    def test_master_weights_that_differ_only_before_rounding_do_not_count_as_merged(self):
+        self.assertEqual(judge.judge(PRODUCT, cases.draw(60496)).verdict, judge.RIGHT)
+
     def test_a_resume_is_exact_although_the_optimizer_lacks_a_frozen_layer(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(30376)).verdict, judge.RIGHT)
 

@@ -204,7 +204,7 @@ class Distributed(unittest.TestCase):
 
 
 class Resumes(unittest.TestCase):
-    def test_merged_moments_of_layout_2_do_not_explode(self):
+    def resume_with_merged_moments(self, layout):
         def work(rank, size):
             dist.init_process_group("gloo")
             model = DDP(tokens())
@@ -212,7 +212,7 @@ class Resumes(unittest.TestCase):
             for step in range(6):
                 make_step(model, optimizer, functools.partial(token_loss, step=step + 2))
                 if step == 1:
-                    with mock.patch.object(_checkpoint, "LAYOUT", 2):
+                    with mock.patch.object(_checkpoint, "LAYOUT", layout):
                         state = copy.deepcopy(optimizer.state_dict())
                     del state["param_groups"][0][f"chorale {rank}"][0]["moments"]
                     for moments in state["state"].values():
@@ -221,7 +221,14 @@ class Resumes(unittest.TestCase):
                     optimizer.load_state_dict(state)
             return max(map(abs, values(model)))
 
-        run = launched(3, work, GOSSIP)
+        return launched(3, work, GOSSIP)
+
+    def test_merged_moments_that_cannot_be_restored_get_one_warning(self):
+        run = self.resume_with_merged_moments(_checkpoint.LAYOUT)
+        self.assertEqual(run.output.count("has merged the workers' optimizer states"), 1)
+
+    def test_merged_moments_of_layout_2_do_not_explode(self):
+        run = self.resume_with_merged_moments(layout=2)
         self.assertLess(max(run.results), max(map(abs, values(tokens()))) + 0.1)
         self.assertIn("first moments start at 0", run.output)
 

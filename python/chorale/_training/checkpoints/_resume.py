@@ -196,6 +196,13 @@ def _assign_moments(moments: Moments, saved: Moments) -> None:
         assign([state[key] for key in keys], [saved_state[key] for key in keys])
 
 
+def _any_lacks_moments(training: Training, expected: int | None) -> bool:
+    """`expected` is this worker's checksum, or None if any state will do. This is collective."""
+    moments = moments_of(training, training.replica.optimizer)
+    is_lost = expected is not None and moments_checksum(moments) != expected
+    return any(_host.gather_one(training.context.group(), is_lost))
+
+
 def _restore_moments(training: Training, entry: Entry) -> None:
     """Undo the merge of torch.distributed.checkpoint, which gives all one optimizer state.
 
@@ -207,8 +214,8 @@ def _restore_moments(training: Training, entry: Entry) -> None:
     # Any other state than the first replica's is the script's own choice, and stays.
     if are_merged and loaded[0] == saved[0]:
         _assign_moments(moments, entry.get("moments", []))
-    is_lost = are_merged and moments_checksum(moments) != entry["optimizer"]
-    if not any(_host.gather_one(training.context.group(), is_lost)):
+    expected = entry["optimizer"] if are_merged else None
+    if not _any_lacks_moments(training, expected):
         return
     warning = (
         "the checkpoint has merged the workers' optimizer states, which differ under "
@@ -220,8 +227,15 @@ def _restore_moments(training: Training, entry: Entry) -> None:
         for state in moments:
             if "exp_avg" in state:
                 state["exp_avg"].zero_()
-        warning += ", and Adam's first moments start at 0"
-    training.context.warn(warning)
+        training.context.warn(f"{warning}, and Adam's first moments start at 0")
+        return
+
+    def check_again() -> None:
+        if _any_lacks_moments(training, expected):
+            training.context.warn(warning)
+
+    # torch rounds a loaded state to the parameters' type, which a subclass may undo afterwards.
+    training.call_before_next_step(check_again)
 
 
 # ---- the model ----
