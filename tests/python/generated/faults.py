@@ -15,6 +15,7 @@ _ERROR_OF_WIRE = {"f32": 0.0, "f16": 1e-3, "bf16": 4e-3, "int8": 1.5e-2}
 _NOISE_MARGIN = 10
 
 RESUME_DIFFERS = "resume differs"
+IDLE_DIFFERS = "parameter without gradient differs"
 
 
 class Fault(NamedTuple):
@@ -84,8 +85,7 @@ def _check_idle_parameters(workers, expected):
     right = expected.results["whole"]
     of_net = {name for name in right[0]["parameters"] if name.startswith("net.")}
     idle = of_net - expected.with_gradient
-    kind = "parameter without gradient differs"
-    yield from _compare(kind, workers, right, "parameters", _ROUNDING, idle)
+    yield from _compare(IDLE_DIFFERS, workers, right, "parameters", _ROUNDING, idle)
 
 
 def _check_equality(case, workers, right):

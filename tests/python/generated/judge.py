@@ -127,6 +127,8 @@ def _possible_causes(case, fault, expected):
         impossible.add(messages.CLOSURE)
     if fault.kind != faults.RESUME_DIFFERS:
         impossible.add(messages.INEXACT_RESUME)
+    if fault.kind != faults.IDLE_DIFFERS:
+        impossible.add(messages.NO_ZERO)
     return [cause for cause in causes if cause.kind not in impossible]
 
 

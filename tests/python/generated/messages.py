@@ -14,6 +14,7 @@ OUTSIDERS = "parameter outside the method"
 RATES = "learning rates differ"
 CLOSURE = "closure"
 INEXACT_RESUME = "checkpoint lacks state"
+NO_ZERO = "sign cannot send a zero"
 
 
 class Cause(NamedTuple):
@@ -94,6 +95,8 @@ def causes(case):
         yield Cause(RATES, r"learning rate")
     if case.has(*habits.RESUMES):
         yield Cause(INEXACT_RESUME, r"checkpoint|saved state")
+    if case.has("unused") and case.wire == "sign":
+        yield Cause(NO_ZERO, r"wire=sign, although no worker has had a gradient", r"spare\.")
 
 
 def _true_statements(case, expected):
