@@ -137,6 +137,8 @@ class FiveWays(Experiment):
         peers.PYTHON,
     )
     table = staticmethod(report.table)
+    headline = staticmethod(report.headline)
+    highlight = staticmethod(report.highlight)
 
     # prepare() sets these.
     recipe: Settings

@@ -91,6 +91,14 @@ class Tables(unittest.TestCase):
         self.assertIn("`hierarchical` | 304 (280..333) | 2000 | 1500 |", text)
         self.assertIn("`gossip` | reached by 2 of 3 seeds |", text)
 
+    def test_the_summaries_need_an_interval_for_every_method(self):
+        others = {"ring": [0.89, 0.90, 0.91], "double-buffered": [0.8, 0.8]}
+        sentence = report.highlight(self.rows(**others, gossip=[0.87, 0.89, 0.91]))
+        self.assertRegex(sentence, "90.0 ± 2.5 % with the three .* 89.0 ± 5.0 % with `gossip`")
+        for gossip in [], [0.9], [None, 0.9, 0.9]:
+            self.assertEqual(report.highlight(self.rows(**others, gossip=gossip)), "")
+            self.assertEqual(report.headline(self.rows(**others, gossip=gossip)), [])
+
     def test_a_diverged_seed_is_not_averaged_away(self):
         text = report.table(self.rows(ring=[0.89, 0.90], gossip=[None, 0.95]))
         self.assertIn("1 of 2 diverged", text)

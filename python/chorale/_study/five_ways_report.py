@@ -57,15 +57,15 @@ def steps_to_target(run: Row) -> float | None:
     return None
 
 
-def _accuracy_cell(runs: Rows) -> str:
+def _accuracy_cell(runs: Rows, digits: int = 2) -> str:
     percents = [100 * run["top1"] for run in runs if run["top1"] is not None]
     if len(percents) < len(runs):
         return f"{len(runs) - len(percents)} of {len(runs)} diverged"
     if len(percents) == 1:
-        return f"{percents[0]:.2f}"
+        return f"{percents[0]:.{digits}f}"
     error = stdev(percents) / math.sqrt(len(percents))
     margin = paired.critical_t(paired.RISK, len(percents) - 1) * error
-    return f"{fmean(percents):.2f} ± {margin:.2f}"
+    return f"{fmean(percents):.{digits}f} ± {margin:.{digits}f}"
 
 
 def _lead_cell(runs: Rows, baseline: Rows) -> str:
@@ -164,12 +164,44 @@ def table(rows: Rows) -> str:
     return "\n".join(parts)
 
 
+def _accuracies(rows: Rows) -> str:
+    """Return one clause with all methods' accuracies, or "" unless each has an interval."""
+    methods = {"ring": "the three synchronous algorithms"}
+    methods.update({name: f"`{name}`" for name in TRAINED_AS.values() if name != "ring"})
+    parts = []
+    for method, name in methods.items():
+        runs = finals(rows, allreduce=method)
+        if len(runs) < 2 or None in column(runs, "top1"):
+            return ""
+        parts.append(f"{_accuracy_cell(runs, digits=1)} % with {name}")
+    return f"{', '.join(parts[:-1])} and {parts[-1]}"
+
+
+def headline(rows: Rows) -> list[tuple[str, str, str]]:
+    if not _accuracies(rows):
+        return []
+    comparison = "Accuracy of ResNet-50 on 16 workers at equal steps (simulated)"
+    limits = f"{finals(rows)[0]['epochs']:g} epochs of Fashion-MNIST at 32 pixels, not ImageNet."
+    return [(comparison, f"The test accuracy is {_accuracies(rows)}.", limits)]
+
+
+def highlight(rows: Rows) -> str:
+    if not _accuracies(rows):
+        return ""
+    return (
+        f"After {finals(rows)[0]['epochs']:g} epochs of Fashion-MNIST on 16 workers, ResNet-50 "
+        f"has a test accuracy of {_accuracies(rows)}"
+    )
+
+
 def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
-    points = [Point(step, step * step_s, math.nan, top1) for step, top1 in _curve(run).items()]
+    points = [
+        Point(step, step * step_s, math.nan, 100 * top1) for step, top1 in _curve(run).items()
+    ]
     return Trace(
         source="",
         panel=network,
-        quantity="top1",
+        quantity="test accuracy in %",
         method=method,
         settings=(
             "16 workers on 8 nodes train ResNet-50 on Fashion-MNIST at 32 pixels, not on ImageNet",

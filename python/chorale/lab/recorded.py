@@ -23,7 +23,8 @@ from .tables import Rows
 FOLDER = EXPERIMENTS / "recorded"
 RESULTS = ROOT / "docs/results.md"
 PUBLISHED = ROOT / "docs/published.md"
-LEADING_PAGE = ROOT / "docs/results/sweep.md"  # Both summaries begin with its results.
+# Both summaries begin with the results of these pages, in this order.
+_LEADING_PAGES = (ROOT / "docs/results/sweep.md", ROOT / "docs/results/resnet50.md")
 README = ROOT / "README.md"
 SUMMARY = "results-summary"  # This section of RESULTS is a table of all headlines.
 README_SUMMARY = "headlines"  # This section of the README lists the highlights.
@@ -49,7 +50,7 @@ def experiment(name: str) -> Any:
     spec.loader.exec_module(module)
     for value in vars(module).values():
         # The module of Experiment imports this one, so a method stands in for issubclass().
-        is_experiment = hasattr(value, "headline")
+        is_experiment = isinstance(value, type) and hasattr(value, "headline")
         if is_experiment and value.__module__ == spec.name:
             return value
     raise Failure(f"{path} has no experiment: define a subclass of Experiment in it")
@@ -150,7 +151,7 @@ def bodies() -> dict[str, str]:
         sections[recording.name] = _body(recording)
         for part, text in recording.made_by.details(recording.rows).items():
             sections[f"{recording.name}-{part}"] = pages.wrapped(text)
-    recordings.sort(key=lambda recording: recording.page != LEADING_PAGE)
+    recordings.sort(key=lambda recording: [recording.page != page for page in _LEADING_PAGES])
     sections[SUMMARY] = _summary(recordings)
     sections[README_SUMMARY] = _readme_summary(recordings)
     return sections
