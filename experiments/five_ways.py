@@ -283,7 +283,8 @@ class FiveWays(Experiment):
         tunings = [functools.partial(self.tune, method) for method in FIRST_CHOICES]
         rows = self.side_by_side([self.plateau, *tunings])
         if self.args.stage == "final":
-            rows += self.side_by_side(list(self.final_trainings(rows)))
+            # The manual names the commit of the first row.
+            rows = self.side_by_side(list(self.final_trainings(rows))) + rows
         if where(rows, purpose="final"):
             rows += self.clocks()
         return rows
