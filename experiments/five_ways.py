@@ -150,6 +150,9 @@ class FiveWays(Experiment):
     def prepare(self) -> None:
         self.recipe = read_recipe(RECIPE)
         self.earlier = recorded.rows_of(self.section) if self.args.reuse else []
+        for row in self.earlier:  # A new recording sets these for all its rows.
+            row.pop("experiment", None)
+            row.pop("command", None)
         self.origin = {"commit": self.commit, "machine": machine.describe()}
         self.versions = {"chorale": self.build[:16]}
         if self.args.stage == "final" and self.args.torch_seeds > 0:

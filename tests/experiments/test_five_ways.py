@@ -155,7 +155,8 @@ class Trainings(unittest.TestCase):
         self.assertEqual(set(column(longer.measure_all(), "purpose")), {"plateau", "tuning"})
 
     def test_recorded_rows_replace_the_folders(self):
-        with mock.patch.object(recorded, "rows_of", return_value=self.rows):
+        earlier = [{"experiment": "five_ways", "command": "old", **row} for row in self.rows]
+        with mock.patch.object(recorded, "rows_of", return_value=earlier):
             elsewhere = self.experiment("second", "--reuse")
         self.assertEqual(self.stored_rows(elsewhere), self.rows)
         self.assertFalse((self.out / "second/runs").exists())
