@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import functools
+import gc
 import importlib.util
 import io
 import os
@@ -211,6 +212,39 @@ class WithoutFaults(Case):
             rates.begin_round(PERIOD, PERIOD, Point(position, 0.5), Reference(), has_joined=False)
             with rates.of_the_job(optimizer):
                 self.assertEqual(optimizer.param_groups[0]["lr"], expected)
+
+    def test_a_long_training_accumulates_no_objects(self):
+        """They would trigger a full garbage collection, for which all sites wait."""
+
+        def script(place):
+            model = new_model()
+            optimizer = torch.optim.SGD(model.parameters(), 0.01)
+            counts = []
+            for step in range(STEPS):
+                optimizer.zero_grad()
+                loss_of(model, place.site, step).backward()
+                optimizer.step()
+                if step in (100, 500):
+                    gc.collect()
+                    counts.append(len(gc.get_objects()))
+            return counts[1] - counts[0]
+
+        with Sites(2, script, LOCAL, STEPS) as job:
+            for (growth,) in job.run():
+                self.assertLess(growth, 400 // PERIOD)  # less than one in each round
+
+    def test_a_rate_is_compared_with_the_sites_own_rate_of_that_step(self):
+        optimizer = torch.optim.SGD(new_model().parameters(), 1)
+        reports = []
+        rates = Rates(optimizer, position=7, is_ahead=False, report=reports.append)
+        for step in range(8, 40):
+            optimizer.param_groups[0]["lr"] = step
+            rates.begin_step(step - 1)
+            rates.note_step()
+        for step in 7, 8, 21, 39, 40:
+            rates.begin_round(39, PERIOD, Point(), Reference(1, step, 100), has_joined=False)
+        compared = re.findall(r"step (\d+) is (\d+) here", "".join(reports))
+        self.assertEqual(compared, [("8", "8"), ("21", "21"), ("39", "39")])
 
     def test_in_16_bits_all_methods_end_with_one_model_and_one_set_of_statistics(self):
         script = functools.partial(train, steps=60, norm=True)

@@ -67,6 +67,35 @@ class _Step(NamedTuple):
         return Point(self.position, max(float(rate or 0) for rate in self.rates), self.last_epoch)
 
 
+class _History:
+    """The script's own rates in its latest steps, whose positions are consecutive.
+
+    Each query reduces the new steps to plain numbers. A growing number of tuples or tensors would
+    trigger Python's full garbage collection, and all sites would wait for it.
+    """
+
+    def __init__(self) -> None:
+        self._unread: collections.deque[_Step] = collections.deque(maxlen=_KEPT_RATES)
+        self._rates: collections.deque[float] = collections.deque(maxlen=_KEPT_RATES)
+        self._latest = Point()
+
+    def append(self, step: _Step) -> None:
+        self._unread.append(step)
+
+    def latest(self) -> Point:
+        """The position is 0 before the first step. This can wait for a GPU."""
+        while self._unread:
+            self._latest = self._unread.popleft().point()
+            self._rates.append(self._latest.rate)
+        return self._latest
+
+    def rates_near(self, position: int) -> dict[int, float]:
+        last = self.latest().position
+        first = last - len(self._rates) + 1
+        near = range(position - _COMPARED_STEPS, position + _COMPARED_STEPS + 1)
+        return {each: self._rates[each - first] for each in near if first <= each <= last}
+
+
 class _Update(NamedTuple):
     """The script's own rates in one optimizer's step(), for the groups that the sites exchange."""
 
@@ -99,7 +128,7 @@ class Rates:
         self._has_advanced = is_ahead and self._schedules[0].scheduler is not None
         self._must_advance = False
         self._present = self._step_at(position + 1)  # as at the beginning of the step
-        self._own_steps: collections.deque[_Step] = collections.deque(maxlen=_KEPT_RATES)
+        self._history = _History()
         self._round = range(0)  # the positions from its beginning to its end
         self._updates: list[_Update] = []  # of that round
         self._reference = Reference()
@@ -134,9 +163,8 @@ class Rates:
         return self._step_at(self.position + 1).point() if self.position > 0 else Point()
 
     def latest_point(self) -> Point:
-        if self.borrows() or not self._own_steps:
-            return self.furthest
-        return self._own_steps[-1].point()
+        own = self._history.latest()
+        return self.furthest if self.borrows() or own.position == 0 else own
 
     def checksum(self) -> int:
         """Return 16 bits for the rates of all optimizers in the present round."""
@@ -166,7 +194,7 @@ class Rates:
 
     def note_step(self) -> None:
         self.position += 1
-        self._own_steps.append(self._present)
+        self._history.append(self._present)
 
     def _advance_to(self, step: int) -> None:
         known = self.furthest
@@ -175,7 +203,7 @@ class Rates:
             return
         while self.position < step:
             self.position += 1
-            self._own_steps.append(self._step_at(self.position))
+            self._history.append(self._step_at(self.position))
             for schedule in self._schedules:
                 schedule.skip_step()
         self._has_advanced = True
@@ -203,15 +231,6 @@ class Rates:
         if are_in_round and self.borrows() and not self._is_corrected:
             self.furthest = Point()
 
-    def _own_rates_near(self, position: int) -> dict[int, float]:
-        rates = {}
-        for each in reversed(self._own_steps):
-            if each.position < position - _COMPARED_STEPS:
-                break
-            if each.position <= position + _COMPARED_STEPS:
-                rates[each.position] = each.point().rate
-        return rates
-
     def _is_among(self, rate: float, own_rates: dict[int, float]) -> bool:
         nearest = min(max(rate, min(own_rates.values())), max(own_rates.values()))
         least = _TOLERANCE_NEAR_ZERO * self.initial_rate
@@ -219,7 +238,7 @@ class Rates:
 
     def _compare(self) -> None:
         site, position, rate, initial_rate = self._reference
-        own = self._own_rates_near(position) if position > 0 else {}
+        own = self._history.rates_near(position) if position > 0 else {}
         if self._is_corrected or position not in own or self._is_among(rate, own):
             return
         # A user may scale the whole schedule, for example by the site's batch size.
