@@ -214,11 +214,13 @@ def kills_table(rows: Rows) -> str:
 
 def kills_headline(rows: Rows) -> tuple[str, str, str]:
     ours, _, tuned = (100 * median(column(rows, "kept", name=cell.name)) for cell in WITH_KILLS)
+    own_speed, _, tuned_speed = (where(rows, name=c.name)[0]["undisturbed"] for c in WITH_KILLS)
     return (
         f"PyTorch sites with one kill every {KILL_EVERY_S} s (emulated)",
-        f"The surviving sites keep {ours:.1f} % of their steps.",
-        f"With short timeouts, torchft keeps {tuned:.1f} %. The steps only sleep, and the hosts "
-        "stay reachable. The loss of a whole host costs a timeout.",
+        f"The surviving sites keep {ours:.0f} % of their steps.",
+        f"With short timeouts, torchft keeps {tuned:.0f} %, and was {tuned_speed / own_speed:.2f} "
+        "times as fast before the kills. The steps only sleep, and the hosts stay reachable. The "
+        "loss of a whole host costs a timeout.",
     )
 
 
