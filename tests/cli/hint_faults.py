@@ -304,6 +304,7 @@ NOT_FOLLOWED = {
     "limit of events": "only plan sets the limit, and it skips the candidate without a message",
     "even one encoded element": "each built-in format fits into the smallest --segment",
     "has no token": "only the MPI library opens such a job, and it does not train asynchronously",
+    "loses its round": "only sites print it, and tests/python/test_site_recovery.py follows it",
     "comm/modules/mpi.c": "an earlier check gives the hint",
     "comm/modules/nccl.c": "an earlier check gives the hint",
     "loss scaling needs --precision": "an earlier check gives the hint",

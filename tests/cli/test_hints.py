@@ -51,6 +51,7 @@ PRINTERS = {
     "sim/advice/": "plan calibrate sim",
     "sim/invent/": "invent",
 }
+PRINTED_BY_LAUNCHER = "comm/library/sites/"
 
 
 def messages():
@@ -96,6 +97,12 @@ def read_help():
     overview = shell("chorale --help", ROOT).stdout.split("commands:\n")[1].split("\n\n")[0]
     names = {line.split()[0] for line in overview.splitlines()} - {"sweep", "study", "plot"}
     return {name: json.loads(shell(f"chorale {name} --help=json", ROOT).stdout) for name in names}
+
+
+def launcher_options():
+    """Return the options of chorale.launch. They come from its source, as torch may be missing."""
+    source = (ROOT / "python/chorale/launch.py").read_text(encoding="utf-8")
+    return set(re.findall(r'add_argument\(\s*"--([a-z-]+)"', source))
 
 
 class Hints(unittest.TestCase):
@@ -203,6 +210,8 @@ class Hints(unittest.TestCase):
         for path, text in messages():
             rows = [row for name in self.printers(path, text) for row in self.help[name]["options"]]
             known = {"help", "version", *(row[key] for row in rows for key in ("key", "synonym"))}
+            if path.startswith(PRINTED_BY_LAUNCHER):
+                known = launcher_options()
             for key in OPTION.findall(OTHER_PROGRAMS.sub("", text)):
                 checked += 1
                 with self.subTest(path=path, key=key):
