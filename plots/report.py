@@ -229,7 +229,7 @@ def main(path: str, result: str) -> None:
     same = os.path.exists(result) and os.path.exists(path) and os.path.samefile(path, result)
     if same or result.lower().endswith((".csv", ".tsv", ".json")):
         raise Failure(f"{result}: the report would replace a table: name a file that ends in .html")
-    rows = runs.chosen(runs.load(path), runs.provenance(path))
+    rows = networks.current_rows(path)
     figure = pathlib.Path(os.path.abspath(path)).with_name("efficiency.png")
     scaling = figure.with_name("scaling.png")
     write(rows, path, figure.read_bytes() if figure.exists() else None, result, scaling.read_bytes() if scaling.exists() else None)

@@ -39,6 +39,36 @@ class Ranking(Folder):
         for name, period in [*periods.items(), ("diloco", "8")]:
             self.assertIn(f"{name}:period={period} *", out)
 
+    def test_a_sweep_with_other_settings_takes_no_rival_out_of_an_earlier_ranking(self):
+        def simulated(spec, step, settings, started="2026", **changes):
+            key = f"{spec} simulated workers=8 {settings}"
+            return row(spec, step, mode="simulated", workers=8, key=key, started=started, **changes)
+
+        def rankings(*table):
+            self.write(*table)
+            found = networks.of_sweeps([self.path])
+            return sorted([(cell.spec, cell.step) for cell in each.cells] for each in found)
+
+        outdated = simulated("ring", 105, "per-node=4 seed=2", started="2025")
+        first = [
+            outdated,
+            simulated("ring", 110, "per-node=4"),
+            simulated("naive", 900, "per-node=4"),
+        ]
+        for settings, changes in [
+            ("per-node=4 wire=f16", {}),
+            ("per-node=2", {}),
+            ("per-node=4 batch=64", {"batch": 64}),
+            ("per-node=4 profile=v100", {"device": "v100"}),
+            ("per-node=4 platform=fast", {"platform": "fast"}),
+        ]:
+            ring = simulated("ring", 120, settings, started="2027", **changes)
+            naive = simulated("naive", 800, settings, started="2027", **changes)
+            with self.subTest(settings):
+                both = [[("ring", 110), ("naive", 900)], [("ring", 120)]]
+                self.assertEqual(rankings(*first, ring), both)
+                self.assertEqual(rankings(*first, ring, naive), [[("ring", 120), ("naive", 800)]])
+
     def test_overlapping_intervals_share_places(self):
         # 80 ± 2 overlaps 77 ± 2, which overlaps 74 ± 2; the first and the third do not overlap.
         table = [

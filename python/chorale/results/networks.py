@@ -334,17 +334,38 @@ def _without_baselines(cells: list[Cell]) -> list[Cell]:
     return kept or cells
 
 
-def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Network]:
-    """Return the networks of one sweep's rows, in the ORDER of their modes."""
+def _comparable(rows: Iterable[Row]) -> list[list[Cell]]:
+    """Return the cells of each network."""
     groups: dict[_Conditions, list[Cell]] = {}
     for cell in _without_baselines([Cell(row) for row in rows]):
         groups.setdefault(_conditions_of(cell), []).append(cell)
+    return [part for cells in groups.values() for part in layouts.split(cells)]
+
+
+def group(rows: Iterable[Row], folder: str = ".", name: str = "") -> list[Network]:
+    """Return the networks of one sweep's rows, in the ORDER of their modes."""
     found = []
-    for conditions, cells in groups.items():
-        for comparable in layouts.split(cells):
-            baselines.unify(comparable)
-            found.append(Network(conditions.mode, folder, name, comparable))
+    for cells in _comparable(rows):
+        baselines.unify(cells)
+        found.append(Network(cells[0].row["mode"], folder, name, cells))
     return sorted(found, key=lambda network: ORDER.index(network.mode))
+
+
+def current_rows(table: str) -> list[Row]:
+    """Like rows_of(), but the result may be empty.
+
+    A sweep with other settings replaces an earlier network only if it repeats all of its cells.
+    Otherwise the remaining cells would be ranked without their rivals.
+    """
+    rows: list[Row] = runs.load(table)
+    notes = runs.provenance(table)
+    latest = set(map(id, runs.chosen(rows, notes)))
+    kept = set(latest)
+    for cells in _comparable(rows):
+        own = [cell.row for cell in cells]
+        if not latest.isdisjoint(map(id, own)):
+            kept.update(map(id, runs.chosen(own, notes)))
+    return [row for row in rows if id(row) in kept]
 
 
 def rows_of(table: str) -> list[Row]:
@@ -355,7 +376,7 @@ def rows_of(table: str) -> list[Row]:
     repeated sweeps. You then get the line that the latest sweep used for its results, or else the
     newest line.
     """
-    rows: list[Row] = runs.chosen(runs.load(table), runs.provenance(table))
+    rows = current_rows(table)
     if not rows:
         raise Failure(f"{table}: no rows yet, nothing to show: run the sweep")
     return rows
