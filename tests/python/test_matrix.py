@@ -5,6 +5,7 @@ By default a seeded sample runs, which has every pair of values. `run.py --full`
 
 from __future__ import annotations
 
+import concurrent.futures
 import functools
 import itertools
 import os
@@ -260,6 +261,7 @@ class Meter:
         self._groups: list[chorale.Group] = []
         self._to_torch: list[float] = []  # Background threads append to it.
         self._left_out = {"chorale": 0.0, "torch": 0.0}
+        self._roll_calls: list[concurrent.futures.Future] = []
         self.types: set[torch.dtype] = set()  # of the messages that torch has sent
         self._after(chorale, "open", lambda group, *_: self._groups.append(group))
         self._after(dist, "batch_isend_irecv", self._count_batch)
@@ -273,6 +275,8 @@ class Meter:
 
     def sent(self) -> dict[str, float]:
         """Return the bytes so far, by carrier."""
+        while self._roll_calls:  # Their bytes are left out already, so they must have been sent.
+            self._roll_calls.pop().result()
         by_library = sum(_traffic.totals(group).bytes_sent for group in self._groups)
         totals = {"chorale": by_library, "torch": sum(self._to_torch)}
         return {name: total - self._left_out[name] for name, total in totals.items()}
@@ -289,7 +293,8 @@ class Meter:
         if tensor.numel() > 1:  # One element only opens a new process group.
             self._count(tensor, times=2 * (WORKERS - 1) / WORKERS)  # No allreduce sends less.
 
-    def _count_roll_call(self, *_: Any) -> None:
+    def _count_roll_call(self, call: Any, *_: Any) -> None:
+        self._roll_calls.append(call.future)
         self._left_out["chorale"] += ROLL_CALL_BYTES
 
     def _count(self, tensor: Tensor, times: float) -> None:
