@@ -69,6 +69,42 @@ class Ranking(Folder):
                 self.assertEqual(rankings(*first, ring), both)
                 self.assertEqual(rankings(*first, ring, naive), [[("ring", 120), ("naive", 800)]])
 
+    def rankings_of_keys(self, ring, naive):
+        self.write(
+            row("ring", 110, key=f"ring measured workers=2 {ring}"),
+            row("naive", 900, key=f"naive measured workers=2 {naive}"),
+        )
+        found = networks.of_sweeps([self.path])
+        return sorted([cell.spec for cell in each.cells] for each in found)
+
+    def test_runs_with_different_settings_are_not_ranked_together(self):
+        usual = "program=1 data=fashion-mnist@12 segment=auto window=auto"
+        for setting in [
+            "segment=8192",
+            "segment=262144",
+            "window=1",
+            "bn=sync",
+            "loaders=4",
+            "interface=eth1",
+            "provider=verbs",
+            "data=synthetic",
+        ]:
+            with self.subTest(setting):
+                found = self.rankings_of_keys(usual, f"{usual} {setting}")
+                self.assertEqual(found, [["naive"], ["ring"]])
+
+    def test_rows_of_the_first_release_are_ranked_with_later_rows_of_equal_settings(self):
+        defaults = "segment=262144 window=4"
+        for old_data, new_data in [
+            ("", "data=fashion-mnist@12"),
+            ("data=synthetic", "data=synthetic"),
+            ("data=/data/my pets.pack", "data=my pets@34"),
+        ]:
+            with self.subTest(new_data):
+                new = f"{new_data} segment=auto window=auto program=1"
+                found = self.rankings_of_keys(f"{old_data} {defaults}".strip(), new)
+                self.assertEqual(found, [["ring", "naive"]])
+
     def test_overlapping_intervals_share_places(self):
         # 80 ± 2 overlaps 77 ± 2, which overlaps 74 ± 2; the first and the third do not overlap.
         table = [

@@ -32,13 +32,20 @@ MEANINGS = {
 KEY_SETTINGS = (
     "model",
     "image-size",
+    "data",
+    "loaders",
+    "bn",
     "precision",
     "loss-scaling",
     "transport",
+    "provider",
+    "interface",
     "inject",
     "wire",
     "overlap",
     "bucket",
+    "segment",
+    "window",
     "connections",
     "connection-rate",
     "round-trip",
@@ -51,7 +58,9 @@ KEY_SETTINGS = (
 SETTINGS_WITH_PHRASES = (
     "model",
     "image-size",
+    "data",
     "transport",
+    "provider",
     "emulate",
     "defaults",
     "parameters",
@@ -64,7 +73,7 @@ PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffer
 
 def settings_of(row: Row) -> dict[str, str]:
     """Return the KEY_SETTINGS that the row's key sets."""
-    found = released.settings_of(row["key"])
+    found = released.comparable_settings_of(row["key"])
     return {name: found[name] for name in KEY_SETTINGS if found.get(name, "auto") != "auto"}
 
 

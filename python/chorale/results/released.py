@@ -274,6 +274,20 @@ def _data_set_name(path: str) -> str:
     return name
 
 
+def comparable_settings_of(key: str) -> dict[str, str]:
+    """Like settings_of(), but spelt alike in all layouts. `data` is only the data set's name."""
+    settings = settings_of(key)
+    is_of_layout_1 = "program" not in settings
+    if is_of_layout_1:
+        for name, default in DEFAULTS_OF_LAYOUT_1.items():
+            if settings.get(name) == default:
+                settings[name] = "auto"
+    if settings["mode"] == "measured":
+        data = settings.get("data", "fashion-mnist")
+        settings["data"] = _data_set_name(data) if is_of_layout_1 else data.rsplit("@", 1)[0]
+    return settings
+
+
 def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
     """Return the settings of an e98d41f row, spelt so that they compare with `wanted`."""
     old = settings_of(row["key"])
