@@ -76,19 +76,22 @@ class Worker:
             return p not in self.known_to_ddp
         return not any(p in set(model.parameters()) for model in self.models)
 
+    def _stays_outside(self, p):
+        return self.keeps_outsiders and self._is_outsider(p)
+
     def _under_method(self, optimizer):
         """A parameter comes under the method before its first update, and stays there."""
         generator = torch.Generator().manual_seed(0)
         for p in _parameters_of(optimizer):
-            stays_outside = self.keeps_outsiders and self._is_outsider(p)
-            if p.requires_grad and p not in self.states and not stays_outside:
+            if p.requires_grad and p not in self.states and not self._stays_outside(p):
                 self.states[p] = self.method.first_state(p.detach().float(), generator)
         return [p for p in _parameters_of(optimizer) if p in self.states]
 
     def _join_sites(self, optimizer):
         """Take site 0's model, and note the gradients that were computed with other weights."""
         self.has_joined = True
-        is_stale = self.peers.broadcast(_parameters_of(optimizer))
+        shared = [p for p in _parameters_of(optimizer) if not self._stays_outside(p)]
+        is_stale = self.peers.broadcast(shared)
         for model in self.models:
             self.peers.broadcast([*model.parameters(), *model.buffers()])
             self.stale.update(p for p in model.parameters() if is_stale and p.grad is not None)
