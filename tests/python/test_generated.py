@@ -71,6 +71,16 @@ class Sample(unittest.TestCase):
         self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.RIGHT, ""))
         self.assertIn("starts anew", judge.judge(PRODUCT, case._replace(replicas=3)).output)
 
+    def test_a_second_method_gets_a_warning_only_within_a_period_of_local_sgd(self):
+        case = cases.draw(70377)._replace(habits=frozenset(["replace_optimizer"]))
+        self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.RIGHT, ""))
+        within = judge.judge(PRODUCT, case._replace(period=4))
+        self.assertEqual(within[:2], (judge.WARNED, "several optimizers"))
+
+    def test_sites_resume_with_their_own_values_of_a_parameter_outside_the_method(self):
+        case = cases.draw(70207)._replace(habits=frozenset(["outside_parameter", "resume"]))
+        self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.WARNED, messages.OUTSIDERS))
+
     def test_master_weights_that_differ_only_before_rounding_do_not_count_as_merged(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(60496)).verdict, judge.RIGHT)
 

@@ -157,7 +157,7 @@ class WrappedTraining(Training):
             names = [self.replica.name(p) for p in other.replica.trained if self.replica.has(p)]
             engine = other.engine
             restart_matters = engine is not None and (
-                engine.keeps_state or engine.has_warmup or other.models_have_differed
+                engine.keeps_state or engine.has_warmup or not engine.agrees
             )
             if names and restart_matters and other.spec == self.spec and self.steps == 0:
                 self.context.warn(

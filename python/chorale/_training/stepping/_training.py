@@ -98,7 +98,6 @@ class Training:
         self.began = False  # It has begun a step in this process.
         self.finished = False
         self.failed = False
-        self.models_have_differed = False  # after some step in this process
         self.pace = Pace()
         self.last_state: dict[str, Any] | None = None  # the engine's state before the final acts
         self._has_finished_with_another = False
@@ -422,7 +421,6 @@ class Training:
             self._trainings.coverage.check_no_averaging(steps)
         # Only in a simulation can each step afford to wait for all workers.
         engine.compare_models(is_due=self.context.record.simulates or is_audit_due(steps))
-        self.models_have_differed |= not engine.agrees
         if self.context.settings.average_model and not engine.exact:
             self.outputs.average = self.average.of_this_moment(engine)
         self.average.evaluate_if_due(engine, steps)
