@@ -36,8 +36,8 @@ INPUTS_FILE = "inputs.json"
 RESULT_FILE = "result.json"
 # In that file, this key has the version that made the run. Releases up to 0.5.0 lack it.
 RULES_KEY = "rules"
-RULES = "0.7.0"
-EQUAL_RULES = ("0.6.0",)  # These releases gave today's results for the same commands.
+RULES = "0.8.0"
+EQUAL_RULES = ("0.6.0", "0.7.0")  # These releases gave today's results for the same commands.
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
