@@ -126,7 +126,7 @@ static enum status add_traffic(const struct option_values *options, const struct
     struct bucket *bucket = NULL;
     size_t bytes, buckets = 0;
     const bool gpu = option_given(options, "profile") && tensors_on_gpu(option_text(options, "profile"));
-    TRY(bucket_parse(option_text(options, "bucket"), bucket_default(true, gpu), &bytes));
+    TRY(bucket_parse(option_text(options, "bucket"), bucket_default(OVERLAP_BUCKET, gpu), &bytes));
     TRY(plan_create(spec, layout, (uint64_t)option_int(options, "seed"), &plan));
     TRY_TO(done, wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &wire));
     TRY_TO(done, plan_use_wire(plan, &wire));

@@ -1,5 +1,5 @@
-/* agenda.c - every act processes its buckets in one order, so two counters describe its progress. The arenas that an act
- * reads and writes are bit masks. */
+/* agenda.c - every act processes its buckets in a fixed order, so two counters describe its progress. The arenas that an
+ * act reads and writes are bit masks. */
 #include "algos/plan/agenda.h"
 
 #include <assert.h>
@@ -13,13 +13,13 @@
 #define BIT(arena) (UINT32_C(1) << (arena))
 #define STATISTICS BIT(MAX_ARENAS) /* batch norms' running statistics; writing them keeps passes in order */
 
-/* An unfinished act on the buckets [first, end). */
+/* An unfinished act on the buckets [first, end), which also have the places [first, end) in its order. */
 struct pending {
     struct act_task task;
     uint32_t reads, writes;
     bool whole; /* the act cannot start until conflicting acts have finished all buckets */
     size_t first, end;
-    size_t started, done; /* the next bucket to start, and the next bucket to finish */
+    size_t started, done; /* the places of the next bucket to start, and of the next bucket to finish */
 };
 
 struct agenda {
@@ -31,6 +31,8 @@ struct agenda {
     struct pending *pending; /* in emission order */
     size_t count, capacity;
     uint64_t ids, draws;
+    /* With forward overlap, the order of all acts but passes, and its inverse. Otherwise NULL. */
+    size_t *bucket_at, *place_of;
 };
 
 /* ---- arenas ---- */
@@ -164,22 +166,45 @@ enum status agenda_add(struct agenda *agenda, struct plan_step when)
 
 /* ---- tasks ---- */
 
-/* True if the earlier act `before` keeps `act` from starting its next bucket. */
-static bool blocks(const struct pending *before, const struct pending *act)
+static bool is_reordered(const struct agenda *agenda, const struct pending *act)
 {
-    const uint32_t conflicts = (before->writes & (act->reads | act->writes)) | (before->reads & act->writes);
+    return agenda->request.overlaps_forward && act->task.act.kind != ACT_PASS;
+}
+
+static size_t next_bucket(const struct agenda *agenda, const struct pending *act)
+{
+    return is_reordered(agenda, act) ? agenda->bucket_at[act->started] : act->started;
+}
+
+static bool has_to_finish(const struct agenda *agenda, const struct pending *act, size_t bucket)
+{
+    const size_t place = is_reordered(agenda, act) ? agenda->place_of[bucket] : bucket;
+    return act->done <= place && place < act->end;
+}
+
+static bool conflict(const struct pending *a, const struct pending *b)
+{
+    return ((a->writes & (b->reads | b->writes)) | (a->reads & b->writes)) != 0;
+}
+
+/* True if the earlier act `before` keeps `act` from starting its next bucket. */
+static bool blocks(const struct agenda *agenda, const struct pending *before, const struct pending *act)
+{
+    if (agenda->request.overlaps_forward && act->task.act.kind == ACT_PASS)
+        return before->task.act.kind == ACT_PASS;
+    const bool conflicts = conflict(before, act);
     const bool same_team = before->task.act.kind == ACT_EXCHANGE && act->task.act.kind == ACT_EXCHANGE &&
                            before->task.number == act->task.number;
-    if ((same_team && before->started < before->end) || (conflicts != 0 && act->whole))
+    if ((same_team && before->started < before->end) || (conflicts && act->whole))
         return true;
-    return (same_team || conflicts != 0) && before->done <= act->started && act->started < before->end;
+    return (same_team || conflicts) && has_to_finish(agenda, before, next_bucket(agenda, act));
 }
 
 static bool may_start(const struct agenda *agenda, const struct pending *act)
 {
     bool may = act->started < act->end;
     for (const struct pending *before = agenda->pending; may && before < act; before++)
-        may = !blocks(before, act);
+        may = !blocks(agenda, before, act);
     return may;
 }
 
@@ -214,28 +239,53 @@ bool agenda_next(struct agenda *agenda, struct act_task *task)
     if (chosen == NULL)
         return false;
     *task = chosen->task;
-    task->bucket = chosen->started;
+    task->bucket = next_bucket(agenda, chosen);
     chosen->started = task->act.kind == ACT_PASS ? chosen->end : chosen->started + 1;
+    return true;
+}
+
+static size_t index_of(const struct agenda *agenda, const struct act_task *task)
+{
+    size_t k = 0;
+    while (agenda->pending[k].task.id != task->id)
+        k++;
+    return k;
+}
+
+bool agenda_pass_may_use(const struct agenda *agenda, const struct act_task *pass, size_t bucket)
+{
+    const struct pending *act = &agenda->pending[index_of(agenda, pass)];
+    for (const struct pending *before = agenda->pending; before < act; before++)
+        if (conflict(before, act) && has_to_finish(agenda, before, bucket))
+            return false;
     return true;
 }
 
 void agenda_done(struct agenda *agenda, const struct act_task *task)
 {
-    size_t k = 0;
-    while (agenda->pending[k].task.id != task->id)
-        k++;
+    const size_t k = index_of(agenda, task);
     if (++agenda->pending[k].done == agenda->pending[k].end)
         memmove(&agenda->pending[k], &agenda->pending[k + 1], (--agenda->count - k) * sizeof agenda->pending[0]);
 }
 
 /* ---- state ---- */
 
-bool agenda_step_is_over(const struct agenda *agenda)
+static bool will_write(const struct agenda *agenda, uint32_t arenas)
 {
     for (size_t k = 0; k < agenda->count; k++)
-        if ((agenda->pending[k].writes & (STATISTICS | BIT(agenda->arena[PARAMETERS]))) != 0)
-            return false;
-    return true;
+        if ((agenda->pending[k].writes & arenas) != 0)
+            return true;
+    return false;
+}
+
+bool agenda_step_is_over(const struct agenda *agenda)
+{
+    return !will_write(agenda, STATISTICS | BIT(agenda->arena[PARAMETERS]));
+}
+
+bool agenda_passes_are_over(const struct agenda *agenda)
+{
+    return !will_write(agenda, STATISTICS);
 }
 
 bool agenda_exchanges_started(const struct agenda *agenda)
@@ -273,6 +323,19 @@ struct agenda_state *agenda_state(struct agenda *agenda)
     return &agenda->state;
 }
 
+static enum status order_buckets(struct agenda *agenda)
+{
+    const struct agenda_request *request = &agenda->request;
+    if (request->whole_updates)
+        return fail(STATUS_INTERNAL, "an update of whole vectors cannot overlap the forward pass");
+    TRY(NEW(agenda->bucket_at, request->buckets));
+    TRY(NEW(agenda->place_of, request->buckets));
+    overlap_order(request->bucket, request->buckets, agenda->bucket_at);
+    for (size_t place = 0; place < request->buckets; place++)
+        agenda->place_of[agenda->bucket_at[place]] = place;
+    return STATUS_OK;
+}
+
 enum status agenda_create(const struct agenda_request *request, struct agenda **out)
 {
     const struct method_plan *plan = request->plan;
@@ -282,7 +345,9 @@ enum status agenda_create(const struct agenda_request *request, struct agenda **
     agenda->frees = agenda_arenas(plan) - plan->vectors;
     for (int v = 0; v < plan->vectors; v++)
         agenda->arena[v] = v;
-    const enum status status = plan->facts.weighted ? weights_create(plan, &agenda->state.weights) : STATUS_OK;
+    enum status status = plan->facts.weighted ? weights_create(plan, &agenda->state.weights) : STATUS_OK;
+    if (status >= 0 && request->overlaps_forward)
+        status = order_buckets(agenda);
     if (status < 0) {
         agenda_destroy(agenda);
         *out = NULL;
@@ -295,6 +360,8 @@ void agenda_destroy(struct agenda *agenda)
     if (agenda == NULL)
         return;
     free(agenda->pending);
+    free(agenda->bucket_at);
+    free(agenda->place_of);
     free(agenda->state.weights);
     free(agenda);
 }

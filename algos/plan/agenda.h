@@ -11,6 +11,9 @@
  * Order. Two acts conflict if one writes an arena that the other reads or writes. A task may start when all earlier
  * conflicting acts have finished its bucket. A pass needs whole arenas, and passes never overlap each other.
  * The k-th exchanges of all steps start in the same order on every worker, so they can share one team (communicator).
+ *
+ * Forward overlap (overlap.h). A pass then starts without waiting for its arenas, and the caller asks for each bucket
+ * before the pass first touches it. All other acts process their buckets in the order of overlap_order().
  */
 #ifndef CHORALE_ALGOS_AGENDA_H
 #define CHORALE_ALGOS_AGENDA_H
@@ -31,7 +34,8 @@ struct agenda_request {
     bool whole_updates;
     /* 0: prefer exchanges, then local acts, then a pass. Otherwise a seed for a random legal order. */
     uint64_t shuffle;
-    bool pass_first; /* prefer a pass instead, because the caller starts the other tasks while the pass runs */
+    bool pass_first;       /* prefer a pass instead, because the caller starts the other tasks while the pass runs */
+    bool overlaps_forward; /* see above; excludes whole_updates */
 };
 
 /* One act on one bucket. Use the arenas below, not the act's vectors. The agenda adds COMBINE tasks that copy an
@@ -62,12 +66,17 @@ int agenda_detach(struct agenda *agenda, int vector);
 enum status agenda_add(struct agenda *agenda, struct plan_step when) MUST_CHECK;
 /* Get a task that may start now. Returns false if no task is ready. A pass is one task for all buckets. */
 bool agenda_next(struct agenda *agenda, struct act_task *task);
-/* Report that the task's act has finished its next bucket. Buckets of an act must finish in order. For a pass, call
- * this once per bucket, when backward has computed the bucket's gradient and no longer reads its parameters. */
+/* True if the running pass may read the bucket's parameters and write its gradient. The answer then stays true. Without
+ * forward overlap, it is true from the start. */
+bool agenda_pass_may_use(const struct agenda *agenda, const struct act_task *pass, size_t bucket);
+/* Report that the task's act has finished its next bucket. Buckets of an act must finish in the order in which they
+ * started. For a pass, call this once per bucket from 0 on, when backward has computed the bucket's gradient and no
+ * longer reads its parameters. */
 void agenda_done(struct agenda *agenda, const struct act_task *task);
 
 /* True if the passes have finished and PARAMETERS is up to date. Other acts may still be running. */
 bool agenda_step_is_over(const struct agenda *agenda);
+bool agenda_passes_are_over(const struct agenda *agenda);   /* PARAMETERS may still wait for exchanges */
 bool agenda_exchanges_started(const struct agenda *agenda); /* all added exchanges have started all buckets */
 bool agenda_is_idle(const struct agenda *agenda);           /* all added acts have finished */
 

@@ -84,11 +84,13 @@ void buckets_join_tiny(struct bucket *buckets, size_t *count, size_t bytes)
     *count = kept;
 }
 
-size_t bucket_default(bool overlap, bool gpu)
+size_t bucket_default(enum overlap overlap, bool gpu)
 {
-    if (!overlap)
+    if (overlap == OVERLAP_NONE)
         return BUCKET_WHOLE;
-    return gpu ? BUCKET_GPU : BUCKET_CPU;
+    if (!gpu)
+        return BUCKET_CPU;
+    return overlap == OVERLAP_FORWARD ? BUCKET_GPU_FORWARD : BUCKET_GPU;
 }
 
 enum status bucket_parse(const char *text, size_t otherwise, size_t *bytes)

@@ -10,6 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "algos/plan/overlap.h"
 #include "base/status.h"
 #include "base/text.h"
 
@@ -21,6 +22,8 @@
  * several CUDA calls, so a GPU gets DistributedDataParallel's size. */
 #define BUCKET_CPU ((size_t)4 << 20)
 #define BUCKET_GPU ((size_t)25 << 20)
+/* With OVERLAP_FORWARD, the first layers' bucket stays exposed, and only whole buckets can be postponed. */
+#define BUCKET_GPU_FORWARD ((size_t)8 << 20)
 #define BUCKET_TINY_SHARE 64 /* A bucket is tiny if it holds less than the limit divided by this. */
 #define BUCKET_DEFAULT_TEXT "(default: 25M for a GPU and 4M for a CPU, or all without overlap)"
 #define BUCKET_TINY_TEXT                                                                                               \
@@ -51,7 +54,7 @@ enum status buckets_cut_anywhere(size_t total, size_t bytes, uint32_t fragments,
 /* Merge each tiny bucket into the next one of its fragment, which may then exceed `bytes` slightly. A fragment's last
  * bucket stays, because the one before would otherwise have to wait for it. Does nothing unless `bytes` is a size. */
 void buckets_join_tiny(struct bucket *buckets, size_t *count, size_t bytes);
-size_t bucket_default(bool overlap, bool gpu);
+size_t bucket_default(enum overlap overlap, bool gpu);
 /* Parse the value of --bucket. NULL selects `otherwise`. */
 enum status bucket_parse(const char *text, size_t otherwise, size_t *bytes) MUST_CHECK;
 void bucket_describe(size_t bytes, struct text *text); /* appends such a value */

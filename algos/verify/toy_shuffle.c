@@ -20,7 +20,8 @@ struct call {
 struct running {
     struct act_task task;
     size_t call;
-    double input[TOY_MAX_ELEMENTS]; /* the input arena after the start */
+    size_t unread;                  /* the number of buckets that a pass with forward overlap has not reached yet */
+    double input[TOY_MAX_ELEMENTS]; /* the input, as the task has read it */
 };
 
 struct worker {
@@ -157,6 +158,15 @@ static bool collide(const struct act_task *a, const struct act_task *b)
            (a->act.kind == ACT_PASS || (a->number == b->number && a->bucket == b->bucket));
 }
 
+static void begin_part(struct worker *w, struct running *running, struct bucket part)
+{
+    const struct act_task *task = &running->task;
+    poison(w->arena[task->to], part);
+    if (task->sent >= 0)
+        poison(w->arena[task->sent], part);
+    memcpy(running->input + part.offset, w->arena[task->from[0]] + part.offset, part.count * sizeof(double));
+}
+
 static enum status start_in_background(struct shuffle *s, struct worker *w, const struct act_task *task)
 {
     const struct bucket part = task->act.kind == ACT_PASS ? whole(s) : s->bucket[task->bucket];
@@ -168,10 +178,9 @@ static enum status start_in_background(struct shuffle *s, struct worker *w, cons
     running->task = *task;
     if (task->act.kind == ACT_EXCHANGE)
         TRY(join_call(s, w, task, &running->call));
-    poison(w->arena[task->to], part);
-    if (task->sent >= 0)
-        poison(w->arena[task->sent], part);
-    memcpy(running->input, w->arena[task->from[0]], whole(s).count * sizeof(double));
+    running->unread = s->request.overlaps_forward && task->act.kind == ACT_PASS ? s->buckets : 0;
+    if (running->unread == 0)
+        begin_part(w, running, part);
     return STATUS_OK;
 }
 
@@ -196,6 +205,8 @@ static bool can_finish(const struct shuffle *s, const struct worker *w, size_t i
     for (size_t i = 0; i < index; i++)
         if (w->running[i].task.id == running->task.id)
             return false;
+    if (running->unread > 0)
+        return agenda_pass_may_use(w->agenda, &running->task, running->unread - 1);
     return running->task.act.kind == ACT_PASS || s->call[running->call].started == s->workers;
 }
 
@@ -218,6 +229,10 @@ static enum status finish_bucket(struct shuffle *s, struct worker *w, size_t ind
     struct running *running = &w->running[index];
     struct act_task *task = &running->task;
     const struct bucket part = s->bucket[task->bucket];
+    if (running->unread > 0) { /* This is the forward pass, which begins with the last bucket. */
+        begin_part(w, running, s->bucket[--running->unread]);
+        return STATUS_OK;
+    }
     if (!equal(running->input, w->arena[task->from[0]], part))
         return fault(w, task, "the input of a running pass or exchange was overwritten");
     for (size_t e = part.offset; e < part.offset + part.count; e++)
@@ -248,7 +263,8 @@ static enum status new_agenda(const struct shuffle *s, int rank, struct agenda *
                                            .bucket = s->bucket,
                                            .buckets = s->buckets,
                                            .whole_updates = s->reference->settings.clip > 0,
-                                           .shuffle = s->request.seed * (uint64_t)(rank + 1)};
+                                           .shuffle = s->request.seed * (uint64_t)(rank + 1),
+                                           .overlaps_forward = s->request.overlaps_forward};
     return agenda_create(&request, agenda);
 }
 
@@ -291,9 +307,10 @@ static enum status add_step(struct shuffle *s, struct worker *w)
 {
     const uint64_t step = w->added;
     const bool over = agenda_step_is_over(w->agenda), early = (step + s->request.seed / 2) % 3 == 0;
-    if (step > s->request.steps || !(s->request.restarts ? agenda_is_idle(w->agenda) : over || early))
+    const bool due = s->request.overlaps_forward ? agenda_passes_are_over(w->agenda) : over;
+    if (step > s->request.steps || !(s->request.restarts ? agenda_is_idle(w->agenda) : due || early))
         return STATUS_AGAIN;
-    for (size_t i = 0; over && i < w->count; i++)
+    for (size_t i = 0; due && i < w->count; i++)
         if (w->running[i].task.act.kind == ACT_PASS)
             return fault(w, &w->running[i].task, "the step counts as over while its pass is running");
     if (over && step > 0)
@@ -338,10 +355,11 @@ static enum status set_up(struct shuffle *s)
     static const size_t bucket_bytes[] = {BUCKET_TENSOR, 4 * sizeof(float), 8 * sizeof(float), BUCKET_WHOLE,
                                           BUCKET_TENSOR};
     const uint64_t seed = s->request.seed;
+    const bool clips = seed % 4 >= 2 && !s->request.overlaps_forward;
     const struct toy_settings settings = {.optimizer = (enum toy_optimizer)(seed % 3),
                                           .momentum = 0.5,
                                           .decay = 0.01,
-                                          .clip = seed % 4 >= 2 ? 1 : 0,
+                                          .clip = clips ? 1 : 0,
                                           .compresses = true};
     TRY(toy_create(s->request.plan, &settings, &s->reference));
     TRY(toy_buckets(s->reference, bucket_bytes[seed % 5], &s->bucket, &s->buckets));

@@ -12,7 +12,8 @@ struct shuffle_request {
     uint64_t steps;
     /* Selects the order, and also the bucket size, the optimizer and clipping. Seed 0 is the trainer's order. */
     uint64_t seed;
-    bool restarts; /* after every step, each worker keeps only the contents of a checkpoint */
+    bool restarts;         /* after every step, each worker keeps only the contents of a checkpoint */
+    bool overlaps_forward; /* see agenda.h; there is no clipping then */
 };
 
 /* Returns STATUS_INTERNAL for a deadlock, a race, or any bit that differs from the sequential run. */

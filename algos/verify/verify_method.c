@@ -212,10 +212,10 @@ static enum status test_downhill(const struct method_plan *plan, const char **ex
 
 /* ---- orders, restart ---- */
 
-static enum status shuffle(const struct method_plan *plan, uint64_t seeds, bool restarts, const char **exception)
+static enum status shuffle(struct shuffle_request request, uint64_t seeds, const char **exception)
 {
-    struct shuffle_request request = {.plan = plan, .steps = steps_for(plan, 5), .restarts = restarts};
-    if (plan->layout.workers > VERIFY_SHUFFLE_WORKERS)
+    request.steps = steps_for(request.plan, 5);
+    if (request.plan->layout.workers > VERIFY_SHUFFLE_WORKERS)
         *exception = "runs for up to " TEXT(VERIFY_SHUFFLE_WORKERS) " workers";
     for (; *exception == NULL && request.seed < seeds; request.seed++)
         TRY(toy_shuffle(&request));
@@ -224,12 +224,15 @@ static enum status shuffle(const struct method_plan *plan, uint64_t seeds, bool 
 
 static enum status test_orders(const struct method_plan *plan, const char **exception)
 {
-    return shuffle(plan, 20, false, exception);
+    TRY(shuffle((struct shuffle_request){.plan = plan}, 20, exception));
+    const enum status status = shuffle((struct shuffle_request){.plan = plan, .overlaps_forward = true}, 6, exception);
+    return status < 0 ? fail_context(status, "with --overlap=forward") : status;
 }
 
 static enum status test_restart(const struct method_plan *plan, const char **exception)
 {
-    return shuffle(plan, 3, true, exception); /* one seed for each optimizer */
+    const struct shuffle_request request = {.plan = plan, .restarts = true};
+    return shuffle(request, 3, exception); /* one seed for each optimizer */
 }
 
 /* ---- all checks ---- */

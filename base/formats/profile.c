@@ -324,3 +324,20 @@ double profile_backward_until(const struct profile *profile, int batch, size_t o
     }
     return until_s;
 }
+
+double profile_forward_until(const struct profile *profile, int batch, size_t offset)
+{
+    double forward_s = 0, backward_s = 0;
+    profile_times(profile, batch, &forward_s, &backward_s, NULL);
+    if (profile->layers == 0)
+        return profile->parameters > 0 ? forward_s * ((double)offset / (double)profile->parameters) : 0;
+    double before = 0, all = 0;
+    size_t end = 0;
+    for (size_t i = 0; i < profile->layers; i++) {
+        all += profile->affine ? profile->layer[i].work : profile->layer[i].forward_s;
+        end += profile->layer[i].parameters;
+        if (end <= offset)
+            before = all;
+    }
+    return all > 0 ? forward_s * (before / all) : 0;
+}

@@ -14,7 +14,7 @@ struct profile_layer {
     char name[64];
     size_t parameters;
     double forward_s, backward_s; /* 0 in an affine profile */
-    double work;                  /* An affine profile divides its backward pass in proportion to this. */
+    double work;                  /* An affine profile divides its passes in proportion to this. */
 };
 
 struct profile {
@@ -47,5 +47,7 @@ void profile_times(const struct profile *profile, int batch, double *forward_s, 
 /* Return the seconds from the start of the backward pass until all gradients from index `offset` onward are ready. If
  * the profile has no layers, assume the same time for every parameter. */
 double profile_backward_until(const struct profile *profile, int batch, size_t offset);
+/* Return the seconds for which the forward pass runs before it needs a parameter from index `offset` onward. */
+double profile_forward_until(const struct profile *profile, int batch, size_t offset);
 
 #endif

@@ -91,7 +91,10 @@ static void shuffle_acts(int workers, bool weighted, uint64_t seeds)
     plan->facts.fragments = weighted ? 1 : FRAGMENTS;
     for (uint64_t seed = 0; seed < seeds; seed++) {
         plan->seed = seed * 8 + (uint64_t)workers;
-        OK(toy_shuffle(&(struct shuffle_request){.plan = plan, .steps = 8, .seed = seed, .restarts = seed % 7 == 6}));
+        struct shuffle_request request = {.plan = plan, .steps = 8, .seed = seed, .restarts = seed % 7 == 6};
+        OK(toy_shuffle(&request));
+        request.overlaps_forward = true;
+        OK(toy_shuffle(&request));
     }
     plan_destroy(plan);
     layout_release(&layout);

@@ -79,8 +79,8 @@ Test(buckets, of_resnet50_on_a_gpu_are_five_large_ones)
     cr_assert_eq(model->tensors, 161);
     for (int t = 0; t < model->tensors; t++)
         size[t] = model->tensor[t].count;
-    cr_assert_eq(buckets_cut(size, 161, bucket_default(true, true), 1, &buckets, &count), STATUS_OK);
-    buckets_join_tiny(buckets, &count, bucket_default(true, true));
+    cr_assert_eq(buckets_cut(size, 161, bucket_default(OVERLAP_BUCKET, true), 1, &buckets, &count), STATUS_OK);
+    buckets_join_tiny(buckets, &count, bucket_default(OVERLAP_BUCKET, true));
     cr_expect_eq(count, 5, "as in DistributedDataParallel");
     for (size_t b = 0; b < count; end = buckets[b++].offset) {
         cr_expect_eq(buckets[b].offset + buckets[b].count, end);
